@@ -133,6 +133,11 @@ class HealthServer:
         server = await asyncio.start_server(self._client, sock=self._socket, limit=MAX_REQUEST)
         begun.set()
         await self._stop.wait()
+        # Connections that were just accepted must reach `_client` first. Otherwise nothing closes them, and
+        # Python 3.13 prints an error from their destructors.
+        self._loop.remove_reader(server.sockets[0].fileno())
+        while asyncio.all_tasks() - {asyncio.current_task(), *self._clients}:  # noqa: ASYNC110 - only a few turns
+            await asyncio.sleep(0)
         server.close()
         for task, writer in list(self._clients.items()):
             writer.transport.abort()

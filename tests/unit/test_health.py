@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import gc
 import http.client
 import json
 import socket
@@ -239,3 +240,20 @@ def test_after_stop_the_port_is_free_and_no_thread_is_left(served: Served) -> No
     again.stop()
     client.close()
     assert "health" not in [thread.name for thread in threading.enumerate()]
+
+
+def test_a_connection_that_arrives_during_the_stop_is_closed(served):
+    server, clients = served.server, []
+
+    def stop_and_connect():
+        clients.append(served.connect())
+        server._loop.call_soon(server._stop.set)
+
+    server._loop.call_soon_threadsafe(stop_and_connect)
+    gc.disable()  # the collector would close it too, but with an error on Python 3.13
+    try:
+        server._thread.join(30)
+        with clients[0] as client, contextlib.suppress(ConnectionResetError):
+            assert client.recv(1) == b""
+    finally:
+        gc.enable()
