@@ -106,20 +106,26 @@ async def test_a_busy_worker_leaves_computing_jobs_but_takes_waiting_and_urgent_
         await wait_until_async(lambda: db.statuses() == {"done": 26}, 30)
 
 
-async def test_a_burst_of_a_kind_that_was_light_does_not_fill_the_slots_if_it_computes(db, tmp_path, monkeypatch):
+async def test_jobs_that_started_as_light_hold_others_back_once_they_are_seen_to_compute(db, tmp_path, monkeypatch):
+    """How many of a burst start before that depends on the processor time that the worker gets."""
     monkeypatch.setattr(rule, "RECENT_S", math.inf)
-    async with inside.worker(db.conninfo, concurrency=40, prefetch=None) as one:
+    async with inside.worker(db.conninfo, concurrency=10, prefetch=None) as one:
         pacer = one.executor.pacer
         pacer.interpreter.learn("p.spin", 0.001, rule.HEAVY_S, has_ended=True)
+
+        def held():
+            pacer.observe()
+            return pacer.held_kinds()
+
         try:
-            enqueue(db, "p.spin", {"until": str(tmp_path / "go")}, count=40)
+            enqueue(db, "p.spin", {"until": str(tmp_path / "go")})
             one.marks.set_back(Lane("default", 0), mark_at(0))
             one.claim_loop.wake()
-            await wait_until_async(lambda: pacer.held_kinds() is not None or len(one.executor.running) == 40, 60)
-            assert len(one.executor.running) < 40
+            await wait_until_async(lambda: held() == ({"p.spin"}, 0), 60)
+            assert "p.spin" not in pacer.interpreter.costs, "its earlier mean is forgotten"
         finally:
             (tmp_path / "go").touch()
-        await wait_until_async(lambda: db.statuses() == {"done": 40}, 60)
+        await wait_until_async(lambda: db.statuses() == {"done": 1}, 60)
 
 
 @pytest.mark.parametrize("limit", [{"max_running": 1}, {"max_per_worker": 1}, {"rate_limit": 200}])

@@ -210,8 +210,9 @@ def test_other_supervisors_and_the_next_deploy_adopt_a_quarantine_without_extend
     first, other = start(service, **rare_beats), start(service, queues="other", **rare_beats)
     quarantine(db, first)
     other.wait_event("kind.quarantined", DEADLINE_S, kind="a.fragile", cause="crash")
+    assert first.stop() == exit_codes.OK  # it notes the kill at the exit, and again after the recovery
     expiry = db.value("select expires_at from supervisor.quarantine")
-    assert first.stop() == other.stop() == exit_codes.OK
+    assert other.stop() == exit_codes.OK
 
     jobs = enqueue(db, "a.fragile")
     deployed = start(service, health_port="auto")
