@@ -57,6 +57,22 @@ def test_a_single_slot_runs_jobs_in_order(db, start):
     assert [job_id for job_id, *_ in starts(db, one, len(ids))] == ids
 
 
+def test_a_single_slot_keeps_the_order_if_only_a_later_job_is_announced(db, start):
+    """That happens if the supervisor turns notifications on in the middle of the transaction."""
+    one, conn = start(concurrency=1, log_level="debug"), db.connect()
+    ids = enqueue(db, "p.empty")
+    wait_done(db, 1, 30)
+    db.wait_for("select exists (select from supervisor.waiting)", True, 30)
+    keep_sweeps_out(db)
+    with conn.transaction():
+        for notify in ("off", "on"):
+            conn.execute("select set_config('pg_supervisor.notify', %s, true)", [notify])
+            ids += conn.execute(
+                "insert into supervisor.job (kind, run_at) values ('p.empty', now()) returning id"
+            ).fetchone()
+    assert [job_id for job_id, *_ in starts(db, one, 3)] == ids
+
+
 def test_a_queue_of_computing_jobs_keeps_its_weight(db, start):
     enqueue_all(db, [job("thread-0", 0.07, queue="critical"), job("thread-1", 0, 0.05, queue="bulk")] * 100)
     one = start(queues="critical*9,bulk", log_level="debug")

@@ -46,6 +46,8 @@ class WorkerRoom:
     past_guard: int = 0
     """Beyond the guard, because recent jobs were of other kinds."""
     has_lease: bool = True
+    keeps_order: bool = False
+    """Whether no job may pass an older one. A claim by id can, because not every job is announced."""
 
 
 @dataclass(slots=True)
@@ -74,6 +76,6 @@ def plan_claim(room: WorkerRoom, *, only_named: bool = False, expiring: int = 0)
         guard = guard if limit > guard.startable else None
     if limit <= 0 or (room.pacing.held is not None and not room.free):
         return None
-    by_id = only_named and room.free > 0 and room.pacing.held is None
+    by_id = only_named and room.free > 0 and room.pacing.held is None and not room.keeps_order
     admitted = min(expiring or room.pacing.starts, room.free)
     return ClaimPlan(1 if by_id else limit, room.free, room.limited, admitted, guard, room.pacing.held, by_id)

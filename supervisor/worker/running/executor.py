@@ -95,7 +95,7 @@ class Executor:
         limits: The limits after which this worker is recycled; None if there are none.
         hand_overs: Passes jobs to extra workers; None if this worker runs all of its jobs itself.
         paces: Whether to pace the starts (pacing/).
-        has_peers: False for a supervisor's only worker. With one slot, it then keeps the order of its backlog.
+        has_peers: False for a supervisor's only worker. With one slot, it then runs its jobs strictly in order.
         main_thread: Runs the handlers for which *needs_main* returns true.
     """
 
@@ -208,7 +208,7 @@ class Executor:
         if self._limited:
             limited = capacity.limited_room(used, sum(run.job.queue in self._limited for run in jobs.backlog))
         starts_left = sys.maxsize if self._limits is None else self._limits.starts_left - waiting
-        room = WorkerRoom(count, free, limited, starts_left, pacing)
+        room = WorkerRoom(count, free, limited, starts_left, pacing, keeps_order=self._keeps_order)
         if self._guard is not None:
             startable = max(0, capacity.slots - used - waiting)
             # The first job may take the main thread.
