@@ -92,7 +92,10 @@ def test_jobs_that_no_worker_can_decrypt(patient: Patient, service: Start, monke
     monkeypatch.setattr(encryption, "_keyring", ring)
     monkeypatch.setattr(encryption, "_is_read", True)
     db.execute("insert into supervisor.lane (queue, priority) values ('default', 0)")
+    # A new supervisor retries all postponed jobs once, which clears unknown_since. This job shows when that is over.
+    db.execute("insert into supervisor.job (kind, run_at, unknown_since) values ('t.noop', now() + '5 min', now())")
     without = service(processes=1, payload_keys=OTHER)
+    db.wait_for("select count(*)::int from supervisor.job", 0)
     supervisor.enqueue(db.connect(), "t.noop")
     db.wait_for("select count(*)::int from supervisor.job where unknown_since is not null", 1)
     without.stop()  # or it may hold the job for another try just when the doctor looks

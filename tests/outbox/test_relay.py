@@ -256,7 +256,7 @@ async def test_parts_are_shared_and_move_when_a_relay_dies(db: Database, nats: N
     """Four relays have 16 parts each; of one killed the others take over within its lease, of one stopped at once."""
     await make_stream(nats.url, name)
     shares = (
-        "select array_agg(n order by n) from (select count(*)::int as n from supervisor.outbox_part group by holder) s"
+        "select array(select count(*) from supervisor.outbox_part where holder is not null group by holder order by 1)"
     )
     relays = [role("relay", outbox_url=nats.url, outbox_lease_s=3) for _ in range(4)]
     db.wait_for(shares, [16] * 4, 20)

@@ -80,7 +80,7 @@ async def test_wake_ups_slow_no_writer_down_and_can_be_turned_off(
             # 64 parts for three: until then relays hand parts on, and tell each other of it.
             db.wait_for(
                 "select array_agg(n order by n) from (select count(*)::int as n from supervisor.outbox_part"
-                " group by holder) x",
+                " where holder is not null group by holder) x",
                 [20, 22, 22],
                 20,
             )
