@@ -49,6 +49,22 @@ def test_bulk_jobs_do_not_take_the_slots_that_held_urgent_jobs_leave_free(db, st
     assert [priority for *_, priority in starts(db, start(log_level="debug"), 16)] == [-1] * 8 + [1] * 8
 
 
+@pytest.mark.parametrize("age", ["0 s", "1 min"])
+def test_an_idle_worker_starts_the_jobs_of_one_transaction_by_priority(db, start, age):
+    """Each insert has its own notification, and the least urgent job is announced first."""
+    one, conn = start(log_level="debug", poll_every_s=600), db.connect()
+    one.wait_event("listener.listening")
+    enqueue(db, "p.empty")
+    wait_done(db, 1, 30)
+    db.wait_for("select exists (select from supervisor.waiting)", True, 30)
+    keep_sweeps_out(db)
+    insert = "insert into supervisor.job (kind, priority, run_at) values ('p.empty', %s, now() - %s::interval)"
+    with conn.transaction():
+        for priority in (3, 2, 1):
+            conn.execute(insert, [priority, age])
+    assert [priority for *_, priority in starts(db, one, 4)] == [0, 1, 2, 3]
+
+
 def test_a_single_slot_runs_jobs_in_order(db, start):
     order = [job("thread-0", 0)] * 20 + [job("thread-1", 0.07), job("thread-2", 0, 0.6), job("async-0", 0.07)]
     ids = enqueue_all(db, order * 4)

@@ -47,6 +47,18 @@ async def test_one_notice_wakes_one_worker_the_least_busy() -> None:
     made.close()
 
 
+async def test_jobs_that_are_announced_together_are_not_claimed_by_id() -> None:
+    workers = [FakeWorker() for _ in range(3)]
+    made = waker(*workers)
+    with made.together():
+        made.job("q", [Lane("q", 5)], DB_NOW - 30, 1)
+        made.job("q", [Lane("q", 0)], DB_NOW - 30, 2)
+        assert not any(worker.wakes for worker in workers)
+    sent = [(wake.job, {point.priority for point in wake.set_back}) for worker in workers for wake in worker.wakes]
+    assert sent == [(None, {0, 5})] * 2
+    made.close()
+
+
 async def test_a_notice_that_meets_no_hungry_worker_is_kept_for_the_next() -> None:
     """A job committed just while the only worker's empty claim was under way starts at once (B25)."""
     worker = FakeWorker(hungry=False)

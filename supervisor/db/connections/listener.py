@@ -101,6 +101,7 @@ class Listener:
         on_listening: Awaited each time LISTEN has become active, before the first wait. It should poll for jobs.
         on_lost: Called with the reason each time the connection is lost or cannot be opened.
         on_deaf: Called when the self-test fails. The cause is `elsewhere`, or a pooler.
+        together: Entered while several notifications that have arrived at once are delivered.
         suffix: Added to the name of the schema's channel.
         queue_at: The queue's connection string, if *conninfo* is a separate one for LISTEN.
 
@@ -119,6 +120,7 @@ class Listener:
         on_listening: Callable[[], Awaitable[None]],
         on_lost: Callable[[str], None],
         on_deaf: Callable[[], None],
+        together: Callable[[], contextlib.AbstractContextManager[None]] = contextlib.nullcontext,
         suffix: str = "",
         queue_at: str | None = None,
     ) -> None:
@@ -133,6 +135,7 @@ class Listener:
         self._on_listening = on_listening
         self._on_lost = on_lost
         self._on_deaf = on_deaf
+        self._together = together
         self.listening = False
 
     async def run(self) -> None:
@@ -198,8 +201,10 @@ class Listener:
         def readable() -> None:
             try:
                 pgconn.consume_input()
-                while (notice := pgconn.notifies()) is not None:
-                    self._deliver(notice.extra.decode())
+                notices = list(iter(pgconn.notifies, None))
+                with self._together() if len(notices) > 1 else contextlib.nullcontext():
+                    for notice in notices:
+                        self._deliver(notice.extra.decode())
             except Exception as error:
                 loop.remove_reader(descriptor)
                 if not ended.done():

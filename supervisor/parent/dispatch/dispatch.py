@@ -107,6 +107,7 @@ class Dispatch:
             on_notice=self.notifications.heard,
             on_listening=self._listening_again,
             on_lost=self._listening_lost,
+            together=self.waker.together,
         )
         fleet = workers.fleet
         fleet.on_ready.add(self._worker_ready)

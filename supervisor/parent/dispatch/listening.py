@@ -5,6 +5,7 @@ Elsewhere: the connection (db/connections/listener.py); what a notification mean
 
 import time
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from typing import Final
 
 from supervisor.db.connections.listener import CORRECT_THE_ADDRESS, Listener
@@ -27,6 +28,7 @@ class ListenStatus:
         on_notice: Called with the text of each notification.
         on_listening: Called each time LISTEN is active again. Notifications may have been missed until then.
         on_lost: Called when LISTEN is lost.
+        together: As for `Listener`.
     """
 
     def __init__(
@@ -38,6 +40,7 @@ class ListenStatus:
         on_notice: Callable[[str], None],
         on_listening: Callable[[], None],
         on_lost: Callable[[], None] = lambda: None,
+        together: Callable[[], AbstractContextManager[None]] = nullcontext,
         now: Callable[[], float] = time.monotonic,
     ) -> None:
         self._settings = settings
@@ -56,6 +59,7 @@ class ListenStatus:
             on_listening=self._hears,
             on_lost=self._lost,
             on_deaf=self._deaf,
+            together=together,
             queue_at=url,
         )
 

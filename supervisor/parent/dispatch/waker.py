@@ -22,8 +22,10 @@ import heapq
 import random
 import time
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from functools import reduce
 from typing import Final, Protocol
 from weakref import WeakSet
 
@@ -74,6 +76,7 @@ class Waker:
         self._clock = clock
         self._blocked: asyncio.TimerHandle | None = None
         self._unserved: Wake | None = None
+        self._collected: list[Wake] | None = None
         self._paced: WeakSet[Wakeable] = WeakSet()
         self._left_over = False  # whether a paced worker has left jobs that no other worker was woken for
         self._behind = Wake()  # the latest wake with set-backs
@@ -100,7 +103,26 @@ class Waker:
         if due_in < -_LATE_COMMIT_S:
             at_us = int(at * 1e6) - 1
             set_back = tuple(SetBack(lane.queue, lane.priority, at_us) for lane in lanes)
-        self.wake(Wake(queue, set_back, job=name), "notice")
+        if self._collected is None:
+            self.wake(Wake(queue, set_back, job=name), "notice")
+        else:
+            self._collected.append(Wake(queue, set_back, job=name))
+
+    @contextmanager
+    def together(self) -> Iterator[None]:
+        """Wake workers only once all jobs of the block are known, such as those of one transaction.
+
+        A worker that knew only the first job would claim it, even if a later one is more urgent.
+        """
+        self._collected = wakes = list[Wake]()
+        try:
+            yield
+        finally:
+            self._collected = None
+            if wakes:
+                for_all = reduce(_both, wakes)
+                for _ in wakes:
+                    self.wake(for_all, "notice")
 
     def due_in(self, seconds: float) -> None:
         """Schedule a wake for a job that is due in *seconds*."""
