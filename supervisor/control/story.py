@@ -343,6 +343,8 @@ def _end(row: Mapping[str, Any]) -> Iterator[Step]:
         sentence = _DEAD.get(reason, "dead: {reason}")
         if reason == "crashes" and not row["max_crashes"]:
             sentence = "dead: a worker that may have been running it crashed, and max_crashes=0 allows no restart"
+        elif reason == "attempts" and row["max_attempts"] == 1:
+            sentence = "dead: its only attempt failed"
         yield Step(at, "dead", sentence.format_map(row))
 
 

@@ -30,7 +30,7 @@ ACTIVITIES: Final = {
     "failed": "in runs that did not succeed",
     "run": "running",
     "queue": "waiting in its queue",
-    "held": "scheduled or blocked",
+    "held": "scheduled, blocked or queued",  # after a failed run, the first due time is not known
     "before": "before its first step",
     "unknown": "not recorded",
 }

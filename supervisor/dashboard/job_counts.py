@@ -3,7 +3,7 @@
 Always true: a count that stopped early ends in "+", or is "?" if it had found nothing by then.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -25,6 +25,12 @@ _ENDED_EVERY_S: Final = 10.0
 _COSTLY_EVERY_S: Final = 15.0
 _COSTLY_ROWS: Final = 5_000
 _WAIT_S: Final = 1.0  # if a day of the history is locked, the list does not wait for its count
+
+
+def are_zero(counts: Mapping[str, str], statuses: Collection[str]) -> bool:
+    """Whether *counts* say that no job has one of *statuses*."""
+    not_due = ("scheduled", "waiting") if "queued" in statuses else ()
+    return all(counts.get(status) in ("0", "0 due") for status in (*statuses, *not_due))
 
 
 async def of_matches(

@@ -112,6 +112,7 @@ async def reminder(job: AsyncJob, uncaught: str = "") -> None:
         "signal": lambda: job.wait_for("approval", timeout=0.05),
         "message": lambda: job.receive("reply", timeout=0.05),
         "block": block,
+        "step": lambda: job.step("call", work, 60, timeout=0.05),
     }
     for wait in waits.values():
         with suppress(TimeoutError):

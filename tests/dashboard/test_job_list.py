@@ -77,6 +77,16 @@ def test_counts_are_exact_or_marked_and_scan_no_table(db):
         assert conn.execute(OWN_SCANS).fetchall() == before
 
 
+def test_a_list_of_several_pages_offers_no_command_for_a_status_without_jobs(db, dashboard):
+    enqueue(db, "later", count=60, delay=3600)
+    page = dashboard()
+
+    def offered():
+        return re.findall(r'/jobs/all\?order=(\w+)[^"]*"(?! hidden)', page.get("/jobs?kind=later").text)
+
+    wait_until(lambda: offered() == ["cancel", "reschedule", "delete"], 30)
+
+
 def test_commands_appear_for_the_jobs_that_they_apply_to_even_without_scripts(db, dashboard, browser):
     (died, _), worker = dead(db, "k"), Holder(db)
     [holds] = enqueue(db, "k", ordering_key="o", on_dead="hold", max_attempts=1)

@@ -124,12 +124,13 @@ def test_a_saga_with_branches_is_one_picture(db, service, dashboard, browser):
 def test_only_a_timeout_that_the_workflow_did_not_catch_is_a_failure(db, service, dashboard):
     conn, page = db.connect(), dashboard()
     service(handlers="tests.dashboard.story_handlers", processes=1)
-    failures = {"": [], "signal": ["failed"], "message": ["failed"], "block": ["failed"], "another error": []}
+    failures = {"": [], "another error": []} | {name: ["failed"] for name in ("signal", "message", "block", "step")}
     ids = {name: enqueue(conn, "reminder", {"uncaught": name}, max_attempts=1).id for name in failures}
     db.wait_for("select count(*) from supervisor.jobs where finished_at is not null", len(ids), 60)
 
     for name, job_id in ids.items():
         text = page.get(f"/jobs/{job_id}").text
-        assert re.findall(r'class="status \w+">(timed out|failed)<', text) == ["timed out"] * 3 + failures[name], name
+        assert re.findall(r'class="status \w+">(timed out|failed)<', text) == ["timed out"] * 4 + failures[name], name
+        assert not re.search(r" selected>[^<]*timed out", text), "a retry would begin at a caught timeout"
         assert text.index('id="payload"') < text.index('id="steps"') < text.index('id="timeline"')
         assert page.json(f"/jobs/{job_id}")["steps"][0]["state"] == "failed"

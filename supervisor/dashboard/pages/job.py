@@ -27,7 +27,7 @@ from supervisor.db.queries import dashboard as dashboard_sql
 from supervisor.db.queries import gates as gates_sql
 from supervisor.db.queries import operator as operator_sql
 from supervisor.db.schema.constants import TIMER_STEP
-from supervisor.errors import SupervisorError
+from supervisor.errors import StepTimeout, SupervisorError
 from supervisor.features.forecast import queries as forecast_sql
 from supervisor.features.forecast.estimate import words
 from supervisor.features.job_logs import queries as logs_sql
@@ -110,13 +110,15 @@ def _skipped(row: Mapping[str, Any], steps: list[dict[str, Any]]) -> str | None:
     return next((one.removeprefix(SKIPPED_PREFIX).strip() for one in notes if one.startswith(SKIPPED_PREFIX)), None)
 
 
-def _fatal_timeout(row: Mapping[str, Any], steps: list[HandlerStep]) -> HandlerStep | None:
-    """The wait whose timeout has made the job fail, if any. The workflow has caught all other timeouts."""
-    kind = row["reason"]
-    if row["status"] != "done" and (row["last_error"] or "").startswith("TimeoutError"):
-        kind = "sleep"  # the timer of a block
+def _caught_timeouts(row: Mapping[str, Any], steps: list[HandlerStep]) -> list[HandlerStep]:
+    """The waits and steps that have timed out without making the job fail."""
+    error = "" if row["status"] == "done" else row["last_error"] or ""
+    kind = "sleep" if error.startswith("TimeoutError") else row["reason"]  # a sleep is the timer of a block
     waits = [step for step in steps if step.timed_out and step.kind == kind]
-    return max(waits, key=lambda step: step.ended_at or row["created_at"], default=None)
+    fatal = max(waits, key=lambda step: step.ended_at or row["created_at"], default=None)
+    slow = [step for step in steps if step.state == "failed" and step.text.startswith(f"{StepTimeout.__name__}:")]
+    caught = [step for step in slow if step.text.partition("\n")[0] not in error]
+    return caught + [step for step in steps if step.timed_out and step is not fatal]
 
 
 async def refused(answers: SharedAnswers, job_id: int, fields: Mapping[str, str], refusal: RequestRefused) -> Page:
@@ -170,7 +172,8 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
     needs_answer = any(step.state == "no value" or row["reason"] == "in_doubt" for step in asking)
     handled = row["reason"] == "handled"
     starts = retry.starts(steps)
-    failed = [step for step in starts if step.state != "done"]
+    caught = _caught_timeouts(row, steps)
+    failed = [step for step in starts if step.state != "done" and step not in caught]
     return Page(
         "job.html",
         f"Job {job_id}",
@@ -198,7 +201,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "most_runs": logs_sql.MOST_RUNS,
             "events": of_runs,
             "chart": chart,
-            "fatal_timeout": _fatal_timeout(row, steps),
+            "caught_timeouts": caught,
             "follower": job.follower,
             "failing": _failing(chart, names.get(row["follow_up"])),
             "skipped": _skipped(row, found),

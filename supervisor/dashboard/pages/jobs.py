@@ -104,7 +104,7 @@ async def page(answers: SharedAnswers, params: Mapping[str, str], *, data_only: 
         "most_running": MOST_RUNNING,
         "most_chars": _MOST_CHARS,
     }
-    return Page("jobs.html", "Jobs", data, hints | await _commands(answers, asked, found), refresh_s=refresh_s)
+    return Page("jobs.html", "Jobs", data, hints | await _commands(answers, asked, found, totals), refresh_s=refresh_s)
 
 
 async def _suggested(answers: SharedAnswers, found: paging.JobPage) -> dict[str, list[str]]:
@@ -114,7 +114,9 @@ async def _suggested(answers: SharedAnswers, found: paging.JobPage) -> dict[str,
     return known | {name: sorted(values.union(known[name])) for name, values in listed.items()}
 
 
-async def _commands(answers: SharedAnswers, asked: Asked, found: paging.JobPage) -> dict[str, object]:
+async def _commands(
+    answers: SharedAnswers, asked: Asked, found: paging.JobPage, totals: Mapping[str, str]
+) -> dict[str, object]:
     """The template's values that say which commands apply to the filter, and which to each job."""
     commands = {}
     for order, kind in JOB_COMMANDS.items():
@@ -145,7 +147,11 @@ async def _commands(answers: SharedAnswers, asked: Asked, found: paging.JobPage)
         ]
         for row in found.rows
     }
-    useless = set(for_all).difference(*fitting.values()) if found.is_complete else ()
+    useless = {
+        order
+        for order in set(for_all).difference(*fitting.values())
+        if found.is_complete or job_counts.are_zero(totals, for_all[order].statuses)
+    }
     return {"commands": commands, "for_all": for_all, "hopeless": hopeless, "fitting": fitting, "useless": useless}
 
 
