@@ -2,11 +2,12 @@
 
 A database outage is logged when it begins, once a minute while it lasts, and when it ends. The health endpoint shows it
 until any work succeeds again. Each failed iteration is counted under its task's name. A bug in our own code is logged
-with its traceback.
+with its traceback. A timeout is a warning at first, because the next iteration usually succeeds.
 """
 
 import asyncio
 import random
+import time
 from collections.abc import Awaitable, Callable
 
 from supervisor.db.connections.link import LOGIN_REFUSED, DatabaseError, first_line
@@ -17,6 +18,8 @@ from supervisor.runtime.log import LogThrottle, Outage, get_logger
 from supervisor.runtime.pauses import wait_at_most
 
 _LEAST_PAUSE_S = 0.02
+_TIMEOUTS = ("57014", "55P03")  # of a statement, and of a wait for a lock
+_ERROR_AFTER_S = 30.0
 
 log = get_logger("parent")
 
@@ -24,10 +27,12 @@ log = get_logger("parent")
 class Periodic:
     """Runs periodic work, and tracks whether the database is reachable."""
 
-    def __init__(self, health: HealthState) -> None:
+    def __init__(self, health: HealthState, *, now: Callable[[], float] = time.monotonic) -> None:
+        self._now = now
         self._health = health
-        self._repeats = LogThrottle()
+        self._repeats = LogThrottle(now=now)
         self._outage = Outage()
+        self._refused_since: dict[str, float] = {}
         self.unreachable = ""
         """Why the database cannot be reached, with the host; empty if it can."""
 
@@ -42,13 +47,17 @@ class Periodic:
             errors.inc()
         except DatabaseError as error:
             errors.inc()
-            self._repeats.tell(log.error, f"{where}.refused", reason=f"{error.sqlstate}: {first_line(error)}")
+            now = self._now()
+            is_recent = now < self._refused_since.setdefault(where, now) + _ERROR_AFTER_S
+            method = log.warning if is_recent and error.sqlstate in _TIMEOUTS else log.error
+            self._repeats.tell(method, f"{where}.refused", reason=f"{error.sqlstate}: {first_line(error)}")
         except Exception as error:
             errors.inc()
             held = self._repeats.allow(where)
             if held is not None:
                 log.error(f"{where}.failed", error=repr(error), exc_info=error)
         else:
+            self._refused_since.pop(where, None)
             self.database_answers()
             return True
         return False

@@ -2,6 +2,9 @@
 
 import asyncio
 import time
+from unittest.mock import AsyncMock, Mock
+
+from psycopg.errors import InsufficientPrivilege, QueryCanceled
 
 from supervisor.parent.health import HealthState
 from supervisor.parent.periodic import Periodic
@@ -26,3 +29,13 @@ async def test_work_that_is_wanted_soon_does_not_wait_for_its_turn() -> None:
         await asyncio.sleep(0)
     assert len(done) <= 3, "however often it is wanted, it leaves a pause"
     every.cancel()
+
+
+async def test_a_timeout_is_an_error_only_if_it_persists(monkeypatch):
+    monkeypatch.setattr("supervisor.parent.periodic.log", log := Mock())
+    periodic = Periodic(HealthState(), now=(clock := Mock()))
+    errors = {0: QueryCanceled, 5: QueryCanceled, 40: QueryCanceled, 45: None, 50: QueryCanceled}
+    for at, error in (errors | {55: InsufficientPrivilege}).items():
+        clock.return_value = at
+        await periodic.run(AsyncMock(side_effect=error), "retention")
+    assert [level for level, *_ in log.method_calls] == ["warning", "warning", "error", "warning", "error"]
