@@ -55,6 +55,7 @@ select d.id, d.kind, d.crashes, d.max_crashes, c.entry ->> 'claims' as token, c.
        join chaos_lease l on l.session = mine.session and l.job_id <> mine.job_id
        join chaos_run r on r.job_id = l.job_id and r.token = l.token and r.note = 'begin'
       where r.at < (c.entry ->> 'at')::timestamptz
+        and not exists (select from chaos_lease n where n.job_id = l.job_id and n.token = l.token and n.turn > l.turn)
         and not exists (select from chaos_run e where e.job_id = r.job_id and e.token = r.token and e.note <> 'begin'
                            and e.at < (c.entry ->> 'at')::timestamptz)
         and not exists (select from chaos_exact x where x.job_id = r.job_id and x.token = r.token)

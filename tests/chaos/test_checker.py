@@ -130,14 +130,14 @@ def test_a_real_run_that_moved_and_lost_its_lease_later_breaks_no_promise(
     assert verdict.doubled == []
 
 
-@pytest.mark.parametrize("beside", ["runs", "end", "left", "apart"])
+@pytest.mark.parametrize("beside", ["runs", "end", "left", "apart", "handed over"])
 def test_a_job_is_dead_for_crashes_only_if_it_ran_alone(told: Database, beside: str) -> None:
     """Another job of the same worker was running, had ended, or had failed when the worker died.
 
-    With "apart", it ran in the worker that had handed the job over.
+    With "apart", it ran in the worker that had handed the job over. With "handed over", it ran in an extra worker.
     """
     ran(told, 1, [7, 8] if beside == "apart" else [7], 1.0, None)
-    ran(told, 1, [7], 1.5, None, job=2)
+    ran(told, 1, [7, 8] if beside == "handed over" else [7], 1.5, None, job=2)
     if beside in ("end", "left"):
         told.execute(
             "insert into chaos_run (job_id, token, attempt, pid, note, at) values (2, 1, 1, 1, %s, current_date)",
