@@ -84,7 +84,7 @@ class Skipping:
                 most=room,
                 most_rows=_ROWS,
                 free=free,
-                soon_s=2 * RECENT_S,  # a busy worker may take a while to search again, and then to claim
+                soon_s=5 * RECENT_S,  # next to computing jobs, a search and a claim can take seconds
             )
         )
         fronts = [front for front in fronts if front.lane not in self._fruitless]

@@ -251,6 +251,9 @@ class Executor:
             return
         for run in runs[:admitted]:
             run.admitted = True
+        if admitted > 1 and self.pacer.interpreter.is_busy:
+            known = filter(None, (self._handlers.get(job.kind) for job in jobs[:admitted]))
+            self.calls.threads.prepare(sum(not (one.is_async or one.batch) for one in known))
         if limited:
             guarded = () if self._guard is None else self._guard.kinds
             urgent = [run for run in runs if run.job.queue in limited or run.job.kind in guarded]

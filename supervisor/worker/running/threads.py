@@ -15,6 +15,7 @@ import asyncio
 import threading
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from queue import Empty, SimpleQueue  # by name: gevent may replace them in their module later
 from typing import Any
 
@@ -56,8 +57,16 @@ class Threads:
         Raises:
             NoThread: There is none, and the system does not allow another.
         """
-        if self._busy < self._count:
-            return
+        if self._busy >= self._count:
+            self._add()
+
+    def prepare(self, calls: int) -> None:
+        """Start the threads for so many *calls* first, because each call that computes slows the next start down."""
+        with suppress(NoThread):  # `reserve` raises it for the call that gets no thread
+            while self._busy + calls > self._count:
+                self._add()
+
+    def _add(self) -> None:
         thread = threading.Thread(target=self._serve, name=f"job-{self._count}", daemon=True)
         try:
             thread.start()
