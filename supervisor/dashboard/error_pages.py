@@ -12,6 +12,7 @@ from typing import Any
 from starlette.exceptions import HTTPException
 
 from supervisor.dashboard.render import Page
+from supervisor.db.connections.link import TIMEOUTS
 from supervisor.db.queries.operator import StatementRefused
 from supervisor.errors import DatabaseUnavailable, SchemaMissing, SettingsInvalid, SupervisorError
 from supervisor.runtime.secrets import mask
@@ -37,7 +38,7 @@ def problem(error: Exception) -> Page:
     if isinstance(error, DatabaseUnavailable):
         done = " The last command may have taken effect: check before you repeat it." if error.unsure else ""
         return _page(503, "The database does not answer", mask(error.reason) + "." + done, wait=True)
-    if isinstance(error, StatementRefused) and error.sqlstate in ("57014", "55P03"):
+    if isinstance(error, StatementRefused) and error.sqlstate in TIMEOUTS:
         text = "The query took longer than a page allows, and was cancelled. Use a narrower filter, or try again."
         return _page(503, "That took too long", text, wait=True)
     if isinstance(error, StatementRefused) and error.sqlstate == "25006":

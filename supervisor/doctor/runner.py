@@ -12,7 +12,7 @@ from enum import Enum
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from supervisor.db.connections.link import DatabaseError, answered, first_line
+from supervisor.db.connections.link import TIMEOUTS, DatabaseError, answered, first_line
 from supervisor.db.queries.doctor import Asker
 from supervisor.db.queries.worker import Connection
 from supervisor.doctor.checks import (
@@ -186,7 +186,7 @@ def _refused(error: DatabaseError) -> Verdict:
             f"could not be checked: {reason}",
             "run the doctor as a role with that privilege, such as the owner of the schema",
         )
-    if error.sqlstate in ("57014", "55P03"):
+    if error.sqlstate in TIMEOUTS:
         return warning(
             f"could not be checked in time: {reason}",
             "find out what keeps the server busy; another session may be holding a lock",

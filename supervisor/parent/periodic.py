@@ -10,7 +10,7 @@ import random
 import time
 from collections.abc import Awaitable, Callable
 
-from supervisor.db.connections.link import LOGIN_REFUSED, DatabaseError, first_line
+from supervisor.db.connections.link import LOGIN_REFUSED, TIMEOUTS, DatabaseError, first_line
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import metrics
 from supervisor.parent.health import Degraded, HealthState
@@ -18,7 +18,6 @@ from supervisor.runtime.log import LogThrottle, Outage, get_logger
 from supervisor.runtime.pauses import wait_at_most
 
 _LEAST_PAUSE_S = 0.02
-_TIMEOUTS = ("57014", "55P03")  # of a statement, and of a wait for a lock
 _ERROR_AFTER_S = 30.0
 
 log = get_logger("parent")
@@ -49,7 +48,7 @@ class Periodic:
             errors.inc()
             now = self._now()
             is_recent = now < self._refused_since.setdefault(where, now) + _ERROR_AFTER_S
-            method = log.warning if is_recent and error.sqlstate in _TIMEOUTS else log.error
+            method = log.warning if is_recent and error.sqlstate in TIMEOUTS else log.error
             self._repeats.tell(method, f"{where}.refused", reason=f"{error.sqlstate}: {first_line(error)}")
         except Exception as error:
             errors.inc()

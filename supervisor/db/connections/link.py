@@ -44,9 +44,10 @@ T = TypeVar("T")
 DatabaseError = psycopg.Error
 """The error for a statement that the server rejects, for layers that do not import the driver."""
 
+TIMEOUTS: Final = frozenset({"55P03", "57014"})  # of a wait for a lock, and of a statement
 # After these errors the statement has been rolled back and may be retried: serialization failure, deadlock, lock not
 # available, and statement timeout.
-RETRYABLE: Final = frozenset({"40001", "40P01", "55P03", "57014"})
+RETRYABLE: Final = TIMEOUTS | {"40001", "40P01"}
 # The server is up but unusable: it is read-only (a standby), starting, shutting down, or out of connections.
 _WRONG_SERVER: Final = frozenset({"25006", "57P03", "57P01", "57P02", "53300"})
 IDLE_MS: Final = 10_000
