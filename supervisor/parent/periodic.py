@@ -2,7 +2,7 @@
 
 A database outage is logged when it begins, once a minute while it lasts, and when it ends. The health endpoint shows it
 until any work succeeds again. Each failed iteration is counted under its task's name. A bug in our own code is logged
-with its traceback. A timeout is a warning at first, because the next iteration usually succeeds.
+with its traceback. A timeout is only a warning unless it recurs, because the next iteration usually succeeds.
 """
 
 import asyncio
@@ -19,6 +19,7 @@ from supervisor.runtime.pauses import wait_at_most
 
 _LEAST_PAUSE_S = 0.02
 _ERROR_AFTER_S = 30.0
+_FORGET_AFTER_S = 7200.0  # longer than the interval of hourly work
 
 log = get_logger("parent")
 
@@ -31,7 +32,7 @@ class Periodic:
         self._health = health
         self._repeats = LogThrottle(now=now)
         self._outage = Outage()
-        self._refused_since: dict[str, float] = {}
+        self._timeouts: dict[str, tuple[float, float]] = {}  # the first and the latest of each task
         self.unreachable = ""
         """Why the database cannot be reached, with the host; empty if it can."""
 
@@ -46,9 +47,7 @@ class Periodic:
             errors.inc()
         except DatabaseError as error:
             errors.inc()
-            now = self._now()
-            is_recent = now < self._refused_since.setdefault(where, now) + _ERROR_AFTER_S
-            method = log.warning if is_recent and error.sqlstate in TIMEOUTS else log.error
+            method = log.warning if error.sqlstate in TIMEOUTS and not self._timeout_recurs(where) else log.error
             self._repeats.tell(method, f"{where}.refused", reason=f"{error.sqlstate}: {first_line(error)}")
         except Exception as error:
             errors.inc()
@@ -56,10 +55,18 @@ class Periodic:
             if held is not None:
                 log.error(f"{where}.failed", error=repr(error), exc_info=error)
         else:
-            self._refused_since.pop(where, None)
             self.database_answers()
             return True
         return False
+
+    def _timeout_recurs(self, where: str) -> bool:
+        """Record a timeout. Successes in between do not count, because one task can send several different queries."""
+        now = self._now()
+        first, latest = self._timeouts.get(where, (now, now))
+        if now > latest + _FORGET_AFTER_S:
+            first = now
+        self._timeouts[where] = first, now
+        return now >= first + _ERROR_AFTER_S
 
     async def every(
         self,

@@ -31,11 +31,11 @@ async def test_work_that_is_wanted_soon_does_not_wait_for_its_turn() -> None:
     every.cancel()
 
 
-async def test_a_timeout_is_an_error_only_if_it_persists(monkeypatch):
+async def test_a_timeout_is_an_error_only_if_it_recurs(monkeypatch):
     monkeypatch.setattr("supervisor.parent.periodic.log", log := Mock())
     periodic = Periodic(HealthState(), now=(clock := Mock()))
-    errors = {0: QueryCanceled, 5: QueryCanceled, 40: QueryCanceled, 45: None, 50: QueryCanceled}
-    for at, error in (errors | {55: InsufficientPrivilege}).items():
+    errors = {0: QueryCanceled, 5: QueryCanceled, 40: QueryCanceled, 45: None, 100: QueryCanceled, 9000: QueryCanceled}
+    for at, error in (errors | {9005: InsufficientPrivilege}).items():
         clock.return_value = at
         await periodic.run(AsyncMock(side_effect=error), "retention")
-    assert [level for level, *_ in log.method_calls] == ["warning", "warning", "error", "warning", "error"]
+    assert [level for level, *_ in log.method_calls] == ["warning", "warning", "error", "error", "warning", "error"]
