@@ -44,6 +44,12 @@ async def of_matches(
     return {status: _text(status, counted, wanted, listed) for status, counted in counts.items()}
 
 
+async def may_match(answers: SharedAnswers, wanted: Selection) -> bool:
+    """False if one short search per status is enough to tell that no job matches *wanted*."""
+    counts = await _counted(answers, wanted, list(wanted.statuses), patience_s=0)
+    return any(one.total or one.more for one in counts.values())
+
+
 async def _counted(
     answers: SharedAnswers, wanted: Selection, statuses: list[str], patience_s: float
 ) -> dict[str, paging.Counted]:

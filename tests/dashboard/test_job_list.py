@@ -87,6 +87,23 @@ def test_a_list_of_several_pages_offers_no_command_for_a_status_without_jobs(db,
     wait_until(lambda: offered() == ["cancel", "reschedule", "delete"], 30)
 
 
+def test_a_list_of_several_pages_offers_release_only_if_one_of_its_jobs_holds_a_key(db, dashboard):
+    worker = Holder(db)
+    enqueue(db, "ordered", ordering_key="o", on_dead="hold", max_attempts=1)
+    enqueue(db, "plain", max_attempts=1)
+    look(worker.conn)
+    worker.settle(worker.claim(2).jobs, "failed", error="ValueError")
+    page = dashboard()
+
+    def offered(kind):
+        return re.findall(r'/jobs/all\?order=(retry|release)[^"]*"(?! hidden)', page.get(f"/jobs?kind={kind}").text)
+
+    for kind in ("ordered", "plain"):
+        enqueue(db, kind, count=60, delay=3600)
+    wait_until(lambda: offered("plain") == ["retry"], 30)
+    assert offered("ordered") == ["retry", "release"]
+
+
 def test_commands_appear_for_the_jobs_that_they_apply_to_even_without_scripts(db, dashboard, browser):
     (died, _), worker = dead(db, "k"), Holder(db)
     [holds] = enqueue(db, "k", ordering_key="o", on_dead="hold", max_attempts=1)

@@ -150,7 +150,9 @@ async def _commands(
     useless = {
         order
         for order in set(for_all).difference(*fitting.values())
-        if found.is_complete or job_counts.are_zero(totals, for_all[order].statuses)
+        if found.is_complete
+        or job_counts.are_zero(totals, for_all[order].statuses)
+        or (order == "release" and not await job_counts.may_match(answers, asked.selection(for_all[order].select)))
     }
     return {"commands": commands, "for_all": for_all, "hopeless": hopeless, "fitting": fitting, "useless": useless}
 
