@@ -63,7 +63,10 @@ class Backend(BaseTaskBackend):
         try:
             super().validate_task(task)
         except InvalidTask as error:
-            raise backport.error(InvalidTask, *error.args) from None
+            message = str(error)
+            if self.queues and task.queue_name not in self.queues:
+                message += f" Add {task.queue_name!r} to the setting TASKS[{self.alias!r}]['QUEUES']."
+            raise backport.error(InvalidTask, message) from None
         try:
             NewJob(task.module_path, **job_options(self._job(task)))
         except InvalidJob as error:

@@ -157,6 +157,15 @@ def test_what_cannot_be_stored_is_refused_and_the_transaction_goes_on(django_con
     assert shop.value("select count(*) from supervisor.job") == 1
 
 
+def test_the_error_for_an_unlisted_queue_names_the_setting(site):
+    remedy = r"is not valid for backend\. Add 'mail' to the setting TASKS\['default'\]\['QUEUES'\]"
+    with (
+        override_settings(TASKS={"default": {"BACKEND": "supervisor.django.Backend"}}),
+        pytest.raises(interface.InvalidTask, match=remedy),
+    ):
+        task(queue_name="mail")(plain)
+
+
 def test_system_checks_name_the_cause_and_the_remedy(site: Any) -> None:
     call_command("check", databases=["default"])
     backend = {"BACKEND": "supervisor.django.Backend", "QUEUES": []}
