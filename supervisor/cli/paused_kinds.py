@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
-from supervisor.cli.options import DryRun, Json, user_name
+from supervisor.cli.options import By, DryRun, Json, user_name
 
 KindArgument = Annotated[str, typer.Argument(metavar="KIND", help="The exact name of the kind.", show_default=False)]
 
@@ -31,10 +31,7 @@ def paused(db: DatabaseOptions, as_json: Json = False) -> None:
 def pause(
     db: DatabaseOptions,
     kind: KindArgument,
-    by: Annotated[
-        str | None,
-        typer.Option(metavar="WHO", help="Name to record as the author (default: your user name).", show_default=False),
-    ] = None,
+    by: By = None,
     dry_run: DryRun = False,
     as_json: Json = False,
 ) -> None:
