@@ -22,7 +22,7 @@ SUPERVISOR_DATABASE_URL=postgresql://app@db/shop SUPERVISOR_PROCESSES=4 supervis
 * To read a secret from a file, set one of these variables to the file's path:
 {_FILES}
 * If a setting is invalid, the supervisor does not start, and prints one line for each problem.
-* `--env-file .env` reads variables [from a file](command-reference.md#load-settings-from-a-env-file).
+* `--env-file .env` reads variables [from a file](settings-reference.md#load-settings-from-a-env-file).
 
 <!-- `make docs` writes this page. Do not edit it. -->"""
 
