@@ -3,6 +3,7 @@
 The outbox is divided into 64 parts by key. One relay at a time leads a part: only that relay sends its events.
 
     `lead_parts`, three times per lease --------> parts are gained, lost, or retired if they exceed the fair share
+    another relay's lease expires --------------> `lead_parts` at once, to take over its parts
     a retired part has no event in flight ------> `give_parts`: another relay can take it at once
     the lease was not renewed in time ----------> this relay gives up all parts, before another relay may take them
     a lost part still has an event in flight ---> the relay leads it again only after that event's answer is stored
@@ -17,6 +18,7 @@ Elsewhere: the statements (outbox/sql/relay.sql); what a leading relay does (rel
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import platform
 import random
@@ -36,6 +38,8 @@ from supervisor.settings import Settings
 
 _SAFETY: Final = 0.85
 """A relay that cannot renew its lease gives up its parts after this share of the lease."""
+_WITHOUT_PARTS_S: Final = 0.25
+"""A relay without parts gets no row that says when a lease expires, so it asks at this interval."""
 
 log = get_logger("relay")
 
@@ -71,6 +75,7 @@ class Leadership:
         self._unsent = unsent
         self._detail = detail
         self._until = 0.0
+        self._next_expiry = math.inf
         self._renew_now = asyncio.Event()
         self._repeats = LogThrottle()
         self._waits_for_answers = False
@@ -91,6 +96,7 @@ class Leadership:
         every = self._settings.outbox_lease_s / 3
         while True:
             self._renew_now.clear()
+            self._next_expiry = math.inf
             try:
                 await self.renew()
             except (DatabaseUnavailable, DatabaseError) as error:
@@ -108,7 +114,7 @@ class Leadership:
                 pause = min(every, 0.05)
             else:
                 pause = every * random.uniform(0.8, 1.0) if self.holds else min(every, 0.5)
-            await wait_at_most(self._renew_now, pause)
+            await wait_at_most(self._renew_now, min(pause, max(0.0, self._next_expiry - time.monotonic())))
 
     async def renew(self) -> None:
         """Renew the lease, and take over the parts that this relay leads now. Raises the errors of Link.call."""
@@ -130,6 +136,7 @@ class Leadership:
             )
         )
         self._until = asked_at + settings.outbox_lease_s * _SAFETY
+        self._next_expiry = time.monotonic() + (led[0].next_expiry_s if led else _WITHOUT_PARTS_S)
         tokens = {lead.part: lead.token for lead in led}
         lost = [number for number, part in self._buffer.parts.items() if tokens.get(number) != part.token]
         for number in lost:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 import nats as nats_client
+import pytest
 
 from supervisor import NewEvent, publish, publish_many
 from tests.support.brokers import Nats
@@ -270,6 +271,20 @@ async def test_parts_are_shared_and_move_when_a_relay_dies(db: Database, nats: N
     publish_many(db.connect(), [NewEvent(f"{name}.a", {"n": n}) for n in range(128)])
     db.wait_for("select count(*)::int from supervisor.outbox", 0)
     assert await count(nats.url, name) == 128
+
+
+@pytest.mark.parametrize("parts_of_the_dead", [32, 64])
+def test_parts_move_when_their_lease_expires_and_not_at_the_next_renewal(db, nats, role, parts_of_the_dead):
+    db.execute("select supervisor.lead_parts(1, 'dead', 'h', 1, 'v', 'b', 'leading', false, '{}', 600)")
+    db.execute("update supervisor.outbox_part set holder = null where part >= %s", [parts_of_the_dead])
+    role("relay", outbox_url=nats.url, outbox_lease_s=300)
+    db.wait_for("select count(*) from supervisor.relay", 2, 30)
+
+    db.execute("update supervisor.relay set expires_at = clock_timestamp() + interval '3 s' where id = 1")
+    # A real lease never becomes shorter, so make the relay look again.
+    renewed = "select max(expires_at) > %s from supervisor.relay, pg_notify('supervisor.outbox', 'parts')"
+    db.wait_for(renewed, True, 30, [db.value("select clock_timestamp() + interval '300 s'")])
+    db.wait_for("select count(*) from supervisor.outbox_part where holder <> 1", 64, 30)
 
 
 def test_a_relay_that_is_stopped_for_long_changes_nothing_afterwards(

@@ -2,7 +2,6 @@
 
 import asyncio
 import time
-from types import SimpleNamespace
 
 import pytest
 
@@ -149,7 +148,7 @@ class Lead:
 
     async def lead_parts(self, conn, schema, **_):
         await asyncio.sleep(self.reply_s)
-        return [SimpleNamespace(part=part, token=token, low=7, share=self.share) for part, token in self.tokens.items()]
+        return [relay_sql.Lead(part, token, 7, self.share, LEASE_S) for part, token in self.tokens.items()]
 
     async def held_keys(self, conn, schema, *, parts):
         return self.parked

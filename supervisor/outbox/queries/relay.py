@@ -23,12 +23,14 @@ class Lead(NamedTuple):
     """One part that a relay leads.
 
     `low` is the id from which the relay begins to read. `share` is how many parts the relay should lead in all.
+    In `next_expiry_s`, the next lease of a relay expires unless it is renewed.
     """
 
     part: int
     token: int
     low: int
     share: int
+    next_expiry_s: float
 
 
 @dataclass(frozen=True, slots=True)
