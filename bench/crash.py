@@ -1,9 +1,11 @@
 """How soon the jobs of a killed worker are queued again, and how soon a new worker replaces it.
 
-Under a steady load, the bench kills one worker after another with SIGKILL. It then polls the database until (a) no job
+Under a steady load, the bench kills a fully occupied worker with SIGKILL. It then polls the database until (a) no job
 is leased to the dead worker, and (b) its replacement holds a job. Both times include the commits, so any other client
 would see the same. Polling adds up to two milliseconds. The baseline is the length of the lease: the jobs would wait
 that long if the supervisor did not notice the death.
+
+Each kill has a new database and supervisor, because a crash moves the kind into quarantine.
 """
 
 import argparse
@@ -51,18 +53,18 @@ def run(options: argparse.Namespace, say: Say) -> Report:
         say(machine.written(found))
         if found["load_1min"] > 0.25 * found["cores"]:
             say("other processes are loading this machine: the figures will be high")
-        url = server.create("crash")
-        # With the default budget, workers that die this often would be restarted only after a pause.
-        service = BenchService(url, **settings, restart_budget=10_000, retry_base_s=0.05)
-        with psycopg.connect(url, autocommit=True) as conn, service:
-            rounds = [_kill(conn, service, options.processes) for _ in range(options.kills)]
+        rounds = []
+        for number in range(options.kills):
+            url = server.create(f"crash{number}")
+            with psycopg.connect(url, autocommit=True) as conn, BenchService(url, **settings) as service:
+                rounds.append(_kill(conn, service, options.processes, options.concurrency))
     return _report(rounds, settings, found, shown, say)
 
 
-def _kill(conn: psycopg.Connection[Any], service: BenchService, processes: int) -> dict[str, float]:
+def _kill(conn: psycopg.Connection[Any], service: BenchService, processes: int, slots: int) -> dict[str, float]:
     """Kill a random worker that holds jobs. Return both recovery times and the number of jobs that it held."""
     _feed(conn)
-    slot, pid, session, held = _victim(conn, service, processes)
+    slot, pid, session, held = _victim(conn, service, processes, slots)
     killed = time.monotonic()
     os.kill(pid, signal.SIGKILL)
     requeued_s = claiming_s = 0.0
@@ -86,14 +88,17 @@ def _kill(conn: psycopg.Connection[Any], service: BenchService, processes: int) 
     return {"requeued_s": requeued_s, "claiming_s": claiming_s, "held": held}
 
 
-def _victim(conn: psycopg.Connection[Any], service: BenchService, processes: int) -> tuple[int, int, int, int]:
-    """Slot, pid, session and number of jobs of a worker, once all workers hold jobs."""
+def _victim(
+    conn: psycopg.Connection[Any], service: BenchService, processes: int, slots: int
+) -> tuple[int, int, int, int]:
+    """Slot, pid, session and number of jobs of a worker, once all workers have filled their *slots*."""
     deadline = time.monotonic() + _DEADLINE_S
     while time.monotonic() < deadline:
         workers = conn.execute(
             "select substring(s.name from '[0-9]+$')::int, s.id, count(*)::int"
             " from supervisor.job j join supervisor.session s on s.id = j.lease"
-            " where s.closed_at is null group by s.name, s.id"
+            " where s.closed_at is null group by s.name, s.id having count(*) >= %s",
+            (slots,),
         ).fetchall()
         pids = {int(event["slot"]): int(event["pid"]) for event in service.events("worker.ready")}
         workers = [one for one in workers if one[0] in pids and one[0] < processes]  # without extra workers
@@ -102,7 +107,7 @@ def _victim(conn: psycopg.Connection[Any], service: BenchService, processes: int
             return slot, pids[slot], session, held
         service.check()
         time.sleep(0.02)
-    raise RuntimeError(f"not every worker has jobs after {_DEADLINE_S:g} s: {service.tail()}")
+    raise RuntimeError(f"not every worker is full after {_DEADLINE_S:g} s: {service.tail()}")
 
 
 def _feed(conn: psycopg.Connection[Any]) -> None:
