@@ -15,6 +15,7 @@ from tests.support.database import Database
 from tests.support.fault_handlers import MODULES
 from tests.support.proxy import Proxy
 from tests.support.service import Service
+from tests.support.waiting import wait_until
 
 Start = Callable[..., Service]
 FIRST_S = 5.0
@@ -43,7 +44,14 @@ def second_run_alone(db: Database, start: Start, proxy: Proxy, second_s: float, 
 def test_no_third_run_begins_while_the_second_holds_its_lease(db: Database, service: Start, proxy: Proxy) -> None:
     one, job = second_run_alone(db, service, proxy, 12)
     proxy.lose_next("claim_one")
-    enqueue(db.connect(), "t.noop")
+    conn = db.connect()
+
+    def reply_is_lost():
+        enqueue(conn, "t.noop", unique_key="one at a time")  # a search may find it before it is claimed by id
+        return proxy.lost["claim_one"]
+
+    wait_until(reply_is_lost, 20)
+    assert db.effects("done") == {job: 1}, "the second run is still going on"
     assert one.wait_event("session.moved", 20)["gone"] == 0
     db.wait_for("select count(*) from effects where note = 'done'", 2, 30)
     db.wait_for("select count(*) from supervisor.job", 0, 30)
