@@ -28,7 +28,7 @@ from supervisor.settings import Settings
 
 HELP: Final = "from SIGKILL of a worker to its jobs queued again, and to its replacement claiming"
 _JOB_S: Final = 0.25
-_LOW: Final = 1_000
+_JOBS: Final = 1_000
 _DEADLINE_S: Final = 60.0
 _POLL_S: Final = 0.001
 
@@ -63,7 +63,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
 
 def _kill(conn: psycopg.Connection[Any], service: BenchService, processes: int, slots: int) -> dict[str, float]:
     """Kill a random worker that holds jobs. Return both recovery times and the number of jobs that it held."""
-    _feed(conn)
+    hold.enqueue_many(conn, [{"seconds": _JOB_S}] * _JOBS)
     slot, pid, session, held = _victim(conn, service, processes, slots)
     killed = time.monotonic()
     os.kill(pid, signal.SIGKILL)
@@ -108,12 +108,6 @@ def _victim(
         service.check()
         time.sleep(0.02)
     raise RuntimeError(f"not every worker is full after {_DEADLINE_S:g} s: {service.tail()}")
-
-
-def _feed(conn: psycopg.Connection[Any]) -> None:
-    """Keep enough jobs queued for every worker."""
-    if _row(conn, "select count(*) from (select from supervisor.job limit %s) j", (_LOW,))[0] < _LOW:
-        hold.enqueue_many(conn, [{"seconds": _JOB_S}] * _LOW)
 
 
 def _row(conn: psycopg.Connection[Any], statement: str, parameters: tuple[object, ...]) -> Any:
