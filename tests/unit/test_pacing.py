@@ -28,7 +28,7 @@ def job(kind, computes_s, waits_s=0.0, *, waits_first=False, times=1):
     return Simulated(kind, deque([computes, seconds] for computes, seconds in phases if seconds))
 
 
-def simulate(jobs, slots, *, paced=True):
+def simulate(jobs, slots, *, paced=True, misreads_every=math.inf):
     """Run *jobs* in order. Return the longest times for which one was held: in all, and with an idle interpreter."""
     rule, queue, running = PacingRule(), deque(jobs), {}
     held_s = idle_s = most_held_s = most_idle_s = step = 0
@@ -44,7 +44,8 @@ def simulate(jobs, slots, *, paced=True):
         held_s, idle_s = is_held * (held_s + STEP_S), (is_held and not computing) * (idle_s + STEP_S)
         most_held_s, most_idle_s = max(most_held_s, held_s), max(most_idle_s, idle_s)
         if step % STEPS_PER_PERIOD == 0:
-            rule.observed(now, is_busy=not computing.isdisjoint(rule.recent or running))
+            is_misread = step // STEPS_PER_PERIOD % misreads_every == 0
+            rule.observed(now, is_busy=not is_misread and not computing.isdisjoint(rule.recent or running))
         for key, one in list(running.items()):
             progress_s = STEP_S / len(computing) if key in computing else STEP_S
             one.used_s += progress_s * (key in computing)
@@ -92,6 +93,15 @@ def test_jobs_that_only_compute_run_one_at_a_time():
 def test_they_return_to_that_after_jobs_of_the_same_kind_that_waited():
     simulate(jobs := [job("render", 0.06, 1.0) for _ in range(20)] + [job("render", 0.06) for _ in range(60)], 10)
     assert max(one.ended - one.started for one in jobs[-10:]) <= 0.06
+
+
+def test_a_crowd_thins_out_although_some_observations_miss_that_the_interpreter_is_busy():
+    rng = random.Random(1)
+    large = [job("resize", rng.uniform(0.1, 0.2)) for _ in range(160)]
+    simulate([job("resize", 0.002) for _ in range(60)] + large, 20, misreads_every=150)
+    at_once = [sum(other.started <= image.started < other.ended for other in large) for image in large]
+    assert max(at_once[:20]) == 20
+    assert max(at_once[100:]) <= 3
 
 
 def test_an_idle_worker_fills_a_hundred_slots_in_seven_periods():

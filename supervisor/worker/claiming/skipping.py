@@ -19,10 +19,11 @@ from supervisor.db.queries import worker as worker_sql
 from supervisor.model.claims import Lane, Mark
 from supervisor.worker.claiming.claim_order import LOOKBACK_S, LaneMarks
 from supervisor.worker.claiming.claim_plan import HeldKinds
-from supervisor.worker.pacing.rule import RECENT_S
 
 _ROWS: Final = 5000
 _MOST_COMBINATIONS: Final = 8
+_EXPIRES_SOON_S: Final = 5.0
+"""A job that expires within this time is not held. Next to computing jobs, a search and a claim can take seconds."""
 
 
 class StartableJobs(NamedTuple):
@@ -84,7 +85,7 @@ class Skipping:
                 most=room,
                 most_rows=_ROWS,
                 free=free,
-                soon_s=5 * RECENT_S,  # next to computing jobs, a search and a claim can take seconds
+                soon_s=_EXPIRES_SOON_S,
             )
         )
         fronts = [front for front in fronts if front.lane not in self._fruitless]

@@ -18,11 +18,12 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
 from supervisor.runtime.platform import threads
-from supervisor.worker.pacing.rule import HEAVY_S
 from supervisor.worker.run import Run
 
 _BUSY_SHARE: Final = 0.9
 """The share of a core from which the interpreter is used up. The rest is noise, such as the worker's own timers."""
+_MAX_NOISE_S: Final = 0.005
+"""More processor time than this is charged to jobs, however long the period was."""
 _PROBE_S: Final = 0.0002
 """For how long a measurement keeps the interpreter lock: longer than a thread takes to notice that it must wait."""
 _MOST_CHECKED: Final = 4
@@ -74,7 +75,7 @@ class InterpreterMeter:
         Async jobs cannot be told apart, so only those whose kinds have the highest *weight* are charged.
         """
         elapsed_s, sleeps = now - self.measured_at, threads.own_sleeps()
-        noise_s = (1 - _BUSY_SHARE) * min(elapsed_s, HEAVY_S)
+        noise_s = min((1 - _BUSY_SHARE) * elapsed_s, _MAX_NOISE_S)
         total_s, loop_s = time.process_time() - self._process_s, time.thread_time() - self._loop_s
         if any(not run.ended for run in runs):
             self._is_parallel = total_s - loop_s > elapsed_s / 2 and _others_run_in_parallel()

@@ -131,9 +131,9 @@ class Pacer:
             self._ended += 1
             if run.started and self.is_on and kind not in self._exempt:
                 self._moved_at = run.ended
-                if took_s < rule.PERIOD_S and kind in limits:
+                if took_s < rule.MEASURABLE_S and kind in limits:
                     del limits[kind]
-                if took_s < rule.PERIOD_S and kind in interpreter.light and kind in interpreter.costs:
+                if took_s < rule.MEASURABLE_S and kind in interpreter.light and kind in interpreter.costs:
                     interpreter.costs[kind] *= 1 - rule.LAST_RUN_WEIGHT
                 else:
                     self._measured_run_ended(run, took_s)
@@ -141,7 +141,7 @@ class Pacer:
 
     def _measured_run_ended(self, run: Run, took_s: float) -> None:
         now = time.monotonic()
-        if now - self.meter.measured_at >= max(rule.PERIOD_S, min(took_s, rule.HEAVY_S)):
+        if now - self.meter.measured_at >= max(rule.PERIOD_S, min(took_s, rule.LONGEST_PERIOD_S)):
             self._measure(now)
         elif run.thread:
             self.meter.read_thread(run)
@@ -157,7 +157,7 @@ class Pacer:
 
     def woken(self) -> None:
         """Prepare for a claim that the parent has asked for."""
-        if time.monotonic() - self._moved_at >= rule.HEAVY_S:
+        if time.monotonic() - self._moved_at >= rule.PAUSE_S:
             self._claimed = self._ended = 0
         if self._jobs.running:
             self.observe()
@@ -166,7 +166,7 @@ class Pacer:
         """Observe again soon. Each observation interrupts a computing job, so they are rarer the longer it computes."""
         if self._timer is None:
             busy_s = time.monotonic() - self.interpreter.idle_at if self.interpreter.is_busy else 0.0
-            period_s = max(rule.PERIOD_S, min(busy_s / 4, rule.HEAVY_S))
+            period_s = max(rule.PERIOD_S, min(busy_s / 4, rule.LONGEST_PERIOD_S))
             self._timer = asyncio.get_running_loop().call_later(period_s, self._ring, context=contextvars.Context())
 
     def _ring(self) -> None:
@@ -182,7 +182,7 @@ class Pacer:
         used = self._measure(now)
         if not self.is_on:
             return
-        computing = [run for run in used if run.used_s >= rule.PERIOD_S and run.job.kind not in self._exempt]
+        computing = [run for run in used if run.used_s >= rule.MEASURABLE_S and run.job.kind not in self._exempt]
         if computing:
             self._learn_from_running(computing)
         self._switching.adapt(len(computing))

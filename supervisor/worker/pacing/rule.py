@@ -4,8 +4,8 @@ A kind counts as heavy until it is measured to be light. Each of these events le
 
     no recent job is running                          one job
     the recent jobs are seen to be waiting            as many jobs again, so that their number doubles
-    a heavy job ends that was seen to be waiting      one job, in its place
-    two heavy jobs end that were never seen waiting   one job, so that their number halves
+    a heavy job ends, and was last seen waiting       one job, in its place
+    any two other heavy jobs end                      one job, so that their number halves
 
 Always true: a wrong class is harmless. A heavy kind that only waits fills all slots, and a light kind that computes
 becomes heavy. Nothing here reads a clock or knows a process.
@@ -21,8 +21,18 @@ HEAVY_S: Final = 0.05
 """The processor time of a heavy run. Ten lighter runs, the default concurrency, delay each other by half a second."""
 RECENT_S: Final = 1.0
 """For how long a job can hold others back. It must be finite, because running jobs may be waiting for the held ones."""
+CROWD_DELAY_S: Final = 0.5
+"""By how much light jobs may delay each other if they fill all slots. With many slots, this lowers HEAVY_S."""
+OVERLAP_S: Final = 0.05
+"""Another heavy job may start while the recent ones together are expected to use less processor time than this."""
+MEASURABLE_S: Final = 0.01
+"""The least time of a run that says anything about it: two of the turns in which threads share the interpreter."""
 PERIOD_S: Final = 0.01
-"""The shortest time that is measured: two of the turns in which threads share the interpreter."""
+"""The shortest time between two measurements."""
+LONGEST_PERIOD_S: Final = 0.05
+"""The longest time between two measurements while a job waits for them."""
+PAUSE_S: Final = 0.05
+"""If no job has started or ended for so long, the next jobs are a new burst, and may be unlike the earlier ones."""
 LAST_RUN_WEIGHT: Final = 0.2
 """The weight of a run in the mean of its kind. One unusual run then does not change the class, but a few do."""
 
@@ -38,7 +48,7 @@ class RecentJob(NamedTuple):
 
 def heavy_from_s(slots: int, timeout_s: float) -> float:
     """The cost from which a kind is heavy: in all slots, its jobs would use half a second or half their timeout."""
-    return min(HEAVY_S, max(PERIOD_S, min(RECENT_S, timeout_s) / 2 / max(1, slots)))
+    return min(HEAVY_S, max(MEASURABLE_S, min(CROWD_DELAY_S, timeout_s / 2) / max(1, slots)))
 
 
 class PacingRule:
@@ -59,7 +69,9 @@ class PacingRule:
         """How many heavy jobs may start now. Short ones overlap, or the interpreter would be idle during each claim."""
         if self._granted or self._vacated >= 1:
             return max(self._granted, int(self._vacated))
-        return int(not self.recent or sum(self.costs.get(job.kind, HEAVY_S) for job in self.recent.values()) < HEAVY_S)
+        if not self.recent:
+            return 1
+        return int(sum(self.costs.get(job.kind, OVERLAP_S) for job in self.recent.values()) < OVERLAP_S)
 
     def admits(self, kind: str, priority: int) -> bool:
         """Whether a job may start. The first one of an unknown kind always may, so that the kind can be measured."""
@@ -81,7 +93,8 @@ class PacingRule:
     def ended(self, key: RunKey, started: float) -> None:
         """Note the end of a job whose kind is not light."""
         self.recent.pop(key, None)
-        self._vacated += 1 if self.idle_at > started else 0.5
+        # Only the latest observation counts. On a busy machine some are wrong, and each would renew the whole crowd.
+        self._vacated += 1 if self.idle_at > started and not self.is_busy else 0.5
 
     def expect_other_jobs(self) -> None:
         """Withdraw the starts that earlier jobs have allowed, because the next jobs may be unlike them."""
@@ -111,7 +124,7 @@ class PacingRule:
 
     def doubt_light(self, kind: str, used_s: float) -> None:
         """Treat a light kind as unknown if one of its runs has already used measurably more than the kind's mean."""
-        if kind in self.light and used_s > self.costs.get(kind, used_s) + PERIOD_S:
+        if kind in self.light and used_s > self.costs.get(kind, used_s) + MEASURABLE_S:
             self.light.remove(kind)
             del self.costs[kind]
 
