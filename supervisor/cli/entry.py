@@ -1,6 +1,6 @@
 """The entry point of the command `supervisor`. It gives `run` and `drain` a head start before the slow imports.
 
-Elsewhere: the commands (app.py); the head starts (parent/workers/head_start.py, early_drain.py).
+Elsewhere: the commands (app.py); the head starts (parent/workers/processes/head_start.py, early_drain.py).
 """
 
 import os
@@ -40,7 +40,7 @@ def _run() -> None:
 
 
 def _run_with_head_start() -> None:
-    from supervisor.parent.workers import head_start
+    from supervisor.parent.workers.processes import head_start
 
     try:
         head_start.begin()

@@ -7,7 +7,8 @@
 Always true: an address that cannot be bound is reported in one line. The dashboard stops within seconds and does not
 wait longer for unfinished pages.
 
-Elsewhere: the application (app.py); how the service starts and restarts the child (parent/workers/side_process.py).
+Elsewhere: the application (app.py); how the service starts and restarts the child
+(parent/workers/processes/side_process.py).
 """
 
 import asyncio

@@ -12,8 +12,8 @@ limit, not an expectation: if no job runs, a stop takes a fraction of a second.
 
 Always true: the supervisor enforces these limits itself, so `needed_s` is a true maximum and not an estimate.
 
-Elsewhere: the stop itself (parent/service.py, parent/shutdown_cleanup.py, parent/workers/fleet.py, cli/common.py); the
-grace periods in compose.yaml and deploy/kubernetes, which tests/deploy compares with this.
+Elsewhere: the stop itself (parent/service.py, parent/shutdown_cleanup.py, parent/workers/processes/fleet.py,
+cli/common.py); the grace periods in compose.yaml and deploy/kubernetes, which tests/deploy compares with this.
 """
 
 from typing import Final

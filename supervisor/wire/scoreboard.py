@@ -14,7 +14,7 @@ Always true: an entry has one writer at a time, and a run has one entry. The mem
 never faults. If a handler overwrites it, a read returns wrong values but never raises.
 
 Elsewhere: the layout, the order of writes, and decoding (scoreboard_layout.py); what the parent does with a dead
-worker's entries (parent/workers/crash_policy.py).
+worker's entries (parent/workers/recovery/crash_policy.py).
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@
 
 Always true: if the parent dies, this process exits within a few seconds, whatever its main thread is doing.
 
-Elsewhere: the messages (wire/companion.py); starts and restarts (parent/workers/celery_companion.py).
+Elsewhere: the messages (wire/companion.py); starts and restarts (parent/workers/processes/celery_companion.py).
 """
 
 import asyncio

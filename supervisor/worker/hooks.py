@@ -8,7 +8,7 @@ Always true: whatever the middleware does, a handler is called at most once, and
 exception from a stop hook or an error hook is logged and has no other effect.
 
 Elsewhere: declaring hooks (model/hooks.py); when they run (starting/start_hooks.py, invoke.py); the timeout of a start
-hook (parent/workers/stuck_workers.py); lazy hooks (lazy_hooks.py).
+hook (parent/workers/watchdogs/stuck_workers.py); lazy hooks (lazy_hooks.py).
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@
 A worker that has reached a limit claims nothing more, and asks to be recycled when its last job has ended. If that
 leaves slots idle for longer than a tick, the parent starts its replacement early (main.py sends Retiring).
 
-Elsewhere: the age of a worker, growth during a job, and the recycling itself (parent/workers/recycling.py).
+Elsewhere: the age of a worker, growth during a job, and the recycling itself (parent/workers/watchdogs/recycling.py).
 """
 
 import sys

@@ -198,10 +198,10 @@ NEVER = {
 @pytest.mark.parametrize(
     ("code", "budget", "unwanted"),
     [
-        ("import supervisor.cli.entry, supervisor.parent.workers.head_start", 26, LIBRARIES),
+        ("import supervisor.cli.entry, supervisor.parent.workers.processes.head_start", 26, LIBRARIES),
         (
             "import supervisor.cli.root, supervisor.cli.service, supervisor.parent.service",
-            317,
+            321,
             {"supervisor.worker.main"},
         ),
         ("import supervisor.worker.starting.preload", 325, {"typer", "supervisor.parent", "supervisor.cli"}),

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from supervisor.parent.workers.recycling_warnings import senseless
+from supervisor.parent.workers.watchdogs.recycling_warnings import senseless
 from supervisor.runtime import exit_codes
 from supervisor.settings import Settings
 from tests.support import proc

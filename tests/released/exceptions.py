@@ -54,6 +54,8 @@ NOT_RUN = {
 """Folders, files and tests that are not run: the reason, and a text in their source that confirms it."""
 
 EDITS = {
+    # It names an internal module, which has moved.
+    "67 process/test_failed_starts.py": ("parent.workers.stuck_workers", "parent.workers.watchdogs.stuck_workers"),
     # The filter now offers every kind, so it must look among the links of the list.
     "6 django/test_admin.py": ('"mail.other" not in text', '"mail.other</a>" not in text'),
     # It joins two internal tables, which now both have that column.

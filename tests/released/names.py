@@ -22,7 +22,7 @@ MOVED: dict[str, str | None] = {
     "supervisor.db.queries:forecast": "supervisor.features.forecast:queries",
     "supervisor.parent.maintenance.gates:Gatekeeper": "supervisor.parent.maintenance.timers:TimerRunner",
     "supervisor.model.forecast:forecast": "supervisor.features.forecast.estimate:forecast",
-    "supervisor.parent.states:State": "supervisor.parent.workers.worker_states:ProcessState",
+    "supervisor.parent.states:State": "supervisor.parent.workers.processes.worker_states:ProcessState",
     "supervisor.parent.parts:Parts": "supervisor.parent.background_tasks:BackgroundTasks",
     "supervisor.worker.starting:probes": "supervisor.worker.starting:patch_probes",
     "supervisor.worker:lane_marks": "supervisor.worker.claiming:claim_order",

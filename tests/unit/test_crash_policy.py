@@ -3,8 +3,8 @@
 import pytest
 
 from supervisor.model.claims import Settlement
-from supervisor.parent.workers.crash_policy import Death, culprit, judge, uncounted
-from supervisor.parent.workers.exit_reasons import say_death
+from supervisor.parent.workers.processes.exit_reasons import say_death
+from supervisor.parent.workers.recovery.crash_policy import Death, culprit, judge, uncounted
 from supervisor.wire.scoreboard import Phase, Scoreboard, ScoreboardEntry, ScoreboardSnapshot, WorkerState
 
 BY_ITSELF = Death("worker 1 (pid 7): killed by SIGKILL (9)")

@@ -7,11 +7,11 @@ from types import SimpleNamespace
 import pytest
 
 from supervisor.db.queries.isolation import StoredQuarantine
-from supervisor.parent.workers import extra_failures
-from supervisor.parent.workers.extra_policy import Headroom, host_for, shortage, suspects_allowed
-from supervisor.parent.workers.extra_room import ExtraRoom
-from supervisor.parent.workers.fleet_events import FleetEvents
-from supervisor.parent.workers.quarantine import Quarantine
+from supervisor.parent.workers.isolation import extra_failures
+from supervisor.parent.workers.isolation.extra_policy import Headroom, host_for, shortage, suspects_allowed
+from supervisor.parent.workers.isolation.extra_room import ExtraRoom
+from supervisor.parent.workers.isolation.quarantine import Quarantine
+from supervisor.parent.workers.processes.fleet_events import FleetEvents
 from supervisor.settings import Settings
 from supervisor.wire.worker_config import Role
 

@@ -9,8 +9,8 @@ from supervisor.errors import DatabaseUnavailable
 from supervisor.parent.dispatch.heartbeat import Heartbeat
 from supervisor.parent.health import HealthState
 from supervisor.parent.periodic import Periodic
-from supervisor.parent.workers.fleet import Fleet
-from supervisor.parent.workers.quarantine import Quarantine
+from supervisor.parent.workers.isolation.quarantine import Quarantine
+from supervisor.parent.workers.processes.fleet import Fleet
 from supervisor.runtime.clock import DbClock
 from supervisor.settings import Settings
 from tests.support.waiting import wait_until_async

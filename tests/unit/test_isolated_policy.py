@@ -8,8 +8,8 @@ from types import SimpleNamespace
 import pytest
 
 from supervisor.db.queries.isolation import LaneKinds
-from supervisor.parent.workers.isolated_policy import Activity, Budget, Decision, PoolProcess, RunNeed
-from supervisor.parent.workers.offers import divide
+from supervisor.parent.workers.isolation.isolated_policy import Activity, Budget, Decision, PoolProcess, RunNeed
+from supervisor.parent.workers.isolation.offers import divide
 from supervisor.wire.hand_over_messages import Offer
 from supervisor.worker.isolation import offered_room
 from supervisor.worker.isolation.offered_room import OfferedRoom

@@ -10,8 +10,8 @@ import pytest
 
 from supervisor.db.queries import sessions as sessions_sql
 from supervisor.errors import DatabaseUnavailable
-from supervisor.parent.workers import leases
-from supervisor.parent.workers.worker_process import WorkerProcess
+from supervisor.parent.workers.processes.worker_process import WorkerProcess
+from supervisor.parent.workers.recovery import leases
 from supervisor.settings import Settings
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.claiming.session import Session

@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 
-from supervisor.parent.workers.exit_reasons import OUT_OF_MEMORY
-from supervisor.parent.workers.memory_pressure import MemoryWatch
-from supervisor.parent.workers.worker_states import ProcessState
+from supervisor.parent.workers.processes.exit_reasons import OUT_OF_MEMORY
+from supervisor.parent.workers.processes.worker_states import ProcessState
+from supervisor.parent.workers.watchdogs.memory_pressure import MemoryWatch
 from supervisor.runtime.platform.cgroup import Memory, directories, memory, usable_cpus
 from supervisor.wire.scoreboard import ScoreboardSnapshot, WorkerState
 from supervisor.wire.worker_config import Role

@@ -21,8 +21,8 @@ from supervisor.metrics.gauges import FACTS
 from supervisor.model.claims import Settlement
 from supervisor.model.outcome import Outcome
 from supervisor.parent.reporting.database_metrics import of_gates, of_queues, of_tables
-from supervisor.parent.workers.crash_policy import uncounted
-from supervisor.parent.workers.exit_reasons import death_word
+from supervisor.parent.workers.processes.exit_reasons import death_word
+from supervisor.parent.workers.recovery.crash_policy import uncounted
 from supervisor.wire.scoreboard import Phase, Scoreboard, ScoreboardEntry
 from supervisor.worker.results import run_metrics
 from supervisor.worker.results.run_metrics import RunMetrics

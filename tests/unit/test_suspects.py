@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from supervisor.parent.workers.crash_suspects import SuspectTurns
+from supervisor.parent.workers.isolation.crash_suspects import SuspectTurns
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.platform.cgroup import usable_cpus
 from supervisor.wire.messages import Isolate, Isolated

@@ -2,7 +2,7 @@
 
 import pytest
 
-from supervisor.parent.workers.worker_states import NEXT, Happened, ProcessState, Restart, restart
+from supervisor.parent.workers.processes.worker_states import NEXT, Happened, ProcessState, Restart, restart
 from supervisor.runtime import exit_codes
 
 

@@ -6,5 +6,5 @@ Always true: a job that is claimed after its deadline does not run. The claim fl
 expired.
 
 Elsewhere: running the timers (parent/maintenance/timers.py). The timeout of one run is not a deadline
-(worker/running/executor.py, parent/workers/timeout_watchdog.py).
+(worker/running/executor.py, parent/workers/watchdogs/timeout_watchdog.py).
 """

@@ -13,7 +13,7 @@ from supervisor.db.schema.constants import PAUSED_PREFIX
 from supervisor.features.needs import queries as needs_sql
 from supervisor.metrics import OTHER
 from supervisor.metrics.gauges import Values
-from supervisor.parent.workers.worker_process import WorkerProcess
+from supervisor.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.wire.messages import NeedStates
 
 _MOST_NEEDS: Final = 20  # there may be one need for each customer

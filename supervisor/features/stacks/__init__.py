@@ -17,5 +17,5 @@ Elsewhere:
 * Inspecting Python's frames: patches/stacks.py. The workflow engine and `supervisor try` use that module too.
 * Telling the runs of a worker apart in a dump: the executor calls each handler through a numbered function, and writes
   the number to the scoreboard (wire/scoreboard.py).
-* Creating the `stack_socket` of each worker: parent/workers/spawning.py.
+* Creating the `stack_socket` of each worker: parent/workers/processes/spawning.py.
 """

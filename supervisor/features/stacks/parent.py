@@ -20,7 +20,7 @@ from supervisor.features.stacks.model import for_error, to_data
 from supervisor.features.stacks.worker_socket import StackReader
 from supervisor.parent.health import HealthState
 from supervisor.parent.periodic import Periodic
-from supervisor.parent.workers.worker_process import WorkerProcess
+from supervisor.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.runtime.pauses import wait_at_most
 from supervisor.settings import Settings
 from supervisor.wire.scoreboard import ScoreboardEntry

@@ -10,7 +10,7 @@ meantime. A job that has missed its deadline is stopped in the same way, except 
 another job of the same batch may continue, because the handler call was not asked to stop.
 
 Elsewhere: the command itself (functions/080_job_commands.sql); how a handler is stopped (worker/run.py); the recovery
-(parent/workers/crash_policy.py).
+(parent/workers/recovery/crash_policy.py).
 """
 
 import asyncio
@@ -22,8 +22,8 @@ from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import parent as parent_sql
 from supervisor.parent.health import HealthState
 from supervisor.parent.periodic import Periodic
-from supervisor.parent.workers.worker_process import WorkerProcess
-from supervisor.parent.workers.worker_states import ProcessState
+from supervisor.parent.workers.processes.worker_process import WorkerProcess
+from supervisor.parent.workers.processes.worker_states import ProcessState
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.pauses import wait_at_most
 from supervisor.settings import Settings

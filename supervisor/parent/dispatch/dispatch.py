@@ -27,7 +27,7 @@ from supervisor.parent.dispatch.own_marks import OwnMarks
 from supervisor.parent.dispatch.poller import Poller
 from supervisor.parent.dispatch.waker import Waker
 from supervisor.parent.health import Degraded
-from supervisor.parent.workers.worker_process import WorkerProcess
+from supervisor.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.parent.workers.workers import Workers
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.notify_throttle import NotifyThrottle

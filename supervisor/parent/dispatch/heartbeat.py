@@ -21,9 +21,9 @@ from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import parent as parent_sql
 from supervisor.parent.health import BEAT_PART, HealthState
 from supervisor.parent.periodic import Periodic
-from supervisor.parent.workers.concurrency import WorkerSlots
-from supervisor.parent.workers.fleet import Fleet
-from supervisor.parent.workers.quarantine import Quarantine
+from supervisor.parent.workers.isolation.quarantine import Quarantine
+from supervisor.parent.workers.processes.concurrency import WorkerSlots
+from supervisor.parent.workers.processes.fleet import Fleet
 from supervisor.runtime.clock import DbClock
 from supervisor.runtime.encryption import keyring
 from supervisor.runtime.notify_throttle import NotifyThrottle

@@ -8,7 +8,7 @@
                                     --look------> parent/reporting/running_jobs.py
                                     --stack-----> parent/features.py
                                     --slots-----> heartbeat, which learns the slots of the workers
-                                    --quarantine> parent/workers/shared_quarantine.py
+                                    --quarantine> parent/workers/isolation/shared_quarantine.py
 
 Always true: a malformed notification is counted and ignored, because any client of the database can send one.
 
@@ -32,7 +32,7 @@ from supervisor.parent.dispatch.poller import Poller
 from supervisor.parent.dispatch.waker import Waker
 from supervisor.parent.idle_backoff import IdleBackoff
 from supervisor.parent.kinds import Kinds
-from supervisor.parent.workers.crash_suspects import SuspectTurns
+from supervisor.parent.workers.isolation.crash_suspects import SuspectTurns
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.clock import DbClock
 from supervisor.runtime.log import LogThrottle, get_logger

@@ -25,8 +25,8 @@ from supervisor.parent.dispatch.waker import Waker
 from supervisor.parent.health import HealthState
 from supervisor.parent.kinds import Kinds
 from supervisor.parent.periodic import Periodic
-from supervisor.parent.workers.crash_suspects import SuspectTurns
-from supervisor.parent.workers.fleet import Fleet
+from supervisor.parent.workers.isolation.crash_suspects import SuspectTurns
+from supervisor.parent.workers.processes.fleet import Fleet
 from supervisor.runtime.pauses import wait_at_most
 from supervisor.settings import Settings
 from supervisor.wire.messages import Wake

@@ -19,8 +19,8 @@ from typing import Final
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import parent as parent_sql
 from supervisor.parent.periodic import Periodic
-from supervisor.parent.workers.fleet import Fleet
-from supervisor.parent.workers.worker_process import WorkerProcess
+from supervisor.parent.workers.processes.fleet import Fleet
+from supervisor.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.runtime.clock import DbClock
 from supervisor.runtime.pauses import wait_at_most
 from supervisor.settings import Settings

@@ -8,7 +8,7 @@ Elsewhere: how the lines look, and the address of a dashboard that runs (runtime
 from collections.abc import Sequence
 from typing import Final
 
-from supervisor.parent.workers.fleet import Fleet
+from supervisor.parent.workers.processes.fleet import Fleet
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.short_line import START
 from supervisor.runtime.version import VERSION

@@ -18,10 +18,10 @@ from typing import Final
 
 from supervisor.metrics import metrics
 from supervisor.parent.health import Degraded, HealthState
-from supervisor.parent.workers.celery_companion import CompanionProcess
-from supervisor.parent.workers.fleet import Fleet
-from supervisor.parent.workers.leases import Leases
-from supervisor.parent.workers.side_process import SideProcess
+from supervisor.parent.workers.processes.celery_companion import CompanionProcess
+from supervisor.parent.workers.processes.fleet import Fleet
+from supervisor.parent.workers.processes.side_process import SideProcess
+from supervisor.parent.workers.recovery.leases import Leases
 from supervisor.runtime.log import dropped_lines
 from supervisor.runtime.platform import marks
 from supervisor.runtime.platform.processes import reap_strangers

@@ -24,28 +24,28 @@ from supervisor.model.bottleneck import Bottleneck
 from supervisor.parent.background_tasks import BackgroundTasks
 from supervisor.parent.common import Common
 from supervisor.parent.health import Degraded
-from supervisor.parent.workers.celery_companion import CompanionProcess
-from supervisor.parent.workers.concurrency import WorkerSlots
-from supervisor.parent.workers.crash_suspects import SuspectTurns
-from supervisor.parent.workers.extra_room import ExtraRoom
-from supervisor.parent.workers.extra_workers import ExtraWorkers
-from supervisor.parent.workers.fleet import Fleet
-from supervisor.parent.workers.fork_server import ForkServer
-from supervisor.parent.workers.head_start import can_fork
 from supervisor.parent.workers.housekeeping import Housekeeping
-from supervisor.parent.workers.isolated_aftermath import IsolatedAftermath
-from supervisor.parent.workers.leases import LeaseHolder, Leases
-from supervisor.parent.workers.lost_claims import LostClaims
-from supervisor.parent.workers.memory_pressure import MemoryWatch
-from supervisor.parent.workers.run_memory import RunMemoryWatch
-from supervisor.parent.workers.shared_quarantine import SharedQuarantine
-from supervisor.parent.workers.side_process import SideProcess, side_processes
-from supervisor.parent.workers.spare import Spare
-from supervisor.parent.workers.timeout_watchdog import TimeoutWatchdog
-from supervisor.parent.workers.unstarted_jobs import UnstartedJobs
-from supervisor.parent.workers.waiting_line import WaitingLine
-from supervisor.parent.workers.worker_process import WorkerProcess
-from supervisor.parent.workers.worker_states import ProcessState
+from supervisor.parent.workers.isolation.crash_suspects import SuspectTurns
+from supervisor.parent.workers.isolation.extra_room import ExtraRoom
+from supervisor.parent.workers.isolation.extra_workers import ExtraWorkers
+from supervisor.parent.workers.isolation.isolated_aftermath import IsolatedAftermath
+from supervisor.parent.workers.isolation.shared_quarantine import SharedQuarantine
+from supervisor.parent.workers.isolation.waiting_line import WaitingLine
+from supervisor.parent.workers.processes.celery_companion import CompanionProcess
+from supervisor.parent.workers.processes.concurrency import WorkerSlots
+from supervisor.parent.workers.processes.fleet import Fleet
+from supervisor.parent.workers.processes.fork_server import ForkServer
+from supervisor.parent.workers.processes.head_start import can_fork
+from supervisor.parent.workers.processes.side_process import SideProcess, side_processes
+from supervisor.parent.workers.processes.spare import Spare
+from supervisor.parent.workers.processes.worker_process import WorkerProcess
+from supervisor.parent.workers.processes.worker_states import ProcessState
+from supervisor.parent.workers.recovery.leases import LeaseHolder, Leases
+from supervisor.parent.workers.recovery.lost_claims import LostClaims
+from supervisor.parent.workers.recovery.unstarted_jobs import UnstartedJobs
+from supervisor.parent.workers.watchdogs.memory_pressure import MemoryWatch
+from supervisor.parent.workers.watchdogs.run_memory import RunMemoryWatch
+from supervisor.parent.workers.watchdogs.timeout_watchdog import TimeoutWatchdog
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.formatting import clean
 from supervisor.runtime.this_worker import RunOptions

@@ -2,7 +2,7 @@
 
 Such a run is stopped without a charge, and its job runs alone next.
 
-Elsewhere: a worker that stays frozen (parent/workers/timeout_watchdog.py).
+Elsewhere: a worker that stays frozen (parent/workers/watchdogs/timeout_watchdog.py).
 """
 
 import time

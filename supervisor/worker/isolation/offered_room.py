@@ -9,7 +9,7 @@ be of any kind, so the claim takes only as many of them as would fit in any case
 The read takes a round trip. While no such jobs are about, it precedes only the first twenty claims of each second. So a
 busy worker may take too many from a sudden burst, as may one whose next jobs change before it claims them.
 
-Elsewhere: the offers (parent/workers/offers.py); the claim (claiming/claim_loop.py).
+Elsewhere: the offers (parent/workers/isolation/offers.py); the claim (claiming/claim_loop.py).
 """
 
 import math

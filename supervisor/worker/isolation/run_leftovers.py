@@ -1,6 +1,6 @@
 """Notes the temporary files and the threads that the runs of an isolated process leave behind.
 
-Elsewhere: what the parent does about them (parent/workers/isolated_aftermath.py).
+Elsewhere: what the parent does about them (parent/workers/isolation/isolated_aftermath.py).
 """
 
 import asyncio

@@ -10,7 +10,8 @@
 
 Every stored run must be counted exactly once, even if the worker is killed. So the scoreboard shows how many runs this
 process has counted. After its death, the parent compares that number with the files and counts the rest
-(parent/workers/crash_policy.py). Wait times and round trips are only samples, and the last second of them may be lost.
+(parent/workers/recovery/crash_policy.py). Wait times and round trips are only samples, and the last second of them may
+be lost.
 
 Elsewhere: the metrics (metrics/counters.py).
 """

@@ -4,7 +4,7 @@ Always true: a start is on the scoreboard before the handler is called. Each run
 other runs and the worker cannot see.
 
 Elsewhere: which job starts next (executor.py); the call itself (invoke.py); noticing its end (call_ends.py); killing a
-worker whose handler ignores its timeout (parent/workers/timeout_watchdog.py).
+worker whose handler ignores its timeout (parent/workers/watchdogs/timeout_watchdog.py).
 """
 
 import asyncio

@@ -5,7 +5,7 @@ lets a fork server inherit. The message has the real standard input, and the par
 
 Always true: if the parent exits without sending the message, the fork server exits without importing any handler.
 
-Elsewhere: why and when there is a head start (parent/workers/head_start.py).
+Elsewhere: why and when there is a head start (parent/workers/processes/head_start.py).
 """
 
 import json

@@ -16,7 +16,7 @@ Always true: importing this module succeeds whatever the handlers do. No worker 
 before its fork, unless a Celery application expects that.
 
 Elsewhere: what cannot be shared (fork_hazards.py), and Celery's exceptions (sharing.py); replacing the fork server
-(parent/workers/fork_server.py); files that have changed since the start (changed_code.py); when the workflow
+(parent/workers/processes/fork_server.py); files that have changed since the start (changed_code.py); when the workflow
 engine is imported (worker/workflow_engine.py); waiting for a parent that is still starting (go_ahead.py).
 """
 

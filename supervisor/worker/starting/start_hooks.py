@@ -4,7 +4,7 @@ The worker has no jobs yet, so synchronous hooks may block the event loop.
 
 Always true: a drain interrupts the hooks, even one that blocks the loop.
 
-Elsewhere: their order and values (worker/hooks.py); their timeout (parent/workers/stuck_workers.py).
+Elsewhere: their order and values (worker/hooks.py); their timeout (parent/workers/watchdogs/stuck_workers.py).
 """
 
 import asyncio

@@ -1,0 +1,1 @@
+"""Which extra worker runs a job that must not share a process with healthy jobs."""

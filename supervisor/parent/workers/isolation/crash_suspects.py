@@ -1,0 +1,141 @@
+"""Asks regular workers to claim suspects, each of which then runs alone.
+
+    suspects are due --there is room for an extra worker--> the worker with the most free slots hands one over --> again
+                     |--other suspects or a quarantine worker have the room--> again when that may have changed
+                     '--there are no extra workers--> the least busy worker empties itself and runs one
+
+In the last case, the next suspect waits until a worker is idle, or until the next sweep reports it. So ordinary jobs
+run between two suspects. At most half of the workers, and at least one, are emptied at once.
+
+A suspect is *at risk* if it was on a lost machine, and one more crash would make it dead. If a job brings this machine
+down too, every suspect that runs here is charged. So while any is at risk, only one suspect runs per four workers.
+
+Always true: suspects leave one slot of each worker to ordinary jobs, unless it has only one, or another suspect would
+have to wait for long ones (suspect_hosts.py).
+
+Elsewhere: what a worker does (worker/isolation/crash_suspects.py); the extra workers (extra_workers.py).
+"""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from supervisor.parent.periodic import Periodic
+from supervisor.parent.workers.isolation.extra_policy import suspects_allowed
+from supervisor.parent.workers.isolation.extra_workers import ExtraWorkers
+from supervisor.parent.workers.processes.concurrency import WorkerSlots
+from supervisor.parent.workers.processes.fleet import Fleet
+from supervisor.parent.workers.processes.worker_process import WorkerProcess
+from supervisor.runtime.log import LogThrottle, get_logger
+from supervisor.runtime.platform.cgroup import usable_cpus
+from supervisor.wire.messages import Isolate, Isolated
+from supervisor.wire.worker_config import Role
+
+_ANSWER_S: Final = 0.5  # a worker that takes longer has no free slot, so another one is asked too
+_REPORTED_FOR_S: Final = 15.0  # sweeps and polls report due suspects more often than this
+_RISK_PAUSE_S: Final = 0.1
+
+log = get_logger("fleet")
+
+
+class SuspectTurns:
+    """Decides which worker claims the next suspect. *processes* is the number of regular workers."""
+
+    def __init__(self, fleet: Fleet, extras: ExtraWorkers, slots: WorkerSlots, processes: int) -> None:
+        self._fleet = fleet
+        self._extras = extras
+        self._slots = slots
+        self._most_emptied = max(1, processes // 2)
+        self._most_at_risk = max(1, processes // 4)
+        self._most_starting = usable_cpus()
+        self._obstacle = ""
+        self._reported_at = float("-inf")
+        self._due = False
+        self._at_risk = False
+        self._recheck = asyncio.Event()
+        self._asked: dict[WorkerProcess, tuple[Isolate, float]] = {}
+        self._repeats = LogThrottle(600.0)
+        fleet.on_suspects.add(lambda seconds: asyncio.get_running_loop().call_later(seconds, self.due))
+        fleet.on_isolated.add(self._answered)
+        fleet.on_gone.add(lambda worker: self._asked.pop(worker, None))
+        fleet.on_extra_ready.add(lambda _: self._ask())
+        extras.on_room.add(self._ask)
+
+    @property
+    def obstacle(self) -> str:
+        """Why due suspects are not claimed now. Empty if none is known to wait."""
+        return self._obstacle if time.monotonic() - self._reported_at < _REPORTED_FOR_S else ""
+
+    async def watch_risk(self, periodic: Periodic, is_at_risk: Callable[[], Awaitable[bool]]) -> None:
+        """Ask *is_at_risk* each time that suspects are reported, until cancelled."""
+
+        async def check() -> None:
+            self._at_risk = await is_at_risk() or self._recheck.is_set()  # the answer may be out of date already
+
+        while True:
+            await self._recheck.wait()
+            self._recheck.clear()
+            await periodic.run(check, "suspects")
+            if self._extras.loans.suspects or self._asked:  # the limit may have held the next one back
+                self._ask()
+            await asyncio.sleep(_RISK_PAUSE_S)
+
+    def due(self) -> None:
+        """Have a worker claim a suspect when possible, because some may be due."""
+        self._due = self._at_risk = True  # until the database says otherwise
+        self._reported_at = time.monotonic()
+        self._recheck.set()
+        self._ask()
+
+    def idle(self, worker: WorkerProcess) -> None:
+        """Note that *worker* has found no more jobs, so a suspect would delay none."""
+        if self._due and worker.hungry:
+            self._ask()
+
+    def _ask(self) -> None:
+        extras, now = self._extras, time.monotonic()
+        self._obstacle = ""
+        if not self._due or any(now - since < _ANSWER_S for _, since in self._asked.values()):
+            return
+        if self._at_risk and extras.loans.suspects + len(self._asked) >= self._most_at_risk:
+            self._obstacle = "they take turns, because the loss of another machine would make one of them dead"
+            return
+        running, slots = extras.count(Role.SUSPECT), self._slots.count
+        if running and not extras.awaits_suspect and self._fleet.starting >= self._most_starting:
+            return  # another start would delay the others, including the replacement of the crashed worker
+        shortage = None if extras.awaits_suspect else extras.shortage(is_first=not running)
+        if slots > 1 and shortage is not None and (running or extras.make_room()):
+            self._obstacle = shortage
+            return
+        here = slots == 1 or shortage is not None
+        if here and sum(asked.here for asked, _ in self._asked.values()) >= self._most_emptied:
+            return
+        allowed = slots if extras.suspects_are_long else suspects_allowed(slots)
+        able = [
+            worker
+            for worker in self._fleet.ready()
+            if worker not in self._asked and not worker.retiring and extras.loans.suspects_of(worker.number) < allowed
+        ]
+        if not able:
+            self._obstacle = "other suspects use their share of SUPERVISOR_CONCURRENCY"
+            return
+        worker = min(able, key=lambda one: one.load + extras.loans.lent_by(one.number))
+        if here and slots > 1:
+            self._repeats.tell(
+                log.warning,
+                "suspects.no_room",
+                slot=worker.number,
+                reason=f"jobs must run alone after a crash, but no extra worker can start: {shortage}",
+                did="letting this worker finish its jobs, and running them there one at a time",
+            )
+        self._asked[worker] = Isolate(here), now
+        worker.tell(Isolate(here))
+
+    def _answered(self, worker: WorkerProcess, answer: Isolated) -> None:
+        asked, _ = self._asked.pop(worker, (Isolate(True), 0.0))
+        self._reported_at = float("-inf")  # that may have been the last one
+        if not answer.found:
+            self._due = False
+        elif not asked.here:
+            self._ask()

@@ -1,0 +1,183 @@
+"""The life of the extra workers that take over calls, whatever their role.
+
+    start --> starting --> idle <--> has calls --> closed: it gets no more calls --it is empty--> drained --> gone
+
+A worker is closed when it has been idle for a while, has reached a recycling limit, or has to make room. One for
+`isolated=True` is closed after its call, and so is one for suspects, unless a new one would take long to start.
+
+Elsewhere: which worker gets a call (extra_workers.py).
+"""
+
+import asyncio
+import time
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from supervisor.parent.workers.isolation.extra_policy import takes_next_suspect
+from supervisor.parent.workers.processes.fleet import Fleet
+from supervisor.parent.workers.processes.worker_process import WorkerProcess
+from supervisor.parent.workers.processes.worker_states import ProcessState
+from supervisor.runtime.callbacks import Callbacks
+from supervisor.runtime.log import get_logger
+from supervisor.settings import Settings
+from supervisor.wire.hand_over_messages import CallKey, HandOver, TakeOver
+from supervisor.wire.worker_config import Role
+
+SMALL_BOARD: Final = 50
+"""The entries of a worker that runs calls alone. The parent reads every scoreboard ten times a second."""
+_IDLE_S: Final = {Role.SUSPECT: 2.0, Role.QUARANTINE: 30.0, Role.ISOLATED: 30.0}
+_REUSED_IDLE_S: Final = 600.0
+
+log = get_logger("fleet")
+
+
+class Request(NamedTuple):
+    """A call for which the worker *origin* has waited since a monotonic time."""
+
+    origin: WorkerProcess
+    asked: HandOver
+    since: float
+
+
+@dataclass(slots=True, eq=False)
+class Extra:
+    """An extra worker, from the decision to start it until its exit. Its *kind* is empty if any kind will do."""
+
+    role: Role
+    kind: str
+    reuses: bool = False
+    worker: WorkerProcess | None = None
+    unanswered: dict[CallKey, Request] = field(default_factory=dict)
+    calls: dict[CallKey, HandOver] = field(default_factory=dict)
+    takes: int = 1  # how many calls a quarantine worker can hold at present
+    jobs: int = 0  # how many it has been given
+    last_kind: str = ""
+    used_at: float = field(default_factory=time.monotonic)
+    start_s: float = 0.0
+    closed: bool = False
+
+    @property
+    def is_starting(self) -> bool:
+        """Whether it has not become ready yet."""
+        return self.worker is None or not self.worker.session
+
+    @property
+    def is_leaving(self) -> bool:
+        """Whether it has been told to exit, or has exited."""
+        return self.worker is not None and self.worker.state not in (ProcessState.STARTING, ProcessState.READY)
+
+    @property
+    def is_open(self) -> bool:
+        """Whether it may get another call."""
+        return not self.closed and not self.is_leaving
+
+
+class ExtraProcesses:
+    """Starts and ends the extra workers of one parent."""
+
+    def __init__(self, settings: Settings, fleet: Fleet) -> None:
+        self._settings = settings
+        self._fleet = fleet
+        self._all: list[Extra] = []
+        self.on_ready: Callbacks[[Extra, WorkerProcess]] = Callbacks()
+        self.on_gone: Callbacks[[Extra]] = Callbacks()
+        fleet.on_extra_ready.add(self._ready)
+        fleet.on_gone.add(self._gone)
+
+    def of(self, role: Role) -> list[Extra]:
+        """The workers with *role* that exist or are being started, the oldest first."""
+        return [extra for extra in self._all if extra.role is role]
+
+    def find(self, worker: WorkerProcess) -> Extra | None:
+        """The entry of *worker*, or None if it is a regular or retired worker."""
+        return next((extra for extra in self._all if extra.worker is worker), None)
+
+    def start(self, role: Role, kind: str, *, batch: int = 1, reuses: bool = False, takes_any: bool = False) -> Extra:
+        """Start a worker for calls of up to *batch* jobs of *kind*. If it *takes_any*, another kind may get it."""
+        self._all.append(extra := Extra(role, "" if takes_any else kind, reuses))
+
+        def started(worker: WorkerProcess | None) -> None:
+            extra.worker = worker
+            if worker is None:
+                self._remove(extra)
+
+        self._fleet.start_extra(
+            role, kind, max(batch, SMALL_BOARD) if role.runs_alone else self._fleet.entries, started
+        )
+        return extra
+
+    def give(self, extra: Extra, request: Request) -> None:
+        """Have *extra* take over a call, as soon as it is ready."""
+        asked = request.asked
+        extra.calls[asked.call.key], extra.unanswered[asked.call.key] = asked, request
+        extra.jobs += len(asked.call.runs)
+        extra.used_at, extra.last_kind = time.monotonic(), asked.needs.handler
+        if extra.worker is not None and not extra.is_starting:
+            if extra.role is Role.ISOLATED:
+                extra.worker.memory.begin_run(asked.needs.max_memory_mb)
+            extra.worker.tell(TakeOver(asked.call, asked.session))
+
+    def call_ended(self, extra: Extra, worker: WorkerProcess, key: CallKey) -> None:
+        """Note the end of a call, and close *extra* unless it is fit for another."""
+        extra.calls.pop(key, None)
+        ran_s = time.monotonic() - extra.used_at
+        if not extra.calls:
+            extra.used_at = time.monotonic()
+        if extra.role.runs_alone:
+            stays = (
+                takes_next_suspect(start_s=extra.start_s, ran_s=ran_s) if extra.role is Role.SUSPECT else extra.reuses
+            )
+            extra.closed = extra.closed or not stays or self._is_worn_out(extra, worker)
+            worker.memory.end_run()
+        if extra.closed:
+            self.close(extra)
+
+    def close(self, extra: Extra) -> None:
+        """Give *extra* no more calls, and have it exit once it is empty."""
+        extra.closed = True
+        if not extra.calls and extra.worker is not None and extra.worker.state is ProcessState.READY:
+            extra.worker.drain(time.monotonic() + self._settings.drain_timeout_s, "done")
+
+    def close_idle(self) -> None:
+        """Close the workers that have had no call for long, and reused ones that have grown too old meanwhile."""
+        for extra in self._all:
+            if extra.worker is not None and extra.is_open and not extra.calls and not extra.is_starting:
+                idle_s = time.monotonic() - extra.used_at
+                if idle_s > (_REUSED_IDLE_S if extra.reuses else _IDLE_S[extra.role]) or (
+                    extra.reuses and extra.jobs and self._is_worn_out(extra, extra.worker)
+                ):
+                    self.close(extra)
+
+    def _is_worn_out(self, extra: Extra, worker: WorkerProcess) -> bool:
+        settings = self._settings
+        if settings.max_jobs is not None and extra.jobs >= settings.max_jobs:
+            reason = "max_jobs"
+        elif settings.max_age_s and time.monotonic() - worker.born > settings.max_age_s:
+            reason = "max_age"
+        elif settings.max_rss_mb is not None and worker.grown_mb > settings.max_rss_mb:
+            reason = "max_rss"
+        elif worker.memory.is_outgrown():
+            reason = "max_memory"
+        else:
+            return False
+        log.info("extra_worker.recycling", pid=worker.pid, kind=extra.last_kind, reason=reason, jobs=extra.jobs)
+        return True
+
+    def _ready(self, worker: WorkerProcess) -> None:
+        if (extra := self.find(worker)) is not None:
+            extra.used_at = time.monotonic()
+            extra.start_s = extra.used_at - worker.born
+            for request in extra.unanswered.values():
+                worker.tell(TakeOver(request.asked.call, request.asked.session))
+            if extra.closed:
+                self.close(extra)
+            self.on_ready(extra, worker)
+
+    def _gone(self, worker: WorkerProcess) -> None:
+        if (extra := self.find(worker)) is not None:
+            # After the other callbacks, which may quarantine its kind or pause further starts.
+            asyncio.get_running_loop().call_soon(self._remove, extra)
+
+    def _remove(self, extra: Extra) -> None:
+        self._all.remove(extra)
+        self.on_gone(extra)

@@ -1,0 +1,105 @@
+"""Measures what a supervisor can spare for extra workers.
+
+Elsewhere: the rules that use these figures (extra_policy.py, isolated_policy.py).
+"""
+
+import math
+import time
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from supervisor.parent.workers.isolation.extra_failures import ExtraFailures
+from supervisor.parent.workers.isolation.extra_policy import CONNECTIONS, Headroom, shortage
+from supervisor.parent.workers.processes.fleet import Fleet
+from supervisor.parent.workers.processes.worker_process import WorkerProcess
+from supervisor.parent.workers.watchdogs.memory_pressure import free_bytes
+from supervisor.runtime.platform.cgroup import usable_cpus
+from supervisor.runtime.platform.processes import resident_bytes
+from supervisor.settings import Settings
+from supervisor.wire.worker_config import Role
+
+_MIB: Final = 2**20
+_OWN_BYTES: Final = 32 * _MIB  # the pages that a fork soon copies, and a margin for its job
+_PARENT_CONNECTIONS: Final = 7
+_WORKER_CONNECTIONS: Final = 3  # in addition to its pool
+_NO_LIMIT_FOR_S: Final = 5.0  # a limit is rarely added to a running container
+
+
+class ExtraRoom:
+    """The room for extra workers. *parent_connections* returns how many connections the parent has open."""
+
+    def __init__(self, settings: Settings, fleet: Fleet, parent_connections: Callable[[], int]) -> None:
+        self._settings = settings
+        self.limit = settings.extra_workers
+        """The maximum number of automatic extra workers."""
+        self._fleet = fleet
+        self._parent_connections = parent_connections
+        self.failures = ExtraFailures()
+        self._cores = usable_cpus()
+        self._free_bytes = math.inf
+        self._measured_at = 0.0
+        fleet.on_ready.add(lambda *_: self.failures.regular_started())
+        fleet.on_extra_ready.add(lambda _: self.failures.started(regular_are_ready=self._regular_are_ready()))
+        fleet.on_extra_failed.add(
+            lambda reason, own: self.failures.failed(
+                reason, in_application=own, regular_are_ready=self._regular_are_ready()
+            )
+        )
+
+    def _regular_are_ready(self) -> bool:
+        return len(self._fleet.ready()) == self._settings.processes
+
+    def shortage(self, *, is_first: bool) -> str | None:
+        """Why no automatic extra worker may start now, or None if one may."""
+        if self.failures.paused:
+            return "the last one could not start"
+        return shortage(self.spare(is_first=is_first), is_first=is_first)
+
+    def starts_left(self) -> int:
+        """How many more extra workers may begin to start now. Regular workers that are starting leave them one core."""
+        starting = self._fleet.starting_roles()
+        regular = starting.count(Role.REGULAR)
+        return 0 if self.failures.paused else max(1, self._cores - regular) - (len(starting) - regular)
+
+    def spare(self, *, is_first: bool = True) -> Headroom:
+        """What is left for automatic extra workers.
+
+        The first one for a purpose may use memory that isolated runs have reserved. Otherwise its jobs would use that
+        memory in a regular worker.
+        """
+        settings, fleet = self._settings, self._fleet
+        automatic = [role for role in fleet.extra_roles() if role is not Role.ISOLATED]
+        pool = settings.concurrency if settings.pool_size == "auto" else settings.pool_size
+        each = _WORKER_CONNECTIONS + max(pool, settings.least_pool_size)
+        # Regular workers that are starting, and extra workers, count with what they are about to open.
+        used = self._parent_connections() + settings.processes + CONNECTIONS * len(automatic)
+        for worker in fleet.living():
+            opened = min(each, worker.board.connections)  # one with more uses two pools, which the formula counts twice
+            if worker.role is not Role.ISOLATED:
+                used += max(0, opened - (1 if worker.role is Role.REGULAR else CONNECTIONS))
+        allowed = _PARENT_CONNECTIONS + settings.processes * each
+        if (memory := self.free_bytes()) < math.inf:
+            memory = (memory - (0 if is_first else self.reserved_bytes())) / self.worker_bytes()
+        return Headroom(self.limit - len(automatic), allowed - used, memory)
+
+    @property
+    def has_memory_limit(self) -> bool:
+        """Whether the container had a memory limit at the last call of `free_bytes`."""
+        return self._free_bytes < math.inf
+
+    def free_bytes(self) -> float:
+        """The container's free memory, less what starting workers will take. Infinite without a limit."""
+        if self.has_memory_limit or time.monotonic() - self._measured_at > _NO_LIMIT_FOR_S:
+            self._free_bytes, self._measured_at = free_bytes(), time.monotonic()
+        starting = self._fleet.starting if self.has_memory_limit else 0
+        return self._free_bytes - (starting and starting * self.worker_bytes())
+
+    def reserved_bytes(self) -> int:
+        """How much more memory the running isolated jobs may take."""
+        return sum(worker.memory.unused_bytes() for worker in self._fleet.living())
+
+    def worker_bytes(self, like: Iterable[WorkerProcess] = ()) -> int:
+        """The memory that a new worker takes, if it is *like* these or the regular ones."""
+        fleet = self._fleet
+        shared = resident_bytes(pid) if (pid := fleet.spawner_pid) else 0
+        return max([0, *(worker.birth_rss - shared for worker in like or fleet.ready())]) + _OWN_BYTES

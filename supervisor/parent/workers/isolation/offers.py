@@ -1,0 +1,80 @@
+"""Divides the room in extra workers among the regular workers, so that two do not claim jobs for one process.
+
+The workers with the most free slots get the room. But any worker may be woken for a new job. So once the room of a kind
+has gone unused for a moment, each worker may claim one of its jobs.
+
+Elsewhere: how much room there is (extra_workers.py); keeping a claim within it (worker/isolation/hand_overs.py).
+"""
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import Final
+
+from supervisor.parent.workers.isolation.loans import Loans
+from supervisor.parent.workers.processes.fleet import Fleet
+from supervisor.parent.workers.processes.worker_process import WorkerProcess
+from supervisor.wire.hand_over_messages import Offer
+
+_UNUSED_S: Final = 0.1
+
+
+class Offers:
+    """What each regular worker has been offered. *again* is called when `tell` would offer more."""
+
+    def __init__(self, fleet: Fleet, loans: Loans, again: Callable[[], None]) -> None:
+        self._fleet = fleet
+        self._loans = loans
+        self._again = again
+        self._told: dict[WorkerProcess, Offer] = {}
+        self._seen: Counter[WorkerProcess] = Counter()
+        self._open_since: dict[str, float] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        fleet.on_gone.add(self._gone)
+
+    def used(self, worker: WorkerProcess, kind: str) -> None:
+        """Note that *worker* has handed over a call of *kind*."""
+        self._seen[worker] += 1
+        self._open_since.pop(kind, None)
+        if (told := self._told.get(worker)) is not None and told.room.get(kind):
+            self._told[worker] = replace(told, room={**told.room, kind: told.room[kind] - 1})
+
+    def tell(self, room: Mapping[str, int], quarantined: tuple[str, ...], *, isolates: bool) -> None:
+        """Send each worker its share of *room*, if that has changed."""
+        now = time.monotonic()
+        self._open_since = {kind: self._open_since.get(kind, now) for kind, calls in room.items() if calls}
+        workers = [worker for worker in self._fleet.ready() if not worker.retiring]
+        workers.sort(key=lambda one: one.load + self._loans.lent_by(one.number))
+        shares: dict[str, list[int]] = {}
+        for kind, calls in room.items():
+            held = [self._told[one].room.get(kind, 0) if one in self._told else 0 for one in workers]
+            is_unused = now - self._open_since.get(kind, now) >= _UNUSED_S
+            shares[kind] = [-(-calls // len(workers)) for _ in workers] if is_unused else divide(calls, held)
+            if calls and 0 in shares[kind] and self._timer is None:
+                self._timer = asyncio.get_running_loop().call_later(_UNUSED_S, self._timed_out)
+        for index, worker in enumerate(workers):
+            offer = Offer(quarantined, {kind: shares[kind][index] for kind in room}, self._seen[worker], isolates)
+            if offer != self._told.get(worker, Offer()):
+                self._told[worker] = offer
+                worker.tell(offer)
+
+    def _timed_out(self) -> None:
+        self._timer = None
+        self._again()
+
+    def _gone(self, worker: WorkerProcess) -> None:
+        self._told.pop(worker, None)
+        self._seen.pop(worker, None)
+
+
+def divide(calls: int, held: list[int]) -> list[int]:
+    """Divide *calls* among workers, the first ones first. They keep what they have *held*: a claim may be under way."""
+    shares = []
+    for count in held:
+        shares.append(min(count, calls))
+        calls -= shares[-1]
+    for _ in range(calls if shares else 0):
+        shares[shares.index(min(shares))] += 1
+    return shares

@@ -1,0 +1,171 @@
+"""Starts, restarts and stops the companion process, which runs Celery's beat and the signals of Celery's main process.
+
+    a worker requests it --> started like a worker --> exits, or is killed as unresponsive --> restarted
+    drain begins --> send DRAINING --> all workers have exited --> send DRAINED --> it exits, or is killed
+
+Always true: there is at most one companion. Its failures never affect the workers.
+
+Elsewhere: the process itself (worker/celery_companion.py); the messages (wire/companion.py).
+"""
+
+import asyncio
+import contextlib
+import json
+import signal
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from supervisor.metrics import clear_gauges
+from supervisor.parent.health import BEAT_PART, HealthState
+from supervisor.parent.workers.processes.restart_backoff import RestartBudget
+from supervisor.parent.workers.processes.spawning import Spawned, Spawner, SpawnFailed
+from supervisor.parent.workers.watchdogs.stuck_workers import START_S
+from supervisor.runtime.log import LogThrottle, get_logger
+from supervisor.runtime.stop_budget import GOODBYE_S
+from supervisor.wire import program_marks
+from supervisor.wire.companion import DRAINED, DRAINING, DRAINING_NAME, READY_NAME
+from supervisor.wire.worker_config import COMPANION, WorkerConfig
+
+_RETRY_S: Final = 1.0
+_STEADY_S: Final = 10.0
+"""Beat is reported as failing for this long after an exit, so that a crash loop never looks healthy."""
+_LOOK_EVERY_S: Final = 0.01
+_WAIT_S: Final = 10.0
+_KILL_S: Final = 0.2
+_READ_BYTES: Final = 65536
+
+log = get_logger("parent")
+
+
+class CompanionProcess:
+    """The companion of one supervisor. *entries* is the size of a scoreboard, which the spawner needs."""
+
+    def __init__(self, spawner: Spawner, entries: int, health: HealthState) -> None:
+        self._spawner = spawner
+        self._entries = entries
+        self._health = health
+        self._spawned: Spawned | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._shared_dir = ""
+        self._stopping = False
+        self._may_have_beat = True
+        self._exited_at = -_STEADY_S
+
+    @property
+    def pid(self) -> int | None:
+        """The pid of the process while it exists."""
+        return None if self._spawned is None else self._spawned.pid
+
+    def start(self, config: WorkerConfig) -> None:
+        """Start the process and keep it running. Further calls do nothing."""
+        if self._task is None and not self._stopping:
+            self._shared_dir = config.metrics_dir
+            self._task = asyncio.get_running_loop().create_task(self._run(config))
+
+    def draining(self) -> None:
+        """Tell the process that the drain has begun."""
+        if not self._stopping and self._spawned is not None:
+            self._touch(DRAINING_NAME)
+        self._stopping = True
+        self._tell(DRAINING)
+
+    async def drained(self, deadline: Callable[[], float]) -> None:
+        """Tell the process that all workers have exited, and wait for it until *deadline* (monotonic; may shrink)."""
+        self._tell(DRAINED)
+        while self._spawned is not None and time.monotonic() < deadline():  # noqa: ASYNC110 - the deadline moves
+            await asyncio.sleep(_LOOK_EVERY_S)
+
+    async def stop(self) -> None:
+        """Give the process a short grace period, then kill it."""
+        self.draining()
+        until = time.monotonic() + GOODBYE_S - _KILL_S
+        await self.drained(lambda: until)
+        if self._spawned is not None:
+            self._kill(self._spawned, "it was still running at the shutdown deadline")
+            await self.drained(lambda: until + _KILL_S)
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)
+
+    def _touch(self, name: str) -> None:
+        with contextlib.suppress(OSError):  # the file only orders events, and each wait for it has a limit
+            Path(self._shared_dir, name).touch()
+
+    def _tell(self, what: bytes) -> None:
+        if self._spawned is not None:
+            with contextlib.suppress(OSError):  # it has just ended
+                self._spawned.stack_socket.send(what)
+
+    async def _run(self, config: WorkerConfig) -> None:
+        budget, repeats = RestartBudget(config.settings), LogThrottle()
+        while not self._stopping:
+            try:
+                spawned = await self._spawner.spawn(config, self._entries)
+            except SpawnFailed as error:
+                if not self._stopping:
+                    repeats.tell(log.error, "companion.spawn_failed", reason=str(error))
+                    self._note("its process cannot be started")
+                await asyncio.sleep(_RETRY_S)
+                continue
+            code = await self._follow(spawned, config)
+            if not self._stopping:
+                self._exited_at, delay_s = time.monotonic(), budget.delay()
+                self._note("")
+                self._touch(READY_NAME)  # the first jobs need not wait for a process that may exit again
+                log.warning("companion.exited", pid=spawned.pid, code=code, restart_in_s=round(delay_s, 2))
+                await asyncio.sleep(delay_s)
+
+    async def _follow(self, spawned: Spawned, config: WorkerConfig) -> int | None:
+        """Read the reports of the process until it has ended. Returns its exit code."""
+        loop = asyncio.get_running_loop()
+        self._spawned, ended = spawned, loop.create_future()
+        spawned.watch(lambda code: None if ended.done() else ended.set_result(code))
+        spawned.stack_socket.setblocking(False)
+        log.info("companion.started", pid=spawned.pid)
+        if self._stopping:  # the stop began during the start
+            spawned.signal(signal.SIGKILL)
+        reading = loop.create_task(self._read(spawned))
+        try:
+            code: int | None = await ended
+            return code
+        finally:
+            reading.cancel()
+            await asyncio.gather(reading, return_exceptions=True)
+            program_marks.kill(program_marks.of_worker(config.parent, config.number))
+            clear_gauges(config.metrics_dir, COMPANION)
+            spawned.sock.close()
+            spawned.close()
+            self._spawned = None
+
+    async def _read(self, spawned: Spawned) -> None:
+        loop, rest, silent_s = asyncio.get_running_loop(), b"", 0.0
+        while silent_s < START_S:
+            try:
+                async with asyncio.timeout(_WAIT_S):  # short waits, so that a machine-wide pause counts only once
+                    data = await loop.sock_recv(spawned.stack_socket, _READ_BYTES)
+            except TimeoutError:
+                silent_s += _WAIT_S
+                continue
+            if not data:
+                return
+            *lines, rest = (rest + data).split(b"\n")
+            silent_s = 0.0
+            if lines and lines[-1]:
+                problem = json.loads(lines[-1])
+                self._may_have_beat = problem is not None
+                self._note(problem or "")
+        self._kill(spawned, f"it has not reported for {START_S:g} s")
+
+    def _note(self, problem: str) -> None:
+        if not self._may_have_beat:
+            problem = ""
+        elif not problem and time.monotonic() - self._exited_at < _STEADY_S:
+            problem = "its process has exited"
+        self._health.beat_problem = problem
+        self._health.lateness.see(BEAT_PART, not problem)
+
+    def _kill(self, spawned: Spawned, reason: str) -> None:
+        log.warning("companion.killed", pid=spawned.pid, reason=reason)
+        spawned.signal(signal.SIGKILL)

@@ -1,0 +1,149 @@
+"""Starts workers through multiprocessing's fork server.
+
+A process with an event loop, sockets, TLS sessions and threads cannot be forked safely. Python's fork server is a clean
+process with one thread, which has imported the worker's code and the handlers. Each worker is a fork of it and takes
+about ten milliseconds. It shares the fork server's memory copy-on-write, and gets no descriptor of the parent but its
+own sockets and scoreboard.
+
+    parent --request--> fork server --fork--> worker
+       ^                     |
+       '---- exit code ------'       by the sentinel; by the pidfd if the fork server itself is dead
+
+Importing the handlers may open something that forks cannot share, such as a pool or a thread. In that case the fork
+server is replaced by one that imports only our own code, and each worker imports the handlers itself.
+
+Always true: the parent notices a worker's death even if the fork server is gone, but may then not learn the exit code.
+
+Elsewhere: what is imported (worker/starting/); what a worker does (worker/main.py); time limits (spawning.py); systems
+on which a fork is not safe (spare.py); starting the first fork server early (head_start.py).
+"""
+
+import contextlib
+import json
+import multiprocessing
+import os
+import signal
+from pathlib import Path
+from typing import Any
+
+from supervisor import metrics
+from supervisor.parent.workers.processes import head_start
+from supervisor.parent.workers.processes.spawning import Spawned, Spawner, start
+from supervisor.patches.worker_processes import fork_server_pid
+from supervisor.runtime.log import get_logger
+from supervisor.runtime.platform import processes
+from supervisor.runtime.platform.process_handle import ProcessHandle
+from supervisor.runtime.this_worker import RunOptions
+from supervisor.wire.worker_config import COMPANION, WorkerConfig
+from supervisor.worker.starting.entry import enter
+from supervisor.worker.starting.preload_names import (
+    LATER_NAME,
+    PRELOAD,
+    REPORT_NAME,
+)
+
+log = get_logger("spawn")
+
+
+class ForkServer(Spawner):
+    """Starts workers as forks. It needs /proc, which shows what the import of the handlers has left open."""
+
+    _WHO = "the fork server"
+
+    def __init__(
+        self,
+        handlers: tuple[str, ...],
+        metrics_dir: str,
+        libraries: tuple[str, ...] = (),
+        options: RunOptions | None = None,
+    ) -> None:
+        super().__init__(handlers, metrics_dir, libraries, options)
+        self._context = multiprocessing.get_context("forkserver")
+        self._context.set_forkserver_preload([PRELOAD])
+        self._metrics_dir = metrics_dir
+        self._children: list[ProcessHandle] = []  # what a Celery application has started in the fork server
+        self._report = Path(metrics_dir, REPORT_NAME)
+        processes.adopt_orphans()  # workers of a dead fork server, and processes that handlers have left
+
+    def _spawn(self, config: WorkerConfig, entries: int) -> Spawned:
+        head_start.go_ahead()
+        try:
+            spawned = self._fork(config, entries)
+        except (OSError, EOFError):  # what the import has left may have broken the fork server itself
+            if not self._heed_report():
+                raise
+        else:
+            if not self._heed_report():
+                return spawned
+            spawned.sock.close()
+            spawned.close()
+        self._replace()
+        return self._fork(config, entries)
+
+    def _heed_report(self) -> bool:
+        """Log the fork server's import report, if there is one. Returns whether the server must be replaced."""
+        if not self._report.exists():
+            return False
+        found = json.loads(self._report.read_text(encoding="utf-8"))
+        self._report.unlink()
+        _log_open(found)
+        self._children = [] if found["replaced"] else [ProcessHandle(pid) for pid in found["children"]]
+        return bool(found["replaced"])
+
+    def _replace(self) -> None:
+        """End the fork server that has imported the handlers. The next one leaves the import to its workers."""
+        pid = self.pid
+        self.end()
+        if pid is not None:
+            processes.wait_until_ended(pid)  # multiprocessing takes the exit status
+        metrics.forget(self._metrics_dir, metrics.FORK_SERVER)  # from now on each worker counts its own import
+        Path(self._metrics_dir, LATER_NAME).touch()
+
+    def _fork(self, config: WorkerConfig, entries: int) -> Spawned:
+        name = COMPANION if config.is_companion else f"worker-{config.number}"
+        return start(lambda *ends: self._context.Process(target=enter, args=(config, *ends), name=name), entries)
+
+    @property
+    def pid(self) -> int | None:
+        """The fork server's pid, or None if there is no fork server."""
+        return fork_server_pid()
+
+    def end(self) -> None:
+        """End the fork server, if there is one. It is a child of this process, so no other process can have its pid."""
+        pid = self.pid
+        if pid is not None:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        children, self._children = self._children, []
+        for child in children:
+            child.signal(signal.SIGKILL)  # it inherited SIG_IGN for SIGTERM
+            child.close()
+
+
+def _log_open(found: dict[str, Any]) -> None:
+    """Log once what the import of the handlers left open, and what that costs."""
+    if found["replaced"]:
+        log.warning(
+            "handlers.not_shared",
+            open=found["open"],
+            reason="importing the handlers opened resources that processes cannot share after a fork",
+            did="each worker imports the handlers itself",
+            costs=f"each worker takes about {found['grown_mb']:.0f} MiB more, and {found['took_s']:.1f} s to start",
+            remedy="open it in a function with @on_worker_start, which each worker calls after the fork",
+        )
+    elif found["as_celery"]:
+        (log.warning if found["has_clients"] else log.info)(
+            "handlers.left_open",
+            open=found["open"],
+            reason="the Celery application opened these resources before the fork",
+            did="forking the workers anyway, as Celery does: they share these connections, and do not inherit threads",
+            remedy="if tasks use a resource that is not fork-safe, open it in a receiver of worker_process_init",
+        )
+    else:
+        log.warning(
+            "handlers.server_at_import",
+            open=found["open"],
+            reason="importing the handlers started a server, and only one process can use its address",
+            did="left it in the fork server; workers do not have its threads",
+            remedy="run the server as a separate process",
+        )

@@ -1,0 +1,240 @@
+"""Common code for the two ways to start a worker: a fork server (fork_server.py) or a spare process (spare.py).
+
+Always true: a start runs in a thread with a timeout, so a stopped or swapped-out process cannot block the parent's
+event loop.
+
+Elsewhere: signalling a process that may have exited, and detecting its exit (runtime/platform/process_handle.py).
+"""
+
+import abc
+import asyncio
+import contextlib
+import json
+import os
+import signal
+import socket
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from multiprocessing.process import BaseProcess
+from typing import Any, ClassVar, Final
+
+from supervisor import patches
+from supervisor.parent.workers.processes.head_start import python_path, start_resource_tracker
+from supervisor.patches import worker_processes
+from supervisor.runtime.log import get_logger
+from supervisor.runtime.platform import this_process
+from supervisor.runtime.platform.packets import open_pair
+from supervisor.runtime.platform.process_handle import ProcessHandle
+from supervisor.runtime.this_worker import RunOptions
+from supervisor.wire import program_marks
+from supervisor.wire.scoreboard import Scoreboard
+from supervisor.wire.worker_config import WorkerConfig
+from supervisor.worker.starting.preload_names import (
+    LIBRARIES_VARIABLE,
+    METRICS_VARIABLE,
+    MODULES_VARIABLE,
+    OPTIONS_VARIABLE,
+    PATH_VARIABLE,
+)
+
+SPAWN_TIMEOUT_S: Final = 10.0
+FIRST_TIMEOUT_S: Final = 120.0
+_CODE_PATIENCE_S: Final = 0.5
+
+log = get_logger("spawn")
+
+
+class SpawnFailed(Exception):
+    """No worker could be started. The text says why."""
+
+
+class Spawned:
+    """A started worker: its pid, the parent's ends of its sockets, its scoreboard, and its process handle."""
+
+    def __init__(
+        self, process: Any, handle: ProcessHandle, sock: socket.socket, board: Scoreboard, stack_socket: socket.socket
+    ) -> None:
+        self.pid: int = process.pid
+        self.sock = sock
+        self.board = board
+        self.stack_socket = stack_socket
+        """For requests for the stacks of jobs. The companion runs no jobs, and uses it for its own messages."""
+        self._process = process
+        self._handle = handle
+        self._watched = False
+        self._patience: asyncio.TimerHandle | None = None
+
+    def watch(self, on_exit: Callable[[int | None], None]) -> None:
+        """Call *on_exit* once with the exit code, which is negative for a signal and None if unknown."""
+        loop = asyncio.get_running_loop()
+        sentinel: int = self._process.sentinel
+        self._watched = True
+
+        def gone() -> None:
+            # The fork server reaps the process and writes its exit code. Wait for the code, but not for ever.
+            self._patience = loop.call_later(_CODE_PATIENCE_S, finished)
+            loop.add_reader(sentinel, finished)
+
+        def finished() -> None:
+            loop.remove_reader(sentinel)
+            if self._watched:
+                self._watched = False
+                if self._patience is not None:
+                    self._patience.cancel()
+                on_exit(self._exit_code())
+
+        self._handle.watch(finished if self._handle.of_child else gone)
+
+    def _exit_code(self) -> int | None:
+        code: int | None = self._process.exitcode  # never blocks: the sentinel has the code or is at EOF
+        if code is not None and code != 255:
+            return code
+        # At end of file this is 255: the fork server is dead, and this process must reap the orphans.
+        with contextlib.suppress(ChildProcessError):
+            pid, status = os.waitpid(self.pid, os.WNOHANG)
+            if pid == self.pid:
+                return os.waitstatus_to_exitcode(status)
+        return code
+
+    def wait(self, timeout_s: float) -> bool:
+        """Whether the process ends within *timeout_s*. Not for a process that is watched."""
+        self._process.join(timeout_s)
+        return self._process.exitcode is not None
+
+    def signal(self, number: int) -> None:
+        """Send a signal. Does nothing if the process is gone."""
+        self._handle.signal(number)
+
+    def signal_thread(self, number: int, thread: int) -> None:
+        """Send a signal that this thread handles, where the system can do that."""
+        self._handle.signal_thread(number, thread)
+
+    def close(self) -> None:
+        """Close the descriptors. Call this once the process is gone."""
+        self.stack_socket.close()
+        self.board.close()
+        self._handle.close()
+        with contextlib.suppress(ValueError):
+            self._process.close()
+
+
+class Spawner(abc.ABC):
+    """Starts workers. One per parent.
+
+    Args:
+        libraries: Modules that workers need besides the handlers. Those that exist are imported beforehand.
+    """
+
+    _WHO: ClassVar[str]
+    """What error messages call the process that workers are started from."""
+
+    def __init__(
+        self,
+        handlers: tuple[str, ...],
+        metrics_dir: str,
+        libraries: tuple[str, ...] = (),
+        options: RunOptions | None = None,
+    ) -> None:
+        # worker/starting/preload.py reads these. They are set now because there are no threads yet: setting a variable
+        # while another thread reads one, as each host look-up does, can end the process with a segmentation fault.
+        os.environ.update(
+            {
+                OPTIONS_VARIABLE: json.dumps(options or ()),
+                LIBRARIES_VARIABLE: json.dumps(libraries),
+                METRICS_VARIABLE: metrics_dir,
+                MODULES_VARIABLE: json.dumps(handlers),
+                PATH_VARIABLE: os.environ.get(PATH_VARIABLE, os.environ.get("PYTHONPATH", "")),
+                patches.VARIABLE: ",".join(patches.switched_off()),
+                "PYTHONPATH": python_path(),
+            }
+        )
+        self._turn = asyncio.Lock()
+        self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="spawn")
+        self._proven: int | None = None  # the pid of a fork server that has forked a worker
+        this_process.allow_usual_open_files()
+        program_marks.share_through(metrics_dir)
+
+    async def spawn(self, config: WorkerConfig, entries: int) -> Spawned:
+        """Start a worker.
+
+        Raises:
+            SpawnFailed: there was none within SPAWN_TIMEOUT_S, or FIRST_TIMEOUT_S for the first of a fork server.
+        """
+        async with self._turn:  # each spawn has a time limit of its own
+            # Before its first fork, a fork server may still be importing handlers, which may take long.
+            patience = SPAWN_TIMEOUT_S if self.pid is not None and self.pid == self._proven else FIRST_TIMEOUT_S
+            forked = asyncio.get_running_loop().run_in_executor(self._thread, self._spawn, config, entries)
+            try:
+                async with asyncio.timeout(patience):
+                    spawned = await asyncio.shield(forked)
+            except TimeoutError as error:
+                # The thread is blocked on the fork server or spare. Kill that process; the next spawn starts a new one.
+                forked.add_done_callback(_discard)
+                self.kill()
+                raise SpawnFailed(f"{self._WHO} did not answer within {patience:g} s") from error
+            except asyncio.CancelledError:
+                forked.add_done_callback(_discard)
+                raise
+            except BrokenPipeError as error:  # multiprocessing then gives neither a pid nor an exit code
+                raise SpawnFailed(f"the new worker or {self._WHO} ended before it had read the settings") from error
+            except Exception as error:
+                raise SpawnFailed(f"{self._WHO} failed: {error!r}") from error
+            self._proven = self.pid
+            return spawned
+
+    def kill(self) -> None:
+        """Kill the fork server or spare, because it is unresponsive."""
+        log.error("fork_server.killed", pid=self.pid, reason="it did not answer")
+        self.end()
+
+    @abc.abstractmethod
+    def _spawn(self, config: WorkerConfig, entries: int) -> Spawned:
+        """Start a worker. This is called in the thread."""
+
+    @property
+    @abc.abstractmethod
+    def pid(self) -> int | None:
+        """The pid of the fork server or spare, or None if there is none."""
+
+    @abc.abstractmethod
+    def end(self) -> None:
+        """Kill the fork server or spare. Workers keep running, and the next spawn starts a new one."""
+
+
+def start(
+    make: Callable[[socket.socket, Scoreboard, socket.socket], BaseProcess], entries: int, *, child: bool = False
+) -> Spawned:
+    """Start the process that *make* returns for a channel, a scoreboard and a socket for stacks.
+
+    Args:
+        child: Whether it is a child of this process, and not of a fork server.
+    """
+    start_resource_tracker()
+    board = Scoreboard.create(entries)
+    ours, theirs = open_pair()
+    asking, asked = socket.socketpair()
+    try:
+        process = make(theirs, board, asked)
+        worker_processes.start(process)
+        pid = process.pid
+        assert pid is not None
+        handle = ProcessHandle(pid, process.is_alive if child else None)
+    except BaseException:
+        ours.close()
+        asking.close()
+        board.close()
+        raise
+    finally:
+        theirs.close()
+        asked.close()
+    board.close_fd()
+    return Spawned(process, handle, ours, board, asking)
+
+
+def _discard(forked: asyncio.Future[Spawned]) -> None:
+    """Kill a worker that started after its spawn had timed out or been cancelled."""
+    if not forked.cancelled() and forked.exception() is None:
+        spawned = forked.result()
+        spawned.signal(signal.SIGKILL)
+        spawned.sock.close()
+        spawned.close()

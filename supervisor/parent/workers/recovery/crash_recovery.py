@@ -1,0 +1,226 @@
+"""Recovers the jobs of dead workers: stores the outcomes that crash_policy.py decides, and reports them.
+
+    scoreboard, death --judge--> settlements --one transaction--> jobs moved, sessions closed
+                                      ^              |
+                                      '-- on a database error: retry with backoff, indefinitely
+                                                     |
+                          counted:    stored runs that the worker had not counted itself
+                          announced:  due times of requeued jobs, suspects, a line in the log
+
+Always true: a recovery delays nothing else, and the dead worker is replaced in the meantime. Its scoreboard stays open
+until the recovery has finished.
+
+Elsewhere: the rules (crash_policy.py); how a death is noticed, and its cause (fleet.py).
+"""
+
+import asyncio
+import random
+import time
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from supervisor.db.connections.link import DatabaseError, first_line, in_transaction
+from supervisor.db.connections.shared_links import Caller
+from supervisor.db.queries import run_ends as run_ends_sql
+from supervisor.db.queries import sessions as sessions_sql
+from supervisor.db.queries.worker import Connection
+from supervisor.errors import DatabaseUnavailable
+from supervisor.metrics import bounded_label, metrics, totals
+from supervisor.model.claims import SettledJob, Settlement
+from supervisor.model.outcome import Outcome
+from supervisor.model.transitions import JobEvent
+from supervisor.parent.workers.processes.worker_process import WorkerProcess
+from supervisor.parent.workers.recovery.crash_policy import Death, culprit, judge, uncounted
+from supervisor.runtime.log import LogThrottle, get_logger
+from supervisor.runtime.pauses import Pauses
+from supervisor.settings import Settings
+from supervisor.wire.scoreboard import Phase, ScoreboardSnapshot
+from supervisor.wire.scoreboard_layout import NAMED
+
+_PAUSE_S: Final = (0.05, 2.0)
+
+log = get_logger("fleet")
+
+
+class CrashRecovery:
+    """Recovers the jobs of this parent's dead workers.
+
+    Args:
+        on_due: Called with the seconds until a recovered job is due again.
+        on_suspects: Called with the seconds until a suspect is due again.
+        on_culprit: Called with the worker, the kind and "crash", if a crash has made jobs dead and no other kind ran.
+        on_unproven: Called instead if several kinds ran, with the worker and the kinds of the dead jobs.
+        on_recovered: Called when a dead worker's session is closed. A claim that was in flight when it died has
+            leased jobs that are on no scoreboard, and only a sweep finds them.
+    """
+
+    def __init__(
+        self,
+        link: Caller,
+        settings: Settings,
+        *,
+        metrics_dir: Path,
+        on_due: Callable[[float], None],
+        on_suspects: Callable[[float], None],
+        on_culprit: Callable[[WorkerProcess, str, str], None],
+        on_unproven: Callable[[WorkerProcess, frozenset[str]], None],
+        on_recovered: Callable[[], None],
+    ) -> None:
+        self._link = link
+        self._settings = settings
+        self._metrics_dir = metrics_dir
+        self._on_due = on_due
+        self._on_suspects = on_suspects
+        self._on_culprit = on_culprit
+        self._on_unproven = on_unproven
+        self._on_recovered = on_recovered
+        self._under_way = 0
+        self._done = asyncio.Event()
+        self._done.set()
+        self._repeats = LogThrottle()
+
+    def counted_by(self, identity: int) -> float:
+        """Return how many runs the workers with this identity have counted in their metrics files."""
+        return sum(totals(self._metrics_dir, "supervisor_jobs_total", "outcome", writer=f"w{identity}").values())
+
+    @property
+    def under_way(self) -> bool:
+        """Whether any recovery is in progress."""
+        return not self._done.is_set()
+
+    async def wait(self, timeout_s: float) -> bool:
+        """Wait until all recoveries have ended. Returns False if *timeout_s* passed first."""
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self._done.wait()
+        except TimeoutError:
+            return False
+        return True
+
+    async def run(self, worker: WorkerProcess, board: ScoreboardSnapshot, death: Death) -> None:
+        """Recover the jobs of a dead worker. Returns once their outcomes are stored."""
+        self._under_way += 1
+        self._done.clear()
+        started = time.monotonic()
+        # Read this first: the replacement worker writes to the same metrics files, and may start before the database
+        # replies.
+        begun = round(self.counted_by(worker.identity) - worker.counted_before - board.counted)
+        settings = self._settings
+        settlements = judge(board, death, base_s=settings.retry_base_s, cap_s=settings.retry_cap_s)
+        try:
+            moved, live, finished = await self._store(worker.number, board, settlements)
+            moved += [SettledJob(job_id, "done", None) for job_id, _ in finished]
+            settlements = [
+                replace(one, outcome=Outcome.done()) if (one.id, one.token) in finished else one for one in settlements
+            ]
+            applied = [one for one in settlements if one.id in {item.id for item in moved}]
+            self._on_recovered()
+            self._count(worker, board, settlements, moved, live=live, begun=begun)
+            self._announce(board, settlements, moved)
+            # With max_crashes=0 the crash counts at once, and the job never runs alone to show if it was the cause.
+            dead = {item.id for item in moved if item.status == "dead"} if death.caused is None else ()
+            ran = [one for one in board.entries if one.phase is Phase.STARTED]
+            kinds = frozenset(one.kind for one in ran if one.job_id in dead)
+            if kinds and len({one.kind for one in ran}) > 1:
+                self._on_unproven(worker, kinds)
+            elif kinds:
+                self._on_culprit(worker, ran[0].kind, "crash")
+            if settlements:
+                log.warning(
+                    "worker.recovered",
+                    slot=worker.number,
+                    pid=worker.pid,
+                    jobs=len(settlements),
+                    job_ids=[verdict.id for verdict in settlements[:NAMED]],
+                    applied=len(moved),
+                    charged_job=culprit(applied),
+                    took_ms=round((time.monotonic() - started) * 1000, 1),
+                    **Counter(str(verdict.outcome.event) for verdict in applied),
+                )
+        finally:
+            self._under_way -= 1
+            if not self._under_way:
+                self._done.set()
+            worker.close()
+
+    async def _store(
+        self, number: int, board: ScoreboardSnapshot, settlements: list[Settlement]
+    ) -> tuple[list[SettledJob], bool, set[tuple[int, int]]]:
+        """Store the settlements and close the worker's sessions.
+
+        Returns:
+            The jobs that were moved; whether the worker's session still held its leases; and the runs (id, token) that
+            were stored as done, although the worker never got the answer to that commit.
+        """
+        settings = self._settings
+        sessions = [session for session in (board.session, board.next_session) if session]
+
+        async def apply(conn: Connection) -> tuple[list[SettledJob], bool, set[tuple[int, int]]]:
+            moved = []
+            # This also locks the sessions against the reaper, which would charge jobs without knowing what ran.
+            live = await sessions_sql.renew(conn, settings.schema_, sessions=sessions, lease_s=settings.lease_s)
+            for session in sessions:
+                if settlements:
+                    moved += await run_ends_sql.settle(
+                        conn,
+                        settings.schema_,
+                        session=session,
+                        settlements=settlements,
+                        keep=settings.keep_level,
+                        unknown_limit_s=settings.unknown_kind_limit_s,
+                    )
+                await sessions_sql.close_session(conn, settings.schema_, session=session)
+            ids = {item.id for item in moved}
+            unmoved = [
+                (entry.job_id, entry.token)
+                for entry in board.entries
+                if entry.job_id not in ids and (entry.phase is Phase.STARTED if live else entry.event == JobEvent.DONE)
+            ]
+            if not unmoved:
+                return moved, bool(live), set()
+            left = await sessions_sql.overtaken(conn, settings.schema_, [(*run, True) for run in unmoved])
+            return moved, bool(live), set(unmoved) - left
+
+        pauses = Pauses(*_PAUSE_S)
+        while True:
+            try:
+                return await self._link.call(lambda conn: in_transaction(conn, apply))
+            except (DatabaseUnavailable, DatabaseError) as error:
+                self._repeats.tell(log.warning, "recovery.delayed", slot=number, reason=first_line(error))
+                await asyncio.sleep(pauses.next_s() * random.uniform(0.5, 1.5))
+
+    def _count(
+        self,
+        worker: WorkerProcess,
+        board: ScoreboardSnapshot,
+        settlements: list[Settlement],
+        moved: list[SettledJob],
+        *,
+        live: bool,
+        begun: int,
+    ) -> None:
+        """Count the runs that are stored and that the dead worker has not counted itself."""
+        numbers = metrics()
+        became = {item.id: item.status for item in moved}
+        ended, released = uncounted(board, settlements, became, live=live, begun=begun)
+        for entry, outcome in ended:
+            kind = bounded_label("kind", entry.kind)
+            numbers.jobs.labels(worker.queue_named(entry.queue), kind, outcome).inc()
+        for entry in released:
+            numbers.released.labels(worker.queue_named(entry.queue), entry.reason or "neighbour_died").inc()
+        if settlements and not live:
+            # Another supervisor reaped the session first, so these settlements changed nothing.
+            numbers.leases_lost.inc(len(settlements) - len(moved))
+
+    def _announce(self, board: ScoreboardSnapshot, settlements: list[Settlement], moved: list[SettledJob]) -> None:
+        """Announce when the jobs that were queued again are due."""
+        events = {one.id: one.outcome.event for one in sorted(settlements, key=lambda one: one.token)}
+        suspects = {entry.job_id for entry in board.entries if entry.suspect}
+        for item in moved:
+            if item.due_in_s is not None and item.due_in_s > 0:
+                self._on_due(item.due_in_s)
+            if item.status == "queued" and (item.id in suspects or events[item.id] == "suspect"):
+                self._on_suspects(max(0.0, item.due_in_s or 0.0))

@@ -1,0 +1,66 @@
+"""Works out why a worker has exited, from its exit code, its scoreboard and what the parent did to it.
+
+Elsewhere: the words (exit_reasons.py); what follows for its jobs (crash_policy.py) and for its number (fleet.py).
+"""
+
+from typing import Final
+
+from supervisor.metrics import metrics
+from supervisor.parent.workers.processes.exit_reasons import OUT_OF_MEMORY, death_word, say_death
+from supervisor.parent.workers.processes.worker_process import WorkerProcess
+from supervisor.parent.workers.processes.worker_states import ProcessState
+from supervisor.parent.workers.recovery.crash_policy import Death
+from supervisor.runtime import exit_codes
+from supervisor.runtime.log import get_logger
+from supervisor.runtime.platform.cgroup import oom_kills
+from supervisor.wire.scoreboard import ScoreboardSnapshot, WorkerState
+from supervisor.wire.worker_config import Role
+
+# These series start at 0, because Prometheus sees no increase in a series that begins at 1.
+_DEATHS: Final = ("SIGKILL", "SIGSEGV", "SIGABRT", "SIGBUS", "exit")
+
+log = get_logger("fleet")
+
+
+class Autopsy:
+    """Examines the exits of one parent's workers, and counts the crashes."""
+
+    def __init__(self) -> None:
+        self._ooms = oom_kills()
+        for word in _DEATHS:
+            metrics().crashes.labels(word)
+
+    def examine(self, worker: WorkerProcess, board: ScoreboardSnapshot, code: int | None) -> tuple[Death, bool]:
+        """Return how *worker* has died, and whether it left by itself. This notes that the worker is gone."""
+        # A handler can call os._exit with any code, so only the state on the scoreboard proves an orderly exit.
+        orderly = board.state is WorkerState.DRAINED or (
+            code == exit_codes.CONFIG and board.state is WorkerState.STARTING
+        )
+        caused = worker.caused if orderly or worker.state is ProcessState.KILLED else None
+        if orderly and caused is None:
+            # The worker got a signal from outside and drained, or its own code failed.
+            caused = "drain" if code in (exit_codes.OK, exit_codes.CUT) else "fault"
+        ahead = caused == OUT_OF_MEMORY and not orderly
+        if ahead:
+            caused = None  # treated like the kernel's kill that it prevented
+        worker.gone()  # reads its last messages
+        ooms, self._ooms = self._ooms, oom_kills()
+        why = say_death(worker.number, worker.pid, code, oom=self._ooms > ooms, ahead=ahead, orderly=orderly)
+        if worker.over_limit:
+            why = f"{worker.over_limit}; {why}"
+        if worker.boot_failure is not None and worker.boot_failure.reason:
+            why += f": {worker.boot_failure.reason}"
+        if caused in (None, "fault") and (worker.session or worker.role is Role.REGULAR):
+            metrics().crashes.labels(death_word(code)).inc()
+        return Death(why, caused, worker.board.fault(), worker.last_stacks, worker.is_frozen), orderly
+
+
+def routine_level(worker: WorkerProcess) -> int:
+    """The log level for the routine events of *worker*. Each isolated run has a worker, so those are not shown."""
+    return 10 if worker.role is Role.ISOLATED else 20
+
+
+def log_exit(level: int, worker: WorkerProcess, code: int | None, death: Death, trace: str, **more: object) -> None:
+    """Log that *worker* has exited, with the traceback *trace* if there is one."""
+    facts = {"slot": worker.number, "pid": worker.pid, "code": code, "why": death.why, "caused": death.caused}
+    log.log(level, "worker.exited", **facts, **more, **({"traceback": trace} if trace else {}))

@@ -1,0 +1,1 @@
+"""When a worker must be killed or recycled."""
