@@ -13,7 +13,9 @@ import math
 import time
 import warnings
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager, nullcontext
+from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final, cast
 
 from supervisor.client.inheriting import hidden_from_hooks, parent_headers
@@ -98,7 +100,7 @@ class Performance:
             if handler.is_async:
                 own_loop.run(self._await(handler))
             elif self._needs_hooks(handler):
-                own_loop.run(self._call_within_hooks(handler, in_one_context(own_loop.outside)))
+                own_loop.run(self._call_within_hooks(handler, own_loop.outside))
             else:
                 self._call(handler)
         self._report(handler)
@@ -112,7 +114,8 @@ class Performance:
             if handler.is_async:
                 await self._await(handler)
             elif self._needs_hooks(handler):
-                await self._call_within_hooks(handler, in_one_context(asyncio.to_thread))
+                with _one_thread() as in_thread:
+                    await self._call_within_hooks(handler, in_thread)
             else:
                 await asyncio.to_thread(self._call, handler)
         self._report(handler)
@@ -213,11 +216,14 @@ class Performance:
         hooks.call = call
         try:
             await hooks.start(self.hooks_for(handler), one_run=True)
+            await hooks.load_for_one_run(hooks.missing(handler.signature.provided.values()))
             yield hooks
         finally:
             await hooks.stop(lambda: math.inf)
 
-    async def _call_within_hooks(self, handler: Handler[...], call: CallPlain) -> None:
+    async def _call_within_hooks(self, handler: Handler[...], in_thread: CallPlain) -> None:
+        self._shared.hooks.in_handler_thread = in_thread
+        call = in_one_context(in_thread)
         async with self._hooks_of(handler, call) as hooks:
             self._begin(handler)
             await self._within(hooks, lambda: call(lambda: self._value(handler)))
@@ -250,8 +256,9 @@ class Performance:
                 run.at_deadline(loop, run.stop, "timeout")
             await self._within(hooks, call)
 
-        async with self._hooks_of(handler, directly) as hooks:
-            await self._follow(loop.create_task(timed(hooks)))
+        with _one_thread() as self._shared.hooks.in_handler_thread:
+            async with self._hooks_of(handler, directly) as hooks:
+                await self._follow(loop.create_task(timed(hooks)))
 
     async def _follow(self, task: asyncio.Task[None]) -> None:
         """Wait for the *task* of an `async def` handler."""
@@ -271,6 +278,16 @@ class Performance:
         cast("InTest", self._shared.steps).run_ended()
         self.run.outcome = outcome
         self.exception = None if outcome is self.run.leaves else error
+
+
+@contextmanager
+def _one_thread() -> Iterator[CallPlain]:
+    """Yield a function that makes all its calls in one thread, which starts when it is first needed."""
+    pool = ThreadPoolExecutor(1, "handler")
+    try:
+        yield partial(asyncio.get_running_loop().run_in_executor, pool)
+    finally:
+        pool.shutdown(wait=False)
 
 
 def _of_one(handler: Handler[...], value: Any) -> Any:

@@ -230,7 +230,8 @@ def on_worker_start(
         timeout: The maximum time for the hook, in seconds or as a `timedelta`. When it expires, the worker is killed
             and another is started. A hook that takes more than 15 seconds is logged as `worker.slow_start`.
         lazy: Call the hook only when a job first needs its value, once in each process. Every job needs the values
-            that middleware and error hooks take. A synchronous lazy hook runs in a thread of its own, and jobs do not
+            that middleware and error hooks take. A synchronous lazy hook runs in a thread: in an isolated process, in
+            that of the handler, as do its cleanup and the stop hooks that take only such values. Jobs do not
             see the context variables that a lazy hook sets. If it raises, the jobs that wait for it fail an attempt,
             and the next job calls it again. If it times out, they fail too, and the worker is replaced. A job's
             `timeout` is suspended while it waits, for up to ten times its length. A stop hook that takes the value is

@@ -74,6 +74,8 @@ class RunningHooks:
         made: The values that the start hooks returned or yielded.
         around: The middleware.
         errors: The error hooks.
+        in_handler_thread: Calls a function in the handler's thread, if there is only one. Synchronous lazy hooks then
+            run there, because a browser or an SQLite connection works only in the thread that has opened it.
     """
 
     def __init__(self, call: CallPlain = directly, for_life: CallPlain | None = None) -> None:
@@ -85,6 +87,7 @@ class RunningHooks:
         self._ends: list[tuple[Hook, Callable[[], Awaitable[object]]]] = []
         self._order: dict[Hook, int] = {}
         self.lazy = LazyHooks(self._begin_lazy)
+        self.in_handler_thread: CallPlain | None = None
         self._repeats = LogThrottle(5.0)
 
     # ---- the life of a worker
@@ -102,8 +105,8 @@ class RunningHooks:
         Args:
             on_begin: Called with each start hook before it runs.
             call: Overrides how synchronous start hooks are called.
-            one_run: Only one run follows, so it may share the caller's application context. It needs all of
-                *hooks*, so lazy ones are called too.
+            one_run: Only one run follows, so it may share the caller's application context. Lazy hooks are
+                called as by `load_for_one_run`.
 
         Raises:
             StartFailed: A hook raised an exception. The remaining hooks were not called.
@@ -113,9 +116,11 @@ class RunningHooks:
             if isinstance(hook, StartHook):
                 if hook in self.made:
                     continue
-                if hook.lazy and not one_run:
+                if hook.lazy:
                     self.lazy.pending[hook] = contextvars.copy_context()
                     continue
+                if one_run:
+                    await self.load_for_one_run(hook.takes.values())
                 try:
                     await self.load(hook.takes.values(), on_begin)
                     on_begin(hook)
@@ -140,8 +145,19 @@ class RunningHooks:
                 on_begin(hook)
                 await self.lazy.provide([hook])
 
+    async def load_for_one_run(self, hooks: Iterable[StartHook[Any]]) -> None:
+        """Call the lazy ones among *hooks* without a timeout, since a breakpoint may hold them. Raises StartFailed."""
+        for hook in hooks:
+            if hook in self.lazy.pending:
+                await self.load_for_one_run(hook.takes.values())
+                try:
+                    await self._begin_lazy(hook)
+                except (Exception, SystemExit) as error:
+                    raise StartFailed(hook, error) from error
+                del self.lazy.pending[hook]
+
     async def _begin_lazy(self, hook: StartHook[Any]) -> None:
-        call = directly if hook.is_async else in_one_context(in_new_thread)
+        call = directly if hook.is_async else in_one_context(self.in_handler_thread or in_new_thread)
         self.made[hook] = await self._begin(hook, call, call)
 
     async def _begin(self, hook: StartHook[Any], call: CallPlain, at_stop: CallPlain) -> Any:
@@ -177,7 +193,10 @@ class RunningHooks:
                 log.error("hook.failed", hook=hook.name, at="stop", reason=repr(error), exc_info=error)
 
     async def _call(self, hook: Hook, *arguments: Any) -> None:
-        answer = await self._for_life(lambda: hook.fn(*arguments, **self.given(hook)))
+        call, taken = self._for_life, hook.takes.values()
+        if self.in_handler_thread is not None and taken and all(start.lazy and not start.is_async for start in taken):
+            call = in_one_context(self.in_handler_thread)
+        answer = await call(lambda: hook.fn(*arguments, **self.given(hook)))
         if inspect.iscoroutine(answer):
             await answer
 

@@ -75,6 +75,7 @@ from supervisor.worker.isolation.hand_overs import HandOvers, needs_of
 from supervisor.worker.isolation.intake import Intake
 from supervisor.worker.isolation.run_leftovers import RunLeftovers
 from supervisor.worker.isolation.taken_calls import TakenCalls
+from supervisor.worker.lazy_hooks import in_handler_thread
 from supervisor.worker.leftovers import subprocesses
 from supervisor.worker.orphan import keep_alive
 from supervisor.worker.progress import Progress
@@ -264,6 +265,9 @@ class Worker:
         if config.role is Role.ISOLATED:
             self._leftovers = RunLeftovers(Path(config.metrics_dir))
             self._hooks.lazy.retries = False  # a call during a run would count towards its max_memory_mb
+            own = self._handlers.get(config.kind)
+            main_thread = self._main_thread if own is not None and needs_main_thread(self._settings, own) else None
+            self._hooks.in_handler_thread = partial(in_handler_thread, main_thread or self._executor.calls.threads)
 
     def _ready(self) -> Ready:
         rss = self._limits.birth_rss = resident_bytes()

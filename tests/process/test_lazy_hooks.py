@@ -1,5 +1,10 @@
 """A lazy start hook runs once in each process whose jobs need its value, and in no other."""
 
+import os
+import subprocess
+import sys
+from collections import Counter
+
 import pytest
 
 from supervisor import cancel_jobs
@@ -67,6 +72,46 @@ def test_a_failure_fails_the_waiting_job_and_the_next_job_tries_again(db, start,
     (tmp_path / how).unlink()
 
     wait_status(db, enqueue(db, kind), "done")
+
+
+_BOUND = "tests.process.thread_bound_handlers"
+
+
+@pytest.fixture
+def vendor(tmp_path):
+    (tmp_path / "vendor").mkdir()
+    (tmp_path / "vendor/vendored.py").write_text("QUERY = 'select 1'")
+    return {"LAZY": str(tmp_path)}
+
+
+def test_an_isolated_handler_has_the_thread_of_its_hooks_and_the_path_of_its_import(db, service, tmp_path, vendor):
+    supervisor = service(handlers=_BOUND, processes=1, isolated_workers=4, env=vendor)
+
+    for kind in ("warm", "main", "batch", "warm", "main"):
+        wait_status(db, enqueue(db, f"bound.{kind}"), "done")
+
+    assert supervisor.stop() == exit_codes.OK
+    counts = Counter(notes(tmp_path))
+    assert counts["used"] == 5
+    assert counts["saved"] == counts["closed"] >= 3
+    assert supervisor.events("hook.failed") == []
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ["-m", "supervisor", "try", "bound.warm", "--handlers", _BOUND],
+        ["-c", f"from {_BOUND} import *; from supervisor import testing; testing.run(warm)"],
+        ["-c", f"from {_BOUND} import *; from supervisor import testing; asyncio.run(testing.run_async(warm))"],
+    ],
+    ids=["try", "run", "run_async"],
+)
+def test_without_a_worker_the_same_lazy_hooks_run_in_the_same_thread(db, tmp_path, vendor, words):
+    env = os.environ | vendor | {"SUPERVISOR_DATABASE_URL": db.conninfo}
+
+    subprocess.run([sys.executable, *words], cwd=ROOT, env=env, check=True, timeout=DEADLINE_S)
+
+    assert notes(tmp_path) == ["used", "saved", "closed"]
 
 
 _RUNTIME = """

@@ -58,18 +58,17 @@ class MainThread(Threads):
 
     async def call_hook(self, call: Callable[[], Any]) -> Any:
         """Run *call* in the main thread and return its value. If a handler occupies that thread, run it on the loop."""
-        if self.busy:
-            return call()
-        values: list[Any] = []
-        ended = asyncio.Event()
+        return call() if self.busy else await self.result_of(call)
 
-        def there() -> None:
-            values.append(call())
+    async def result_of(self, call: Callable[[], Any]) -> Any:
+        """Run the hook *call*, and restore the handler of SIGTERM, which it may have replaced."""
+
+        def there() -> Any:
+            value = call()
             self._heed_sigterm()
+            return value
 
-        self.submit(lambda _: ended.set(), there)
-        await ended.wait()
-        return values[0]
+        return await super().result_of(there)
 
     def _heed_sigterm(self) -> None:
         signal.signal(signal.SIGTERM, lambda *_: self._loop.call_soon_threadsafe(lambda: self.on_sigterm()))  # noqa: PLW0108

@@ -79,6 +79,15 @@ class Threads:
         self._calls.put((on_end, call, arguments))
         self._busy += 1
 
+    async def result_of(self, call: Callable[[], Any]) -> Any:
+        """Run *call*, which must not raise, in a free thread, and return its value."""
+        values: list[Any] = []
+        ended = asyncio.Event()
+        self.reserve()
+        self.submit(lambda _: ended.set(), lambda: values.append(call()))
+        await ended.wait()
+        return values[0]
+
     def _deliver_ends(self) -> None:
         self._delivery_due = False  # reset first: a thread that reports from here on must ask again
         while self._ends:

@@ -31,6 +31,7 @@ import signal
 import sys
 import time
 import traceback
+from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 
@@ -192,6 +193,7 @@ def adopt_handlers(board: Scoreboard, *, is_companion: bool = False) -> None:
     usual = "forkserver" if compatibility.is_kept("start_method") else None
     multiprocessing.set_start_method(_start_method or usual, force=True)  # undo the method used to start us
     if not _later:
+        _restore_import_path()
         legacy_overrides.renew_seeds()
         return
 
@@ -209,16 +211,26 @@ def adopt_handlers(board: Scoreboard, *, is_companion: bool = False) -> None:
     _freeze()
 
 
+def _restore_import_path() -> None:
+    """Repeat what importing the handlers did to `sys.path`, which `multiprocessing` has replaced by the parent's."""
+    if _path_after_import != _path_before_import:
+        added = Counter(_path_after_import) - Counter(_path_before_import)
+        kept = [entry for entry in _path_after_import if entry in added or entry in sys.path]
+        sys.path[:] = kept + [entry for entry in sys.path if entry not in kept and entry not in _path_before_import]
+
+
 def _freeze() -> None:
     """Exclude all present objects from garbage collection, which would otherwise copy the memory shared by the fork."""
     gc.collect()
     gc.freeze()
 
 
+_path_before_import = sys.path.copy()
 if not _later:
     _import_and_check()
     _load_engine_if_needed()
 elif _metrics_dir is not None and Path(_metrics_dir, ENGINE_NAME).exists():
     workflow_engine.load()
+_path_after_import = sys.path.copy()
 _start_method = multiprocessing.get_start_method(allow_none=True)  # None unless the handlers have chosen one
 _freeze()
