@@ -35,6 +35,7 @@ from supervisor.doctor.checks import (
 from supervisor.doctor.context import Context, Thresholds
 from supervisor.doctor.report import Finding, Level, Report, Verdict, note, problem, warning
 from supervisor.runtime.address_setting import address_setting
+from supervisor.runtime.database_faults import fault_of, remedy_for
 from supervisor.runtime.formatting import clean
 from supervisor.runtime.platform.cgroup import ROOT
 from supervisor.runtime.secrets import mask
@@ -175,7 +176,8 @@ async def _as_coroutine(check: Check, context: Context) -> Iterable[Verdict]:
 def _unreachable(reason: str) -> Verdict:
     return problem(
         f"the database cannot be reached: {reason}",
-        f"check that the server is up, that {address_setting()} is right, and that no firewall blocks this host",
+        remedy_for(fault_of(reason))
+        or f"check that the server is up, that {address_setting()} is right, and that no firewall blocks this host",
     )
 
 
@@ -191,4 +193,4 @@ def _refused(error: DatabaseError) -> Verdict:
             f"could not be checked in time: {reason}",
             "find out what keeps the server busy; another session may be holding a lock",
         )
-    return warning(f"could not be checked: {reason}", "see the server's log")
+    return warning(f"could not be checked: {reason}", remedy_for(fault_of(error)) or "see the server's log")

@@ -38,6 +38,9 @@ from supervisor.outbox.event_content import content
 from supervisor.outbox.queries import inbox as inbox_sql
 from supervisor.outbox.retention import tidy
 from supervisor.runtime import encryption
+from supervisor.runtime.database_faults import (
+    with_cause,
+)
 from supervisor.runtime.lateness import Lateness, Limit
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.pauses import Pauses, wait_at_most
@@ -88,7 +91,7 @@ class Consumer:
     def troubles(self) -> Iterator[str]:
         """The reasons why no event is consumed now, without names or addresses; empty while all is well."""
         if self._link.down_since is not None:
-            yield "the database cannot be reached"
+            yield with_cause("the database cannot be reached", self._link.fault)
         if not self._connected:
             yield self._trouble
         if self._link.down_since is None:

@@ -31,6 +31,9 @@ from supervisor.db.connections.link import DatabaseError, Link, first_line
 from supervisor.errors import DatabaseUnavailable
 from supervisor.outbox.event_buffer import EventBuffer
 from supervisor.outbox.queries import relay as relay_sql
+from supervisor.runtime.database_faults import (
+    fault_of,
+)
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.pauses import wait_at_most
 from supervisor.runtime.version import VERSION
@@ -81,6 +84,8 @@ class Leadership:
         self._waits_for_answers = False
         self.leaving = False
         self.waiting = False
+        self.fault = ""
+        """Why the last renewal failed, if that is known (runtime/database_faults.py)."""
 
     @property
     def holds(self) -> bool:
@@ -99,7 +104,9 @@ class Leadership:
             self._next_expiry = math.inf
             try:
                 await self.renew()
+                self.fault = ""
             except (DatabaseUnavailable, DatabaseError) as error:
+                self.fault = fault_of(error)
                 self._repeats.tell(log.warning, "relay.not_renewed", reason=first_line(error), did="trying again")
             if not self.holds and self._buffer.parts:
                 log.warning(

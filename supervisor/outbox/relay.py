@@ -39,6 +39,9 @@ from supervisor.outbox.reader import Reader
 from supervisor.outbox.retention import tidy
 from supervisor.outbox.sender import Sender
 from supervisor.outbox.writer import Writer
+from supervisor.runtime.database_faults import (
+    with_cause,
+)
 from supervisor.runtime.lateness import Lateness, Limit
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.notify_throttle import NotifyThrottle
@@ -152,7 +155,7 @@ class Relay:
     def troubles(self) -> Iterator[str]:
         """The reasons why no event is published now, without names or addresses; empty while all is well."""
         if not self.lead.holds:
-            yield "the database cannot be reached"
+            yield with_cause("the database cannot be reached", self.lead.fault)
         if not self._sender.connected:
             yield "the broker cannot be reached"
         elif count := self._sender.closed.count():

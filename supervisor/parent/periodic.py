@@ -10,10 +10,11 @@ import random
 import time
 from collections.abc import Awaitable, Callable
 
-from supervisor.db.connections.link import LOGIN_REFUSED, TIMEOUTS, DatabaseError, first_line
+from supervisor.db.connections.link import TIMEOUTS, DatabaseError, first_line
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import metrics
 from supervisor.parent.health import Degraded, HealthState
+from supervisor.runtime.database_faults import describe, fault_of
 from supervisor.runtime.log import LogThrottle, Outage, get_logger
 from supervisor.runtime.pauses import wait_at_most
 
@@ -91,8 +92,7 @@ class Periodic:
         """Record a database outage, and log it when it begins and then once a minute."""
         # Many people may be able to read the health page, so it names no host and no role.
         self.unreachable = reason
-        why = LOGIN_REFUSED if reason.startswith(LOGIN_REFUSED) else ""
-        self._health.set_degraded(Degraded.DATABASE_UNREACHABLE, True, why=why)
+        self._health.set_degraded(Degraded.DATABASE_UNREACHABLE, True, why=describe(fault_of(reason)))
         self._outage.note_failure(log.warning, "database.unreachable", reason=reason)
 
     def database_answers(self) -> None:

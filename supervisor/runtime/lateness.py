@@ -16,6 +16,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from supervisor.runtime.database_faults import fault_of, with_cause
+
 _LEAST_FAILURES: Final = 2
 _LONG_S: Final = 5.0  # a round that fails after this long counts as two quick failures
 
@@ -26,6 +28,8 @@ class Limit(NamedTuple):
     seconds: float
     says: str
     """The problem, as a clause without the duration: "the database has not answered"."""
+    hint: str = ""
+    """Where to look if the database has reported no error."""
 
 
 @dataclass(slots=True)
@@ -34,6 +38,7 @@ class _Part:
     trying_since: float | None = None
     running: int = 0
     failures: int = 0
+    fault: str = ""
 
 
 class Lateness:
@@ -62,7 +67,7 @@ class Lateness:
         """Note that the round succeeded."""
         part = self._part(name)
         part.running -= 1
-        part.failures = 0
+        part.failures, part.fault = 0, ""
         part.succeeded_at = self._now()
         part.trying_since = part.succeeded_at if part.running else None
 
@@ -85,19 +90,22 @@ class Lateness:
         self.begin(name)
         try:
             yield
-        except BaseException:
+        except BaseException as error:
+            self._part(name).fault = fault_of(error)
             self.failed(name)
             raise
         self.done(name)
 
-    def see(self, name: str, ok: bool, since: float | None = None) -> None:
+    def see(self, name: str, ok: bool, since: float | None = None, fault: str = "") -> None:
         """Record the state of a part that is observed from outside.
 
         Args:
             ok: Whether the part works.
             since: When it began to fail, in monotonic seconds. None means at the first call that reported it.
+            fault: The database's error, if that is the cause (database_faults.py).
         """
         part = self._part(name)
+        part.fault = fault
         if ok:
             part.failures, part.trying_since, part.succeeded_at = 0, None, self._now()
         else:
@@ -123,7 +131,12 @@ class Lateness:
         """Why the process is not ready, with numbers; empty while no part is past its limit."""
         trying = self.trying()
         return [
-            f"{limit.says} for {trying[name]:.0f} s (limit: {limit.seconds:g} s)"
+            _reason(limit, trying[name], self._parts[name].fault)
             for name, limit in self._limits.items()
             if trying.get(name, 0.0) > limit.seconds
         ]
+
+
+def _reason(limit: Limit, trying_s: float, fault: str) -> str:
+    hint = f" ({limit.hint})" if limit.hint and not fault else ""
+    return with_cause(f"{limit.says}{hint} for {trying_s:.0f} s (limit: {limit.seconds:g} s)", fault)

@@ -36,6 +36,7 @@ from supervisor.wire.scoreboard_layout import (
     AT_MOST_ONCE,
     BOTTLENECK,
     CLAIM,
+    CLAIM_FAULT,
     CONNECTIONS,
     COUNTED,
     ENDED,
@@ -54,6 +55,7 @@ from supervisor.wire.scoreboard_layout import (
     NO_SLOT,
     OWED,
     PID,
+    POOL_FAULT,
     PROGRESSED,
     PROTECTED,
     RETURN,
@@ -73,6 +75,8 @@ from supervisor.wire.scoreboard_layout import (
     WorkerState,
     cut,
     decode,
+    fault_as_word,
+    fault_in,
 )
 
 __all__ = ["Glance", "Phase", "Scoreboard", "ScoreboardEntry", "ScoreboardFull", "ScoreboardSnapshot", "WorkerState"]
@@ -267,7 +271,7 @@ class Scoreboard:
 
     def note_answer(self) -> None:
         """Note that the worker no longer waits for the database."""
-        self._words[OWED] = 0
+        self._words[OWED] = self._words[CLAIM_FAULT] = 0
 
     def set_header(
         self,
@@ -417,6 +421,24 @@ class Scoreboard:
     def note_no_slot(self) -> None:
         """Record that jobs are being released because all slots are taken."""
         self._words[NO_SLOT] = monotonic_ns()
+
+    @property
+    def claim_fault(self) -> str:
+        """Why the worker's claims or results fail (runtime/database_faults.py). The worker sets it."""
+        return fault_in(self._words[CLAIM_FAULT])
+
+    @claim_fault.setter
+    def claim_fault(self, fault: str) -> None:
+        self._words[CLAIM_FAULT] = fault_as_word(fault)
+
+    @property
+    def pool_fault(self) -> str:
+        """Why a pool of the worker has no connection (runtime/database_faults.py). The worker sets it."""
+        return fault_in(self._words[POOL_FAULT])
+
+    @pool_fault.setter
+    def pool_fault(self, fault: str) -> None:
+        self._words[POOL_FAULT] = fault_as_word(fault)
 
     def fault(self) -> str:
         """The traceback that faulthandler wrote when the interpreter died; empty if it wrote none."""

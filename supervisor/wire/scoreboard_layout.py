@@ -10,6 +10,8 @@ Layout, little endian, offsets in bytes:
                   (bytes), runs counted, open database connections,
                   bottleneck (model/bottleneck.py), when it last released jobs
                   for lack of a slot (monotonic ns)
+    240   <8s8s  the faults of its last claim and of its pools                 written by the worker
+                  (runtime/database_faults.py)
     256   entries of 320 bytes:
        0  <Q  sequence: odd while the entry is being written
        8  B   phase: 0 free, 1 claimed, 2 started, 3 returned
@@ -85,6 +87,7 @@ assert WHOLE.size == WITHDRAWN
 LEASE, FLAGS, VOID = 1, 2, 3
 PID, SESSION, TICK, STATE, OWED, RUNNING, NEXT, ENDED, RSS, COUNTED = 8, 9, 10, 11, 12, 13, 14, 15, 16, 17
 CONNECTIONS, BOTTLENECK, NO_SLOT = 18, 19, 20
+CLAIM_FAULT, POOL_FAULT = 30, 31
 
 
 class Phase(IntEnum):
@@ -166,6 +169,16 @@ class Glance(NamedTuple):
 def cut(text: str, limit: int) -> bytes:
     """*text* as UTF-8 of at most *limit* bytes, cut between characters."""
     return text[:limit].encode("utf-8", "replace")[:limit].decode("utf-8", "ignore").encode()
+
+
+def fault_as_word(fault: str) -> int:
+    """A SQLSTATE as a word of the header; 0 if it is empty."""
+    return int.from_bytes(fault.encode()[:8], "little")
+
+
+def fault_in(word: int) -> str:
+    """The reverse of `fault_as_word`."""
+    return word.to_bytes(8, "little").rstrip(b"\0").decode("ascii", "replace")
 
 
 def kind_on_board(kind: str) -> str:

@@ -31,7 +31,9 @@ class BottleneckWatch:
         """Check the worker, and return what has limited it most often in the last five seconds."""
         self._seen.append(found := self._current())
         is_pool = found in (Bottleneck.CONNECTIONS, Bottleneck.SERVER_CONNECTIONS)
-        if is_pool and self._seen.count(found) >= _WARN_AFTER_TICKS:
+        if reason := self._pools.connect_error:
+            self._repeats.tell(log.warning, "pool.unavailable", reason=reason, did="trying again")
+        elif is_pool and self._seen.count(found) >= _WARN_AFTER_TICKS:
             self._warn_of_long_waits()
         return max(Bottleneck, key=self._seen.count)
 

@@ -40,6 +40,7 @@ class Vitals:
         """Write a heartbeat and the progress to the scoreboard, and update the gauges."""
         self._board.tick()
         self._board.bottleneck = self._bottlenecks.tick()
+        self._board.pool_fault = self._pools.fault
         self.show_progress()
         pooled = self._pools.stats()
         self._board.set_header(connections=pooled["open"] + sum([link.open for link in self._links]))

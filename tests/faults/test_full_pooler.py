@@ -13,6 +13,7 @@ from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.db.connections.link import Link
 from supervisor.db.connections.pooler_probe import free_connections
 from supervisor.db.queries import worker as worker_sql
+from supervisor.runtime import direct_hosts
 from tests.faults.test_pooled_sessions import left_behind
 from tests.support.jobs import enqueue, wait_done
 from tests.support.pgbouncer import PgBouncer
@@ -75,6 +76,42 @@ async def test_a_pool_reaches_the_concurrency_and_shrinks_when_others_fill_the_p
                 conn = await others.enter_async_context(await psycopg.AsyncConnection.connect(url))
                 await conn.execute("select 1")
             await wait_until_async(lambda: pools.stats()["open"] < 15, 60)
+
+
+@pytest.mark.parametrize(("size", "has_room"), [(16, False), (60, True)])
+async def test_pools_leave_a_reserve_in_a_listed_session_pooler(db, server, monkeypatch, size, has_room):
+    with PgBouncer(server, pool=size, mode="session") as pooler:
+        monkeypatch.setattr(direct_hosts, "_named", {f"127.0.0.1:{pooler.port}"})
+        url = pooler.conninfo(db.name)
+        async with busy_pools(url, hold_s=0.1) as pools:
+            if has_room:
+                await wait_until_async(lambda: pools.stats()["open"] == SLOTS, 60)
+            else:
+                await wait_until_async(lambda: pools.stats()["open"] > 2 and pools._sizer._vain_probes == 2, 60)
+            assert pools.stats()["open"] < size - RESERVE // 2
+            async with asyncio.timeout(30), await psycopg.AsyncConnection.connect(url) as application:
+                await application.execute("select 1")
+
+
+async def test_a_listed_server_is_not_probed(db, monkeypatch):
+    monkeypatch.setattr(direct_hosts, "_named", {"127.0.0.1"})
+    async with busy_pools(db.conninfo) as pools:
+        await wait_until_async(lambda: pools.stats()["open"] == SLOTS, 60)
+        assert pools._sizer._probed_at < 0
+
+
+async def test_a_probe_needs_hardly_more_clients_than_the_pooler_has_free_connections(db, server):
+    with PgBouncer(server, pool=4, clients=10) as pooler:
+        async with free_connections(pooler.conninfo(db.name), 14) as free:
+            assert free in range(1, 5)
+        assert "max_client_conn)" not in pooler.log()
+
+
+async def test_probes_stop_once_the_pooler_has_refused_a_client(db, server):
+    with PgBouncer(server, pool=40, clients=16) as pooler:
+        async with busy_pools(pooler.conninfo(db.name)) as pools:
+            await wait_until_async(lambda: "max_client_conn" in pools.remedy, 60)
+            assert pools.stats()["open"] <= 16 - RESERVE
 
 
 async def test_a_stated_maximum_replaces_the_probe(db, server):

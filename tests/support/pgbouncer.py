@@ -29,7 +29,7 @@ auth_type = plain
 auth_file = {dir}/users.txt
 pool_mode = {mode}
 default_pool_size = {pool}
-max_client_conn = 500
+max_client_conn = {clients}
 ignore_startup_parameters = extra_float_digits
 logfile = {dir}/pgbouncer.log
 pidfile =
@@ -41,8 +41,16 @@ class PgBouncer:
     """`with PgBouncer(server) as pooler: ... pooler.conninfo("db")`."""
 
     def __init__(
-        self, server: Server, *, pool: int = 10, mode: str = "transaction", of_database: str = "", rotates: bool = False
+        self,
+        server: Server,
+        *,
+        pool: int = 10,
+        mode: str = "transaction",
+        of_database: str = "",
+        rotates: bool = False,
+        clients: int = 500,
     ) -> None:
+        self._clients = clients
         self._rotates = rotates
         self._of_database = of_database
         self._server = server
@@ -69,6 +77,7 @@ class PgBouncer:
                 dir=self._dir,
                 pool=self._pool,
                 mode=self._mode,
+                clients=self._clients,
                 rotates=self._rotates,
                 of_database=self._of_database,
             )

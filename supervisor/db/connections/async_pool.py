@@ -121,7 +121,8 @@ class AsyncPool:
         return bool(self._takers)
 
     def _is_short(self) -> bool:
-        return len(self._ends_at) < self.limits.size and not self._closed and self._has_takers()
+        has_room = len(self._ends_at) < self.limits.size and not self._closed
+        return has_room and (self._has_takers() or self.limits.failures_while_empty > 0)
 
     def grow(self) -> None:
         """Open connections if handlers are waiting and the size allows it."""
@@ -134,9 +135,10 @@ class AsyncPool:
             try:
                 conn = await self._connect()
             except Exception as error:  # includes errors from resolving the connection string
-                pool_limits.warn_of_failure(error)
+                self.limits.note_failure(error, len(self._ends_at))
                 await asyncio.sleep(pool_limits.AGAIN_S)
             else:
+                self.limits.note_connected()
                 self._ends_at[conn] = pool_limits.end_of_life()
                 conn.waiters = self._takers
                 self._pass_on(conn)

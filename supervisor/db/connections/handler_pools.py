@@ -36,9 +36,11 @@ from supervisor.db.connections.pooler_probe import free_connections
 from supervisor.db.connections.thread_pool import ThreadPool
 from supervisor.errors import DatabaseUnavailable
 from supervisor.patches import connection_twin, sql_text, statement_hook
+from supervisor.runtime.database_faults import NO_CONNECTION, fault_of
 from supervisor.runtime.log_throttle import LogThrottle
 
 _NEXT_S: Final = 0.02
+_DOWN_AFTER_FAILURES: Final = 3
 
 
 class _OnceASecond(logging.Filter):
@@ -124,6 +126,23 @@ class HandlerPools:
     def remedy(self) -> str:
         """What to do if handlers keep waiting for connections."""
         return "set SUPERVISOR_POOL_SIZE=auto" if self._sizer is None else self._sizer.remedy
+
+    @property
+    def connect_error(self) -> str:
+        """Why a pool cannot open a connection that a handler is waiting for. Empty if nothing prevents that."""
+        for pool in (self._async, self._sync):
+            opened, _, waiting = pool.stats()
+            if waiting and opened < pool.limits.size and pool.limits.connect_error:
+                return pool.limits.connect_error
+        return ""
+
+    @property
+    def fault(self) -> str:
+        """The fault of a pool that has no connection and keeps failing to open one (runtime/database_faults.py)."""
+        for limits in (self._async.limits, self._sync.limits):
+            if limits.failures_while_empty >= _DOWN_AFTER_FAILURES:
+                return fault_of(limits.connect_error) or NO_CONNECTION
+        return ""
 
     @property
     def is_automatic(self) -> bool:

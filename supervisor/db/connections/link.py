@@ -38,6 +38,7 @@ from supervisor.db.connections.server_choice import REFUSES, ServerConnection
 from supervisor.db.connections.service_connection import ServiceConnection, hang_up
 from supervisor.errors import DatabaseUnavailable, SessionClosed
 from supervisor.runtime import direct_hosts, secrets
+from supervisor.runtime.database_faults import fault_of
 
 T = TypeVar("T")
 
@@ -62,6 +63,8 @@ _NOT_NOW: Final = re.compile(
     # These are PgBouncer's.
     r"|no more connections|cannot connect to server|server login has been failing|server conn crashed"
     r"|(wait|login)_timeout|shutting down"
+    # Supavisor says "max clients reached" or "Max client connections reached".
+    r"|[Mm]ax client"
 )
 # Override any defaults of the role or the database. Settings that an older server does not know are skipped.
 _LIMITS: Final = {
@@ -192,7 +195,7 @@ def connect_sync(conninfo: str, *, statement_timeout_s: float) -> Connection:
         raise DatabaseUnavailable(why_not(error), unsure=False) from error
 
 
-def why_not(error: psycopg.Error) -> str:
+def why_not(error: Exception) -> str:
     """Describe a connection failure. If authentication failed, add advice."""
     reason = first_line(error)
     if "authentication failed" not in reason:
@@ -311,6 +314,8 @@ class Link:
         """When the last call ended."""
         self.down_since: float | None = None
         """When the link last began to fail (monotonic seconds); None while it works."""
+        self.fault = ""
+        """Why the link is down, if that is known (runtime/database_faults.py)."""
 
     @property
     def open(self) -> bool:
@@ -374,7 +379,8 @@ class Link:
                     statement_timeout_s=self._statement_timeout_s,
                     connect_timeout_s=self._connect_timeout_s,
                 )
-            except DatabaseUnavailable:
+            except DatabaseUnavailable as error:
+                self.fault = fault_of(error)
                 self.down_since = self.down_since or time.monotonic()
                 raise
         try:
@@ -390,7 +396,7 @@ class Link:
             # The work was cancelled or failed half-way, so the state of the connection is unknown.
             await self._drop()
             raise
-        self.down_since = None
+        self.down_since, self.fault = None, ""
         return result
 
     async def _judge(self, conn: AsyncConnection, error: psycopg.Error) -> Exception | None:

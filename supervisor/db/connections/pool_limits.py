@@ -11,7 +11,9 @@ from typing import Final, NamedTuple
 from psycopg_pool import PoolTimeout
 
 from supervisor.db.connections.lasting import Borrower
+from supervisor.db.connections.link import why_not
 from supervisor.runtime.clock import jitter
+from supervisor.runtime.secrets import mask
 
 NAME: Final = "handlers"
 AGAIN_S: Final = 0.5
@@ -33,6 +35,10 @@ class PoolExhausted(PoolTimeout):
     """Whether the waiting job held none of them."""
 
 
+class PoolUnavailable(PoolExhausted):
+    """A pool had no free connection, and could not open one for as long as a handler waited."""
+
+
 class Waiter(NamedTuple):
     """A handler that has been waiting for a connection *since* a monotonic time."""
 
@@ -52,6 +58,20 @@ class PoolLimits:
         """Whether connections beyond `least` are closed almost as soon as they are idle."""
         self.on_full: Callable[[], None] | None = None
         """Called, in any thread, when a handler has to wait and the pool may not open another connection."""
+        self.connect_error = ""
+        """Why the last attempt to connect failed. Empty if it succeeded."""
+        self.failures_while_empty = 0
+        """Consecutive failures to connect while no connection was open. If any, the pool retries without a waiter."""
+
+    def note_failure(self, error: Exception, opened: int) -> None:
+        """Record and log a failed attempt to connect, made while *opened* connections were open."""
+        self.connect_error = mask(why_not(error))
+        self.failures_while_empty += not opened
+        warn_of_failure(error)
+
+    def note_connected(self) -> None:
+        """Record that a connection was opened."""
+        self.connect_error, self.failures_while_empty = "", 0
 
     def has_expired(self, idle_s: float, opened: int) -> bool:
         """Whether to close a connection that has been idle for *idle_s* seconds, if *opened* connections are open."""
@@ -60,6 +80,8 @@ class PoolLimits:
 
     def timed_out(self, opened: int) -> PoolTimeout:
         """The error for a handler that got no connection in time, if *opened* connections are open."""
+        if opened < self.size and self.connect_error:
+            return PoolUnavailable(f"no connection was available in time, because of this error: {self.connect_error}")
         if opened < self.size:
             return PoolTimeout("no connection was available in time")
         return PoolExhausted(

@@ -7,7 +7,8 @@ A pool may grow while more than a quarter of the allowed connections are free. I
 tenth are free. All workers may decide at the same moment, so each one takes or gives up only its share.
 
 A pooler has a limit of its own. Unless the user has stated a maximum, a pool there takes only connections that a probe
-has just found free beyond a *reserve*, and gives connections up while less than half of the reserve is free.
+has just found free beyond a *reserve*, and gives connections up while less than half of the reserve is free. A pooler
+in session mode cannot be told from a plain proxy, so both are probed. The probe of a proxy finds no limit.
 
 Always true: a size is at least the pool's `least`. The size only permits connections: a pool opens one when a handler
 waits, and closes it when it has been idle (pool_limits.py). If the server does not answer, no pool grows.
@@ -44,6 +45,8 @@ _LEAST_RESERVE: Final = 6
 _MOST_RESERVE: Final = 30
 _PROBE_PAUSES_S: Final = (0.0, 0.2, 1.0, 2.0, 10.0, 30.0)
 """By the number of probes in a row that have added nothing. A probe of a full pooler delays its other clients."""
+_CLIENT_LIMIT_S: Final = 600.0
+"""For how long probes stay below the number of clients at which the pooler has refused one."""
 _SHORTER: Final = "keep transactions shorter, and do not open one inside another"
 _OF_POOLER: Final = "enlarge the pooler's pool (default_pool_size in PgBouncer), or set SUPERVISOR_POOL_MAX"
 
@@ -58,7 +61,9 @@ class ConnectionLimit(NamedTuple):
     workers: int
     name: str = "the server's max_connections"
     is_pooled: bool = False
-    """Whether it was read through a pooler."""
+    """Whether it was read through a pooler in transaction mode."""
+    is_proxied: bool = False
+    """Whether it was read through one of SUPERVISOR_DIRECT_HOSTS that is not the server itself."""
 
 
 def share_of(limits: Sequence[ConnectionLimit]) -> float:
@@ -97,7 +102,7 @@ class PoolSizer:
         pools: Sequence[Resizable],
         most: Callable[[], int],
         read_limits: Callable[[], Awaitable[Sequence[ConnectionLimit]]],
-        probe: Callable[[int, int], AbstractAsyncContextManager[int | None]],
+        probe: Callable[[int, int | None, Callable[[int], None]], AbstractAsyncContextManager[int | None]],
         stated_most: int | None,
     ) -> None:
         self._pools = pools
@@ -111,6 +116,8 @@ class PoolSizer:
         self._vain_probes = 0
         self._probed_at = -math.inf
         self._is_short = False
+        self._max_clients = 0
+        self._refused_at = -math.inf
         self._obstacle = _SHORTER
         self._repeats = LogThrottle(60.0)
         for pool in pools:
@@ -161,7 +168,7 @@ class PoolSizer:
         self._obstacle = _SHORTER
         if share < 1:
             self._obstacle = f"raise {tightest.name}: {tightest.used} of {tightest.allowed} connections are in use"
-        if tightest.is_pooled and self._stated_most is None:
+        if (tightest.is_pooled or tightest.is_proxied) and self._stated_most is None:
             return await self._step_behind_pooler(share, tightest)
         may_go_on = share >= 1 and bool(self._wanting())
         self._resize(self._pools, min(_STEP, share))
@@ -169,7 +176,7 @@ class PoolSizer:
 
     async def _step_behind_pooler(self, share: float, limit: ConnectionLimit) -> float:
         for pool in self._pools:
-            pool.limits.closes_soon = True  # other workers' probes count an idle connection as free
+            pool.limits.closes_soon = limit.is_pooled  # other workers' probes count an idle connection as free
         self._resize(self._pools, min(0, share))
         if share <= 0:  # a probe would make the pooler open more connections
             return _EVERY_S
@@ -186,8 +193,16 @@ class PoolSizer:
         # Workers probe in turn, so each may take the shares of all.
         missing = sum(max(_STEP, self._most() - pool.limits.size) for pool in wanting)
         step = min(_PROBED_STEP, missing, math.ceil(share * max(1, limit.workers)))
-        own = sum(pool.stats()[0] for pool in wanting)
-        async with self._probe(min(reserve + step, limit.allowed - limit.used - 1), own) as free:
+        own = sum(pool.stats()[0] for pool in wanting) if limit.is_pooled else None
+        if limit.is_proxied:  # the server's own reserve is in the share already, and the probe must not use it up
+            reserve = max(1, min(reserve, int((1 - _SHRINK_BELOW) * limit.allowed) - limit.used - step))
+        wanted = min(reserve + step, limit.allowed - limit.used - 1)
+        if time.monotonic() < self._refused_at + _CLIENT_LIMIT_S:
+            wanted = min(wanted, self._max_clients - self._opened())
+            if wanted <= reserve:
+                self._obstacle = "let the pooler accept more clients (max_client_conn in PgBouncer)"
+                return _EVERY_S
+        async with self._probe(wanted, own, self._note_refusal) as free:
             if free is None:
                 return _STEP_S * jitter.uniform(1, 2 * max(1, limit.workers))
             self._probed_at = time.monotonic()
@@ -201,6 +216,13 @@ class PoolSizer:
             else:
                 self._vain_probes = min(self._vain_probes + bool(wanting), len(_PROBE_PAUSES_S) - 1)
         return _STEP_S
+
+    def _opened(self) -> int:
+        return sum(pool.stats()[0] for pool in self._pools)
+
+    def _note_refusal(self, accepted: int) -> None:
+        self._max_clients, self._refused_at = self._opened() + accepted - _LEAST_RESERVE, time.monotonic()
+        self._is_short = True  # unlike a slow probe, a refusal needs no confirmation
 
     async def _take(self, pools: Sequence[Resizable], count: int) -> None:
         """Let *pools* open *count* more connections, but only now, because the next probe must see them."""

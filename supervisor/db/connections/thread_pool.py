@@ -99,7 +99,8 @@ class ThreadPool:
             self.grow()
 
     def _is_short(self) -> bool:
-        return len(self._ends_at) < self.limits.size and not self._closed and bool(self._takers)
+        has_room = len(self._ends_at) < self.limits.size and not self._closed
+        return has_room and (bool(self._takers) or self.limits.failures_while_empty > 0)
 
     def grow(self) -> None:
         """Open connections if handlers are waiting and the size allows it."""
@@ -125,9 +126,10 @@ class ThreadPool:
             try:
                 conn = self._connect()
             except Exception as error:  # includes errors from resolving the connection string
-                pool_limits.warn_of_failure(error)
+                self.limits.note_failure(error, len(self._ends_at))
                 time.sleep(pool_limits.AGAIN_S)
             else:
+                self.limits.note_connected()
                 with self._lock:
                     self._ends_at[conn] = pool_limits.end_of_life()
                 self.give_back(conn)

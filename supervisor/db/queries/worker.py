@@ -185,8 +185,8 @@ async def look_ahead(
 
 async def connection_limits(conn: AsyncConnection, schema: str) -> list[ConnectionLimit]:
     """The limits on connections that apply to this one, and how much of each is used."""
-    found = await rows(conn, schema, "connection_limits", pooled=is_pooled(conn))
-    return [ConnectionLimit._make((*row, is_pooled(conn))) for row in found]
+    found = await rows(conn, schema, "connection_limits", pooled=is_pooled(conn), pid=conn.info.backend_pid)
+    return [ConnectionLimit._make(row) for row in found]
 
 
 async def take_over(

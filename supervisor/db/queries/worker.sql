@@ -59,7 +59,8 @@ select id, claims, kind, queue, priority, payload, headers, attempts, max_attemp
 -- Every role can see the database and the role of each session in pg_stat_activity.
 -- Returns  one row for each limit that is set: allowed, used, the number of workers that share it, and its name. The
 --          workers of other queues are recognized by their application_name, unless this connection is `pooled`: a
---          pooler's idle connections keep the name of their last client.
+--          pooler's idle connections keep the name of their last client. The last two columns are those of
+--          ConnectionLimit; `pid` is the process id that the host reported at login.
 with used as (
     select count(*) as of_server,
            count(*) filter (where a.datname = current_database()) as of_database,
@@ -67,7 +68,8 @@ with used as (
            count(*) filter (where a.application_name = 'pg-supervisor worker' and not %(pooled)s) as of_workers
       from pg_catalog.pg_stat_activity a
      where a.datname is not null)
-select l.allowed, l.used, greatest(l.workers, (select count(*) from {schema}.session s where s.closed_at is null)), l.name
+select l.allowed, l.used, greatest(l.workers, (select count(*) from {schema}.session s where s.closed_at is null)), l.name,
+       %(pooled)s, not %(pooled)s and pg_backend_pid() <> %(pid)s::integer
   from used u, pg_catalog.pg_database d, pg_catalog.pg_roles r,
        lateral (values (current_setting('max_connections')::integer
                         - current_setting('superuser_reserved_connections')::integer

@@ -96,7 +96,10 @@ class Housekeeping:
         lateness.see("workers", bool(turning), self._turned_at)
         if turning:  # a stalled worker tells us nothing about the database
             owed_ns = [board.owed_ns for board in turning]
-            lateness.see("claims", not all(owed_ns), max(owed_ns) / 1e9)
+            claim_fault = max(worker.board.claim_fault for worker in self._fleet.ready())
+            lateness.see("claims", not all(owed_ns), max(owed_ns) / 1e9, claim_fault)
+        pool_fault = max((worker.board.pool_fault for worker in self._fleet.living()), default="")
+        lateness.see("pools", not pool_fault, fault=pool_fault)
         next_renewal_at = self._leases.renewed_at + 2 * self._settings.renew_every_s
         lateness.see("renew", now < next_renewal_at, next_renewal_at)
         if self._settings.wake:

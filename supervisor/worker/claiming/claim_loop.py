@@ -31,6 +31,7 @@ from supervisor.model.claims import ClaimedJob, Lane, Mark, SettledJob, WorkAnsw
 from supervisor.model.outcome import Outcome
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.clock import jitter
+from supervisor.runtime.database_faults import fault_of
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.settings import Settings
 from supervisor.wire.hand_over_messages import TakeOver
@@ -273,9 +274,11 @@ class ClaimLoop:
                 self._check_session = self._claiming  # open a new session even if the executor needs a lease to claim
             self.room_made()
         except DatabaseUnavailable as error:
+            self._board.claim_fault = fault_of(error)
             # Debug level, because the parent logs the outage once for all workers.
             await self._pause(log.debug, "database.unreachable", error.reason)
         except DatabaseError as error:
+            self._board.claim_fault = fault_of(error)
             await self._pause(log.warning, "database.refused", f"{error.sqlstate}: {first_line(error)}")
         finally:
             self._sending = False

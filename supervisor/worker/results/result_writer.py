@@ -36,6 +36,7 @@ from supervisor.model.backoff import Backoff, evaluate
 from supervisor.model.claims import AckRow, SettledJob, Settlement, WorkAnswer
 from supervisor.model.outcome import MAX_ERROR_BYTES, Outcome
 from supervisor.model.transitions import JobEvent
+from supervisor.runtime.database_faults import fault_of, remedy_for
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.tracebacks import cut_middle
 from supervisor.settings import Settings
@@ -219,7 +220,8 @@ class ResultWriter:
             **run.log_fields(),
             reason=reason,
             did=f"kept the result, and retrying every {_AGAIN_S:g} s; the job is shown as running until it is stored",
-            remedy="check for a trigger or constraint that you have added, or for missing privileges",
+            remedy=remedy_for(fault_of(reason))
+            or "check for a trigger or constraint that you have added, or for missing privileges",
         )
 
     def retry_set_aside(self) -> bool:
