@@ -152,6 +152,7 @@ class Worker:
             size=settings.least_pool_size,
             timeout_s=30.0,
             connect_timeout_s=settings.connect_timeout_s,
+            schema=settings.schema_,
         )
         if settings.pool_size == "auto":
             read_limits = partial(worker_sql.connection_limits, schema=settings.schema_)

@@ -200,5 +200,6 @@ def test_only_modules_that_look_for_a_pooler_change_a_session():
     files = [path for pattern in ("*.py", "*.sql") for path in (ROOT / "supervisor").rglob(pattern)]
     assert {path.name for path in files if FOR_A_SESSION.search(path.read_text())} == {
         "link.py", "late_indexes.py", "demo.py", "reindex.sql", "session_state.py", "057_reset_session.sql",
+        "057_shared_session.sql",
         "service_connection.py",  # the encoding, which a pooler keeps for each client
     }  # fmt: skip

@@ -34,6 +34,7 @@ from supervisor.db.connections.pool_limits import NAME, Waiter
 from supervisor.db.connections.pool_sizer import ConnectionLimit, PoolSizer
 from supervisor.db.connections.pooler_probe import free_connections
 from supervisor.db.connections.thread_pool import ThreadPool
+from supervisor.db.statements import DEFAULT_SCHEMA
 from supervisor.errors import DatabaseUnavailable
 from supervisor.patches import connection_twin, sql_text, statement_hook
 from supervisor.runtime.database_faults import NO_CONNECTION, fault_of
@@ -102,7 +103,17 @@ class HandlerPools:
     A loan is a transaction block: its end commits, an error rolls back, and psycopg.Rollback is caught.
     """
 
-    def __init__(self, conninfo: str, *, name: str, size: int, timeout_s: float, connect_timeout_s: float) -> None:
+    def __init__(
+        self,
+        conninfo: str,
+        *,
+        name: str,
+        size: int,
+        timeout_s: float,
+        connect_timeout_s: float,
+        schema: str = DEFAULT_SCHEMA,
+    ) -> None:
+        self._schema = schema
         self._conninfo = service_conninfo(conninfo, name, connect_timeout_s)
         self._timeout_s = timeout_s
         self._patience_s = connect_timeout_s
@@ -156,7 +167,7 @@ class HandlerPools:
     async def _connect(self) -> AsyncLentConnection:
         conn = await AsyncLentConnection.connect(self._conninfo)
         try:
-            await answered(conn, conn.configure(), self._patience_s)
+            await answered(conn, conn.configure(self._schema), self._patience_s)
         except BaseException:
             conn.pgconn.finish()
             raise
@@ -165,7 +176,7 @@ class HandlerPools:
     def _connect_sync(self) -> LentConnection:
         conn = LentConnection.connect(self._conninfo)
         try:
-            conn.configure()
+            conn.configure(self._schema)
         except BaseException:
             conn.pgconn.finish()
             raise

@@ -78,7 +78,7 @@ class _Loans:
     begun_ahead = False
     """Whether the next loan's transaction is already open. If so, the connection must be lent at once, or roll back."""
 
-    def _noting(self) -> Generator[Any, Any, None]:
+    def _noting(self, schema: str) -> Generator[Any, Any, None]:
         """Record the initial state of the connection, which each loan restores."""
         self._is_pooled = self.prepare_threshold is None
         self._factories = [getattr(self, name) for name in _FACTORIES]
@@ -89,11 +89,16 @@ class _Loans:
         self._lasts = lasting.lasts_for_run()
         self._deallocates = not lasting.keeps_prepared()
         self._let_go = session_state.let_go(deallocate=self._deallocates)
-        self._before_commit = (session_state.before_commit(deallocate=self._deallocates),) if self._is_pooled else ()
+        self._schema = schema
+        self._before_commit: tuple[str, ...] = ()
         self._resets: dict[str, str] = {}  # by schema
         [sources] = yield from self._asking(session_state.setters(always=self._is_pooled))
         self._custom = {name for source in self._column(sources, 0) for name in custom_settings(source)}
-        if not self._is_pooled:
+        if self._is_pooled:
+            self._before_commit = (session_state.before_commit(schema, deallocate=self._deallocates),)
+            # Use a separate transaction, because the handler may need SET TRANSACTION as its first statement.
+            self._opening = "; ".join(["begin", session_state.pooled_settings(self._custom, schema), "commit", _BEGIN])
+        else:
             self._found = self._settings(*(yield from self._asking(session_state.settings(self._custom))))
             undoing = [*session_state.reset(self._found, self._custom), *session_state.DISCARD]
             # Reset in a separate transaction, so that a handler's rollback cannot bring the old settings back.
@@ -182,8 +187,7 @@ class _Loans:
 
     def _beginning(self, run: Borrower | None) -> Generator[Any, Any, None]:
         if self._is_pooled:
-            # Use a separate transaction, because the handler may need SET TRANSACTION as its first statement.
-            results = yield from self._asking("begin", session_state.settings(self._custom), "commit", _BEGIN)
+            results = yield from self._asking(self._opening)
             self._found = self._settings(results[1])
         elif self._left:
             results = yield from self._resuming(run)
@@ -214,7 +218,7 @@ class _Loans:
         """Return the cleanup statements. They share the commit's round trip, as a pooler then reassigns the session."""
         self._left = self._left and lasting.going_on(self._left)
         if self._is_pooled:
-            return [*self._let_go, *session_state.restore(self._found), *session_state.DISCARD]
+            return session_state.restore_pooled(self._found, self._schema, deallocate=self._deallocates)
         return [session_state.HAD_TABLES] if self._left else [*self._let_go]
 
     def _closed_by(self, results: _Results) -> None:
@@ -223,8 +227,8 @@ class _Loans:
         if not results or _FAILED in [one.status for one in results]:
             _warn_if_not_permitted(results)
             self.pgconn.finish()
-        elif results[0].get_value(0, 0) == b"t":  # prepared plans may not fit a later temporary table
-            self._threshold = None
+        elif not self._is_pooled and results[0].get_value(0, 0) == b"t":
+            self._threshold = None  # prepared plans may not fit a later temporary table
 
     def _committing(self, last: Prepared, parameters: Mapping[str, object], schema: str) -> Generator[Any, Any, None]:
         session = self.pgconn
@@ -324,12 +328,12 @@ class _Loans:
 class AsyncLentConnection(_Loans, AsyncServerConnection):
     """The connection class that async handlers receive."""
 
-    async def configure(self) -> None:
+    async def configure(self, schema: str) -> None:
         """Set up a new connection."""
         self._turn = getattr(self, "lock", None) or asyncio.Lock()  # psycopg does not document its lock
         await self.set_autocommit(True)
         await set_up(self, "0")
-        await self._run(self._noting())
+        await self._run(self._noting(schema))
         await self.set_autocommit(False)
         await self.set_isolation_level(IsolationLevel.READ_COMMITTED)
 
@@ -394,12 +398,12 @@ class AsyncLentConnection(_Loans, AsyncServerConnection):
 class LentConnection(_Loans, ServerConnection):
     """The sync form of `AsyncLentConnection`."""
 
-    def configure(self) -> None:
+    def configure(self, schema: str) -> None:
         """Set up a new connection."""
         self._turn = getattr(self, "lock", None) or threading.Lock()
         self.autocommit = True
         set_up_sync(self, "0")
-        self._run(self._noting())
+        self._run(self._noting(schema))
         self.autocommit = False
         self.isolation_level = IsolationLevel.READ_COMMITTED
 

@@ -8,10 +8,11 @@ Advisory locks and LISTEN always end with the loan, because they would block oth
 rollback and would make the next job fail, unless the program was written for release 0.4.0 or earlier.
 
 Elsewhere: when these statements are sent (lent_connection.py, db/queries/commits.py); older programs (lasting.py);
-the SQL function that resets a session of our own after a commit (db/schema/functions/057_reset_session.sql).
+the SQL functions (db/schema/functions/057_reset_session.sql and 057_shared_session.sql).
 """
 
 from collections.abc import Iterable, Mapping
+from functools import lru_cache
 from typing import Final
 
 from psycopg.sql import quote
@@ -24,8 +25,7 @@ DEALLOCATIONS: Final = (
     "select 'deallocate ' || pg_catalog.quote_ident(name) from pg_catalog.pg_prepared_statement() where from_sql"
 )
 """A query that generates a DEALLOCATE for each PREPARE. `deallocate all` would also remove psycopg's statements."""
-_DEALLOCATE_EACH: Final = f"for one in {DEALLOCATIONS} loop execute one; end loop;"
-_DEALLOCATE: Final = f"do $$ declare one text; begin {_DEALLOCATE_EACH} end $$"
+_DEALLOCATE: Final = f"do $$ declare one text; begin for one in {DEALLOCATIONS} loop execute one; end loop; end $$"
 DISCARD: Final = ("close all", "discard temp")
 
 LEFTOVERS: Final = """
@@ -42,13 +42,12 @@ select 'drop ' || o.type || ' if exists ' || o.identity || ' cascade'
 """
 """A query that generates the statements to remove each cursor, LISTEN and temporary object."""
 
-_FOR_EACH_LOCK: Final = """
-select 'select {function}' || case l.mode when 'ShareLock' then '_shared(' else '(' end
+UNLOCKS: Final = """
+select 'select pg_advisory_unlock' || case l.mode when 'ShareLock' then '_shared(' else '(' end
        || case l.objsubid when 1 then (l.classid::bigint << 32 | l.objid::bigint)::text
                           else l.classid::integer || ', ' || l.objid::integer end || ')'
   from pg_catalog.pg_locks l where l.locktype = 'advisory' and l.pid = pg_backend_pid()
 """
-UNLOCKS: Final = _FOR_EACH_LOCK.format(function="pg_advisory_unlock")
 """A query that generates the statements to release each advisory lock."""
 
 _USER: Final = "session_authorization"
@@ -64,15 +63,30 @@ def let_go(*, deallocate: bool) -> list[str]:
     return [f"{HAD_TABLES}, pg_advisory_unlock_all()", "unlisten *", *([_DEALLOCATE] if deallocate else [])]
 
 
-def before_commit(*, deallocate: bool) -> str:
-    """Return a statement that removes what would survive a failed COMMIT, after which a pooler takes the session back.
+def before_commit(schema: str, *, deallocate: bool) -> str:
+    """Return a statement that removes from a pooler's session what would survive a failed COMMIT."""
+    return f"select {render('{schema}.prepare_commit', schema)}({deallocate})"
 
-    Advisory locks of the session become locks of the transaction, so they still protect its writes until it has ended.
-    """
-    locks = _FOR_EACH_LOCK.format(function="pg_advisory_xact_lock")
+
+def pooled_settings(custom: Iterable[str], schema: str) -> str:
+    """Return a query like `settings` that is cheap enough for each loan of a pooler's session."""
+    return f"select * from {render('{schema}.session_settings', schema)}({_array(custom)})"
+
+
+def restore_pooled(found: Mapping[str, str], schema: str, *, deallocate: bool) -> list[str]:
+    """Return the statements that clean a pooler's session, and restore what `pooled_settings` has *found*."""
+    return list(_restore_pooled(tuple(found.items()), schema, deallocate))
+
+
+@lru_cache(maxsize=32)
+def _restore_pooled(found: tuple[tuple[str, str], ...], schema: str, deallocate: bool) -> tuple[str, ...]:
+    others = dict(found)
+    user, role = others.pop(_USER), others.pop("role")
+    function = render("{schema}.restore_session", schema)
     return (
-        f"do $$ declare one text; begin for one in {locks} loop execute one; end loop; "
-        f"perform pg_advisory_unlock_all(); {_DEALLOCATE_EACH if deallocate else ''} end $$"
+        f"set session authorization {quote(user)}",
+        f"set role {quote(role)}",  # the handler's role may not be allowed to call the function
+        f"select {function}({_array(others)}, {_array(others.values())}, {deallocate})",
     )
 
 
@@ -115,7 +129,7 @@ def _to_set(opened: Mapping[str, str], custom: Iterable[str]) -> list[tuple[str,
 
 
 def restore(found: Mapping[str, str], *, local: bool = False) -> list[str]:
-    """Return the statements that restore the settings *found* in a shared session; with *local*, for the transaction.
+    """Return the statements that restore the settings *found* in a caller's session; with *local*, until it commits.
 
     `reset all` would also remove its custom settings.
     """
