@@ -230,6 +230,11 @@ def comes_from_before_0_4() -> bool:
     return expected() in RELEASES[: RELEASES.index("0.4")]
 
 
+def comes_from_before_0_5() -> bool:
+    """Whether the code was written for release 0.4.0 or earlier."""
+    return expected().removesuffix(VIA_0_4) in RELEASES[: RELEASES.index("0.5")]
+
+
 def is_kept(name: str) -> bool:
     """Do what `keeps` does, without the warning: for a choice that comes before any difference shows."""
     return _is_kept_by(expected(), POINTS[name])

@@ -6,7 +6,7 @@
 
 Always true: a `tasks` module of the project that cannot be imported stops the service with the traceback. One of an
 installed package is skipped with a warning: packages bring such modules along for queues that are not installed here.
-So is one of a project that uses Celery, which may never have imported that module.
+So is one of a project that uses Celery, which may never have imported that module, unless it declares handlers.
 A kind leads to an import only if the source of that module defines a function of this name and speaks of tasks.
 
 Elsewhere: the module that workers import (handlers.py); running a task (running.py).
@@ -29,6 +29,7 @@ from django.apps import AppConfig, apps
 from django.conf import settings
 from django.utils.module_loading import module_has_submodule
 
+from supervisor.django.broken_modules import loses_handlers
 from supervisor.django.tasks_release import why_no_tasks
 from supervisor.errors import HandlersFailed, SupervisorError
 from supervisor.model.finders import advisers, finders
@@ -55,7 +56,7 @@ def import_tasks() -> list[HandlersFailed]:
         The failures in a project that uses Celery. Celery imports the modules that it needs itself.
 
     Raises:
-        HandlersFailed: In any other project, or if a handler is invalid.
+        HandlersFailed: In any other project, or if a handler is invalid or would be lost.
     """
     failures = []
     for app in apps.get_app_configs():
@@ -64,6 +65,8 @@ def import_tasks() -> list[HandlersFailed]:
         for error in failed_imports(f"{app.name}.tasks"):
             if _is_installed(app) and isinstance(error.__cause__, ImportError):
                 log_skipped(error)
+            elif loses_handlers(app, error):
+                raise error
             else:
                 failures.append(error)
     for error in failures:

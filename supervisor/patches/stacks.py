@@ -97,10 +97,18 @@ class Census:
         self.threads = [Thread(*one) for one in current_frames().items()]
         self.tasks: dict[int, list[weakref.ref[asyncio.Task[Any]]]] = {}
         for task in asyncio.all_tasks(loop) if loop is not None else ():
-            context = next((one for one in gc.get_referents(task) if type(one) is Context), None)
-            if context is not None:
+            if (context := _context_of(task)) is not None:
                 self.tasks.setdefault(id(log.owner_in(context)), []).append(weakref.ref(task))
         self.taken_at = time.monotonic()
+
+
+def _context_of(task: asyncio.Task[Any]) -> Context | None:
+    return next((part for part in gc.get_referents(task) if type(part) is Context), None)
+
+
+def owner_of(task: asyncio.Task[Any]) -> object:
+    """The run for which *task* works, or None if that is unknown."""
+    return log.owner_in(context) if patch.on and (context := _context_of(task)) is not None else None
 
 
 def _position(frame: FrameType, line: int | None) -> tuple[str, int, str]:

@@ -34,6 +34,7 @@ from supervisor.runtime.clock import monotonic_ns
 from supervisor.runtime.platform import shared_memory
 from supervisor.wire.scoreboard_layout import (
     AT_MOST_ONCE,
+    BLAMED,
     BOTTLENECK,
     CLAIM,
     CLAIM_FAULT,
@@ -62,6 +63,7 @@ from supervisor.wire.scoreboard_layout import (
     RSS,
     RUNNING,
     SESSION,
+    SINGLE_ATTEMPT,
     START,
     STATE,
     TICK,
@@ -187,6 +189,14 @@ class Scoreboard:
     def protect(self, index: int, *, at_most_once: bool) -> None:
         """Note that the run is protected (`Run.protected`). Call this before `start`."""
         self._bytes[HEADER + index * ENTRY + FLAGS_AT] |= PROTECTED | AT_MOST_ONCE * at_most_once
+
+    def note_single_attempt(self, index: int) -> None:
+        """Note that the job has `max_attempts=1`. Call this before `start`."""
+        self._bytes[HEADER + index * ENTRY + FLAGS_AT] |= SINGLE_ATTEMPT
+
+    def blame(self, index: int) -> None:
+        """Note that the run's timeout has passed while it blocked the worker itself."""
+        self._bytes[HEADER + index * ENTRY + FLAGS_AT] |= BLAMED
 
     def start(self, index: int, deadline_ns: int = 0, mark: int = 0) -> bool:
         """Note that the handler is about to run.

@@ -18,7 +18,8 @@ Layout, little endian, offsets in bytes:
       16  <qqQ  job id, token, claimed (monotonic ns)
       40  <QQ   started, deadline (monotonic ns; deadline 0: none)
       56  <dBB  delay (seconds; NaN: none), event (index in EVENTS), length of error
-      66  <BBH  flags (1: suspect, 2: has stored the end of a step, 4: protected, 8: runs at most once), length of
+      66  <BBH  flags (1: suspect, 2: has stored the end of a step, 4: protected, 8: runs at most once, 16: has
+                  a single attempt, 32: has frozen the worker), length of
                   kind, queue (its number among the known ones, from 1; 0: another)
       72  48 bytes   kind, UTF-8
      120  128 bytes  error, UTF-8
@@ -70,6 +71,8 @@ SUSPECT: Final = 1
 PROGRESSED: Final = 2
 PROTECTED: Final = 4
 AT_MOST_ONCE: Final = 8
+SINGLE_ATTEMPT: Final = 16
+BLAMED: Final = 32
 FLAGS_AT: Final = 66
 NAMED: Final = 20  # the most job ids in one log line
 
@@ -132,6 +135,8 @@ class ScoreboardEntry:
     cancelled: bool = False  # the parent killed the worker because this job was cancelled
     protected: bool = False  # see `Run.protected`
     at_most_once: bool = False  # from its TaskRules (model/task_rules.py)
+    single_attempt: bool = False  # max_attempts is 1; noted only for runs with a memory limit
+    blamed: bool = False  # its timeout has passed while it blocked the worker itself
 
 
 @dataclass(frozen=True, slots=True)
@@ -223,5 +228,7 @@ def decode(index: int, copy: bytes, *, torn: bool, killed: Mapping[tuple[int, in
         progressed=bool(flags & PROGRESSED),
         protected=bool(flags & PROTECTED),
         at_most_once=bool(flags & AT_MOST_ONCE),
+        single_attempt=bool(flags & SINGLE_ATTEMPT),
+        blamed=bool(flags & BLAMED),
         cancelled=killed.get((job_id, token), False),
     )

@@ -1,4 +1,6 @@
-"""The list of what an isolated run has created with `tempfile`. Its parent removes these paths if the run is killed.
+"""The list of what an isolated run has created with `tempfile`.
+
+If the run is killed, its parent removes what would have deleted itself. Other jobs may need the rest.
 
 The run gets no temporary directory of its own, because jobs may exchange files under fixed names in the usual one.
 
@@ -10,16 +12,26 @@ import os
 import shutil
 import sys
 import tempfile
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
+from supervisor.patches import self_deleting_files
 from supervisor.runtime.log import get_logger
 
 _EVENTS: Final = frozenset({"tempfile.mkstemp", "tempfile.mkdtemp"})
+_SELF_DELETING: Final = b"-"  # before an absolute path
+_MOST_NAMED: Final = 20
 
 log = get_logger("fleet")
+
+
+class TemporaryPath(NamedTuple):
+    """An entry of the list."""
+
+    path: Path
+    is_self_deleting: bool
 
 
 class TemporaryFiles:
@@ -27,6 +39,7 @@ class TemporaryFiles:
 
     def __init__(self, directory: Path) -> None:
         self._list = _list_of(directory, os.getpid())
+        self_deleting_files.patch.apply()
         sys.addaudithook(self._heard)
 
     def begin_run(self) -> None:
@@ -38,23 +51,43 @@ class TemporaryFiles:
             try:
                 path = os.path.abspath(os.fsencode(arguments[0]))
                 if path.startswith(os.path.join(tempfile.gettempdirb(), b"")):
+                    mark = _SELF_DELETING if self_deleting_files.is_self_deleting() else b""
                     with self._list.open("ab", buffering=0) as file:
-                        file.write(path + b"\0")
+                        file.write(mark + path + b"\0")
             except OSError as error:  # raising it would keep the handler from creating its file
                 log.warning("temporary_file.unlisted", reason=str(error), did="will not remove it if the run is killed")
 
 
-def take_list(directory: Path, pid: int) -> list[Path]:
+def take_list(directory: Path, pid: int) -> list[TemporaryPath]:
     """Return the paths of the last run of a process that has exited, and delete its list."""
     try:
         *whole, _ = _list_of(directory, pid).read_bytes().split(b"\0")
         _list_of(directory, pid).unlink()
     except OSError:  # most runs create no such file
         return []
-    return [Path(os.fsdecode(path)) for path in whole]
+    return [
+        TemporaryPath(Path(os.fsdecode(line.removeprefix(_SELF_DELETING))), line.startswith(_SELF_DELETING))
+        for line in whole
+    ]
 
 
-def remove(paths: Iterable[Path]) -> None:
+def clean_up(listed: Sequence[TemporaryPath], *, job_id: int, kind: str, has_steps: bool) -> None:
+    """Remove the self-deleting paths of a killed run, and log the others. A step may have recorded any of them."""
+    if not has_steps:
+        _remove(entry.path for entry in listed if entry.is_self_deleting)
+    if kept := [str(entry.path) for entry in listed if os.path.lexists(entry.path)]:
+        log.warning(
+            "temporary_file.kept",
+            job_id=job_id,
+            kind=kind,
+            count=len(kept),
+            paths=kept[:_MOST_NAMED],
+            reason="a killed run has left these, and its later steps or other jobs may need them",
+            remedy="delete them if nothing does; use TemporaryDirectory for files that only one run needs",
+        )
+
+
+def _remove(paths: Iterable[Path]) -> None:
     """Remove those files and directories that still exist. No symbolic link is followed."""
     for path in paths:
         try:

@@ -25,7 +25,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from supervisor import metrics
+from supervisor import compatibility, metrics
 from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.db.connections.link import Link, first_line
 from supervisor.db.queries import worker as worker_sql
@@ -70,6 +70,7 @@ from supervisor.worker.drain import WorkerDrain, quietly
 from supervisor.worker.features import WorkerFeatures, declarations
 from supervisor.worker.hooks import RunningHooks, in_one_context
 from supervisor.worker.isolation.crash_suspects import isolate
+from supervisor.worker.isolation.fitness import Fitness
 from supervisor.worker.isolation.freezes import FreezeWatch
 from supervisor.worker.isolation.hand_overs import HandOvers, needs_of
 from supervisor.worker.isolation.intake import Intake
@@ -121,6 +122,7 @@ class Worker:
         self._links: list[Link] = []
         self._has_retired = False
         self._leftovers: RunLeftovers | None = None
+        self._fitness: Fitness | None = None
         self._draining = WorkerDrain(config.number, config.settings.drain_timeout_s)
         self._reports = ClaimReports(self._report)
         self._limits = WorkerLimits(
@@ -221,8 +223,11 @@ class Worker:
         )
         self._claim_loop.executor = self._executor
         self._vitals = Vitals(self._board, self._executor, self._claim_loop, pools, self._links, self._replace_worker)
-        self._freezes = FreezeWatch(self._executor.running, lambda: self._executor.pacer.meter.ended_at)
-        self._executor.calls.was_frozen = self._freezes.excuses
+        self._freezes = FreezeWatch(self._executor.running, self._board, lambda: self._executor.pacer.meter.ended_at)
+        if config.role is not Role.ISOLATED:
+            self._executor.calls.freezes = self._freezes
+        if settings.processes == 1 and not self._is_extra and compatibility.comes_from_before_0_5():
+            self._limits.defers_task_limit = self._runs_handlers
         if self._is_extra:
             self._become_extra()
         own = self._handlers.get(config.kind)
@@ -265,6 +270,8 @@ class Worker:
             taken.publish = self._vitals.show_progress
         if config.role is Role.ISOLATED:
             self._leftovers = RunLeftovers(Path(config.metrics_dir))
+            self._fitness = self._executor.calls.invoker.fitness = Fitness()
+            taken.before_end = self._retire_if_unfit
             self._hooks.lazy.retries = False  # a call during a run would count towards its max_memory_mb
             own = self._handlers.get(config.kind)
             main_thread = self._main_thread if own is not None and needs_main_thread(self._settings, own) else None
@@ -331,6 +338,15 @@ class Worker:
             self._claim_loop.taken = TakenCalls(self._send, lambda: None)
             self._claim_loop.taken.watched += calls
             self._send(Retiring(calls, self._limits.reached))
+
+    def _retire_if_unfit(self) -> None:
+        if self._fitness is not None and (reason := self._fitness.reason_to_replace()) is not None:
+            self._send(Retiring((), None))
+            if (own := self._handlers.get(self._config.kind)) is not None and own.isolated == "reuse":
+                logger.info("extra_worker.recycling", kind=own.kind, reason=reason, jobs=self._claim_loop.jobs_done)
+
+    def _runs_handlers(self) -> bool:
+        return any(run.task_rules is None for run in self._executor.running.values())
 
     def _ask_for_recycling(self, limit: str) -> None:
         self._vitals.show_progress()  # the parent logs these figures
@@ -402,6 +418,8 @@ class Worker:
                     self._send(Retiring((), None))
                 if self._leftovers is not None:
                     self._leftovers.begin_run()
+                if self._fitness is not None:
+                    self._fitness.begin_run()
                 self._claim_loop.take_over(message)
             case HandedOver():
                 self._executor.lending.handed_over(message.call, message.jobs)
@@ -517,7 +535,7 @@ class Worker:
         """Give each component its regular turn."""
         while True:
             self._vitals.tick()
-            if self._executor.running:
+            if self._executor.running or self._freezes.is_sampling:
                 self._freezes.tick()
             if (patched := gevent_check.problem()) is not None:
                 self._replace_worker(patched)

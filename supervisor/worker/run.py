@@ -91,6 +91,7 @@ class Run:
         "finishing",
         "handled",
         "handler",
+        "has_step_timeout",
         "inner",
         "is_excused",
         "job",
@@ -185,6 +186,8 @@ class Run:
         """
         self.stop_reason: str | None = None
         """Why it was asked to stop: timeout, drain, recycle, cancel or lease; None if it was not."""
+        self.has_step_timeout = False
+        """Whether one of its steps has outlasted its own timeout."""
         self.stack = ""
         """The handler's stack at the moment when a timeout or a cancellation stopped it."""
         self.lost = False

@@ -4,10 +4,14 @@ import json
 import os
 import subprocess
 import sys
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
+from supervisor.django.broken_modules import loses_handlers
+from supervisor.errors import HandlersFailed
 from tests.celery.test_django import FILES, SETTINGS
 from tests.support.service import ROOT
 
@@ -69,6 +73,30 @@ def test_modules_that_fail_are_skipped_and_the_next_one_is_imported(db, manage):
     assert (done.returncode, done.stdout, done.stderr.count("supervisor.W008")) == (0, "", 2)
     code, found = checked(manage, files)
     assert (code, [one.partition(":")[0] for one in found]) == (0, ["proj.tasks.a", "proj.tasks.b"])
+
+
+def test_a_broken_module_with_handlers_is_not_skipped(manage):
+    done = manage({"tasks/a": "import missing\n" + NAMESAKES}, "check")
+    assert (done.returncode, "supervisor.E003" in done.stderr) == (1, True)
+
+
+@pytest.mark.parametrize(
+    ("files", "is_lost"),
+    [
+        ({"tasks": "from supervisor import (\n    Job,\n    workflow as flow,\n)\ndef ("}, True),
+        ({"tasks": "import pg_supervisor as jobs\n@jobs.handler('mail')"}, True),
+        ({"tasks": "from django.tasks import task"}, True),
+        ({"tasks/__init__": "", "tasks/mail": NAMESAKES}, True),
+        ({"tasks": "from .jobs import *", "jobs": NAMESAKES}, True),
+        ({"tasks": "from supervisor import enqueue  # no handler\nfrom celery import task", "jobs": NAMESAKES}, False),
+    ],
+)
+def test_handlers_are_found_in_the_source_of_a_broken_module(tmp_path, files, is_lost):
+    (tmp_path / "tasks").mkdir()
+    for name, source in files.items():
+        (tmp_path / f"{name}.py").write_text(source)
+    app: Any = SimpleNamespace(name="broken", path=str(tmp_path))
+    assert loses_handlers(app, HandlersFailed("broken.tasks", "ImportError")) is is_lost
 
 
 def test_a_skipped_module_is_logged_as_json_without_passwords(manage):

@@ -187,7 +187,10 @@ def scratch(job: Job, how: str, media: str) -> None:
     Path(tempfile.mkdtemp(prefix=how), "page").touch()
     for place in (None, media):
         os.close(tempfile.mkstemp(prefix=how, dir=place)[0])
-    misbehave(job, how, "")
+    tempfile.NamedTemporaryFile(prefix=how, delete=False).close()
+    with tempfile.TemporaryDirectory(prefix="scratch") as folder, tempfile.NamedTemporaryFile(prefix="scratch"):
+        os.close(tempfile.mkstemp(dir=folder)[0])
+        misbehave(job, how, "")
 
 
 @handler("a.compute", max_crashes=1)

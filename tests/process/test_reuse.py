@@ -4,8 +4,9 @@ import pytest
 
 from supervisor.runtime import exit_codes
 from tests.process.apart import DEADLINE_S, most_at_once, pids, start, wait_status
-from tests.support.jobs import enqueue
-from tests.support.waiting import wait_until
+from tests.support.jobs import enqueue, job
+
+WARM = "tests.process.warm_handlers"
 
 
 def test_jobs_share_a_process_in_turn_until_one_kills_it(db, service):
@@ -48,14 +49,52 @@ def test_an_idle_process_gives_way_and_isolated_true_always_gets_a_fresh_one(db,
     assert len(set(pids(db, jobs))) == 4
 
 
-def test_only_the_temporary_files_of_the_killed_run_are_removed(db, service, tmp_path):
+def test_a_kill_removes_only_the_files_that_would_have_deleted_themselves(db, service, tmp_path):
     temporary, media = tmp_path / "t", tmp_path / "media"
     temporary.mkdir()
     media.mkdir()
-    start(service, env={"TMPDIR": str(temporary)})
+    supervisor = start(service, env={"TMPDIR": str(temporary)})
 
     wait_status(db, enqueue(db, "a.scratch", {"how": "well", "media": str(media)}), "done")
     wait_status(db, enqueue(db, "a.scratch", {"how": "crash", "media": str(media)}), "dead")
 
-    wait_until(lambda: not list(temporary.glob("crash*")), DEADLINE_S)
-    assert len(list(temporary.glob("well*"))) == len(list(media.iterdir())) == 2
+    kept = supervisor.wait_event("temporary_file.kept", DEADLINE_S)
+    assert sorted(kept["paths"]) == sorted(map(str, temporary.glob("crash*")))
+    assert [len(list(temporary.glob(f"{name}*"))) for name in ("well", "crash", "scratch")] == [3, 3, 0]
+    assert len(list(media.iterdir())) == 2
+
+
+def test_a_process_is_replaced_after_sys_exit_and_if_a_stopped_run_leaves_a_thread_at_work(db, service):
+    start(service, handlers=WARM)
+
+    def is_replaced_after(how, kind="w.leave"):
+        status, timeout = ("done", 600) if how == "background" else ("dead", 1)
+        wait_status(db, first := enqueue(db, kind, {"how": how}, timeout=timeout), status)
+        wait_status(db, second := enqueue(db, kind), "done")
+        return pids(db, first) != pids(db, second)
+
+    ways = ["exit", "to_thread", "pool", "thread", "background", "nothing"]
+    assert [how for how in ways if not is_replaced_after(how)] == ["background", "nothing"]
+    assert is_replaced_after("exit", "w.steps")
+
+
+def test_a_batch_over_its_memory_limit_is_searched_without_repeating_a_job_that_has_one_attempt(db, service):
+    large = enqueue(db, "w.embed", {"large": True}, max_attempts=2)
+    once = enqueue(db, "w.embed", max_attempts=1)
+    healthy = enqueue(db, "w.embed", max_attempts=2) + enqueue(db, "w.embed", max_attempts=2, max_crashes=0)
+
+    start(service, handlers=WARM, prefetch=8, retry_base_s=3600)
+
+    wait_status(db, healthy, "done")
+    retry = "select suspect from supervisor.job where id = %s and attempts = 1 and lease is null"
+    db.wait_for(f"select ({retry})", True, DEADLINE_S, large)
+    assert {(job(db, job_id)["attempts"], job(db, job_id)["crashes"]) for job_id in healthy} == {(1, 0)}
+    assert (job(db, once[0])["status"], len(pids(db, once)), len(pids(db, healthy))) == ("dead", 1, 4)
+
+
+def test_shared_memory_that_a_hook_has_attached_neither_kills_a_run_nor_wears_its_process_out(db, service):
+    start(service, handlers=WARM)
+
+    wait_status(db, jobs := enqueue(db, "w.look_up", count=2), "done")
+
+    assert len(set(pids(db, jobs))) == 1

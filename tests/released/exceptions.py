@@ -6,7 +6,9 @@ follows, in which `pg18` stands for all versions of PostgreSQL.
 The tests in CORRECTED, ADDED, WORDING and INTERNAL are run. If all tests of an entry pass, `make released` fails.
 """
 
-CORRECTED = {}
+CORRECTED = {
+    "7 process/test_reuse.py::test_only_the_temporary_files": "a kill deleted files of mkstemp that other jobs needed",
+}
 """These expect a wrong result."""
 
 ADDED = {

@@ -21,7 +21,7 @@ from supervisor.features.needs.worker import KnownNeeds
 from supervisor.metrics import metrics
 from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import registry
-from supervisor.model.hooks import hooks
+from supervisor.model.hooks import Hook, hooks
 from supervisor.model.new_job import NewJob
 from supervisor.settings import PREFETCH, PREFETCH_SHORT
 from supervisor.wire.hand_over_messages import HandlerCall, HandOver, Offer, ProcessNeeds
@@ -114,6 +114,17 @@ def claimed(job_id: int, kind: str = "x.wait", **changed: Any) -> ClaimedJob:
         "run_at": now,
     }
     return ClaimedJob(**{**facts, **changed})
+
+
+async def test_a_timeout_before_the_first_step_calls_the_error_hooks(board: Scoreboard) -> None:
+    sink, reported = Returned(), []
+    slots = executor(board, sink)
+    slots.calls.invoker.hooks.errors = (Hook(lambda job, error: reported.append((job.id, type(error))), given=2),)
+    slots.take([claimed(1), claimed(2)])
+    slots.running[1, 1].stop("timeout")
+    slots.running[2, 1].stop("drain")
+    await wait_until_async(lambda: len(sink.runs) == 2)
+    assert (reported, sorted(sink.events())) == ([(1, TimeoutError)], [(1, "failed"), (2, "interrupted")])
 
 
 async def test_a_run_cancelled_before_its_first_step_comes_back(board: Scoreboard) -> None:

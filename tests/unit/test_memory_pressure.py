@@ -15,7 +15,7 @@ import pytest
 from supervisor.parent.workers.processes.exit_reasons import OUT_OF_MEMORY
 from supervisor.parent.workers.processes.worker_states import ProcessState
 from supervisor.parent.workers.watchdogs.memory_pressure import MemoryWatch
-from supervisor.runtime.platform.cgroup import Memory, directories, memory, usable_cpus
+from supervisor.runtime.platform.cgroup import Memory, directories, memory, memory_groups, usable_cpus
 from supervisor.wire.scoreboard import ScoreboardSnapshot, WorkerState
 from supervisor.wire.worker_config import Role
 from tests.support.waiting import wait_until
@@ -100,6 +100,16 @@ def test_the_group_is_found_in_both_versions(tmp_path: Path) -> None:
     own.write_text("4:memory:/docker/a:b\n1:cpu,cpuacct:/x\n0::/docker/a:b\n")
     root = tmp_path / "cgroup"
     assert directories(root, own) == (root / "docker/a:b", root, root / "memory/docker/a:b", root / "memory")
+
+
+@pytest.mark.parametrize(("own_mb", "expected"), [(None, (512, 300)), (1024, (512, 300)), (256, (256, 100))])
+def test_the_tightest_limit_applies_even_if_it_is_that_of_a_slice(tmp_path, own_mb, expected):
+    (own := tmp_path / "own").write_text("0::/jobs.slice/shop.service\n")
+    (unit := tmp_path / "jobs.slice/shop.service").mkdir(parents=True)
+    group(unit.parent, limit_mb=512, used_mb=300)
+    if own_mb:
+        group(unit, limit_mb=own_mb, used_mb=100)
+    assert memory(memory_groups(tmp_path, own)) == tuple(size * MIB for size in expected)
 
 
 def test_the_worker_that_has_grown_most_is_ended_before_the_limit(

@@ -69,7 +69,7 @@ class StackRequests:
         """Start using the stack socket of a new *worker*."""
         spawned = worker.spawned
         reader = self._readers[worker] = StackReader(spawned.stack_socket, spawned.board, spawned.signal_thread)
-        worker.record_last_stacks = partial(_record_last_stacks, reader, worker.last_stacks)
+        worker.record_last_stacks = partial(_record_last_stacks, reader, worker)
 
     def worker_gone(self, worker: WorkerProcess) -> None:
         """Stop waiting for answers from *worker*."""
@@ -125,14 +125,14 @@ class StackRequests:
         return json.dumps({"pid": worker.pid, "stacks": to_data(seen.stacks if seen else ()), "note": note})
 
 
-async def _record_last_stacks(
-    reader: StackReader, last_stacks: dict[tuple[int, int], str], entries: Iterable[ScoreboardEntry]
-) -> None:
-    """Put the stacks of these runs into *last_stacks*, so that the errors of their jobs can show them."""
+async def _record_last_stacks(reader: StackReader, worker: WorkerProcess, entries: Iterable[ScoreboardEntry]) -> None:
+    """Put the stacks of these runs into `worker.last_stacks`, so that the errors of their jobs can show them."""
 
     async def record(entry: ScoreboardEntry) -> None:
         if (seen := await reader.read(entry, patience_s=_PATIENCE_BEFORE_KILL_S)) is not None:
-            last_stacks[entry.job_id, entry.token] = for_error(seen.stacks)
+            worker.last_stacks[entry.job_id, entry.token] = for_error(seen.stacks)
+            if seen.holds:
+                worker.gil_holders.add((entry.job_id, entry.token))
 
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(_LONGEST_KILL_DELAY_S):

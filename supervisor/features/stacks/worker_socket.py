@@ -32,6 +32,7 @@ _ANSWER_S: Final = 2.0
 _MOST_BYTES: Final = 4 * 2**20
 _FRAME: Final = re.compile(r'  File "(.*)", line (\d+) in (.*)')
 _ESCAPE: Final = re.compile(r"\\(?:x([0-9a-f]{2})|u([0-9a-f]{4})|U(00(?:0[0-9a-f]|10)[0-9a-f]{4}))")
+_POOL: Final = "concurrent/futures/thread.py"
 _LAST_FRAME: Final = "run_worker"  # the main thread is written last
 
 log = get_logger("fleet")
@@ -43,11 +44,13 @@ class Sighting(NamedTuple):
     Attributes:
         held: C code holds the GIL, so only threads could be read.
         on_loop: If `held`, the id of another job that is blocking the event loop, if any.
+        holds: If `held`, whether this job must be the holder, because no other has a thread or the event loop.
     """
 
     stacks: list[Stack]
     held: bool = False
     on_loop: int | None = None
+    holds: bool = False
 
 
 class StackReader:
@@ -141,7 +144,10 @@ class StackReader:
         own = [("handler", one) for one, mark in zip(self._dump, marks, strict=True) if mark == wanted]
         unmarked = [("unknown", one) for one, mark in zip(self._dump, marks, strict=True) if mark is None]
         on_loop = (one.job_id for one in started if self._dump_whole and self._board.mark(one) == marks[-1] != wanted)
-        return Sighting(gathered(own + unmarked), True, next(on_loop, None))
+        stacks = gathered(own + unmarked)
+        in_pool = any(file.endswith(_POOL) and name == "run" for _, frames in unmarked for file, _, name in frames)
+        is_alone = set(marks) - {None} == {wanted} and len(stacks) == 1 and not in_pool
+        return Sighting(stacks, True, next(on_loop, None), self._dump_whole and is_alone)
 
 
 def _unescaped(text: str) -> str:

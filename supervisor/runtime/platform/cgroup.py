@@ -48,6 +48,11 @@ def _enclosing(root: Path, own: Path, controller: str) -> set[Path]:
     return {root, root / controller, *(tree / one for tree, group in groups for one in (group, *group.parents))}
 
 
+def memory_groups(root: Path = ROOT, own: Path = _OWN) -> list[Path]:
+    """Return the directories of the memory cgroups that contain this process, the innermost first."""
+    return [tree / level for tree, group in _own_groups(root, own, "memory") for level in (group, *group.parents)]
+
+
 class Memory(NamedTuple):
     """What a control group may use and what it uses, in bytes.
 
@@ -60,15 +65,16 @@ class Memory(NamedTuple):
 
 
 def memory(places: Sequence[Path] | None = None) -> Memory | None:
-    """Return the limit that applies here and how much of it is in use, or None if there is no limit."""
-    for place in directories() if places is None else places:
+    """Return the tightest limit that applies here and how much of it is in use, or None if there is no limit."""
+    tightest: Memory | None = None
+    for place in memory_groups() if places is None else places:
         for version, limit, current in (
             (2, "memory.max", "memory.current"),
             (1, "memory.limit_in_bytes", "memory.usage_in_bytes"),
         ):
             try:
                 most = int((place / limit).read_bytes())
-                if not 0 < most < _NO_LIMIT:
+                if not 0 < most < (_NO_LIMIT if tightest is None else tightest.limit):
                     continue
                 used = int((place / current).read_bytes())
                 numbers = dict(line.split() for line in (place / "memory.stat").read_bytes().splitlines())
@@ -76,8 +82,8 @@ def memory(places: Sequence[Path] | None = None) -> Memory | None:
             except (OSError, ValueError):  # no such file, or "max"
                 continue
             if cache:  # otherwise the page cache would count as used, and workers would be killed for it
-                return Memory(most, used - sum(cache))
-    return None
+                tightest = Memory(most, used - sum(cache))
+    return tightest
 
 
 def memory_limit_mb(root: Path, own: Path = _OWN) -> int | None:

@@ -4,8 +4,12 @@ Always true: a figure that the system does not give is 0, as is every figure of 
 """
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Set
 from pathlib import Path
+from typing import TypeAlias
+
+Segment: TypeAlias = tuple[bytes, bytes]
+"""The device and the inode behind a mapping."""
 
 
 def anonymous_bytes(pid: int) -> int:
@@ -15,7 +19,7 @@ def anonymous_bytes(pid: int) -> int:
     except ValueError:
         return 0
     if resident and not mapped:  # gVisor does not count mapped pages
-        return sum(size for inode, size in _mappings(pid) if inode == b"0")
+        return sum(size for (_, inode), size in _mappings(pid) if inode == b"0")
     return (resident - mapped) * os.sysconf("SC_PAGE_SIZE")
 
 
@@ -33,26 +37,28 @@ def inherited_bytes(pid: int) -> int:
     return _field(pid, "smaps_rollup", b"Shared_Dirty:") or 0
 
 
-def shared_bytes(pid: int) -> int:
-    """Return the resident shared memory, up to the size of the mappings through which the process can write it."""
-    writable = 0
-    for line in _read(pid, "maps").splitlines():
-        addresses, _, rest = line.partition(b" ")
-        if rest.startswith(b"rw-s"):
-            first, _, end = addresses.partition(b"-")
-            writable += int(end, 16) - int(first, 16)
-    return min(writable, _field(pid, "status", b"RssShmem:") or 0)
+def shared_segments(pid: int) -> frozenset[Segment]:
+    """Return what a process has mapped as shared and writable."""
+    lines = [line.split() for line in _read(pid, "maps").splitlines() if b" rw-s " in line]
+    return frozenset((words[3], words[4]) for words in lines if len(words) > 4)
 
 
-def _mappings(pid: int) -> Iterator[tuple[bytes, int]]:
-    """The inode and the resident bytes of each mapping."""
-    inode = b""
+def shared_bytes(pid: int, segments: Set[Segment] = frozenset()) -> int:
+    """Return the resident shared memory in *segments*. Unless there are none, this reads all page tables."""
+    if not segments or not (in_memory := _field(pid, "status", b"RssShmem:")):  # the others are ordinary files
+        return 0
+    return min(in_memory, sum(size for segment, size in _mappings(pid) if segment in segments))
+
+
+def _mappings(pid: int) -> Iterator[tuple[Segment, int]]:
+    """The segment and the resident bytes of each mapping."""
+    segment = b"", b""
     for line in _read(pid, "smaps").splitlines():
         match line.split():
             case [b"Rss:", size, _] if size.isdigit():
-                yield inode, int(size) * 1024
-            case [first, _, _, _, number, *_] if not first.endswith(b":"):
-                inode = number
+                yield segment, int(size) * 1024
+            case [first, _, _, device, inode, *_] if not first.endswith(b":"):
+                segment = device, inode
             case _:
                 pass
 

@@ -1,37 +1,120 @@
 """Notices that a timeout has passed while another job may have frozen the worker, which has since come back.
 
-Such a run is stopped without a charge, and its job runs alone next.
+Such a run is stopped without a charge, and its job runs alone next. That does not apply to a run that is known to have
+blocked the worker itself. A thread checks who is at work while the event loop misses its ticks:
+
+    a run whose task is on the event loop      unless a thread may have taken the interpreter lock away from that task
+    a run whose thread uses the processor      nobody has held it up
+
+Always true: the thread starts with the first run that has a timeout, and sleeps while the worker has no job.
 
 Elsewhere: a worker that stays frozen (parent/workers/watchdogs/timeout_watchdog.py).
 """
 
+import asyncio
+import math
+import threading
 import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Final
 
+from supervisor.patches.stacks import owner_of
+from supervisor.runtime.platform.threads import processor_s
+from supervisor.wire.scoreboard import Scoreboard
+from supervisor.worker.pacing.meter import this_thread
 from supervisor.worker.run import Run, RunKey
 
 _FROZEN_S: Final = 1.5  # without a tick; the parent calls a worker blocked after the same time
+_SAMPLE_S: Final = 0.25
+_LATE_S: Final = 2 * _SAMPLE_S  # for a tick or a sample
+_COMPUTING_SHARE: Final = 0.1  # of a core; waiting for the interpreter lock takes far less
 
 
 class FreezeWatch:
     """The freezes of a worker with these *running* jobs. *ended_at* returns when its last run has ended."""
 
-    def __init__(self, running: Mapping[RunKey, Run], ended_at: Callable[[], float]) -> None:
+    def __init__(self, running: Mapping[RunKey, Run], board: Scoreboard, ended_at: Callable[[], float]) -> None:
         self._running = running
+        self._board = board
         self._ended_at = ended_at
+        self._loop = asyncio.get_running_loop()
+        self._loop_thread = this_thread.id
         self._ticked_at = time.monotonic()
         self._last = (0.0, 0.0)  # from and until when the worker was last frozen
+        self._at_work_s: dict[RunKey, float] = {}  # since the last tick
+        self._at_work_in_last_s: dict[RunKey, float] = {}
+        self._clocks = {self._loop_thread: time.thread_time()}  # of threads, as of the last sample
+        self._wanted = threading.Event()
+        self._has_thread = False
+        self._sampled_at = 0.0
+        self.is_sampling = False
 
     def tick(self) -> None:
-        """Note that the event loop runs. This need not be called while no job does."""
+        """Note that the event loop runs."""
         before, self._ticked_at = self._ticked_at, time.monotonic()
         if self._ticked_at - before > _FROZEN_S:
-            self._last = before, self._ticked_at
+            self._last, self._at_work_in_last_s = (before, self._ticked_at), self._at_work_s
+        self._at_work_s = {}
+        if not self._running:
+            self.is_sampling = False
 
     def excuses(self, run: Run) -> bool:
         """Whether another job may have made *run* miss its deadline. A protected run cannot be repeated to find out."""
         self.tick()
         since, until = max(self._last[0], run.started), self._last[1]
         had_company = len(self._running) > len(run.together or (run,)) or self._ended_at() > since
-        return until - since > _FROZEN_S and run.deadline <= until and had_company and not run.protected
+        was_frozen = until - since > _FROZEN_S and run.deadline <= until and had_company
+        own_s = self._at_work_in_last_s.get(run.key, 0.0)
+        return was_frozen and not run.protected and not _is_to_blame(run, own_s, until - since)
+
+    def begin_sampling(self) -> None:
+        """Call this before a run with a timeout starts, unless `is_sampling`."""
+        self.is_sampling, self._sampled_at = True, time.monotonic()
+        self._clocks = {self._loop_thread: time.thread_time()}
+        self._wanted.set()
+        if not self._has_thread:
+            with suppress(RuntimeError):  # at the limit of threads, the cause of a freeze is simply unknown
+                threading.Thread(target=self._keep_sampling, name="supervisor-freezes", daemon=True).start()
+                self._has_thread = True
+
+    def _keep_sampling(self) -> None:
+        while True:
+            self._wanted.wait(_SAMPLE_S if self.is_sampling else None)
+            self._wanted.clear()
+            with suppress(MemoryError):  # only this sample is lost
+                self._sample()
+
+    def _sample(self) -> None:
+        task, now = asyncio.current_task(self._loop), time.monotonic()
+        ticked_at, at_work_s = self._ticked_at, self._at_work_s
+        runs = [run for run in [*self._running.values()] if run.outcome is None]
+        period_s, self._sampled_at = now - self._sampled_at, now
+        computing = self._computing_threads(runs, period_s)
+        if now - ticked_at < _LATE_S:
+            return
+        has_threads = any(run.thread and run.inner is None for run in runs)
+        if period_s > _LATE_S and has_threads and self._loop_thread not in computing:
+            task = None  # this thread had to wait for the interpreter lock, and so may that task
+        owner = None if task is None else owner_of(task)
+        for run in runs:
+            first = run.together[0] if run.together else run
+            if first is owner or (task is not None and task is first.task) or first.thread in computing:
+                at_work_s[run.key] = at_work_s.get(run.key, 0.0) + min(period_s, now - run.started)
+            frozen_s = now - max(ticked_at, run.started)
+            if run.deadline <= now and _is_to_blame(run, at_work_s.get(run.key, 0.0), frozen_s) and not run.ended:
+                self._board.blame(run.entry)
+
+    def _computing_threads(self, runs: list[Run], period_s: float) -> set[int]:
+        """The threads that have used more of the processor than they could have before a freeze in this period."""
+        before = {run.thread: run.thread_s for run in runs if run.deadline < math.inf} | {self._loop_thread: 0.0}
+        earlier, self._clocks = self._clocks, {thread: processor_s(thread) or 0.0 for thread in before if thread}
+        least_s = _COMPUTING_SHARE * period_s + (_SAMPLE_S if period_s > _LATE_S else 0.0)
+        return {
+            thread for thread, used_s in self._clocks.items() if used_s - earlier.get(thread, before[thread]) > least_s
+        }
+
+
+def _is_to_blame(run: Run, at_work_s: float, frozen_s: float) -> bool:
+    """Whether *run* was at work for half of a freeze, or for half of its timeout. One sample proves nothing."""
+    return at_work_s >= max(_LATE_S, min(frozen_s, run.deadline - run.started) / 2)

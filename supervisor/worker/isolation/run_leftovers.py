@@ -1,11 +1,10 @@
 """Notes the temporary files and the threads that the runs of an isolated process leave behind.
 
-Elsewhere: what the parent does about them (parent/workers/isolation/isolated_aftermath.py).
+Elsewhere: what the parent does about them (parent/workers/isolation/isolated_aftermath.py); whether the process may
+run another job (fitness.py).
 """
 
-import asyncio
 import threading
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
@@ -15,22 +14,25 @@ _OWN_THREADS: Final = ("job-", "asyncio_", "supervisor-", "log-writer", "start-h
 _MOST_NAMED: Final = 10
 
 
+def application_threads() -> set[threading.Thread]:
+    """The living threads, except those of the worker and of its event loop's executor."""
+    return {thread for thread in threading.enumerate() if not thread.name.startswith(_OWN_THREADS)}
+
+
 class RunLeftovers:
-    """Create this on the event loop, before the start hooks. The parent reads the list of files in *directory*."""
+    """Create this before the start hooks. The parent reads the list of files in *directory*."""
 
     def __init__(self, directory: Path) -> None:
         self._files = TemporaryFiles(directory)
         self._before: set[threading.Thread] | None = None
-        # The threads of uvloop's own executor could not be told from those of the application.
-        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(thread_name_prefix="asyncio"))
 
     def begin_run(self) -> None:
         """Note that a job is about to start."""
         self._files.begin_run()
         if self._before is None:
-            self._before = set(threading.enumerate())
+            self._before = application_threads()
 
     def threads(self) -> tuple[str, ...]:
         """The names of the threads that jobs have started, and that are still alive."""
-        new = () if self._before is None else set(threading.enumerate()) - self._before
-        return tuple(sorted(one.name for one in new if not one.name.startswith(_OWN_THREADS))[:_MOST_NAMED])
+        new = () if self._before is None else application_threads() - self._before
+        return tuple(sorted(thread.name for thread in new)[:_MOST_NAMED])

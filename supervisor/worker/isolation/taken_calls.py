@@ -27,6 +27,8 @@ class TakenCalls:
     def __init__(self, send: Callable[[TookOver | CallEnded], object], publish: Callable[[], None]) -> None:
         self._send = send
         self.publish = publish
+        self.before_end: Callable[[], None] = lambda: None
+        """Called before each CallEnded, after which the parent may send the next call."""
         self.asked: deque[TakeOver] = deque()
         """The calls that the claim loop has yet to take."""
         self.watched: list[HandlerCall] = []
@@ -43,4 +45,5 @@ class TakenCalls:
         ended = [call for call in self.watched if keys.isdisjoint(call.runs)]
         for call in ended:
             self.watched.remove(call)
+            self.before_end()
             self._send(CallEnded(call.key))

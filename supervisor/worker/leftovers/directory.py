@@ -12,6 +12,7 @@ import os
 import sys
 import threading
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from typing import Any
 
 from supervisor.runtime.log import LogThrottle, get_logger
@@ -25,22 +26,26 @@ class Directory:
     """The directory of a worker, which all its jobs share."""
 
     def __init__(self) -> None:
-        self._home = _current()
+        self.adopt()
         self.needing: set[object] = set()
         """The runs that may need a changed directory. Empty unless a change has been noticed."""
         self._listens = False
+        self._removed: tuple[int, int] | None = None
         self._turn = threading.RLock()
         self._repeats = LogThrottle(60.0)
 
     def adopt(self) -> None:
         """Make the current directory the one to restore."""
-        self._home = _current()
+        self._home, self._identity = _current(), _identity()
 
     def runs_ended(self, ended: Sequence[Any], running: Collection[Any]) -> None:
         """Restore the directory unless a run in *running* may need the new one. Call it before another run starts."""
         if not self._listens and _current() != self._home:
-            self._changed([*ended, *running], _current())
-            self._listen()
+            if _identity() == self._identity:
+                self._follow_removal()
+            else:
+                self._changed([*ended, *running], _current())
+                self._listen()
         if not self.needing:
             return
         with self._turn:
@@ -50,6 +55,20 @@ class Directory:
                     contextvars.Context().run(os.chdir, self._home)  # not attributed to any job
                 except OSError as error:
                     log.error("directory.not_restored", **ended[0].log_fields(), reason=repr(error))
+
+    def _follow_removal(self) -> None:
+        """No job has left the directory: it has lost its path. Enter its successor as soon as there is one."""
+        if self._removed != self._identity:
+            self._removed = self._identity
+            log.warning(
+                "directory.removed",
+                directory=self._home,
+                reason="the worker's working directory was removed or renamed, so relative paths may fail",
+                remedy="restart the supervisor; let deploys keep a directory until its supervisor has stopped",
+            )
+        with suppress(OSError):
+            os.chdir(self._home)
+            self.adopt()
 
     def _listen(self) -> None:
         def heard(event: str, arguments: tuple[Any, ...]) -> None:  # Python calls a function faster than a method
@@ -79,6 +98,14 @@ class Directory:
             costs="this worker now has an audit hook, with which code such as copy.deepcopy takes up to twice as long",
             remedy="use absolute paths, and start subprocesses with cwd=",
         )
+
+
+def _identity() -> tuple[int, int] | None:
+    try:
+        status = os.stat(os.curdir)
+    except OSError:
+        return None
+    return status.st_dev, status.st_ino
 
 
 def _current() -> str:

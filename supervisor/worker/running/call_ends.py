@@ -12,7 +12,7 @@ Elsewhere: a task that returns adds itself to `ended`, which saves a call for ea
 import asyncio
 import contextvars
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 
 from supervisor.metrics import metrics
 from supervisor.model.outcome import Outcome
@@ -106,13 +106,17 @@ class CallEnds:
 
     def call_ended(self, run: Run, failed: bool) -> None:
         """Queue *run* for the executor, because its task or thread has returned or has *failed*."""
+        was_called = failed or run.outcome is not None
         for one in run.together or (run,):
             if failed:  # there was no memory to record the outcome
                 one.ended, one.outcome = time.monotonic(), one.outcome or _UNKNOWN_END
                 self.note_end(one, one.outcome)
             elif one.outcome is None:  # its task was cancelled before it started
                 self._calls.never_called(one)
-        self.ended.append(run)
+        if was_called or not self._calls.hooks.errors:
+            self.ended.append(run)
+        else:
+            self._finish_after(run, self._calls.report_never_called(run.together or (run,)))
 
     def note_end(self, run: Run, outcome: Outcome) -> None:
         """Write the outcome of *run* to the scoreboard. A MemoryError is only logged."""
@@ -131,14 +135,15 @@ class CallEnds:
     def waits_for_programs(self, run: Run, programs: Programs) -> bool:
         """Whether *run* was stopped, and so keeps its slot until its subprocesses exit. Otherwise they are detached."""
         if all(one.stop_reason is not None for one in run.together or (run,)):
-            self._end_programs(run, programs)
+            run.programs = None
+            self._finish_after(run, programs.gone(run))  # so that they cannot overlap with the job's next run
             return True
         rules = run.task_rules
         programs.detach(run.job.kind, every=rules is not None and rules.has_limits)
         return False
 
-    def _end_programs(self, run: Run, programs: Programs) -> None:
-        """Finish *run* once its subprocesses have exited, so that they cannot overlap with the job's next run."""
+    def _finish_after(self, run: Run, work: Coroutine[None, None, None]) -> None:
+        """Let *run* keep its slot until *work* has ended."""
 
         def gone(ending: asyncio.Task[None]) -> None:
             self._endings.discard(ending)
@@ -147,7 +152,6 @@ class CallEnds:
             if not ending.cancelled():
                 ending.result()
 
-        run.programs = None
-        ending = self._loop.create_task(programs.gone(run))
+        ending = self._loop.create_task(work)
         self._endings.add(ending)
         ending.add_done_callback(gone)

@@ -22,6 +22,7 @@ from supervisor.runtime.log import enabled, get_logger
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.frameworks import IDLE_S, give_back_connections, give_back_pooled_connections
 from supervisor.worker.hooks import HandlerThread, in_thread
+from supervisor.worker.isolation.freezes import FreezeWatch
 from supervisor.worker.leftovers import context
 from supervisor.worker.leftovers.directory import Directory
 from supervisor.worker.pacing.meter import this_thread
@@ -69,8 +70,8 @@ class HandlerCalls:
         self._counts = counts
         self._kill_after_s = kill_after_s
         self._finish = finish
-        self.was_frozen: Callable[[Run], bool] = lambda _: False
-        """Returns whether another job may have made a run miss its deadline."""
+        self.freezes: FreezeWatch | None = None
+        """Knows whether another job may have made a run miss its deadline."""
         self._hooks = shared.hooks
         self._limits = shared.time_limits
         self._loop = asyncio.get_running_loop()
@@ -107,12 +108,16 @@ class HandlerCalls:
         kill_after = self._kill_after_s if handler.own_kill_after is None else handler.own_kill_after
         if (handler.task_rules is not None or not handler.max_crashes) and run.protected:  # the first test saves a call
             self._board.protect(run.entry, at_most_once=run.at_most_once)
+        if handler.max_memory_mb is not None and run.job.max_attempts == 1:
+            self._board.note_single_attempt(run.entry)
         if not self._board.start(run.entry, to_ns(run.deadline + kill_after) if limited else 0, first.mark):
             raise JobWithdrawn
         if self._logs_starts:
             log.debug("job.started", **run.log_fields())
         if limited:
             run.at_deadline(self._loop, self._time_out, run, kill_after)
+            if self.freezes is not None and not self.freezes.is_sampling:
+                self.freezes.begin_sampling()
         self._counts.started(run)
 
     def _time_out(self, run: Run, kill_after: float) -> None:
@@ -120,7 +125,7 @@ class HandlerCalls:
 
         This unblocks a handler that is waiting for the database before the parent has to kill the process.
         """
-        run.stop("frozen" if self.was_frozen(run) else "timeout")
+        run.stop("frozen" if self.freezes is not None and self.freezes.excuses(run) else "timeout")
         run.timer = self._loop.call_later(kill_after - min(_CUT_FOR_S, kill_after / 2), run.hang_up)
 
     def call(self, run: Run, handler: Handler[...]) -> None:

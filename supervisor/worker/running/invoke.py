@@ -20,7 +20,7 @@ import inspect
 import json
 import math
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import replace
@@ -45,6 +45,7 @@ from supervisor.worker import workflow_engine
 from supervisor.worker.features import reclassify
 from supervisor.worker.frameworks import AsyncConnections, close_stale_connections, give_back_pooled_connections
 from supervisor.worker.hooks import HandlerThread, in_thread
+from supervisor.worker.isolation.fitness import Fitness
 from supervisor.worker.leftovers import forks, subprocesses
 from supervisor.worker.run import Run
 from supervisor.worker.shared_services import SharedServices
@@ -82,6 +83,8 @@ class Invoker:
         self.hooks = shared.hooks
         self._loop = asyncio.get_running_loop()
         self._django = AsyncConnections()
+        self.fitness: Fitness | None = None
+        """Set in an isolated process."""
 
     def context(self, run: Run, deadline: float | None) -> Job:
         """Create the `Job` object for *run*. To save time, call this only if something will use it."""
@@ -191,6 +194,13 @@ class Invoker:
         """Set the outcome of a run whose task was cancelled before `call_async` started."""
         self.ended(run, judge(run, asyncio.CancelledError()))
 
+    async def report_never_called(self, runs: Iterable[Run]) -> None:
+        """Call the error hooks for those *runs* that `never_called` has made failed attempts."""
+        for run in runs:
+            if run.outcome and (failure := failure_of(run, run.outcome, asyncio.CancelledError())) is not None:
+                bind(run.log_fields, run)
+                await self.hooks.report(self.job_of(run), failure)
+
     # ---- the parts of a call
 
     async def load_hooks(self, run: Run, handler: Handler[...], *, in_thread: bool) -> None:
@@ -220,6 +230,8 @@ class Invoker:
         """Return the outcome of a run that raised *error*, after calling the application's error hooks."""
         if forks.inside:
             forks.leave(error)
+        if self.fitness is not None:
+            self.fitness.note_error(error)
         if thread is None:
             self._django.note_error(error)
         outcome = judge(run, error)
@@ -234,6 +246,8 @@ class Invoker:
         """Set the outcome of *run*, and write it to the scoreboard."""
         if forks.inside:
             forks.leave(None)
+        if self.fitness is not None and (run.stop_reason is not None or run.has_step_timeout):
+            self.fitness.note_stop()
         run.ended = time.monotonic()
         run.outcome = outcome
         reason = outcome.sent_reason if outcome.diverged else outcome.reason  # the test saves a call

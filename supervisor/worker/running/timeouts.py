@@ -25,6 +25,7 @@ from supervisor.worker.run import Run
 
 _LONGEST_PAUSE_S: Final = 60.0
 """Pauses are capped, so that a worker is still killed if a handler blocks its event loop during one."""
+_EARLY_TIMER_S: Final = 0.005  # uvloop counts in whole milliseconds
 _MOST_EXCUSED: Final = 10
 """How many times its `timeout` a run may wait for connections. By default, up to nine jobs can be ahead of it."""
 
@@ -66,6 +67,7 @@ class RunTimeouts:
         try:
             yield
         finally:
+            run.has_step_timeout |= time.monotonic() + _EARLY_TIMER_S >= deadline
             with self._lock:
                 self._open[run].remove(deadline)
                 self._tell(run)

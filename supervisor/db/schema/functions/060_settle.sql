@@ -180,7 +180,7 @@ begin
                         when x.event in ('released', 'held') then x.unknown_since end as since
               from reported x offset 0),
         judged as materialized (
-            select x.*,
+            select x.*, x.ends = 'suspect' or x.event = 'failed' and x.reason is not distinct from 'memory' as stays_alone,
                    case when x.overdue then 'deadline'
                         when x.cancel_at is not null then 'operator'
                         when x.ends = 'expired' then 'expired'
@@ -201,11 +201,11 @@ begin
                    attempts = x.new_attempts,
                    crashes = x.new_crashes,
                    -- A suspect has its own lane, through a priority offset. It is cleared once its worker survives a
-                   -- run, and stays a suspect if the run never started.
-                   priority = case when x.ends = 'suspect' then {schema}.own_priority(j.priority) + {suspects}
+                   -- run, and stays a suspect if the run never started, or was killed for its memory.
+                   priority = case when x.stays_alone then {schema}.own_priority(j.priority) + {suspects}
                                    when x.ends in ('failed', 'dead', 'snoozed', 'waiting', 'unavailable') then {schema}.own_priority(j.priority)
                                    else j.priority end,
-                   suspect = x.ends = 'suspect'
+                   suspect = x.stays_alone
                              or j.priority > {suspects} / 2 and x.ends not in ('failed', 'dead', 'snoozed', 'waiting', 'unavailable'),
                    unknown_since = x.since,
                    headers = {core.headers_after(j, x)},

@@ -6,6 +6,7 @@ Elsewhere: which files are temporary (wire/temporary_files.py).
 """
 
 import asyncio
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -35,9 +36,10 @@ class IsolatedAftermath:
         if worker.role is not Role.ISOLATED or (extra := self._processes.find(worker)) is None or not extra.jobs:
             return
         paths, killed = temporary_files.take_list(self._directory, worker.pid), worker.board.started()
-        # A workflow may have recorded a path as the result of a step, and will use it when it resumes.
-        if paths and killed and not any(entry.progressed for entry in killed):
-            asyncio.get_running_loop().run_in_executor(None, temporary_files.remove, paths)
+        if paths and killed:
+            run = killed[0]
+            clean_up = partial(temporary_files.clean_up, job_id=run.job_id, kind=run.kind, has_steps=run.progressed)
+            asyncio.get_running_loop().run_in_executor(None, clean_up, paths)
         if not extra.reuses:
             self._warn(extra, worker)
 

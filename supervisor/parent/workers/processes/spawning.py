@@ -20,6 +20,7 @@ from typing import Any, ClassVar, Final
 
 from supervisor import patches
 from supervisor.parent.workers.processes.head_start import python_path, start_resource_tracker
+from supervisor.parent.workers.processes.working_directory import WorkingDirectory
 from supervisor.patches import worker_processes
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.platform import this_process
@@ -148,6 +149,7 @@ class Spawner(abc.ABC):
                 "PYTHONPATH": python_path(),
             }
         )
+        self._directory = WorkingDirectory()
         self._turn = asyncio.Lock()
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="spawn")
         self._proven: int | None = None  # the pid of a fork server that has forked a worker
@@ -161,6 +163,7 @@ class Spawner(abc.ABC):
             SpawnFailed: there was none within SPAWN_TIMEOUT_S, or FIRST_TIMEOUT_S for the first of a fork server.
         """
         async with self._turn:  # each spawn has a time limit of its own
+            self._directory.repair()
             # Before its first fork, a fork server may still be importing handlers, which may take long.
             patience = SPAWN_TIMEOUT_S if self.pid is not None and self.pid == self._proven else FIRST_TIMEOUT_S
             forked = asyncio.get_running_loop().run_in_executor(self._thread, self._spawn, config, entries)

@@ -108,6 +108,8 @@ class WorkerProcess:
         """Fills `last_stacks` for these runs, before a kill. The worker may have ended when it returns."""
         self.last_stacks: dict[tuple[int, int], str] = {}
         """The stack traces of the runs that caused its kill, by job and token."""
+        self.gil_holders: set[tuple[int, int]] = set()
+        """Those of these runs whose stack traces prove that they held the GIL."""
         self._overdue: set[tuple[int, int]] = set()  # the runs for which it is to be killed
         self.channel = Channel(spawned.sock, on_message=lambda message: on_message(self, message))
         spawned.watch(lambda code: on_exit(self, code))
@@ -179,6 +181,12 @@ class WorkerProcess:
             )
             self.drain(time.monotonic(), reason)
         return False
+
+    def blame_for_freeze(self, entries: Iterable[ScoreboardEntry]) -> None:
+        """Note that the cause of its freeze is known, so that the kill counts as an ordinary timeout of these runs."""
+        self.is_frozen = False
+        for entry in entries:
+            self._on_overdue(self, entry.kind)
 
     def queue_named(self, place: int) -> str:
         """Return the metric label of the queue with this number on its scoreboard."""

@@ -19,6 +19,9 @@ worker's code would be retried forever.
 
 If the worker was frozen when a timeout passed, all running jobs become suspects too (timeout_watchdog.py).
 
+So do the jobs of a batch that exceeds max_memory_mb, except that those with `max_attempts=1` fail. A suspect that then
+exceeds the limit by itself fails with the reason "memory", which keeps its retries out of later batches.
+
 Suspects become due a millisecond apart, the latest start first. That job is the likeliest cause, and the jobs that have
 run longest are the likeliest to keep the others waiting.
 
@@ -29,7 +32,7 @@ A run has made *progress* if it has recorded a completed step. The next run resu
 at the same place is still detected: that run dies without progress. A job with progress therefore needs no backoff, and
 long workflows need not run alone because one worker was killed.
 
-Always true: at most one job is charged per death. If the parent killed the worker, only the job that caused the kill
+Always true: at most one job is charged per crash. If the parent killed the worker, only the call that caused the kill
 can be charged. Every write carries the session and the token, so it has no effect if the job's lease was lost.
 
 Elsewhere: the scoreboard (wire/scoreboard.py); what each event costs the job (`move` in functions/060_settle.sql); the
@@ -95,7 +98,7 @@ def _outcome(entry: ScoreboardEntry, started: list[ScoreboardEntry], death: Deat
         error = f"{TIMEOUT_PREFIX} did not stop in time; {death.why}"
         return Outcome(JobEvent.FAILED, error, None, "timeout").at(stack)
     if death.caused == OVER_LIMIT:
-        return Outcome(JobEvent.FAILED, f"memory limit: {death.why}", None, "error")
+        return _over_memory_limit(entry, len(started), death)
     if death.caused == "fault" and not (entry.suspect and len(started) == 1):
         return Outcome(JobEvent.SUSPECT, f"its worker failed while running it: {death.why}", None, "suspect")
     turn = sum(other.started_ns > entry.started_ns for other in started)
@@ -120,6 +123,15 @@ def _outcome(entry: ScoreboardEntry, started: list[ScoreboardEntry], death: Deat
     if entry.progressed:
         return Outcome(JobEvent.INTERRUPTED, error, None, "progress")
     return Outcome(JobEvent.SUSPECT, error, turn * _TURN_S, "suspect")
+
+
+def _over_memory_limit(entry: ScoreboardEntry, jobs: int, death: Death) -> Outcome:
+    if jobs == 1:
+        return Outcome(JobEvent.FAILED, f"memory limit: {death.why}", None, "memory" if entry.suspect else "error")
+    error = f"memory limit: {death.why}, in a batch of {jobs} jobs"
+    if entry.single_attempt:
+        return Outcome(JobEvent.FAILED, error, None, "error")
+    return Outcome(JobEvent.SUSPECT, error, 0.0, "killed")
 
 
 def uncounted(

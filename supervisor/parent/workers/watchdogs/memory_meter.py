@@ -1,6 +1,6 @@
 """Measures the memory of an isolated run, and the growth of a process that is reused.
 
-    counts           what the process allocates; its subprocesses; writable shared memory
+    counts           what the process allocates; its subprocesses; writable shared memory that the run attaches
     does not count   mapped files; what a forked subprocess still shares with the process; the pages of preloaded data
                      that the kernel copies for it, because merely reading Python objects changes their reference counts
 
@@ -13,7 +13,14 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
-from supervisor.runtime.platform.process_memory import anonymous_bytes, inherited_bytes, private_bytes, shared_bytes
+from supervisor.runtime.platform.process_memory import (
+    Segment,
+    anonymous_bytes,
+    inherited_bytes,
+    private_bytes,
+    shared_bytes,
+    shared_segments,
+)
 
 SURVEY_EVERY_S: Final = 0.25
 
@@ -29,7 +36,11 @@ class MemoryMeter:
         self._inherited: int | None = None
         self.copied_bytes = 0
         """How much of the memory that it shared with the fork server has been copied since its first run began."""
-        self._shared = 0
+        self._segments: frozenset[Segment] = frozenset()
+        self._of_hooks: frozenset[Segment] | None = None  # attached before the first run
+        self._of_earlier_runs: frozenset[Segment] = frozenset()
+        self._shared = 0  # in the segments of the present run
+        self._shared_earlier = 0
         self._surveyed_at = float("-inf")
         self._at_first_run: int | None = None
         self._before_run = 0
@@ -43,6 +54,9 @@ class MemoryMeter:
             self._is_provisional = time.monotonic() - self._surveyed_at < SURVEY_EVERY_S
             if not self._is_provisional:
                 self.survey(list(self._subprocesses))
+            self._of_earlier_runs = self._segments
+            self._shared_earlier += self._shared
+            self._shared = 0
             self._before_run = self._total()
             if self._at_first_run is None:
                 self._at_first_run = self._before_run
@@ -56,7 +70,12 @@ class MemoryMeter:
         inherited, before = inherited_bytes(self._pid), self._shared
         if self._inherited is None:
             self._inherited = inherited
-        self._shared = shared_bytes(self._pid)
+        attached = shared_segments(self._pid)
+        if self._of_hooks is None:
+            self._of_hooks = attached
+        self._segments = attached - self._of_hooks
+        self._shared = shared_bytes(self._pid, self._segments - self._of_earlier_runs)
+        self._shared_earlier = shared_bytes(self._pid, self._segments & self._of_earlier_runs)
         self.copied_bytes = self._inherited - inherited if inherited else 0  # an exiting process has no memory
         if self._is_provisional:  # the previous run may have caused the difference
             self._before_run += self._shared - before
@@ -73,7 +92,9 @@ class MemoryMeter:
 
     def is_outgrown(self) -> bool:
         """Whether all runs together have left more behind than one of them may use."""
-        return self.limit_mb is not None and self._total() - (self._at_first_run or 0) > self.limit_mb * 2**20
+        if self.limit_mb is None:
+            return False
+        return self._total() + self._shared_earlier - (self._at_first_run or 0) > self.limit_mb * 2**20
 
     def _total(self) -> int:
         beneath = sum(max(0, anonymous_bytes(pid) - shared) for pid, shared in self._subprocesses.items())

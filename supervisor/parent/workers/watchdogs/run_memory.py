@@ -20,6 +20,11 @@ from supervisor.runtime.log import get_logger
 from supervisor.runtime.platform.processes import children_by_parent
 
 _MIB: Final = 2**20
+_OF_ONE_JOB: Final = {"did": "killed its process; this counts as a failed attempt"}
+_OF_A_BATCH: Final = {
+    "did": "killed its process; each job of the batch runs alone next, but those with max_attempts=1 are dead",
+    "remedy": "if they all succeed alone, lower batch or raise max_memory_mb",
+}
 
 log = get_logger("memory")
 
@@ -79,6 +84,6 @@ class RunMemoryWatch:
                 slot=worker.number,
                 pid=worker.pid,
                 reason=worker.over_limit,
-                did="killed its process; this counts as a failed attempt",
+                **(_OF_ONE_JOB if len(started) == 1 else _OF_A_BATCH),
             )
         return room

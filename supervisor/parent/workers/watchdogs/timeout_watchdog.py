@@ -5,7 +5,8 @@ First the job's stack trace is requested and its scoreboard entry is marked, so 
 kill is deferred while the worker has other protected runs (worker/run.py).
 
 If the worker is *frozen*, so that even its event loop does not run, any of its jobs may have kept the others from
-finishing in time. With several jobs, none is then charged, and all become suspects.
+finishing in time. With several calls, none is then charged, and all jobs become suspects. The exception is a job that
+has timed out and is known to be the cause, from the worker (worker/isolation/freezes.py) or from its stack trace.
 
 Elsewhere: releasing the unstarted jobs of a blocked worker (unstarted_jobs.py).
 """
@@ -29,19 +30,20 @@ LOOK_EVERY_S: Final = 0.1
 _REST_S: Final = 0.25  # while no worker holds a job
 BLOCKED_AFTER_S: Final = 1.5
 STARVED_AFTER_S: Final = 5.0
+_LIMIT_PROCESSES: Final = "Set max_processes on an isolated handler, because each process loads its own models and data"
 _BLOCKED_BY_HANDLER: Final = {
     "reason": "the worker's event loop is blocked: a handler is running without awaiting, or the process is stopped",
     "remedy": "make the handler synchronous (def), so that it runs in a thread, or await regularly",
 }
 _BLOCKED_BY_THREAD: Final = {
     "reason": "the worker does not respond: a handler holds the GIL in a long call, or the process gets no CPU",
-    "remedy": 'declare that handler with isolated="reuse", so that it delays no other job',
+    "remedy": 'declare that handler with isolated="reuse", so that it delays no other job. ' + _LIMIT_PROCESSES,
 }
 _BLOCKED_BY_EITHER: Final = {
     "reason": "the worker's event loop is blocked: an async handler is running without awaiting, a synchronous one "
     "holds the GIL in a long call, or the process is stopped",
     "remedy": 'find the handler with `supervisor jobs stack ID`, and declare it with isolated="reuse". If it is async, '
-    "you can also move the blocking call to a thread",
+    "you can also move the blocking call to a thread. " + _LIMIT_PROCESSES,
 }
 _BLOCKED_WITHOUT_JOB: Final = {
     "reason": "the worker does not respond, although it runs no job: it is stopped, gets no CPU, or runs a slow hook",
@@ -74,12 +76,18 @@ def _overdue(worker: WorkerProcess, glance: Glance) -> list[ScoreboardEntry]:
     if not overdue:
         return []
     # A protected run cannot be repeated to find the cause.
-    if len(glance.started) > 1 and not any(entry.protected for entry in overdue):
+    if len(set(map(worker.board.mark, worker.board.started()))) > 1 and not any(entry.protected for entry in overdue):
         has_run_since = worker.board.read_header().tick_ns >= min(entry.deadline_ns for entry in overdue)
         if not has_run_since and worker.blocked_since is None:
             return []  # its next tick decides
         worker.is_frozen = not has_run_since
     return overdue if worker.may_kill_for(overdue, "deadline") else []
+
+
+def _known_blockers(worker: WorkerProcess) -> list[ScoreboardEntry]:
+    return [
+        entry for entry in worker.board.started() if entry.blamed or (entry.job_id, entry.token) in worker.gil_holders
+    ]
 
 
 def _why_blocked(worker: WorkerProcess, kinds: Collection[object]) -> dict[str, str]:
@@ -133,6 +141,9 @@ class TimeoutWatchdog:
         overdue = _overdue(worker, worker.board.glance()) if worker.alive else []  # they may have ended meanwhile
         if not overdue:
             return
+        if worker.is_frozen and (guilty := _known_blockers(worker)):
+            worker.blame_for_freeze(guilty)
+            overdue = guilty
         if worker.is_frozen:
             log.error(
                 "worker.killed",
