@@ -84,7 +84,15 @@ def announce_end(job: Job, ended: Ended) -> None:
 
 def _rules(*, at_most_once: bool) -> TaskRules:
     max_tasks, max_kib = _limit("worker_max_tasks_per_child"), _limit("worker_max_memory_per_child")
-    return TaskRules(at_most_once, interrupting.interrupt, interrupting.has_terminated, max_tasks, max_kib * 1024)
+    claims_singly = _app.conf.get("worker_disable_prefetch") or _limit("worker_prefetch_multiplier") == 1
+    return TaskRules(
+        at_most_once,
+        interrupting.interrupt,
+        interrupting.has_terminated,
+        max_tasks,
+        max_kib * 1024,
+        may_prefetch=not (at_most_once and claims_singly),
+    )
 
 
 @cache

@@ -108,13 +108,6 @@ class QueueFront(NamedTuple):
     expiring: int
 
 
-class Guard(NamedTuple):
-    """Only the first *startable* jobs of a claim may be of these *kinds* (worker/claiming/prefetch_guard.py)."""
-
-    kinds: frozenset[str]
-    startable: int
-
-
 class WorkAnswer(NamedTuple):
     """The result of one call of the SQL function `work()`."""
 
@@ -130,7 +123,8 @@ class WorkAnswer(NamedTuple):
     blocked: bool = False  # due jobs are waiting for a permit of their queue: claim again soon
     left: bool = False  # permits were free for more due jobs than *hands* allowed
     bytes: int = 0  # the size of the large payloads of *jobs*
-    unloaded: tuple[ClaimedJob, ...] = ()  # claimed beyond CLAIM_BYTES or the Guard; the caller must release them
+    unloaded: tuple[ClaimedJob, ...] = ()  # claimed beyond CLAIM_BYTES; the caller must release them
+    starts_recorded: bool = False  # *jobs* need no further record before they start (worker/running/start_recorder.py)
 
 
 @dataclass(frozen=True, slots=True)

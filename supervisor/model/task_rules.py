@@ -17,6 +17,7 @@ class TaskRules(NamedTuple):
         was_interrupted: Whether `interrupt` has raised an exception in a task. If so, the process is recycled.
         max_per_worker: A worker is recycled after this many tasks; 0 means never.
         max_peak_bytes: A worker is recycled after a task if its peak resident memory is above this; 0 means never.
+        may_prefetch: If it is false, workers that can run the task prefetch nothing, unless SUPERVISOR_PREFETCH is set.
     """
 
     at_most_once: bool
@@ -24,6 +25,7 @@ class TaskRules(NamedTuple):
     was_interrupted: Callable[[], bool]
     max_per_worker: int
     max_peak_bytes: int
+    may_prefetch: bool = True
 
     @property
     def has_limits(self) -> bool:

@@ -64,7 +64,7 @@ from supervisor.worker import celery_companion, legacy_overrides, tracing, workf
 from supervisor.worker.claiming.claim_loop import ClaimLoop
 from supervisor.worker.claiming.claim_order import LaneMarks
 from supervisor.worker.claiming.claim_reports import ClaimReports
-from supervisor.worker.claiming.prefetch_guard import PrefetchGuard, guarded_kinds
+from supervisor.worker.claiming.claim_size import prefetch_of
 from supervisor.worker.claiming.session import Session
 from supervisor.worker.drain import WorkerDrain, quietly
 from supervisor.worker.features import WorkerFeatures, declarations
@@ -84,6 +84,7 @@ from supervisor.worker.recycling import WorkerLimits
 from supervisor.worker.results.run_metrics import RunMetrics
 from supervisor.worker.running.executor import Executor
 from supervisor.worker.running.main_thread import MainThread, needs_main_thread
+from supervisor.worker.running.start_recorder import StartRecorder, recorded_kinds
 from supervisor.worker.running.timeouts import RunTimeouts
 from supervisor.worker.shared_services import SharedServices
 from supervisor.worker.starting import gevent_check
@@ -170,6 +171,7 @@ class Worker:
             name=f"{config.name}/{config.number}",
             lease_s=settings.lease_s,
             board=self._board,
+            recorded_kinds=frozenset() if self._is_extra else recorded_kinds(self._handlers),
         )
         # An extra worker has few jobs, and uses connections that the regular workers have left over.
         further_link: Callable[[str], Link] = (lambda _: link) if self._is_extra else self._new_link
@@ -194,7 +196,7 @@ class Worker:
         self._progress = Progress(link, settings.schema_, lambda: self._session.id)
         self._executor: Executor = Executor(
             slots=settings.most_slots if self._is_extra else settings.concurrency,  # the parent limits an extra worker
-            prefetch=settings.prefetch,
+            prefetch=prefetch_of(settings.prefetch, self._handlers.values()),
             board=self._board,
             counts=counts,
             handlers=self._handlers,
@@ -213,7 +215,7 @@ class Worker:
             lease_until=self._session.lease_until,
             kill_after_s=settings.kill_after_s,
             needs=self._features.needs,
-            guard=PrefetchGuard(guarded) if (guarded := guarded_kinds(self._handlers)) else None,
+            recorder=StartRecorder(link, settings.schema_, self._session),
             limits=self._limits if self._limits.apply and not config.role.runs_alone else None,
             hand_overs=None if self._is_extra else HandOvers(self._send, lambda: self._session.id, self._handlers),
             paces=settings.pacing and not config.role.runs_alone,

@@ -102,11 +102,13 @@ class Run:
         "outcome",
         "owes",
         "programs",
+        "recording_s",
         "renewal",
         "result",
         "root",
         "spent",
         "stack",
+        "start_recorded",
         "started",
         "stop_reason",
         "task",
@@ -161,6 +163,10 @@ class Run:
         """The last reading of that thread's processor time."""
         self.admitted = False
         """Whether pacing allowed its start when it was claimed."""
+        self.start_recorded = False
+        """Whether the database knows that it may have started (running/start_recorder.py)."""
+        self.recording_s = 0.0
+        """For how long its slot has waited for that record."""
         self.used_s = 0.0
         """For how long it has used the interpreter, as far as that was measured."""
         self.outcome: Outcome | None = None

@@ -53,14 +53,14 @@ def test_a_default_task_never_runs_twice_and_is_dead_only_if_it_ran_at_a_kill(db
         return [line.split() for line in log.read_text().splitlines()]
 
     def kill(running):
-        """Kill all processes at one moment, as when a container is lost. Return the jobs that were running."""
+        """Kill all processes at one moment, as when a container is lost. Return the jobs with recorded starts."""
         for sent in (signal.SIGSTOP, signal.SIGSTOP, signal.SIGKILL):  # twice: a worker may be being forked
             for process in running.processes():
                 proc.kill(process.pid, sent)
         running.kill()
         wait_until(lambda: not db.server_sessions("pg-supervisor%worker%"), 60)
         open_jobs = "from supervisor.job j join supervisor.session s on s.id = j.lease where s.closed_at is null"
-        return {job for [job] in db.rows(f"select j.id {open_jobs}")}
+        return {job for [job] in db.rows(f"select j.id {open_jobs} and j.had_slot")}
 
     def outage(number):
         gate = tmp_path / f"gate{number}"
@@ -83,7 +83,9 @@ def test_a_default_task_never_runs_twice_and_is_dead_only_if_it_ran_at_a_kill(db
             outage(fault)
             continue
         were_running = kill(running) - at_kills
-        assert len(were_running) <= WORKERS
+        numbers = "select (payload -> 'args' ->> 1) from supervisor.job where id = any (%s)"
+        recorded = {number for [number] in db.rows(numbers, [list(were_running)])}
+        assert len(recorded - {number for number, _ in starts()}) <= WORKERS
         at_kills |= were_running
         running = start()
     db.wait_for("select count(*) from supervisor.job", 0, 600)

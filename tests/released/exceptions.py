@@ -56,6 +56,13 @@ NOT_RUN = {
 """Folders, files and tests that are not run: the reason, and a text in their source that confirms it."""
 
 EDITS = {
+    # It takes each leased row for a running task. Now short tasks are prefetched, and acknowledged together.
+    "67 celery/test_kills.py": (
+        '{open_jobs}")',
+        '{open_jobs} and j.had_slot")',
+        "assert len(were_running) <= WORKERS",
+        "assert len(were_running - {int(number) + 1 for number, _ in starts()}) <= WORKERS",
+    ),
     # It names an internal module, which has moved.
     "67 process/test_failed_starts.py": ("parent.workers.stuck_workers", "parent.workers.watchdogs.stuck_workers"),
     # The filter now offers every kind, so it must look among the links of the list.

@@ -26,6 +26,7 @@ from supervisor.worker.claiming.session import Session
 from supervisor.worker.recycling import WorkerLimits
 from supervisor.worker.results.run_metrics import RunMetrics
 from supervisor.worker.running.executor import Executor
+from supervisor.worker.running.start_recorder import StartRecorder
 from supervisor.worker.shared_services import SharedServices
 from supervisor.worker.transactions import Transactions
 
@@ -46,14 +47,16 @@ class Inside:
 
 
 @asynccontextmanager
-async def worker(conninfo: str, **settings: Any) -> AsyncIterator[Inside]:
+async def worker(conninfo: str, recorded: frozenset[str] = frozenset(), **settings: Any) -> AsyncIterator[Inside]:
     """A worker that takes what is in the queue "default"; its session is open. It leaves and puts nothing back."""
     given = Settings(**{"concurrency": 4, "prefetch": 0, "statement_timeout_s": 5.0, **settings})
     board = Scoreboard.create(1024)
     link = Link(conninfo, name="inside", statement_timeout_s=given.statement_timeout_s, connect_timeout_s=5.0)
     size = given.least_pool_size
     pools = HandlerPools(conninfo, name="inside handler", size=size, timeout_s=30.0, connect_timeout_s=5.0)
-    session = Session(link, given.schema_, parent=0, name="inside/0", lease_s=given.lease_s, board=board)
+    session = Session(
+        link, given.schema_, parent=0, name="inside/0", lease_s=given.lease_s, board=board, recorded_kinds=recorded
+    )
     counts = RunMetrics(metrics(), board)
     marks = LaneMarks({"*": 1}, random.Random(1), ageing_s=given.ageing_s)
     marks.publish([(Lane("default", 0), Mark(mark_at(0), 0))])
@@ -87,6 +90,7 @@ async def worker(conninfo: str, **settings: Any) -> AsyncIterator[Inside]:
         lease_until=session.lease_until,
         kill_after_s=given.kill_after_s,
         needs=needs,
+        recorder=StartRecorder(link, given.schema_, session),
         limits=limits if given.max_jobs else None,
         paces=given.pacing,
     )

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from supervisor.model.claims import Guard, Lane, Mark, WorkAnswer
+from supervisor.model.claims import Lane, Mark, WorkAnswer
 from supervisor.worker.claiming.claim_order import LaneMarks
 from supervisor.worker.claiming.claim_plan import Allowance, HeldKinds, WorkerRoom, plan_claim
 from supervisor.worker.claiming.queue_turns import QueueTurns
@@ -15,21 +15,19 @@ from supervisor.worker.claiming.queue_turns import QueueTurns
 def test_no_claim_exceeds_what_the_worker_may_take():
     rng, forms = random.Random(1), set()
     for _ in range(5000):
-        jobs, free, left, paced, starts, startable, past_guard = rng.choices([0, 1, 2, 5, 50], k=7)
+        jobs, free, left, paced, starts = rng.choices([0, 1, 2, 5, 50], k=5)
         held = rng.choice([None, HeldKinds(frozenset({"render"}), 0)])
-        guard = rng.choice([None, Guard(frozenset({"pay"}), startable)])
-        room = WorkerRoom(jobs, free, free, left, Allowance(paced, starts, held), guard, past_guard, rng.random() < 0.8)
+        room = WorkerRoom(jobs, free, free, left, Allowance(paced, starts, held))
         expiring = rng.choice([0, 3]) if held else 0
         plan = plan_claim(room, only_named=rng.random() < 0.5, expiring=expiring)
         if plan is None:
-            assert guard or not all((jobs, free, left, paced or expiring)), room
+            assert not all((jobs, free, left, paced or expiring)), room
             continue
         forms.add((plan.by_id, plan.held is not None))
         assert 0 < plan.limit <= min(jobs, left, expiring or paced), room
         assert plan.admitted <= free, room
         assert plan.held == held, room
         assert free or not (plan.by_id or plan.held), room
-        assert guard is None or (room.has_lease and (plan.limit <= startable or plan.guard == guard)), room
     assert forms == {(False, False), (True, False), (False, True)}
 
 

@@ -17,3 +17,13 @@ def test_a_stream_has_stopped_after_a_pause_far_longer_than_its_jobs(monkeypatch
     for _ in range(100):
         capacity.ended(usual_s, 0.0)
     assert capacity.stream_has_stopped() == stopped
+
+
+@pytest.mark.parametrize(("took_s", "prefetches"), [(0.002, True), (0.02, False)])
+def test_jobs_with_recorded_starts_are_prefetched_only_if_many_share_a_claim(took_s, prefetches):
+    capacity = claim_size.Capacity(1, None)
+    for _ in range(100):
+        capacity.ended(took_s, 0.0)
+    assert capacity.room(0, 0, 0) > 1
+    capacity.records_starts = True
+    assert (capacity.room(0, 0, 0) > 1) is prefetches

@@ -125,9 +125,9 @@ _WORKERS: Final = (
         when=lambda app: "prefork" not in str(app.conf.worker_pool),
         unless_set="celery_threads",
     )),
-    ("worker_prefetch_multiplier worker_disable_prefetch", unsupported(
-        "A task without `acks_late` is claimed only when it can start. To limit how many other tasks a worker claims "
-        "in advance, set `SUPERVISOR_PREFETCH`.",
+    ("worker_prefetch_multiplier worker_disable_prefetch", different(
+        "Workers prefetch only short tasks. A multiplier of 1 or `worker_disable_prefetch` turns that off, unless all "
+        "tasks have `acks_late`. `SUPERVISOR_PREFETCH` overrides both.",
         NOTE, unless_set="prefetch",
     )),
     ("worker_soft_shutdown_timeout worker_enable_soft_shutdown_on_idle", unsupported(

@@ -138,14 +138,22 @@ $fn$;
 -- celery_cancel, for a revoke: running jobs are left alone unless p_kill is true. In that case they are asked to stop,
 -- and their workers are killed if they are still running after p_kill_after_s seconds.
 --
--- Returns  the labels of those that a worker holds.
+-- Returns  the labels of those that a worker holds, and may have started.
 create or replace function {schema}.celery_cancel(p_labels text[], p_kill boolean, p_kill_after_s float8) returns setof text
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+declare
+    v_unstarted constant bigint[] := array(
+        select x.id from {schema}.job x
+         where x.id = any (array(select j.id from {schema}.celery_jobs(p_labels) j)) and {schema}.is_unstarted(x)
+         order by x.id for update);
 begin
+    if v_unstarted <> '{}' then
+        perform {schema}.cancel_job(v_unstarted, null);
+    end if;
     return query
     with jobs as materialized (
         select j.label, j.id, not p_kill and (select x.lease is not null from {schema}.job x where x.id = j.id) as spared
-          from {schema}.celery_jobs(p_labels) j)
+          from {schema}.celery_jobs(p_labels) j where j.id <> all (v_unstarted))
     select j.label from jobs j where j.spared
      union all
     select j.label from {schema}.cancel_job(array(select x.id from jobs x where not x.spared),

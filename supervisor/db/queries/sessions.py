@@ -1,11 +1,12 @@
 """The statements that open, renew, move and close a worker's session, and find the runs that it has lost."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Final
 
 from psycopg import AsyncConnection
 
-from supervisor.db.arrays import numbers
+from supervisor.db.arrays import numbers, quoted, raw_numbers
+from supervisor.db.connections.service_connection import ServiceConnection, prepared
 from supervisor.db.fetch import execute, rows
 
 SESSION_CLOSED: Final = "QS001"
@@ -17,6 +18,20 @@ async def open_session(
 ) -> None:
     """Open *session*. Its lease ends after *lease_s* seconds unless it is renewed."""
     await execute(conn, schema, "open_session", session=session, parent=parent, name=name, lease_s=lease_s)
+
+
+async def declare_recorded_kinds(conn: AsyncConnection, schema: str, *, session: int, kinds: Collection[str]) -> None:
+    """Promise that the worker of *session* records each start of these *kinds*."""
+    await execute(conn, schema, "declare_recorded_kinds", session=session, kinds=quoted(kinds))
+
+
+async def record_starts(
+    conn: ServiceConnection, schema: str, *, session: int, runs: Sequence[tuple[int, int]]
+) -> set[tuple[int, int]]:
+    """Note that *runs* (id, token) are about to start, and return those that may."""
+    latest = dict(sorted(runs))  # of several runs of a job only the latest can have a lease
+    parameters = {"session": session, "ids": raw_numbers([*latest]), "claims": raw_numbers([*latest.values()])}
+    return {(job_id, latest[job_id]) for (job_id,) in await conn.fetch(prepared("record_starts", schema), parameters)}
 
 
 async def close_session(conn: AsyncConnection, schema: str, *, session: int) -> None:

@@ -6,6 +6,10 @@ select {schema}.open_session(%(session)s, %(parent)s, %(name)s, %(lease_s)s)
 select {schema}.close_session(%(session)s)
 
 
+-- record_starts: note that prefetched jobs are about to start. See functions/043_starts.sql.
+select {schema}.record_starts(%(session)s, %(ids)s::bigint[], %(claims)s::bigint[])
+
+
 -- suspect_at_risk: whether a suspect has lost its lease in its last run, and its next crash would make it dead.
 --
 -- Index    job_lane, for at most 1,000 suspects of each queue.

@@ -23,7 +23,6 @@ from supervisor.model.claims import (
     SUSPECTS,
     AckRow,
     ClaimedJob,
-    Guard,
     Lane,
     Mark,
     QueueFront,
@@ -53,7 +52,6 @@ async def work(
     foreign: Iterable[str] = (),
     running: Iterable[int] | None = None,
     backlog: UnfinishedLane | None = None,
-    guard: Guard | None = None,
 ) -> WorkAnswer:
     """Acknowledge *acks* and claim up to *limit* due jobs of *lanes*, the best lane first.
 
@@ -68,7 +66,6 @@ async def work(
         running: For each lane, how many jobs of its queue this worker holds. Without it, the worker gets no jobs of
             queues that have a per-worker limit.
         backlog: The lane in which to skip what other workers have claimed meanwhile.
-        guard: The kinds that must not be prefetched. Jobs that violate it are returned in `unloaded`.
 
     Raises:
         psycopg.Error QS001: The session is closed. Nothing was acknowledged or claimed.
@@ -79,7 +76,7 @@ async def work(
     queues, priorities = zip(*lanes, strict=True) if lanes else ((), ())
     mark_at, mark_id = zip(*marks, strict=True) if marks else ((), ())
     found = await conn.fetch(
-        prepared("work" if guard is None else "work_guarded", schema),
+        prepared("work", schema),
         {
             "session": session,
             "ids": raw_numbers(ids),
@@ -99,7 +96,6 @@ async def work(
             "running": None if running is None else raw_numbers(running),
             "backlog": backlog and backlog.position + 1,
             "since": backlog and backlog.since,
-            **({} if guard is None else {"kinds": raw_quoted(guard.kinds), "startable": guard.startable}),
         },
     )
     control = from_json(found.pop()[4])
@@ -116,7 +112,7 @@ async def work(
             in of_lane
         ]  # fmt: skip
     unloaded: tuple[ClaimedJob, ...] = ()
-    if control["bytes"] or guard is not None:
+    if control["bytes"]:
         unloaded = tuple(job for job in claimed if not job.payload)
         claimed = [job for job in claimed if job.payload]
     marked = control["marks"]
@@ -138,6 +134,7 @@ async def work(
         control["left"],
         control["bytes"] or 0,
         unloaded,
+        limit == 1 and (slots is None or slots > 0),
     )
 
 
@@ -150,7 +147,7 @@ async def claim_one(conn: ServiceConnection, schema: str, *, session: int, job_i
     if not found:
         return None
     [(*job, now)] = found
-    return WorkAnswer([] if job[0] is None else [ClaimedJob(*job)], {}, 0, [], True, None, now)
+    return WorkAnswer([] if job[0] is None else [ClaimedJob(*job)], {}, 0, [], True, None, now, starts_recorded=True)
 
 
 async def look_ahead(

@@ -16,35 +16,6 @@ select lane, id, claims, kind, payload, headers, attempts, max_attempts, crashes
                      %(backlog)s::integer, to_timestamp(%(since)s::float8), {claim_bytes})
 
 
--- work_guarded: do what `work` does, but keep no job of the given kinds that would have to wait for a slot.
---
--- The first such job and all jobs after it are released in the same transaction, so no other transaction sees them leased.
--- Params   those of `work`. kinds: array literal. startable: how many of the claimed jobs may be of these kinds, counted
---          from the first.
--- Returns  as `work`. The released jobs have no payload.
-with claimed as materialized (
-    select *
-      from {schema}.work(%(session)s, %(ids)s::bigint[], %(claims)s::bigint[], %(took)s::float8[], %(keep)s,
-                         %(queues)s::text[], %(priorities)s::smallint[], %(mark_at)s::timestamptz[], %(mark_id)s::bigint[],
-                         %(limit)s, make_interval(secs => %(lookback_s)s), %(hands)s,
-                         %(tids)s::tid[], %(slots)s, %(foreign)s::text[], %(running)s::integer[],
-                         %(backlog)s::integer, to_timestamp(%(since)s::float8), {claim_bytes}) with ordinality),
-excess as (
-    select array_agg(c.id) as ids, array_agg(c.claims) as claims, array_agg('released'::text) as events
-      from claimed c
-     where c.lane is not null
-       and c.ordinality >= (select min(g.ordinality) from claimed g
-                             where g.ordinality > %(startable)s::integer and g.kind = any (%(kinds)s::text[]))
-    having count(*) > 0),
-released as materialized (
-    select s.id
-      from excess e, {schema}.settle(%(session)s, e.ids, e.claims, e.events, null, null, null, null, null, %(keep)s, null) s)
-select lane, id, claims, kind, case when lane is null or id not in (select r.id from released r) then payload end, headers,
-       attempts, max_attempts, crashes, suspect, timeout_s, date_part('epoch', created_at), date_part('epoch', run_at), tid::text
-  from claimed
- order by ordinality
-
-
 -- claim_one: claim the job that a wake-up has named. See functions/051_claim_one.sql.
 --
 -- Returns  the job and the database's clock. Only the clock if the job is taken, and no row if `work` has to decide.

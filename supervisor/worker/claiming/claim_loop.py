@@ -475,7 +475,6 @@ class ClaimLoop:
                     foreign=self._marks.foreign if skipped is None else skipped,
                     running=running,
                     backlog=backlog,
-                    guard=plan.guard,
                 )
             )
         except DatabaseUnavailable as error:
@@ -556,7 +555,8 @@ class ClaimLoop:
             taken.took(request.call, jobs)
         if jobs:
             self._counts.answered(now, claimed=None, acked=0, sent=sent)
-            self.executor.take(jobs, frozenset(), sent, admitted=len(jobs))  # the parent has observed its pacing
+            # The parent has observed its pacing.
+            self.executor.take(jobs, frozenset(), sent, admitted=len(jobs), starts_recorded=True)
 
     def _take(self, answer: WorkAnswer, sent: float, plan: ClaimPlan, *, took_all: bool) -> None:
         self._limited, self._last_named = answer.limited, 0
@@ -566,7 +566,9 @@ class ClaimLoop:
         elif self.executor.paced_at > self._sent_at:  # they would overtake the jobs that were released meanwhile
             self._release_claimed(answer.jobs, "paced")
         elif answer.jobs:
-            self.executor.take(answer.jobs, answer.limited, sent, answer.bytes, plan.admitted)
+            self.executor.take(
+                answer.jobs, answer.limited, sent, answer.bytes, plan.admitted, starts_recorded=answer.starts_recorded
+            )
         if answer.unloaded:
             self._release_claimed(answer.unloaded, "size")
             for job in answer.unloaded:

@@ -1,15 +1,13 @@
 """Decides what a worker claims next, from a plain description of its state.
 
-Always true: a worker claims no job that its recycling limits would not let it start, and no job with `max_crashes=0`
-that would have to wait. Nothing here has an effect or reads a clock.
+Always true: a worker claims no job that its recycling limits would not let it start. Nothing here has an effect or
+reads a clock.
 
 Elsewhere: sending the claim (claim_loop.py); how large a backlog is useful (claim_size.py).
 """
 
 from dataclasses import dataclass
 from typing import NamedTuple
-
-from supervisor.model.claims import Guard
 
 
 class HeldKinds(NamedTuple):
@@ -41,11 +39,6 @@ class WorkerRoom:
     starts_left: int
     """Before the worker is recycled."""
     pacing: Allowance
-    guard: Guard | None = None
-    """Of kinds that must not wait, if the worker has handlers for any."""
-    past_guard: int = 0
-    """Beyond the guard, because recent jobs were of other kinds."""
-    has_lease: bool = True
     keeps_order: bool = False
     """Whether no job may pass an older one. A claim by id can, because not every job is announced."""
 
@@ -58,7 +51,6 @@ class ClaimPlan:
     free: int
     limited: int
     admitted: int = 0
-    guard: Guard | None = None
     held: HeldKinds | None = None
     by_id: bool = False
 
@@ -70,12 +62,9 @@ def plan_claim(room: WorkerRoom, *, only_named: bool = False, expiring: int = 0)
         only_named: Whether nothing is pending except for one job whose id is known.
         expiring: How many held jobs must start now, so that none misses its deadline.
     """
-    limit, guard = min(room.jobs, room.starts_left, expiring or room.pacing.jobs), room.guard
-    if guard is not None:
-        limit = min(limit, guard.startable + room.past_guard) if room.has_lease else 0
-        guard = guard if limit > guard.startable else None
+    limit = min(room.jobs, room.starts_left, expiring or room.pacing.jobs)
     if limit <= 0 or (room.pacing.held is not None and not room.free):
         return None
     by_id = only_named and room.free > 0 and room.pacing.held is None and not room.keeps_order
     admitted = min(expiring or room.pacing.starts, room.free)
-    return ClaimPlan(1 if by_id else limit, room.free, room.limited, admitted, guard, room.pacing.held, by_id)
+    return ClaimPlan(1 if by_id else limit, room.free, room.limited, admitted, room.pacing.held, by_id)

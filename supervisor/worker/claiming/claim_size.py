@@ -12,10 +12,12 @@ Elsewhere: starting jobs (executor.py); when to claim (claim_loop.py); the upper
 """
 
 import time
+from collections.abc import Iterable
 from typing import Final
 
 from supervisor.model.batch import MAX_BATCH
 from supervisor.model.claims import CLAIM_BYTES
+from supervisor.model.handler import Handler
 from supervisor.settings import PREFETCH, PREFETCH_SHORT
 
 _PREFETCH_FOR_S: Final = 0.05
@@ -25,8 +27,17 @@ _KEPT_FOR_S: Final = 0.25
 _STUCK_AFTER_S: Final = 0.5
 _STREAM_ENDED_AFTER_S: Final = 0.12
 _STREAM_ENDED_AFTER_RUNS: Final = 10
+_MIN_RECORDED_PREFETCH: Final = 6
+"""A claim of one job records its start for free. To prefetch fewer jobs than this would only add round trips."""
 _ANY_NUMBER: Final = 1 << 16
 _MEAN_WEIGHT: Final = 0.1
+
+
+def prefetch_of(setting: int | None, handlers: Iterable[Handler[...]]) -> int | None:
+    """A worker's prefetch: the *setting* if it is given, or 0 if the rules of a task forbid prefetching."""
+    if setting is None and any(handler.task_rules and not handler.task_rules.may_prefetch for handler in handlers):
+        return 0
+    return setting
 
 
 class Capacity:
@@ -43,6 +54,8 @@ class Capacity:
         """How many jobs of the next claim are expected to share one slot, as a batch."""
         self.keeps_spares = True
         """Whether to keep a few jobs in the backlog even if they will not start in time."""
+        self.records_starts = False
+        """Whether the last job needed a record of its start (running/start_recorder.py)."""
         self.moved_at = time.monotonic()
         """When a job last started or ended."""
         self._prefetch = PREFETCH if prefetch is None else prefetch
@@ -93,6 +106,8 @@ class Capacity:
         """The current prefetch limit: as many jobs as the slots are expected to start within _PREFETCH_FOR_S."""
         if self._mean_s <= 0:
             return self._prefetch
+        if self.records_starts and self.slots * _PREFETCH_FOR_S < _MIN_RECORDED_PREFETCH * self._mean_s:
+            return 0
         if self._prefetch_short and (short := self._start_within(_PREFETCH_FOR_S)) > self._prefetch:
             return min(self._prefetch_short, short)
         return min(self._prefetch, int(self.slots * _PREFETCH_FOR_S / self._mean_s))

@@ -23,9 +23,20 @@ from supervisor.wire.scoreboard import Scoreboard
 
 
 class Session:
-    """The worker's current session."""
+    """The worker's current session. The worker records each start of the *recorded_kinds* (start_recorder.py)."""
 
-    def __init__(self, link: Link, schema: str, *, parent: int, name: str, lease_s: float, board: Scoreboard) -> None:
+    def __init__(
+        self,
+        link: Link,
+        schema: str,
+        *,
+        parent: int,
+        name: str,
+        lease_s: float,
+        board: Scoreboard,
+        recorded_kinds: frozenset[str] = frozenset(),
+    ) -> None:
+        self.recorded_kinds = recorded_kinds
         self._link = link
         self._schema = schema
         self._parent = parent
@@ -59,13 +70,20 @@ class Session:
             new = self._next_id = self._next_id or secrets.randbits(63) or 1
             sent = time.monotonic()
             self._board.set_header(session=new, next_session=0)
-            await self._link.call(
-                lambda conn: sessions_sql.open_session(
-                    conn, self._schema, session=new, parent=self._parent, name=self._name, lease_s=self._lease_s
-                )
-            )
+            await self._create(new)
             self.id, self._next_id = new, 0
             self.note_renewal(sent)
+
+    async def _create(self, new: int) -> None:
+        await self._link.call(
+            lambda conn: sessions_sql.open_session(
+                conn, self._schema, session=new, parent=self._parent, name=self._name, lease_s=self._lease_s
+            )
+        )
+        if kinds := self.recorded_kinds:
+            await self._link.call(
+                lambda conn: sessions_sql.declare_recorded_kinds(conn, self._schema, session=new, kinds=kinds)
+            )
 
     async def move(self, held: Sequence[tuple[int, int]]) -> set[tuple[int, int]]:
         """Open a new session, and move the leases of *held*, a list of (job id, token), to it.
@@ -79,6 +97,8 @@ class Session:
         self._next_id = new
         sent = time.monotonic()
         self._board.set_header(next_session=new)
+        if self.recorded_kinds:
+            await self._create(new)
         moved = await self._link.call(
             lambda conn: sessions_sql.move_session(
                 conn,

@@ -14,6 +14,7 @@ Always true:
 * No job starts once the worker's lease may have expired, or after the parent has withdrawn the job because the event
   loop was blocked.
 * Jobs start in the order of the backlog. If pacing holds one, all of them wait or all are released, so none overtakes.
+* A job that must not run twice starts only after the database has recorded its start (start_recorder.py).
 * The jobs in one call of a batch handler share a slot, but each has its own `Run`.
 * The handler is not called if the job's start deadline has passed or its dependency is unavailable (features/needs/).
 * If a job cannot start for lack of threads or memory, it is released without a charge, and starts pause briefly.
@@ -27,12 +28,13 @@ import math
 import sys
 import time
 from collections.abc import Callable, Iterable, Mapping, Set
+from itertools import islice
 from typing import Protocol
 
 from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.errors import UnknownKind
 from supervisor.metrics import metrics
-from supervisor.model.claims import ClaimedJob, Guard
+from supervisor.model.claims import ClaimedJob
 from supervisor.model.finders import find
 from supervisor.model.handler import Handler
 from supervisor.model.outcome import Outcome
@@ -41,7 +43,6 @@ from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.claiming.claim_plan import WorkerRoom
 from supervisor.worker.claiming.claim_size import Capacity
-from supervisor.worker.claiming.prefetch_guard import PrefetchGuard
 from supervisor.worker.features import KnownNeeds
 from supervisor.worker.isolation.hand_overs import HandOvers
 from supervisor.worker.isolation.lending import SlotLending
@@ -51,6 +52,7 @@ from supervisor.worker.results.run_metrics import RunMetrics
 from supervisor.worker.run import Run
 from supervisor.worker.running.handler_calls import HandlerCalls, JobWithdrawn
 from supervisor.worker.running.main_thread import MainThread
+from supervisor.worker.running.start_recorder import StartRecorder
 from supervisor.worker.running.threads import NoThread
 from supervisor.worker.running.worker_jobs import WorkerJobs
 from supervisor.worker.shared_services import SharedServices
@@ -91,7 +93,7 @@ class Executor:
         prefetch: How many more jobs may wait in the backlog. None derives it from recent run times.
         lease_until: Returns the monotonic time until which this worker certainly holds its leases.
         kill_after_s: The time from a job's timeout until this process is killed. A handler can override it.
-        guard: Knows the kinds that must not wait in the backlog; None if there are none.
+        recorder: Records the starts of jobs that must not run twice.
         limits: The limits after which this worker is recycled; None if there are none.
         hand_overs: Passes jobs to extra workers; None if this worker runs all of its jobs itself.
         paces: Whether to pace the starts (pacing/).
@@ -112,7 +114,7 @@ class Executor:
         lease_until: Callable[[], float],
         kill_after_s: float = 5.0,
         needs: KnownNeeds,
-        guard: PrefetchGuard | None = None,
+        recorder: StartRecorder | None = None,
         limits: WorkerLimits | None = None,
         hand_overs: HandOvers | None = None,
         paces: bool = False,
@@ -126,7 +128,8 @@ class Executor:
         self._sink = sink
         self._lease_until = lease_until
         self._needs = needs
-        self._guard = guard
+        self._recorder = recorder
+        self._recorded_kinds = frozenset[str]() if recorder is None else recorder.kinds
         self._limits = limits
         self._needs_main = None if main_thread is None else needs_main
         self._keeps_order = slots == 1 and not has_peers
@@ -143,6 +146,9 @@ class Executor:
         """When pacing last released the backlog."""
         self.jobs = jobs = WorkerJobs(slots, hand_overs or HandOvers(), one_by_one=main_thread is not None)
         self.running = jobs.running
+        if self._recorded_kinds:  # they are prefetched only once they are known to be short
+            self._capacity.slots = jobs.slots
+            self._capacity.expect_long_jobs()
         self.lending = SlotLending(jobs, board, self._capacity, release=self.release, slot_freed=self._room_made)
         self.calls = HandlerCalls(
             jobs,
@@ -203,18 +209,14 @@ class Executor:
         on_board = len(jobs.all()) - waiting if jobs.hand_overs.loans else len(self.running)
         if jobs.pauses or not (count := capacity.room(used, waiting, on_board)):
             return None
+        if self._recorded_kinds and time.monotonic() >= self._lease_until():  # a claim might record a start in vain
+            return None
         pacing = self.pacer.allowance(free := capacity.free(used, waiting))
         limited = free  # the reply names any limited queue, even if the claim takes none of its jobs
         if self._limited:
             limited = capacity.limited_room(used, sum(run.job.queue in self._limited for run in jobs.backlog))
         starts_left = sys.maxsize if self._limits is None else self._limits.starts_left - waiting
-        room = WorkerRoom(count, free, limited, starts_left, pacing, keeps_order=self._keeps_order)
-        if self._guard is not None:
-            startable = max(0, capacity.slots - used - waiting)
-            # The first job may take the main thread.
-            room.guard = Guard(self._guard.kinds, startable if self._needs_main is None else min(1, startable))
-            room.past_guard, room.has_lease = self._guard.prefetch, time.monotonic() < self._lease_until()
-        return room
+        return WorkerRoom(count, free, limited, starts_left, pacing, keeps_order=self._keeps_order)
 
     def refill_at(self) -> int:
         """The backlog size above which there is no `room`."""
@@ -227,6 +229,8 @@ class Executor:
         claim_sent: float = math.inf,
         size: int = 0,
         admitted: int = 0,
+        *,
+        starts_recorded: bool = False,
     ) -> None:
         """Add newly claimed *jobs* to the backlog, and start as many as there are free slots.
 
@@ -236,11 +240,10 @@ class Executor:
                 this worker read the reply.
             size: The total size of the large payloads, in bytes.
             admitted: How many of the first jobs pacing has already allowed to start.
+            starts_recorded: Whether the claim has told the database that the jobs start.
         """
         self._capacity.learn_sizes(len(jobs), size)
         self._limited = limited
-        if self._guard is not None:
-            self._guard.claimed(jobs)
         if self._batch_kinds and jobs:
             found = [self._handlers.get(kind) for kind in {job.kind for job in jobs}]
             together = min(1 if one is None else one.batch or 1 for one in found)
@@ -251,14 +254,17 @@ class Executor:
             return
         for run in runs[:admitted]:
             run.admitted = True
+        for run in runs if starts_recorded else ():
+            if run.job.kind in self._recorded_kinds:
+                run.start_recorded, run.recording_s = True, time.monotonic() - claim_sent
         if admitted > 1 and self.pacer.interpreter.is_busy:
             known = filter(None, (self._handlers.get(job.kind) for job in jobs[:admitted]))
             self.calls.threads.prepare(sum(not (one.is_async or one.batch) for one in known))
         if limited:
-            guarded = () if self._guard is None else self._guard.kinds
-            urgent = [run for run in runs if run.job.queue in limited or run.job.kind in guarded]
-            self.jobs.backlog.extendleft(reversed(urgent))
-            runs = [run for run in runs if run.job.queue not in limited and run.job.kind not in guarded]
+            self.jobs.backlog.extendleft(reversed([run for run in runs if run.job.queue in limited]))
+            runs = [run for run in runs if run.job.queue not in limited]
+            if self._recorder is not None and (pending := self._recorder.pending):  # these have their slots already
+                self.jobs.backlog.extendleft(reversed(self.jobs.take_waiting(pending.__contains__)))
         self.jobs.backlog.extend(runs)
         if "drain" in self.jobs.pauses or "emptying" in self.jobs.pauses:  # the claim was sent just before
             self.release(self.jobs.take_waiting(), "drain" if "drain" in self.jobs.pauses else "isolation")
@@ -273,7 +279,7 @@ class Executor:
         elif self.jobs.pauses not in ({"reserving"}, {"emptying"}) or time.monotonic() >= self._lease_until():
             self.release([run], "isolation")
         else:
-            run.admitted = True
+            run.admitted = run.start_recorded = True  # a suspect always counts as started
             self._start(run, time.monotonic())
             if self.calls.ends.new_tasks:
                 self.calls.ends.watch_new_tasks()
@@ -293,13 +299,45 @@ class Executor:
                 if self._recheck is None:
                     self._recheck = self._loop.call_later(_LEASE_RECHECK_S, self._check_lease)
                 break
-            if is_refused := not self._start(run := jobs.backlog.popleft(), now):
+            run = jobs.backlog[0]
+            if run.job.kind in self._recorded_kinds and self._needs_record(run):
+                self._record_starts()
+                break
+            is_refused = not self._start(jobs.backlog.popleft(), now)
+            if is_refused:
                 jobs.backlog.appendleft(run)
                 break
         if jobs.backlog and (self.pacer.interpreter.recent or self.pacer.connections.limits):
             self._release_paced(is_refused=is_refused)
         if self.calls.ends.new_tasks:
             self.calls.ends.watch_new_tasks()
+
+    def _needs_record(self, run: Run) -> bool:
+        """Whether the start of *run* has yet to be recorded. An isolated job gets its record when it is taken over."""
+        if run.start_recorded or run.job.kind not in self._recorded_kinds:
+            return False
+        return self.jobs.hand_overs.role_for(run, self._handlers[run.job.kind], alone=True) is None
+
+    def _record_starts(self) -> None:
+        """Record the starts of the waiting jobs for which slots are free."""
+        if self._recorder is None or self._recorder.is_busy or self.jobs.pauses or self.jobs.in_main_thread is not None:
+            return
+        runs = []
+        for run in islice(self.jobs.backlog, max(0, self.jobs.concurrency - self.jobs.calls)):
+            if self._needs_record(run):
+                runs.append(run)
+            handler = self._handlers.get(run.job.kind)
+            if handler is None or (self._needs_main is not None and self._needs_main(handler)):
+                break  # it may keep the next ones from starting
+        if runs:
+            self._recorder.record(runs, self._start_recorded)
+
+    def _start_recorded(self, confirmed: list[Run], refused: list[Run]) -> None:
+        if refused:
+            self.release(self.jobs.take_waiting(refused.__contains__), "withdrawn")
+        self.fill()
+        if confirmed and not confirmed[-1].started:  # they must not wait, because they count as started now
+            self.release(self.jobs.take_waiting(confirmed.__contains__), "stuck")
 
     def _check_lease(self) -> None:
         self._recheck = None
@@ -437,6 +475,8 @@ class Executor:
         if self.jobs.pauses:
             self._slot_freed.set()
         self.calls.directory.runs_ended(finished, self.running.values())
+        if self._recorded_kinds and self.jobs.backlog:  # before the outcomes, which can be stored while those jobs run
+            self._record_starts()
         self._sink.returned(*finished)
         if self._limits is not None:
             for run in finished:
@@ -454,7 +494,8 @@ class Executor:
             finished.append(run)
             if self._needs.known or (run.outcome is not None and run.outcome.need):
                 self._needs.ended(run)
-        self._capacity.ended(took_s, first.ended)
+        self._capacity.records_starts = first.start_recorded
+        self._capacity.ended(took_s + first.recording_s, first.ended)
 
     def _end(self, run: Run, outcome: Outcome) -> None:
         """Finish a run whose handler was never called."""
@@ -477,8 +518,8 @@ class Executor:
         if not is_refused and (self._prefetch_is_set or self._keeps_order):
             return
         kinds = frozenset() if (held := self.pacer.held_kinds()) is None else held.kinds
-        if is_refused and self._guard is not None:
-            kinds |= self._guard.kinds
+        if is_refused:
+            kinds |= {run.job.kind for run in self.jobs.backlog if run.start_recorded}
         if kinds and any(run.job.kind in kinds for run in self.jobs.backlog):
             self.paced_at, self.pacer.has_released = time.monotonic(), True
             self.release(self.jobs.take_waiting(), "paced")

@@ -167,7 +167,7 @@ CASES = [
     case("work", queues="{limited}"),
     case("delete from gated where job_id = $gated", "select enqueue('k', ordering_key => 'o')", "work"),
     case("work", foreign="{k}"),
-    case("work_guarded", kinds="{k}", startable=1),
+    case("declare_recorded_kinds", "record_starts"),
     case("work", backlog=1, since=0, limit=1),
     case(_ACK, "bury_finished", payload="{}", headers="{}",
          job='{"id": $running, "kind": "k", "claims": 1, "last_error": "e"}',

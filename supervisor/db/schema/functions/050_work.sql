@@ -53,7 +53,8 @@ $fn$;
 --          p_hands: the most jobs to claim from limited queues. They hold a permit once claimed, so must start
 --          promptly.
 --          p_slots: how many of the claimed jobs can start immediately. They get had_slot. If the machine is lost, the
---          other jobs may never have started (070_sweep.sql).
+--          other jobs may never have started (070_sweep.sql). A kind with recorded starts gets it only if p_limit is 1
+--          (043_starts.sql).
 --          p_running: per lane, how many jobs of its queue the worker holds, for max_per_worker. If it is null, the
 --          worker gets no jobs from such queues, and "limited" in the result tells it to start counting.
 --          p_backlog, p_since: the position of a lane in which the worker's last claim left jobs (or null), and the
@@ -130,6 +131,7 @@ declare
     v_at      text[];
     v_at_id   bigint[];
     v_start   record;
+    v_session record;
     -- for acknowledgements
     v_acked   bigint[];
     v_rest    bigint[];                    -- ids whose rows are not at their known ctid; null: none
@@ -157,10 +159,10 @@ begin
     if p_ids = '{}' then
         -- With nothing to acknowledge, nothing can block between the session check and the shared lock, so one
         -- statement does both. That lowers latency for a caller that is waiting for the job.
-        perform pg_advisory_xact_lock_shared({schema}.claims_key())
-           from {schema}.session s where s.id = p_session and s.closed_at is null;
+        select s.recorded_kinds, pg_advisory_xact_lock_shared({schema}.claims_key()) into v_session
+          from {schema}.session s where s.id = p_session and s.closed_at is null;
     else
-        perform from {schema}.session s where s.id = p_session and s.closed_at is null;
+        select s.recorded_kinds into v_session from {schema}.session s where s.id = p_session and s.closed_at is null;
     end if;
     if not found then
         raise exception 'session % is closed', p_session using errcode = 'QS001';
@@ -261,7 +263,8 @@ begin
                      limit v_room)
                 update {schema}.job j
                    set lease = p_session, claims = j.claims + 1, attempts = j.attempts + 1, started_at = v_now,
-                       had_slot = p.turn <= p_slots - v_claimed, run_at = least(j.run_at, v_now)
+                       had_slot = p.turn <= p_slots - v_claimed and (p_limit = 1 or (j.kind = any (v_session.recorded_kinds)) is not true),
+                       run_at = least(j.run_at, v_now)
                   from picked p
                  where j.ctid = p.tid
                 returning p.lane, j.id, j.claims, j.kind,

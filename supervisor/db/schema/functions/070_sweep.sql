@@ -118,7 +118,8 @@ $fn$;
 --
 -- It reads a lane from lo up to, but excluding, hi. An unclaimed row there committed late or had its claim rolled back,
 -- and moves to p_front, where every worker reads. A job whose session was closed normally is released without penalty.
--- If the session was reaped or is unknown, there is no way to know which of its jobs had started, so:
+-- So is a job whose start had yet to be recorded (043_starts.sql). For the other jobs of a session that was reaped or is
+-- unknown, there is no way to know which had started, so:
 --     the job had a free slot when it was claimed     a crash is counted
 --     the same, but this would be its last crash      suspect: no crash is counted, and it runs alone next
 --     it had to wait for a slot or an extra worker    suspect, because it may have started since
@@ -139,7 +140,7 @@ declare
     v_ids   bigint[];
     v_id    bigint;
     v_job   {schema}.job;
-    v_ended boolean;
+    v_unstarted boolean;
     v_live  boolean;
     v_lanes smallint[] := array[p_priority];  -- the lanes to wake: a suspect has a lane of its own
 begin
@@ -164,14 +165,15 @@ begin
             what := 'moved';
             status := 'queued';
         else
-            select s.closed_at is null, s.closed_as = 'ended' into v_live, v_ended from {schema}.session s where s.id = v_job.lease;
+            select s.closed_at is null, s.closed_as = 'ended' or {schema}.is_unstarted(v_job) into v_live, v_unstarted
+              from {schema}.session s where s.id = v_job.lease;
             continue when v_live;
-            what := case when v_ended then 'released'
+            what := case when v_unstarted then 'released'
                          when v_job.priority > {suspects} / 2 and v_job.had_slot or v_job.max_crashes = 0 then 'crashed'
                          when not v_job.had_slot or v_job.crashes + 1 >= v_job.max_crashes then 'suspect'
                          else 'crashed' end;
             status := {schema}.move(v_job, what,
-                case when v_ended then null
+                case when v_unstarted then null
                      else format('lease passed: session %s was not renewed in time (its supervisor or its machine was lost)', v_job.lease) end,
                 null, null, p_base_s, p_cap_s, null, p_front);
             if what = 'suspect' and status = 'queued' then
