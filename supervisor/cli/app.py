@@ -15,7 +15,7 @@ from supervisor.cli import keys as key_commands
 from supervisor.cli import needs as need_commands
 from supervisor.cli import outbox as outbox_commands
 from supervisor.cli import paused_kinds as kind_commands
-from supervisor.cli import root
+from supervisor.cli import quarantine, root
 from supervisor.cli import schedules as schedule_commands
 from supervisor.cli.addresses import hide_addresses
 from supervisor.cli.bulk_command import command
@@ -94,8 +94,10 @@ _commands = (pause, resume, unset)
 for _command in _commands:
     queues.command()(_command)
 app.add_typer(queues)
-kinds = typer.Typer(name="kinds", no_args_is_help=True, help="Pause and resume all jobs of one kind.")
-for _command in (kind_commands.pause, kind_commands.resume, kind_commands.paused):
+kinds = typer.Typer(
+    name="kinds", no_args_is_help=True, help="Pause and resume all jobs of one kind, or end its quarantine."
+)
+for _command in (kind_commands.pause, kind_commands.resume, kind_commands.paused, quarantine.end_quarantine):
     kinds.command()(_command)
 app.add_typer(kinds)
 needs = typer.Typer(

@@ -228,6 +228,8 @@ class Handler(BoundHandler[P]):
             raise InvalidHandler(kind, str(error)) from None
         self.batch = batch
         self.batch_by = headers_of_batch(kind, batch, batch_by)
+        if batch is None and "batch_window" in self.more:
+            raise InvalidHandler(kind, "batch_window needs batch: say how many jobs a call may have, as in batch=100")
         self.rehearse = rehearse
         self._follow_with(when_dead)
         self.on_failure = on_failure
@@ -329,6 +331,7 @@ class Handler(BoundHandler[P]):
         # The stored expression no longer has the `?` that identifies the AWS cron format.
         years = {entry.name: why for entry, one in zip(self.entries, self.cron, strict=True) if (why := one._year)}
         diagnostics = ({"timeout_s": min(timeouts)} if timeouts else {}) | ({"schedules": years} if years else {})
+        diagnostics |= {} if self.batch is None else {"batch": self.batch}
         ends |= {"diagnostics": diagnostics} if diagnostics else {}
         # A batch handler's parameters are not stored, because only the item class knows which fields it accepts.
         return self.declared | ends | ({"parameters": parameters_of(self.signature)} if self.batch is None else {})

@@ -207,6 +207,8 @@ _TABLE: Final = (
     Option("progress_timeout", _length(MAX_TIMEOUT_S), f"How long a run may go without progress{_OF_HANDLER}"),
     Option("max_delay", _length(MAX_DELAY_S), "With --on-conflict replace: postpone the job by at most this in total.",
            key="unique_key"),
+    Option("batch_window", _length(86_400.0, 0.001),
+           "Without --at or --in: round the due time up to a multiple of this."),
 )  # fmt: skip
 
 OPTIONS: Final[Mapping[str, Option]] = {option.name: option for option in _TABLE}
@@ -308,6 +310,7 @@ class DeclaredOptions(TypedDict, total=False):
     tags: Collection[str] | None
     finish_within: Seconds | None
     max_delay: Seconds | None
+    batch_window: Seconds | None
 
 
 class ScheduledOptions(DeclaredOptions, total=False):
@@ -361,6 +364,8 @@ class JobOptions(ScheduledOptions, total=False):
             period restarts once a worker has claimed the job. Pass it in every call, or declare it on the handler. It
             is stored in the `supervisor-due-by` header. The database raises an error if neither the call nor the
             handler has a `unique_key`.
+        batch_window: For a batch handler: round the due time of a new job without `run_at` or `in_` up to a multiple
+            of this duration, from a millisecond to a day.
         max_attempts: The number of failed attempts after which the job is dead. At least 1.
         max_crashes: The number of worker crashes after which the job is dead. With 0, the job is never run again after
             a crash that it may have caused.
@@ -453,3 +458,4 @@ class JobFields:
     finish_within: Seconds | None = None
     progress_timeout: Seconds | None = None
     max_delay: Seconds | None = None
+    batch_window: Seconds | None = None

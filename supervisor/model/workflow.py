@@ -50,7 +50,7 @@ def workflow(
             overrides `SUPERVISOR_KEEP_PAYLOAD`.
         pass_on_priority: Give each job's priority to its child jobs (`job.gather`), and to its compensation or
             `when_dead` handler. A job that is given a priority, or whose handler declares one, keeps that priority.
-        options: Any option of `handler`, except `batch` and `batch_by`.
+        options: Any option of `handler`, except `batch`, `batch_by` and `batch_window`.
 
     Raises:
         InvalidHandler: The function, a compensation or an option is invalid.

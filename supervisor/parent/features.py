@@ -17,6 +17,7 @@ from supervisor.parent.background_tasks import BackgroundTasks
 from supervisor.parent.common import Common
 from supervisor.parent.dispatch.dispatch import Dispatch
 from supervisor.parent.maintenance.maintenance import Maintenance
+from supervisor.parent.reporting.small_batches import SmallBatches
 from supervisor.parent.workers.workers import Workers
 
 
@@ -38,6 +39,9 @@ class ParentFeatures:
         dispatch.notifications.is_paused = self._queues.paused
         dispatch.notifications.on_settings.add(self._queues.heard)
         maintenance.after_sweep.append(self._queues.tick)
+        small_batches = SmallBatches(self._queues.limits, settings.max_jobs)
+        self._queues.on_change.add(small_batches.check)
+        fleet.on_ready.add(lambda _, message: small_batches.declare(message.declared))
 
         self._cron = cron.CronRunner(
             links, settings, periodic=periodic, idle=common.idle, kinds_stored=common.kinds.stored

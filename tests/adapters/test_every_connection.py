@@ -45,7 +45,7 @@ from supervisor.errors import (
     SchemaMissing,
     UniqueConflict,
 )  # fmt: skip
-from supervisor.kinds import pause_kind, paused_kinds, resume_kind
+from supervisor.kinds import end_quarantine, pause_kind, paused_kinds, resume_kind
 from supervisor.model.new_event import NewEvent
 from supervisor.model.new_job import NewJob
 from supervisor.needs import close_need, needs, open_need
@@ -174,6 +174,7 @@ def providers(conn: Any, _: Write) -> Script:
     assert (yield pause_kind(conn, "mail")) is True
     assert [(one.kind, one.waiting) for one in (yield paused_kinds(conn))] == [("mail", 0)]
     assert (yield resume_kind(conn, "mail")) is True
+    assert (yield end_quarantine(conn, "mail")) is False
     assert (yield close_need(conn, "stripe", by="ann")) is True
     assert [one.name for one in (yield needs(conn))] == ["stripe"]
     assert (yield open_need(conn, "stripe")) is True

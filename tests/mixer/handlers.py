@@ -42,7 +42,7 @@ DECLARED: Final[dict[str, dict[str, Any]]] = {
     "mix.once": {"unique_key": "once:{account}", "unique_for": 2, "start_within": 3, "max_delay": 3600,
                  "unique_states": ("queued", "running", "done", "dead", "cancelled")},
     "mix.needy": {"needs": "api:{tenant}", "backoff": Backoff(0.05, 0.2), "retry_on": {KeyError: None}},
-    "mix.batch": {"batch": 5, "batch_by": (), "tags": ("mixed", "batch"), "when_dead": follow_up},
+    "mix.batch": {"batch": 5, "batch_by": (), "batch_window": 0.2, "tags": ("mixed", "batch"), "when_dead": follow_up},
     "mix.steps": {"tags": ("steps", "of:{account}"), "when_dead": follow_up, "finish_within": 3600},
     "mix.strict": {"replay": "strict", "version": 2, "when_dead": follow_up},
     "mix.isolated": {"isolated": True, "rate_key": "r:{tenant}", "rate_limit": 10, "rate_period": 1, "rate_cost": 1},

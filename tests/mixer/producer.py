@@ -35,6 +35,7 @@ GROUPS: Final[list[Callable[[random.Random, list[int]], Options]]] = [
     lambda rng, _: rng.choice([{"in_": rng.uniform(0, 1.5)}, {"run_at": datetime.now(UTC) + timedelta(seconds=1)}]),
     lambda rng, _: {"max_attempts": rng.randint(1, 3), "max_crashes": rng.randint(0, 2)},
     lambda rng, _: {rng.choice(["timeout", "progress_timeout"]): TIMEOUT_S},
+    lambda rng, _: {"batch_window": rng.choice([0.05, 1])},
     lambda rng, _: {"start_within": rng.choice([0.2, 2, 3600])},
     lambda rng, _: {"finish_within": rng.choice([0.2, 2, 3600])},
     lambda rng, _: {"on_conflict": rng.choice(["replace", "replace", "raise"])},

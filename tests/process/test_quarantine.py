@@ -6,6 +6,7 @@ from bench.tools.ports import free_port
 from supervisor import cancel_jobs
 from supervisor.queues import set_queue
 from supervisor.runtime import exit_codes
+from tests.e2e.test_cli import Cli
 from tests.process.apart import DEADLINE_S, ROOM_FOR_TWO, most_at_once, pids, start, wait_started, wait_status
 from tests.support.jobs import enqueue, job
 from tests.support.waiting import wait_until
@@ -44,6 +45,23 @@ def test_a_kind_whose_jobs_never_run_again_after_a_crash_is_quarantined_but_not_
     one.wait_event("kind.quarantined", DEADLINE_S)
     assert one.stop() == exit_codes.OK
     assert [event["kind"] for event in one.events("kind.quarantined")] == ["a.fragile"]
+
+
+def test_an_operator_ends_a_quarantine_and_is_not_told_to_isolate_an_isolated_kind(db, service, tmp_path):
+    cli = Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo)
+    db.execute("insert into supervisor.quarantine values ('a.alone', 'crash', 600, now() + '600 s')")
+    supervisor = start(service)
+    quarantine(db, supervisor)
+    db.wait_for("select count(*)::int from supervisor.quarantine", 2, DEADLINE_S)
+
+    assert cli("kinds", "end-quarantine", "a.fragile").out == "a.fragile is no longer in quarantine\n"
+
+    db.wait_for("select detail -> 'quarantined' from supervisor.parent", {"a.alone": "crash"}, DEADLINE_S)
+    wait_status(db, later := enqueue(db, "a.fragile") + enqueue(db, "a.flaky", timeout=600), "done")
+    assert len(set(pids(db, later))) == 1
+    assert db.value("select supervisor.end_quarantine('a.fragile')") is False
+    assert "isolated" not in supervisor.wait_event("kind.quarantined", kind="a.alone")["remedy"]
+    assert "kinds end-quarantine a.alone" in cli("doctor", "--json").out
 
 
 def test_quarantined_jobs_share_processes_and_use_the_slots_of_the_regular_worker(db, service, tmp_path):

@@ -55,6 +55,10 @@ def embed(chunks: Batch[Chunk]) -> None:
         del tensor
 
 
+@handler("w.upload", queue="crm", batch=8, concurrency_key="crm", concurrency_limit=1)
+def upload(chunks: Batch[Chunk]) -> None: ...
+
+
 @on_worker_start(lazy=True)
 def table() -> mmap.mmap:
     return mmap.mmap(-1, 50 * 2**20)

@@ -6,7 +6,7 @@ A placeholder names a group and a form, as in `{more_record}`. `{x.more_names}` 
     more       MORE                                     rest      MORE, unique_key and on_conflict
     optional   those of MORE that are null if not given keys      those that may name arguments
     declared   unique_key, and DECLARED                 kept      those that are columns of ADDED (job_columns.py)
-    apart      those of rest that are not stored in the headers
+    apart      those of rest that are not stored in the headers or in the due time
 
 The forms are the cases of `_item`. A duration is an interval in `enqueue`, and seconds in JSON and in checks.
 """
@@ -16,12 +16,13 @@ from typing import Final
 from supervisor.db.schema import job_columns
 from supervisor.model.options import DECLARED, KEYS, MORE, OPTIONS, PLAIN, Option
 
+_CONVERTED: Final = ("progress_timeout", "max_delay", "batch_window")
 _GROUPS: Final = {
     "all": tuple(OPTIONS),
     "plain": PLAIN,
     "more": MORE,
     "rest": ("unique_key", "on_conflict", *MORE),
-    "apart": ("unique_key", "on_conflict", *(name for name in MORE if name not in ("progress_timeout", "max_delay"))),
+    "apart": ("unique_key", "on_conflict", *(name for name in MORE if name not in _CONVERTED)),
     "optional": tuple(name for name in MORE if OPTIONS[name].default == "null"),
     "keys": KEYS,
     "declared": ("unique_key", *DECLARED),

@@ -1,5 +1,6 @@
 """Checks what the running supervisors report about jobs that need extra workers."""
 
+import shlex
 from collections.abc import Iterable, Iterator
 
 from supervisor.db.queries.status import ParentRow
@@ -14,10 +15,16 @@ async def isolation(context: Context) -> Iterable[Verdict]:
     found = [verdict for one in living for verdict in _of_supervisor(one)]
     for kind, cause in sorted({kind: cause for one in living for kind, cause in one.quarantined.items()}.items()):
         did = "has crashed a worker" if cause == "crash" else "has ignored its timeout, so a worker was killed"
-        found.append(
-            note(f"kind {kind} is in quarantine: one of its jobs {did}", "fix the handler, or declare it as isolated")
-        )
+        remedy = "fix the handler, or declare it as isolated"
+        if any(_isolates(parent, kind) for parent in living):
+            remedy = f"it has its own processes now, so run `supervisor kinds end-quarantine {shlex.quote(kind)}`"
+        found.append(note(f"kind {kind} is in quarantine: one of its jobs {did}", remedy))
     return found or [ok("no kind is in quarantine, and no job waits for an extra worker")]
+
+
+def _isolates(parent: ParentRow, kind: str) -> bool:
+    kinds = parent.detail.get("quarantined_isolated")
+    return isinstance(kinds, list) and kind in kinds
 
 
 def _of_supervisor(one: ParentRow) -> Iterator[Verdict]:

@@ -21,6 +21,7 @@ from supervisor.db.queries.depths import Depths
 from supervisor.features.queue_limits.queries import Counting, QueueSettings, settings_async
 from supervisor.metrics import OTHER, bounded_label, known_labels
 from supervisor.metrics.gauges import Values
+from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.log import get_logger
 
 log = get_logger("parent")
@@ -63,12 +64,19 @@ class KnownQueues:
         self._on_opened = on_opened
         self._on_limited = on_limited
         self._known: dict[str, _Known] = {}
+        self.on_change: Callbacks[[]] = Callbacks()
+        """Called when the settings of a queue have changed."""
         self._counting: dict[str, Counting] = {}
         self._heard_at: dict[str, float] = {}
 
     def paused(self, queue: str) -> bool:
         """Whether *queue* is paused, as far as is known."""
         return self._known.get(queue, _NOTHING).paused
+
+    def limits(self, queue: str) -> dict[str, int | None]:
+        """The limits of *queue* by name, as far as they are known."""
+        known = self._known.get(queue, _NOTHING)
+        return {name: getattr(known, name) for name in ("max_running", "max_per_worker", "rate_limit")}
 
     def heard(self, queue: str, settings: dict[str, Any]) -> None:
         """Update the settings of *queue* from a notification."""
@@ -141,6 +149,7 @@ class KnownQueues:
             rate_period_s=fresh.rate_period_s,
             max_per_worker=fresh.max_per_worker,
         )
+        self.on_change()
         if fresh.paused:
             if not before.paused:
                 self._on_paused(queue)

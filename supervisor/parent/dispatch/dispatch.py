@@ -214,6 +214,7 @@ class Dispatch:
 
     def _worker_ready(self, worker: WorkerProcess, message: Ready) -> None:
         self._common.kinds.declare(message.declared)
+        self._workers.extras.quarantine.isolated.update(needs.kind for needs in message.isolated)
         self._common.idle.work()
         self.before_first_claim(worker)
         if self._common.kinds.known:

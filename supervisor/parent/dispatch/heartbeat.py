@@ -147,6 +147,7 @@ class Heartbeat:
                         "workers": [one for role, one in workers if role is Role.REGULAR],
                         "extra_workers": [{**one, "role": role} for role, one in workers if role is not Role.REGULAR],
                         "quarantined": self._quarantine.causes,
+                        "quarantined_isolated": sorted(self._quarantine.isolated & self._quarantine.terms.keys()),
                         **self._waits(),
                         "listening": self._health.listening,
                         **self._of_celery_beat(),

@@ -115,6 +115,7 @@ _KEEP = json.dumps({status: {"*": 366 * 86_400, "kind:saga": 0} for status in ("
 _STATUSES = '"status": ["queued", "running", "dead", "cancelled", "done"]'
 
 CASES = [
+    case("end_quarantine"),
     case("pause_kind", "select pass_paused_kind('k', 1)", "paused_kinds", "resume_kind", *_GATES),
     case("running_kinds"),
     case("declare_key_priority",

@@ -20,6 +20,14 @@ begin
 end
 $fn$;
 
+-- window_end: the end of the batch window that contains a time, or null without a window. Internal; inlined.
+--
+-- Windows count from 1970, so all producers agree on them.
+create or replace function {schema}.window_end(p_at timestamptz, p_window_s float8) returns timestamptz
+language sql stable as $fn$
+    select date_bin(make_interval(secs => p_window_s), p_at, 'epoch') + make_interval(secs => p_window_s)
+$fn$;
+
 -- problem: validate the common options of a new job. Internal.
 --
 -- PostgreSQL inlines this function, so a bulk enqueue is checked in one pass. Inlining needs ::text on each operand of
@@ -110,6 +118,7 @@ language sql stable as $fn$
         when p_progress_timeout_s <= 0 or p_progress_timeout_s > {max_timeout_s} then 'progress_timeout must be above 0 and at most 366 days'
         when p_max_delay_s is not null and p_unique_key is null then 'max_delay is given, and unique_key is not'
         when p_max_delay_s <= 0 or p_max_delay_s > {max_delay_s} then 'max_delay must be above 0 and at most 3660 days'
+        when p_batch_window_s not between 0.001 and 86400 then 'batch_window must be 1 millisecond to 1 day'
         when p_tags is null then null
         when array_ndims(p_tags) > 1 or array_position(p_tags, null) is not null then 'tags must be a list of texts, without null'
         when strpos(array_to_string(p_tags, ''), ',') > 0

@@ -33,6 +33,7 @@
 --          dead or cancelled: wait for it to be retried (`hold`), `cancel` this job, or `run` it anyway.
 --          start_within: cancel the job as expired if it has not started this long after it was due.
 --          finish_within: stop the job and mark it dead if it has not succeeded this long after it was due.
+--          batch_window: without `run_at` or `delay`, round the due time up to a multiple of this interval.
 -- Returns  one row with the `id` of the new job, or of the job that holds the unique key, and whether it was `created`.
 -- Locks    If another open transaction has just used the unique_key, this waits for it to commit or roll back. No other
 --          key is locked. Replacements that have prerequisites are serialized (order_links).
@@ -104,6 +105,12 @@ begin
         end if;
         if v_problem is not null then
             raise exception '%', v_problem using errcode = '22023';
+        end if;
+        if enqueue.batch_window is not null then
+            if enqueue.run_at is null and enqueue.delay is null then
+                v_run_at := {schema}.window_end(v_now, extract(epoch from enqueue.batch_window)::float8);
+            end if;
+            v_options := v_options - 1;
         end if;
         if enqueue.progress_timeout is not null then
             enqueue.headers := enqueue.headers || jsonb_build_object({progress_header}, extract(epoch from enqueue.progress_timeout)::float8);

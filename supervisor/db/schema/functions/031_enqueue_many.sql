@@ -10,13 +10,15 @@ create or replace function {schema}.new_job(p_job jsonb, p_now timestamptz) retu
     max_crashes integer, timeout interval, headers jsonb
 ) language sql stable as $fn$
     select x.kind, coalesce(x.payload, '{}'), coalesce(x.queue, {default_queue}), coalesce(x.priority, {default_priority}),
-           greatest(p_now, coalesce(x.run_at, p_now + make_interval(secs => coalesce(x.delay, 0)))), p_now,
+           greatest(p_now, coalesce(x.run_at, p_now + make_interval(secs => x.delay), {schema}.window_end(p_now, x.batch_window))), p_now,
            coalesce(x.max_attempts, {default_max_attempts}), coalesce(x.max_crashes, {default_max_crashes}), make_interval(secs => x.timeout),
            case when x.progress_timeout is null and x.max_delay is null then coalesce(x.headers, '{}')
                 else coalesce(x.headers, '{}') || jsonb_strip_nulls(jsonb_build_object({progress_header}, x.progress_timeout))
                      || case when x.max_delay is null then '{}' else {core.due_by_header(d.due_by, 0)} end end
-      from jsonb_to_record(p_job) as x (kind text, payload jsonb, {plain_record}, progress_timeout float8, max_delay float8)
-     cross join lateral (select greatest(x.run_at, p_now + make_interval(secs => greatest(x.delay, x.max_delay))) as due_by) d
+      from jsonb_to_record(p_job) as x (kind text, payload jsonb, {plain_record}, progress_timeout float8, max_delay float8, batch_window float8)
+     cross join lateral (select greatest(x.run_at, p_now + make_interval(secs => greatest(x.delay, x.max_delay)),
+                                         case when x.run_at is null and x.delay is null
+                                              then {schema}.window_end(p_now, x.batch_window) end) as due_by) d
 $fn$;
 
 -- names_gate: whether an element has options that can block it at a gate (features/keys/sql/gates.sql). Internal.

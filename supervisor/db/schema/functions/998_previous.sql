@@ -158,6 +158,18 @@ $fn$;
 
 -- 2. Called by the function bodies of earlier releases.
 
+-- options_problem, without batch_window.
+create or replace function {schema}.options_problem(
+    p_unique_key text, p_ordering_key text, p_on_dead text, p_concurrency_key text, p_concurrency_limit integer,
+    p_rate_key text, p_rate_limit integer, p_rate_period_s float8, p_after bigint[], p_after_failed text,
+    p_unique_for_s float8, p_unique_states text[], p_start_within_s float8, p_rate_cost integer,
+    p_fair_key text, p_fair_weight integer, p_tags text[], p_finish_within_s float8, p_progress_timeout_s float8,
+    p_max_delay_s float8
+) returns text
+language sql stable as $fn$
+    select {schema}.options_problem($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19, $20, null)
+$fn$;
+
 -- options_problem, without max_delay.
 create or replace function {schema}.options_problem(
     p_unique_key text, p_ordering_key text, p_on_dead text, p_concurrency_key text, p_concurrency_limit integer,

@@ -4,13 +4,14 @@
                                                                      and a run has ended since--> released
 
 A kind that hangs once a night must not be released only because time has passed, hence the run. The period doubles each
-time that a released kind is quarantined again, up to a day.
+time that a released kind is quarantined again, up to a day. An operator ends a quarantine by making its row expire.
 
 Always true: only a kill extends a quarantine. A supervisor adopts a stored quarantine only before it has expired.
 
 Elsewhere: where these jobs run (extra_workers.py); storing them (shared_quarantine.py).
 """
 
+import shlex
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime
@@ -47,6 +48,8 @@ class Quarantine:
         self.terms: dict[str, Term] = {}
         self._earlier: dict[str, Term] = {}
         self._declared: tuple[str, ...] = ()
+        self.isolated: set[str] = set()
+        """The kinds whose handlers are declared as isolated."""
         self._unproven: frozenset[str] = frozenset()
         self._unproven_until = 0.0
         self.on_change: Callbacks[[]] = Callbacks()
@@ -74,7 +77,8 @@ class Quarantine:
                 period_s = max(self._period_s, min(2 * earlier.period_s, _LONGEST_S) if earlier and again else 0.0)
             else:
                 period_s = term.period_s
-            self._begin(kind, Term(cause, period_s, now + period_s), for_s=period_s)
+            remedy = "fix the handler" if kind in self.isolated else "fix the handler, or declare it with isolated=True"
+            self._begin(kind, Term(cause, period_s, now + period_s), remedy, for_s=period_s)
         self.on_news()
 
     def learn(self, stored: StoredQuarantine, now: float) -> bool:
@@ -89,10 +93,13 @@ class Quarantine:
         if kind not in self.terms and stored.left_s <= 0:
             self._earlier[kind] = new
         elif kind not in self.terms or self.terms[kind].is_stored:  # otherwise a later kill is about to be written
-            self._begin(kind, new, for_s=round(stored.left_s, 1), reason="another supervisor has quarantined it")
+            remedy = f"once the cause is fixed, you can run `supervisor kinds end-quarantine {shlex.quote(kind)}`"
+            self._begin(
+                kind, new, remedy, for_s=round(stored.left_s, 1), reason="another supervisor has quarantined it"
+            )
         return False
 
-    def _begin(self, kind: str, term: Term, **facts: object) -> None:
+    def _begin(self, kind: str, term: Term, remedy: str, **facts: object) -> None:
         is_new, self.terms[kind] = kind not in self.terms, term
         if is_new:
             register_labels("kind", [kind])  # no worker may have declared it yet
@@ -104,7 +111,7 @@ class Quarantine:
                 cause=term.cause,
                 **facts,
                 did="running its jobs apart from other kinds, until they have behaved for this long",
-                remedy="fix the handler, or declare it with isolated=True",
+                remedy=remedy,
             )
 
     def narrow_down(self, kinds: frozenset[str], now: float) -> str | None:

@@ -1,0 +1,32 @@
+"""The public function that ends a quarantine.
+
+Elsewhere: when a quarantine begins and ends by itself (parent/workers/isolation/quarantine.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine
+
+from supervisor import adapters
+from supervisor.adapters.operation import Operation
+from supervisor.db.sending import ask
+from supervisor.db.statements import queue_schema
+from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
+from supervisor.model.payload import check_name
+
+
+@sync_or_async
+def end_quarantine(
+    conn: UserConn | AsyncUserConn, kind: str, *, schema: str | None = None
+) -> bool | Coroutine[None, None, bool]:
+    """End the quarantine of *kind* in all supervisors, when the caller's transaction commits.
+
+    Returns True if the kind was in quarantine. Raises the same errors as `pause_kind`.
+    """
+    check_name("kind", kind)
+    return adapters.of(conn).run(_ending(queue_schema(schema), kind))
+
+
+def _ending(schema: str, kind: str) -> Operation[bool]:
+    [row] = yield from ask(schema, "end_quarantine", kind=kind)
+    return bool(row[0])
