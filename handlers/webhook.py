@@ -4,7 +4,8 @@
 
 The headers and signature follow Standard Webhooks (standardwebhooks.com), so receivers can use an existing library:
 webhook-id, webhook-timestamp, and webhook-signature = "v1," + base64(HMAC-SHA256(secret, "{id}.{timestamp}.{body}")).
-The id is derived from the job's id and is also sent as idempotency-key. Every attempt sends the same id and body.
+The id is also sent as idempotency-key. Every attempt sends the same id and body. No other job has that id, even after
+the database was restored from a backup.
 
     2xx                           done
     4xx, 5xx, 302 303 307         retried for three days, after Retry-After or else after the backoff
@@ -50,11 +51,13 @@ from pathlib import Path
 from typing import Annotated, Any, Final
 from urllib.parse import urlsplit
 
+from psycopg import AsyncConnection, sql
 from pydantic import AfterValidator
 from pydantic_core import PydanticCustomError
 
 from handlers._addresses import Address, Refused, resolve
 from supervisor import Backoff, Cancel, Job, Retry, handler
+from supervisor.runtime import this_worker
 
 with contextlib.suppress(ImportError):  # a delivery reports that httpx is missing
     import httpx  # here, so that the workers share it and the first delivery does not wait for it
@@ -94,14 +97,24 @@ HookUrl = Annotated[str, AfterValidator(check_url)]
 @handler("webhook.deliver", queue="webhooks", max_attempts=24, timeout=TOTAL_S + 10, backoff=Backoff(base=5, cap=21600))
 async def deliver(job: Job, url: HookUrl, event: str, data: dict[str, Any]) -> None:
     """Send *event* with *data* to *url*."""
+    worker = this_worker.facts  # None in a test, which may have no database
+    message_id = await job.step_transaction("id", _choose_id, job, worker.schema) if worker else f"job_{job.id}"
     try:
         async with asyncio.timeout(TOTAL_S):
-            await _deliver(job, url, event, data)
+            await _deliver(job, message_id, url, event, data)
     except TimeoutError:
         raise Retry(reason=f"{_host(url)} had not answered in full after {TOTAL_S:g} s") from None
 
 
-async def _deliver(job: Job, url: str, event: str, data: dict[str, Any]) -> None:
+async def _choose_id(conn: AsyncConnection[Any], job: Job, schema: str) -> str:
+    """The message's id. A job from before the upgrade to release 0.8 keeps the id that its receiver may have seen."""
+    query = sql.SQL("select from {}.migration where name ~ 'published_roots' and applied_at > %s")
+    upgraded_since = await conn.execute(query.format(sql.Identifier(schema)), [job.created_at])
+    may_have_been_sent = job.attempt > 1  # by an older worker, during the deploy
+    return f"job_{job.id}" if upgraded_since.rowcount or may_have_been_sent else f"msg_{job.step_key()}"
+
+
+async def _deliver(job: Job, message_id: str, url: str, event: str, data: dict[str, Any]) -> None:
     httpx = _httpx()
     try:
         target = httpx.URL(url)
@@ -119,7 +132,7 @@ async def _deliver(job: Job, url: str, event: str, data: dict[str, Any]) -> None
         "content-type": "application/json",
         "user-agent": "pg-supervisor-webhook/1",
         "accept-encoding": "identity",  # no compression: a small response could be a decompression bomb
-        **signed(f"job_{job.id}", int(time.time()), body, keys()),
+        **signed(message_id, int(time.time()), body, keys()),
     }
     try:
         # Use the name as the Host header has it: another encoding of it may lead to another host.

@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 import typer
 
 from supervisor.cli import debezium as debezium_commands
+from supervisor.cli import inbox as inbox_commands
 from supervisor.cli import keys as key_commands
 from supervisor.cli import needs as need_commands
 from supervisor.cli import outbox as outbox_commands
@@ -78,6 +79,10 @@ for _command in (outbox_commands.status, outbox_commands.replay, outbox_commands
 for _command in (debezium_commands.debezium, debezium_commands.switch):
     outbox.command()(_command)
 app.add_typer(outbox)
+
+inbox = typer.Typer(name="inbox", no_args_is_help=True, help="Replay events that a consumer has parked.")
+inbox.command()(inbox_commands.replay)
+app.add_typer(inbox)
 schedules = typer.Typer(
     name="schedules", no_args_is_help=True, help="List, add, pause, run and change the schedules of periodic jobs."
 )

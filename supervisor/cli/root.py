@@ -27,7 +27,7 @@ _SECTIONS = {
     "Run jobs": ("run", "enqueue", "try", "demo"),
     "Inspect jobs": ("status", "jobs", "dashboard", "doctor", "mcp"),
     "Control jobs": ("queues", "kinds", "schedules", "needs", "signal", "slots", "drain"),
-    "Events and brokers": ("outbox", "relay", "consume"),
+    "Events and brokers": ("outbox", "inbox", "relay", "consume"),
     "Database and installation": ("check", "migrate", "database", "keys", "files"),
 }
 """The commands as `--help` lists them."""

@@ -10,31 +10,28 @@ broker would deliver it again and again.
 
 Always true: an event is acknowledged only after its transaction was committed.
 
-Elsewhere: the brokers (driver.py, brokers/); payload and attributes of an event (event_content.py); the process
-(process.py); consumers of your own (supervisor/client/inbox.py); retention (retention.py).
+Elsewhere: the brokers (driver.py, brokers/); an event's job (event_jobs.py); replays (parked_events.py); the
+process (process.py); consumers of your own (supervisor/client/inbox.py); retention (retention.py).
 """
 
 from __future__ import annotations
 
 import asyncio
-import hashlib
-import json
 import random
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from supervisor.db.connections.link import DatabaseError, Link, first_line, in_transaction
 from supervisor.db.connections.refusals import of_the_moment
 from supervisor.db.queries import kinds as kinds_sql
 from supervisor.errors import DatabaseUnavailable, InvalidJob
 from supervisor.metrics import metrics
-from supervisor.model.new_job import NewJob
-from supervisor.model.payload import MAX_KEY_BYTES
 from supervisor.outbox.driver import Delivery, Subscriber
 from supervisor.outbox.event import BrokerDown, TopicDown
-from supervisor.outbox.event_content import content
+from supervisor.outbox.event_jobs import EventJobs, as_parked
+from supervisor.outbox.parked_events import ParkedEvents, Subscriptions
 from supervisor.outbox.queries import inbox as inbox_sql
 from supervisor.outbox.retention import tidy
 from supervisor.runtime import encryption
@@ -57,7 +54,6 @@ _CHECK_S: Final = 1.0
 _CONNECT_S: Final = 90.0
 """If a member of a Kafka consumer group has just died, a new member may have to wait this long."""
 _BACKOFF_S: Final = (0.1, 5.0)
-_MOST_ID_BYTES: Final = 512
 _NO_BROKER: Final = "the broker cannot be reached"
 _NO_TOPIC: Final = "a topic cannot be consumed (the log says why)"
 
@@ -72,7 +68,8 @@ class Consumer:
     def __init__(self, settings: Settings, database_url: str, subscriber: Subscriber) -> None:
         self._settings = settings
         self._subscriber = subscriber
-        self._exact = dict(settings.consume)
+        self._jobs = EventJobs(settings.consume, in_order=settings.consume_in_order)
+        self._subscriptions = Subscriptions(ParkedEvents(settings.schema_, settings.consumer, self._jobs))
         self._link = Link(
             database_url,
             name="pg-supervisor consume",
@@ -105,27 +102,35 @@ class Consumer:
         """
         working = asyncio.create_task(self._work(stop))
         tidying = asyncio.create_task(tidy(self._link, self._settings, "consumer"))
+        replaying = asyncio.create_task(self._subscriptions.run(self._link))
         stopping = asyncio.create_task(stop.wait())
         whole = True
         try:
-            await asyncio.wait({working, tidying, stopping}, return_when=asyncio.FIRST_COMPLETED)
-            if tidying.done():
-                tidying.result()  # a bug: let it end the consumer, which the parent starts again
+            await asyncio.wait({working, tidying, replaying, stopping}, return_when=asyncio.FIRST_COMPLETED)
+            for chore in (tidying, replaying):
+                if chore.done():
+                    chore.result()  # a bug: let it end the consumer, which the parent starts again
             if not working.done() and not self._connecting:
                 await asyncio.wait({working}, timeout=self._settings.drain_timeout_s)
             whole = working.done() or self._connecting  # while connecting, no event waits to be stored
             if working.done():
                 working.result()
         finally:
-            for task in (working, tidying, stopping):
+            for task in (working, tidying, replaying, stopping):
                 task.cancel()
-            await asyncio.gather(working, tidying, stopping, return_exceptions=True)
+            await asyncio.gather(working, tidying, replaying, stopping, return_exceptions=True)
             await self._subscriber.close()
             await self._link.close()
             log.info("consumer.stopped", **dict(self.counts))
         return whole
 
     async def _work(self, stop: asyncio.Event) -> None:
+        try:
+            topics = await self._persist(self._subscriptions.begin, stop)
+        except _Stopped:
+            return
+        if hasattr(self._subscriber, "note_topics"):
+            self._subscriber.note_topics(topics)
         pauses = Pauses(*_BACKOFF_S)
         while not stop.is_set():
             try:
@@ -192,11 +197,18 @@ class Consumer:
         if encryption.keyring() is not None:  # the database cannot fill keys from an encrypted payload
             schema, kinds = self._settings.schema_, [kind for _, kind in self._settings.consume]
             declared = await self._persist(lambda conn: kinds_sql.declared_for(conn, schema, kinds), stop)
-        for delivery in deliveries:
+        if self._jobs.in_order:
+            await self._persist(lambda conn: self._subscriptions.replay_before(conn, deliveries), stop)
+        later_keys: set[str | None] = set()  # of the events further back in the batch that become jobs
+        for delivery in reversed(deliveries):
             try:
-                jobs.append((delivery, self._job(delivery, declared)))
+                jobs.append((delivery, self._jobs.job(delivery, declared)))
+                later_keys.add(delivery.key)
             except InvalidJob as refused:
-                parked.append(_parked(delivery, f"{refused.field}: {refused.reason}"))
+                in_order_of = None if delivery.key in later_keys else self._jobs.ordering_key(delivery)
+                parked.append(as_parked(delivery, f"{refused.field}: {refused.reason}", in_order_of))
+        jobs.reverse()
+        parked.reverse()
         try:
             await self._commit(jobs, parked, stop)
         except DatabaseError as error:
@@ -207,7 +219,7 @@ class Consumer:
                 try:
                     await self._commit([(delivery, job)], [], stop)
                 except DatabaseError as refused:
-                    await self._commit([], [_parked(delivery, first_line(refused))], stop)
+                    await self._commit([], [as_parked(delivery, first_line(refused))], stop)
 
     async def _commit(
         self, jobs: Sequence[tuple[Delivery, str]], parked: Sequence[inbox_sql.Parked], stop: asyncio.Event
@@ -247,64 +259,6 @@ class Consumer:
                 raise _Stopped
             await asyncio.sleep(random.uniform(0.2, 0.5))
 
-    def _job(self, delivery: Delivery, declared: Mapping[str, Any] | None = None) -> str:
-        """The job for one event, as an element of a bulk. Raises InvalidJob if the event cannot become a job.
-
-        With *declared*, the options of handlers by kind, its keys are filled here.
-        """
-        kind = self.kind_of(delivery.topic)
-        if kind is None:
-            raise InvalidJob("topic", f"has no kind in SUPERVISOR_CONSUME: {delivery.topic!r}")
-        payload, attributes = content(delivery)
-        _check_id(delivery.event_id)
-        headers: dict[str, Any] = {**delivery.headers, "event": {"topic": delivery.topic, **attributes}}
-        if delivery.key is not None:
-            headers["event"]["key"] = delivery.key
-        ordering_key = _ordering_key(delivery.key) if delivery.key and self._settings.consume_in_order else None
-        job = NewJob(kind, payload, headers=headers, ordering_key=ordering_key)
-        return (job if declared is None else job.filled(declared.get(kind, {}))).sealed().element("skip")
-
-    def kind_of(self, topic: str) -> str | None:
-        """The kind for events of *topic*: that of its own entry, or else of the first pattern that matches."""
-        found = self._exact.get(topic)
-        if found is None:
-            found = next((kind for pattern, kind in self._settings.consume if matches(pattern, topic)), None)
-        return found
-
 
 class _Stopped(Exception):
     """The consumer stops while the database is unreachable; the broker will deliver the received events again."""
-
-
-def matches(pattern: str, topic: str) -> bool:
-    """Whether *topic* matches *pattern*: `*` stands for one word, `>` (NATS) or `#` (AMQP) for all further words."""
-    wanted, words = pattern.split("."), topic.split(".")
-    for index, word in enumerate(wanted):
-        if word == ">":
-            return len(words) > index
-        if word == "#":
-            rest = wanted[index + 1 :]
-            return (
-                any(matches(".".join(rest), ".".join(words[at:])) for at in range(index, len(words))) if rest else True
-            )
-        if index >= len(words) or (word != "*" and word != words[index]):
-            return False
-    return len(wanted) == len(words)
-
-
-def _ordering_key(key: str) -> str:
-    """The event's *key*, or its digest if it cannot be stored or its braces would be filled from the payload."""
-    data = key.encode(errors="backslashreplace")
-    is_usable = key.isprintable() and "{" not in key and len(data) <= MAX_KEY_BYTES
-    return key if is_usable else hashlib.sha256(data).hexdigest()
-
-
-def _check_id(event_id: str) -> None:
-    if not event_id or "\x00" in event_id or len(event_id.encode(errors="replace")) > _MOST_ID_BYTES:
-        raise InvalidJob("event_id", f"is not a text of 1 to {_MOST_ID_BYTES} bytes")
-
-
-def _parked(delivery: Delivery, reason: str) -> inbox_sql.Parked:
-    event_id = delivery.event_id.replace("\x00", "?").encode(errors="replace")[:_MOST_ID_BYTES].decode(errors="ignore")
-    headers = json.dumps({**delivery.headers, **delivery.attributes}).replace("\\u0000", "?")
-    return inbox_sql.Parked(delivery.topic, event_id or "?", reason[:500], delivery.body, headers)

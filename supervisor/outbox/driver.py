@@ -144,12 +144,15 @@ class Delivery:
     key: str | None = None
     event_id: str = ""
     """`attributes["id"]`, or another text that is the same each time this event is delivered."""
+    queue: str | None = None
+    """The item of SUPERVISOR_CONSUME through which it arrived, if that names a queue and not a topic."""
 
 
 class Subscriber(Protocol):
     """One subscription of a consumer to topics.
 
     If it also has a method `keep_order()`, that is called before `connect` when SUPERVISOR_CONSUME_IN_ORDER is set.
+    A method `note_topics(topics)` is called before `connect` with all topics that this consumer name has ever had.
     """
 
     async def connect(self) -> None:

@@ -17,6 +17,7 @@ import asyncio
 import contextlib
 import signal
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Final
 
 from supervisor.db.connections.link import DatabaseError, Link, first_line
@@ -28,10 +29,12 @@ from supervisor.errors import BrokerRefused, DatabaseUnavailable, SchemaMissing,
 from supervisor.outbox.consumer import Consumer
 from supervisor.outbox.driver import Address, Publisher, Subscriber, find_driver
 from supervisor.outbox.relay import Relay
+from supervisor.outbox.url_file import PublisherFromFile, SubscriberFromFile
 from supervisor.runtime import exit_codes
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.pauses import Pauses, wait_at_most
 from supervisor.settings import Settings
+from supervisor.settings.environment import read_secret
 
 _MISSING: Final = ("42P01", "42703", "3F000")
 
@@ -43,7 +46,14 @@ def make_publisher(settings: Settings) -> tuple[Publisher, str]:
     if settings.outbox_url is None:
         raise BrokerRefused("SUPERVISOR_OUTBOX_URL", "is not set: there is no broker to relay to")
     address = Address.parse(settings.outbox_url.get_secret_value(), "SUPERVISOR_OUTBOX_URL")
-    return find_driver(address).publisher(address, source=settings.outbox_source), address.shown
+    if path := settings.file_of("outbox_url"):
+        read = partial(read_secret, "outbox_url", path)
+        return PublisherFromFile(address, read, partial(_publisher, settings)), address.shown
+    return _publisher(settings, address), address.shown
+
+
+def _publisher(settings: Settings, address: Address) -> Publisher:
+    return find_driver(address).publisher(address, source=settings.outbox_source)
 
 
 def check_brokers(settings: Settings) -> None:
@@ -76,6 +86,12 @@ def make_subscriber(settings: Settings) -> Subscriber:
     if settings.consume_url is None:
         raise BrokerRefused("SUPERVISOR_CONSUME_URL", "is not set: there is no broker to consume from")
     address = Address.parse(settings.consume_url.get_secret_value(), "SUPERVISOR_CONSUME_URL")
+    if path := settings.file_of("consume_url"):
+        return SubscriberFromFile(address, partial(read_secret, "consume_url", path), partial(_subscriber, settings))
+    return _subscriber(settings, address)
+
+
+def _subscriber(settings: Settings, address: Address) -> Subscriber:
     topics = [topic for topic, _ in settings.consume]
     subscriber = find_driver(address).subscriber(address, topics=topics, consumer=settings.consumer)
     if settings.consume_in_order and hasattr(subscriber, "keep_order"):

@@ -111,7 +111,7 @@ class Relay:
             on_confirmed=self._writer.confirmed,
             on_refused=self._writer.refused,
             on_ended=self._wakeup.set,
-            on_connected=self._look_soon,
+            on_connected=self._broker_back,
             on_disconnected=self._broker_away,
         )
         listen_url = settings.listen_database_url.get_secret_value() if settings.listen_database_url else database_url
@@ -149,7 +149,8 @@ class Relay:
             **self._counts(),
             "in_hand": self._buffer.in_hand,
             "in_flight": self._sender.in_flight,
-            "broker_error": self._sender.error or self._sender.closed.reason(),
+            "broker_error": self._sender.error or self._sender.silence or self._sender.closed.reason(),
+            "cut_off": self._sender.is_cut_off,
         }
 
     def troubles(self) -> Iterator[str]:
@@ -158,6 +159,8 @@ class Relay:
             yield with_cause("the database cannot be reached", self.lead.fault)
         if not self._sender.connected:
             yield "the broker cannot be reached"
+        elif self._sender.silence:
+            yield "the broker does not confirm events"
         elif count := self._sender.closed.count():
             yield (
                 f"the broker has no room for events of {count} topics"
@@ -327,6 +330,10 @@ class Relay:
         if waiting != self.lead.waiting:
             self.lead.waiting = waiting
             self.lead.renew_soon()
+
+    def _broker_back(self) -> None:
+        self.lead.renew_soon()  # to get its share back
+        self._look_soon()
 
     def _broker_away(self) -> None:
         self._set_waiting(False)  # notifications are useless while nothing can be sent, and they slow down commits

@@ -36,6 +36,7 @@ async def tidy(link: Link, settings: Settings, who: Literal["relay", "consumer"]
                     keep_inbox_s=settings.keep_inbox_days * _DAY_S,
                     keep_parked_s=settings.keep_dead_days * _DAY_S,
                     limit=size,
+                    ddl=settings.runtime_ddl,
                 )
             )
             chore.did(gone, more=gone >= chore.size)

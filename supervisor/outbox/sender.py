@@ -44,6 +44,8 @@ from supervisor.settings import Settings
 _FIRST_WINDOW: Final = 8
 _CONNECT_S: Final = 10.0
 _CHECK_S: Final = 1.0
+_CUT_OFF_AFTER: Final = 2
+"""After this many failures to connect in a row, other relays take over."""
 _BACKOFF_S: Final = (0.1, 5.0)
 
 log = get_logger("relay")
@@ -85,6 +87,8 @@ class Sender:
         self._overdue: set[Event] = set()
         self._window = _FIRST_WINDOW
         self._failures = 0
+        self._failed_connects = 0
+        self._silence: str | None = None
         self._confirmed_from = 0.0
         """When the latest event that is confirmed was sent."""
         self._disconnected = asyncio.Event()
@@ -95,6 +99,16 @@ class Sender:
         """Whether the broker is connected."""
         self.error: str | None = None
         """Why the broker is not connected; None while it is."""
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether connecting keeps failing."""
+        return self._failed_connects >= _CUT_OFF_AFTER
+
+    @property
+    def silence(self) -> str | None:
+        """Why events wait although the broker accepts connections, as in a memory alarm of RabbitMQ."""
+        return self._silence if self._buffer.in_hand else None
 
     @property
     def in_flight(self) -> int:
@@ -130,6 +144,7 @@ class Sender:
         try:
             await self._publisher.publish(event)
         except EventRefused as error:
+            self._silence = None
             self._on_refused(event, str(error))
         except TopicDown as error:
             self._buffer.refused(event, self.closed.close(event.topic, mask(str(error))))
@@ -153,7 +168,7 @@ class Sender:
             self._on_refused(event, f"its driver failed: {type(error).__name__}: {first_line(error)}")
         else:
             self._confirmed_from = max(self._confirmed_from, began)
-            self._failures = 0
+            self._failures, self._silence = 0, None
             if self.closed:
                 self.closed.open(event.topic)
             self._window = min(self._settings.outbox_batch, self._window * 2)
@@ -173,6 +188,7 @@ class Sender:
         if self._confirmed_from > began:
             self._on_refused(event, f"{reason}, though events sent later were confirmed")
         else:
+            self._silence = mask(reason)
             self._put_back(event, reason)
 
     def _put_back(self, event: Event, reason: str) -> None:
@@ -215,11 +231,12 @@ class Sender:
                 async with asyncio.timeout(_CONNECT_S):
                     await self._publisher.connect()
             except (BrokerDown, TimeoutError) as error:
+                self._failed_connects += 1
                 self.error = mask(str(error)) or f"no answer within {_CONNECT_S:g} s"
                 self._repeats.tell(log.warning, "broker.unreachable", reason=self.error, did="trying again")
                 continue
             log.info("broker.connected")
-            self.error = None
+            self.error, self._failed_connects = None, 0
             self._window = _FIRST_WINDOW
             self._disconnected.clear()
             self.connected = True

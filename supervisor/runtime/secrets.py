@@ -275,7 +275,7 @@ def sources() -> tuple[Source, ...]:
 
 
 _ANY_URL = re.compile(r"[A-Za-z][A-Za-z0-9+.-]{0,30}://")
-_PORT_ONLY = re.compile(r"\d{0,5}(?=[/?,\s'\")\].;]|$)")
+_PORT_ONLY = re.compile(r"\d{0,5}(?=[/?,\s'\")\].;]|: |$)")
 _BARE = re.compile(r"(?<![\w/:@*])([\w.+-]{1,64}):[^\s@/*]+@(?=[\w\[.-])")  # user:password@host without a scheme
 _KEYED = re.compile(
     r"""(?P<name>\b(?:password|sslpassword|passwd|pwd|oauth_client_secret|scram_client_key|scram_server_key)\b

@@ -122,7 +122,7 @@ def read_secret_files(given: dict[str, Any], files: dict[str, str]) -> Iterator[
             continue
         if text:
             given[field] = text
-            if field in SECRETS + LISTS:
+            if field in SECRETS + LISTS + BROKERS:
                 files[field] = path
         else:
             yield f"{by_file}={path}: the file is empty"

@@ -418,6 +418,12 @@ class Fields(BaseSettings):
         ge=0,
         le=1_000_000,
     )
+    runtime_ddl: bool = _setting(
+        "Let supervisors, relays and consumers create, compact and drop partitions, and build indexes. Turn this off "
+        "during logical replication, which does not copy DDL. Retention then deletes rows instead. Migrations are not "
+        "affected.",
+        True,
+    )
 
     # Events
     outbox_url: SecretStr | None = _setting(

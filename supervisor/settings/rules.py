@@ -343,6 +343,10 @@ class Settings(Fields):
             if value := getattr(self, broker):
                 secrets.remember(secrets.CheckedAddress("", secrets=broker_secrets(value.get_secret_value())))
 
+    def file_of(self, field: str) -> str | None:
+        """The file from which the URL in *field* was read, or None if the URL was given directly."""
+        return self._files.get(field)
+
     def redacted(self) -> dict[str, Any]:
         """Every setting by its name, with hidden passwords, for logs and screens."""
         shown = self.model_dump(mode="json")

@@ -27,3 +27,15 @@ def test_tables_that_a_publication_blocks_are_named_and_cured(db: Database, pati
 def test_debezium_needs_a_logical_log(db: Database, patient: Patient) -> None:
     db.execute(publication(db.schema, "cdc"))
     patient.finds("debezium", Level.WARNING, "wal_level is replica")
+
+
+def test_no_remedy_overrides_a_database_that_was_made_read_only(db: Database, patient: Patient) -> None:
+    db.server.execute(f"alter database {db.name} set default_transaction_read_only = on")
+    assert "alter" not in patient.finds("role", Level.PROBLEM, "read-only").remedy
+
+
+def test_no_remedy_creates_a_partition_that_a_subscriber_lacks(db: Database, patient: Patient) -> None:
+    db.execute("drop table supervisor.history_" + db.value("select to_char(now() at time zone 'UTC', 'YYYYMMDD')"))
+    db.server.execute("create publication queue for tables in schema supervisor", db.name)
+    patient.finds("ddl", Level.WARNING, "publication queue", "new partition")
+    patient.sees_nothing("history", Level.WARNING)

@@ -22,6 +22,7 @@ NOT_OF_JOBS: Final = (
     "place", "pace", "schedule", "schedule_version", "handler", "follow_up",
     "handler_version", "handler_parameters", "rebuild", "migration", "relay",
     "outbox", "outbox_parked", "outbox_sent", "outbox_sent_default", "outbox_part", "outbox_log", "outbox_connector",
+    "subscription",
     "outbox_handover", "inbox", "inbox_received", "inbox_parked", "deleted_job", "past_release", "thinning", "figure",
     "paused_kind", "rare_event", "key_priority", "quarantine",
 )  # fmt: skip

@@ -10,7 +10,7 @@ from cryptography.fernet import Fernet
 
 from supervisor import NewEvent, publish, publish_many
 from supervisor.outbox.brokers import nats_subscriber
-from supervisor.outbox.consumer import matches
+from supervisor.outbox.event_jobs import matches
 from supervisor.outbox.process import make_subscriber
 from supervisor.settings import Settings
 from tests.support.arrivals import ground

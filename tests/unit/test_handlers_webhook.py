@@ -394,3 +394,18 @@ def resolve_to(monkeypatch: pytest.MonkeyPatch, *addresses: str) -> list[str]:
 
     monkeypatch.setattr(_addresses, "asyncio", Asyncio)
     return asked
+
+
+def test_the_id_survives_a_restore_and_older_jobs_keep_theirs(db, service, receiver):
+    def delivered_id(change):
+        conn, sent = db.connect(), len(receiver.requests)
+        with conn.transaction():
+            conn.execute("delete from supervisor.history; select setval('supervisor.job_id_seq', 40)")
+            deliver.enqueue(conn, url=receiver.url, event="order.paid", data={})
+            conn.execute(f"update supervisor.job set {change}")
+        db.wait_for("select count(*) from supervisor.history", 1, 60)
+        return receiver.requests[sent][1]["webhook-id"]
+
+    service(handlers="handlers.webhook", processes=1)
+    assert delivered_id("created_at = '2020-01-01'") == delivered_id("attempts = 1") == "job_41"
+    assert delivered_id("attempts = 0") != delivered_id("attempts = 0")

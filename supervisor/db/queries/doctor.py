@@ -257,6 +257,23 @@ class Asker:
         """Published tables without a replica identity: the name, the publications, whether it has a primary key."""
         return await self._rows("doctor_unidentified")
 
+    async def published_partitions(self) -> list[str]:
+        """The publications whose subscribers need a table for each daily partition."""
+        return [name for name, by_partition, _ in await self._rows("doctor_published_partitions") if by_partition]
+
+    async def published_deletes(self) -> list[str]:
+        """The publications that send deletes from the history."""
+        return [name for name, _, has_deletes in await self._rows("doctor_published_partitions") if has_deletes]
+
+    async def sequences_behind(self) -> list[tuple[str, int]]:
+        """The sequences that are behind, each with its highest stored id. Empty if this role may not ask."""
+        return [] if await self.lacks([], ["sequences_behind"]) else await self._rows("sequences_behind")
+
+    async def read_only_source(self) -> str:
+        """Where default_transaction_read_only is set, in the words of pg_settings."""
+        [[source]] = await self._rows("doctor_read_only_source")
+        return str(source)
+
     async def schedules(self) -> list[Schedule]:
         """Every schedule."""
         return read_schedules(await self._rows("schedules", prefix=None, most=None))

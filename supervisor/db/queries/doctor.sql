@@ -383,3 +383,16 @@ select c.relname::text, string_agg(distinct p.pubname::text, ', '), c.keyed
   join pg_catalog.pg_publication p on p.pubname = t.pubname and (p.pubupdate or p.pubdelete)
  group by c.relname, c.keyed
  order by c.relname
+
+
+-- doctor_published_partitions: find the publications that cover the tables with daily partitions.
+--
+-- Returns  the name, whether it sends rows under the names of partitions, and whether it sends deletes from the history.
+select t.pubname::text, bool_or(t.tablename not in ('history', 'outbox_sent')), bool_or(p.pubdelete and t.tablename ~ '^history')
+  from pg_catalog.pg_publication_tables t join pg_catalog.pg_publication p on p.pubname = t.pubname
+ where t.schemaname = {schema_literal} and t.tablename ~ '^(history|outbox_sent)(_[0-9]{8}|_default)?$'
+ group by 1 order by 1
+
+
+-- doctor_read_only_source: where the default of default_transaction_read_only comes from, as in pg_settings.
+select s.source from pg_catalog.pg_settings s where s.name = 'default_transaction_read_only'

@@ -69,6 +69,7 @@ TABLES: Final[dict[str, Access]] = {
     "inbox": Access(worker="select, insert", look="select"),
     "inbox_received": Access(worker="select, insert", look="select"),
     "inbox_parked": Access(worker="select, insert", look="select"),
+    "subscription": Access(worker="select", look="select"),
     "schedule": Access(worker="select, insert, update, delete", look="select"),
     "schedule_version": Access(worker="select, insert, update, delete", look="select"),
     "handler_version": Access(worker="select, insert, update, delete", look="select"),

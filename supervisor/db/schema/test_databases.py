@@ -117,7 +117,7 @@ _OF_JOBS: Final = (
 )  # fmt: skip
 _OF_APPLICATIONS: Final = (
     "gate_note", "awaited", "rate", "rate_owed", "need_job", "need_site", "need", "queue", "place", "pace", "tally",
-    "run_stats", "outbox", "outbox_parked", "outbox_sent", "inbox", "inbox_received", "inbox_parked",
+    "run_stats", "outbox", "outbox_parked", "outbox_sent", "inbox", "inbox_received", "inbox_parked", "subscription",
     "set_aside", "thinning", "figure", "celery_state", "paused_kind", "kind_parking", "rare_event",
     "key_priority", "quarantine",
 )  # fmt: skip

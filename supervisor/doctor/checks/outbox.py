@@ -62,7 +62,8 @@ async def outbox(context: Context) -> Iterable[Verdict]:
         found.append(
             warning(
                 f"{counted(state.inbox_parked, 'event', 'events')} from a broker could not be turned into jobs",
-                f"see why: `select topic, event_id, reason from {context.settings.schema_}.inbox_parked`",
+                f"see why: `select topic, event_id, reason from {context.settings.schema_}.inbox_parked`; "
+                "to replay them, see docs/outbox.md#change-a-subscription",
             )
         )
     if not found:

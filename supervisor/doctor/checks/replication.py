@@ -30,6 +30,47 @@ async def publications(context: Context) -> Iterable[Verdict]:
     return found or [ok("no publication covers a table without a replica identity")]
 
 
+async def ddl(context: Context) -> Iterable[Verdict]:
+    """Finds publications whose subscribers would stop at the next daily partition, or at a delete from one."""
+    runs_ddl = context.settings.runtime_ddl
+    found = [
+        warning(
+            f"publication {name} covers the queue's daily partitions. A PostgreSQL subscriber lacks each new "
+            "partition, which stops the replication of all its tables",
+            "set SUPERVISOR_RUNTIME_DDL=false for all supervisors, relays and consumers before you copy the schema "
+            "(docs/postgresql.md#move-or-upgrade-the-database), or publish only your application's tables",
+        )
+        for name in await context.db.published_partitions()
+        if runs_ddl
+    ]
+    # Without a key, a subscriber compares all columns, and the type json of `steps` has no equality.
+    found += [
+        (warning if runs_ddl else note)(
+            f"publication {name} covers the job history. Unless a PostgreSQL subscriber has a primary key on it, "
+            "deleting a finished workflow stops the replication",
+            f"on the subscriber only: alter table {identifier(context.schema)}.history "
+            "add primary key (id, finished_at)",
+        )
+        for name in await context.db.published_deletes()
+    ]
+    return found or [ok("new partitions break no publication")]
+
+
+async def sequences(context: Context) -> Iterable[Verdict]:
+    """Finds sequences that were not copied together with the rows."""
+    found = []
+    for name, highest in await context.db.sequences_behind():
+        sequence = literal(f"{identifier(context.schema)}.{name}")
+        found.append(
+            problem(
+                f"sequence {name} is behind the stored id {highest}, as after logical replication, so ids would be "
+                "used twice",
+                f"`select setval({sequence}, greatest({highest}, nextval({sequence})))`",
+            )
+        )
+    return found or [ok("found no sequence that is behind the stored ids")]
+
+
 async def debezium(context: Context) -> Iterable[Verdict]:
     """Follows the way of an event through server, publication, slot and connector, and names the first fault."""
     state = await context.db.debezium()

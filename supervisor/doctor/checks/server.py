@@ -100,11 +100,15 @@ async def role(context: Context) -> Iterable[Verdict]:
         )
     if server.settings.get("default_transaction_read_only") == "on":
         # The service does not override this setting: it leaves a server that forbids writes and looks for another.
+        is_of_role = await context.db.read_only_source() in ("user", "database user")
         found.append(
             problem(
                 f"role {server.role} begins read-only transactions: the supervisor does not connect, because it needs "
                 "a server that accepts writes",
-                f"`alter {where} set default_transaction_read_only = off`",
+                f"`alter {where} set default_transaction_read_only = off`"
+                if is_of_role
+                else "find out why the server or the database was made read-only, for example for a move or because "
+                "of a full disk. If it has been replaced, connect to the new one",
             )
         )
     limit = server.setting_s("statement_timeout")

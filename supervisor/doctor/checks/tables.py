@@ -195,6 +195,8 @@ async def indexes(context: Context) -> Iterable[Verdict]:
 
 async def history(context: Context) -> Iterable[Verdict]:
     """Checks that the history has partitions for the next days, and no jobs outside of its daily partitions."""
+    if not context.settings.runtime_ddl or await context.db.published_partitions():
+        return [ok("not checked, because creating a partition could stop logical replication")]
     limit = context.limits.strays
     facts = await context.db.history(days=DAYS_WANTED, limit=limit + 1)
     where, found = identifier(context.schema), []

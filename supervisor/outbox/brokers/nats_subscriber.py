@@ -7,7 +7,7 @@ Always true: `check` reports a topic that no stream takes. If a message has no i
 stream and the time at which it was stored. The time is needed because a stream that is deleted and created again starts
 at position 1 again.
 
-Elsewhere: the connection (nats_connection.py).
+Elsewhere: the connection (nats_connection.py); events that were handled under another pattern (nats_handled.py).
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from nats.js.client import JetStreamContext
 from supervisor.db.connections.link import first_line
 from supervisor.errors import BrokerRefused
 from supervisor.outbox.brokers.nats_connection import API_S, ERRORS, NatsConnection, NoAnswer
+from supervisor.outbox.brokers.nats_handled import Handled, handled_by
 from supervisor.outbox.driver import Address, Delivery, split_headers
 from supervisor.outbox.event import BrokerDown, TopicDown
 
@@ -63,6 +64,15 @@ class NatsSubscriber:
         self._looking: asyncio.Task[None] | None = None
         self._look_now = asyncio.Event()
         self._in_order = False
+        self._all_topics: Sequence[str] = ()
+        self._handled: dict[TopicInStream, list[Handled]] = {}
+
+    def note_topics(self, topics: Sequence[str]) -> None:
+        """Skip the events that this consumer has already acknowledged under any of *topics*."""
+        self._all_topics = topics
+
+    def _durable_name(self, topic: str) -> str:
+        return f"{_NO_NAME.sub('_', self._consumer)}-{_NO_NAME.sub('_', topic)}-{crc32(topic.encode()):08x}"
 
     def keep_order(self) -> None:
         """Receive one event at a time. Otherwise later events would overtake one that is delivered again."""
@@ -112,7 +122,9 @@ class NatsSubscriber:
             else:
                 return
         topic, stream = place
-        name = f"{_NO_NAME.sub('_', self._consumer)}-{_NO_NAME.sub('_', topic)}-{crc32(topic.encode()):08x}"
+        name = self._durable_name(topic)
+        others = {other: self._durable_name(other) for other in self._all_topics if other != topic}
+        self._handled[place] = await handled_by(self._connection, stream, topic, others)
         config = ConsumerConfig(ack_wait=_ACK_WAIT_S, max_ack_pending=_MOST_UNACKED)
         pull = await self._connection.js.pull_subscribe(topic, name, stream=stream, config=config)
         if self._in_order and (stored := (await pull.consumer_info()).config).max_ack_pending != 1:
@@ -146,7 +158,11 @@ class NatsSubscriber:
         self._fetching = {place: task for place, task in self._fetching.items() if place not in ended}
         for place, task in ended.items():
             try:
-                messages += task.result()
+                for message in task.result():
+                    if any(handled.includes(message) for handled in self._handled[place]):
+                        await message.ack()
+                    else:
+                        messages.append(message)
             except nats.js.errors.Error as error:  # its stream or consumer is gone, or has no leader
                 self._troubles[place[0]] = f"{place[0]!r} is not consumed: {first_line(error)}"
                 await self._drop(place)

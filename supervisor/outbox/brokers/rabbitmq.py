@@ -25,6 +25,7 @@ import asyncio
 import re
 from collections.abc import Sequence
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any, Final
 
 import aio_pika
@@ -239,6 +240,10 @@ class RabbitPublisher:
         await self._connection.close()
 
 
+_Arrival = tuple[AbstractIncomingMessage, str | None]
+"""A message, and its queue if SUPERVISOR_CONSUME names queues."""
+
+
 class RabbitSubscriber:
     """Consumes one durable queue that is bound to the exchange, or the queues that the topics name."""
 
@@ -251,7 +256,7 @@ class RabbitSubscriber:
         for topic in topics:
             if len(topic.encode()) > _SHORT_BYTES:
                 raise BrokerRefused("SUPERVISOR_CONSUME", f"{topic[:20]!r}... is longer than {_SHORT_BYTES} bytes")
-        self._arrived: asyncio.Queue[AbstractIncomingMessage | None] = asyncio.Queue()
+        self._arrived: asyncio.Queue[_Arrival | None] = asyncio.Queue()
         self._subscriptions: list[QueueSubscription] = []
         self._keeping: list[asyncio.Task[None]] = []
         self._unnamed = MessageIds()
@@ -261,8 +266,12 @@ class RabbitSubscriber:
         arrived = self._arrived = asyncio.Queue()
         connection = await self._connection.connect()
         connection.close_callbacks.add(lambda *_: arrived.put_nowait(None))
+
+        async def put(queue: str, message: AbstractIncomingMessage) -> None:
+            await arrived.put((message, None if self._connection.exchange_name else queue))
+
         self._subscriptions = [
-            QueueSubscription(name, self._connection.exchange_name, patterns, arrived.put)
+            QueueSubscription(name, self._connection.exchange_name, patterns, partial(put, name))
             for name, patterns in self._queues.items()
         ]
         self._keeping = [asyncio.create_task(one.keep(connection)) for one in self._subscriptions]
@@ -276,7 +285,7 @@ class RabbitSubscriber:
                 task.result()  # a bug: end the consumer, rather than never consume this queue again
         if not self._connection.open:
             raise self._connection.down("connection lost")
-        found: list[AbstractIncomingMessage] = []
+        found: list[_Arrival] = []
         try:
             async with asyncio.timeout(wait_s):
                 found.append(self._require_message(await self._arrived.get()))
@@ -284,11 +293,13 @@ class RabbitSubscriber:
             return []
         while len(found) < limit and not self._arrived.empty():
             found.append(self._require_message(self._arrived.get_nowait()))
-        deliveries = [_delivery(message) for message in found]
-        self._unnamed.name([(one, bool(message.redelivered)) for one, message in zip(deliveries, found, strict=True)])
+        deliveries = [_delivery(message, queue) for message, queue in found]
+        self._unnamed.name(
+            [(delivery, bool(message.redelivered)) for delivery, (message, _) in zip(deliveries, found, strict=True)]
+        )
         return deliveries
 
-    def _require_message(self, message: AbstractIncomingMessage | None) -> AbstractIncomingMessage:
+    def _require_message(self, message: _Arrival | None) -> _Arrival:
         if message is None:
             raise self._connection.down("connection lost")
         return message
@@ -329,7 +340,7 @@ def _check_queue(name: str, exchange: str) -> None:
         raise BrokerRefused(setting, f"{name!r} is not a valid queue name: up to {_SHORT_BYTES} {_NAME_RULE}{remedy}")
 
 
-def _delivery(message: AbstractIncomingMessage) -> Delivery:
+def _delivery(message: AbstractIncomingMessage, queue: str | None) -> Delivery:
     attributes, headers = split_headers(message.headers or {})
     if message.content_type:
         attributes.setdefault("datacontenttype", message.content_type)
@@ -341,6 +352,7 @@ def _delivery(message: AbstractIncomingMessage) -> Delivery:
         handle=message,
         key=attributes.get("partitionkey"),
         event_id=attributes.get("id") or message.message_id or "",
+        queue=queue,
     )
 
 

@@ -218,7 +218,14 @@ async def held_keys(conn: AsyncConnection, schema: str, *, parts: Iterable[int])
 
 
 async def tidy(
-    conn: AsyncConnection, schema: str, *, keep_sent_s: float, keep_inbox_s: float, keep_parked_s: float, limit: int
+    conn: AsyncConnection,
+    schema: str,
+    *,
+    keep_sent_s: float,
+    keep_inbox_s: float,
+    keep_parked_s: float,
+    limit: int,
+    ddl: bool = True,
 ) -> int:
     """Remove one batch of old rows. Return how many were removed, or -1 if another process does this now."""
     found = await rows(
@@ -228,6 +235,7 @@ async def tidy(
         keep_sent_s=keep_sent_s,
         keep_inbox_s=keep_inbox_s,
         keep_parked_s=keep_parked_s,
+        ddl=ddl,
         limit=limit,
     )
     return int(found[0][0])

@@ -40,7 +40,8 @@ begin
          cross join lateral (select o.part, o.id from {schema}.outbox o where o.xid = open.xid offset 0) o
          where pg_visible_in_snapshot(open.xid, look.seen)
         union all
-        select o.part, o.id from {schema}.outbox o where o.xid >= p_since),
+        -- Rows that were copied from another server can have transaction ids that lie in this server's future.
+        select o.part, o.id from {schema}.outbox o where o.xid >= p_since and o.xid < (select pg_snapshot_xmax(look.seen) from look)),
     below as materialized (
         select r.part, r.id from recent r
          where exists (select from led where led.part = r.part and r.id <= led.pos)
@@ -69,6 +70,7 @@ $fn$;
 --
 -- Returns  every part that the relay leads, with its fencing token and the id from which to read. share: how many parts
 --          it should lead. It returns any surplus through give_parts, once none of those parts' events is in flight.
+--          A relay that is cut off from its broker has no share, unless all relays are.
 -- Locks    its own row; and parts that are free or whose relay has expired, with SKIP LOCKED.
 create or replace function {schema}.lead_parts(
     p_relay bigint, p_name text, p_host text, p_pid integer, p_version text, p_broker text, p_state text, p_waiting boolean,
@@ -77,8 +79,11 @@ create or replace function {schema}.lead_parts(
 language plpgsql as $fn$
 #variable_conflict use_column
 declare
-    v_share integer;
-    v_mine  integer;
+    c_cut_off constant jsonb := '{"cut_off": true}';
+    v_all     integer;
+    v_able    integer;
+    v_share   integer;
+    v_mine    integer;
 begin
     insert into {schema}.relay as r (id, name, host, pid, version, broker, state, waiting, detail, expires_at)
     values (p_relay, p_name, p_host, p_pid, p_version, p_broker, p_state, p_waiting, p_detail,
@@ -86,8 +91,9 @@ begin
         on conflict (id) do update
        set state = excluded.state, waiting = excluded.waiting, detail = excluded.detail, expires_at = excluded.expires_at;
     perform {schema}.end_handover();
-    select ceil(64.0 / greatest(1, count(*)))::integer into v_share
+    select count(*), count(*) filter (where not r.detail @> c_cut_off) into v_all, v_able
       from {schema}.relay r where r.state = 'leading' and r.expires_at > clock_timestamp();
+    v_share := case when v_able = 0 then ceil(64.0 / greatest(1, v_all)) when p_detail @> c_cut_off then 0 else ceil(64.0 / v_able) end;
     select count(*) into v_mine from {schema}.outbox_part p where p.holder = p_relay;
     if p_state = 'leading' and v_mine < v_share then
         with free as materialized (

@@ -27,7 +27,7 @@ log = get_logger("tender")
 async def run(link: Caller, own: Callable[[], Link], settings: Settings, periodic: Periodic) -> None:
     """Call `index_days` regularly until cancelled. If the settings forbid builds, return at once."""
     done = False
-    while settings.rebuild_indexes_mb:
+    while settings.rebuild_indexes_mb and settings.runtime_ddl:
         await asyncio.sleep(_EVERY_S if done else _SOON_S)
         done = await periodic.run(partial(index_days, link, own, settings.schema_), "rebuild")
 

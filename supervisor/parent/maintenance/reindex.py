@@ -81,7 +81,7 @@ class Reindexer:
         direct = settings.listen_database_url
         self._address = direct.get_secret_value() if direct else address
         self._connect_timeout_s = settings.connect_timeout_s
-        self._least_bytes = settings.rebuild_indexes_mb * 2**20
+        self._least_bytes = settings.rebuild_indexes_mb * 2**20 if settings.runtime_ddl else 0
         self._every_s = settings.watch_every_s * EVERY
         self._periodic = periodic
         self._idle = idle

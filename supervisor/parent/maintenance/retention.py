@@ -2,7 +2,7 @@
 
     each minute --> one statement deletes a few rows for every chore
                       '-- chores with more to do (all, if it fails) --> take turns, one batch each, until done
-    each hour   --> partitions
+    each hour   --> partitions; without SUPERVISOR_RUNTIME_DDL, one more chore empties the expired ones instead
 
 Always true: a failing or long chore delays no other chore. Only one supervisor at a time runs a chore, and the others
 try again a minute later.
@@ -11,6 +11,7 @@ Elsewhere: batch size and pacing (db/chores.py); what each chore deletes (db/sch
 """
 
 import asyncio
+import math
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -43,9 +44,10 @@ class Retention:
         self._schema = settings.schema_
         self._keep = settings.kept_s
         self._periodic = periodic
-        self._chores = [Chore(name, link, _MOST) for name in PRUNED]
+        self._names = PRUNED if settings.runtime_ddl else (*PRUNED, "expired_days")
+        self._chores = [Chore(name, link, _MOST) for name in self._names]
         self._partitions = Chore("partitions", link, 1)
-        self._next_partitions = 0.0
+        self._next_partitions = 0.0 if settings.runtime_ddl else math.inf
 
     async def run(self) -> None:
         """Remove old rows until cancelled."""
@@ -68,7 +70,7 @@ class Retention:
 
     async def _try_all(self) -> None:
         counts = await self._link.call(
-            lambda conn: retention_sql.prune(conn, self._schema, PRUNED, keep=self._keep, limit=_FEW)
+            lambda conn: retention_sql.prune(conn, self._schema, self._names, keep=self._keep, limit=_FEW)
         )
         for chore, count in zip(self._chores, counts, strict=True):
             chore.did(0, more=count > 0)

@@ -48,7 +48,7 @@ DEFAULTS = {
     **dict.fromkeys(("foreign", "running", "found", "errors", "agains", "pauses_s", "items", "identities", "untils",
                      "fors_s", "signals", "gone", "living", "detail", "payload", "headers", "options"), "{}"),
     **dict.fromkeys(("tids", "backlog", "since", "at", "kill_after_s", "upto", "among", "service", "text"), None),
-    "every_s": None, "from_step": None, "jitter_s": None, "pooled": False,
+    "every_s": None, "from_step": None, "jitter_s": None, "pooled": False, "ddl": True,
 }
 
 PLAIN = """
@@ -63,6 +63,7 @@ PLAIN = """
     run_schedule set_schedule set_slots stream_names sweep_ended unset_schedule version waiting_messages
     work workers add_schedule call_back tidy_outbox gates compact_partition figure
     lane_depths waiting_depths later_at_gates dead_depths lacks_index index_day connection_limits
+    doctor_published_partitions doctor_read_only_source
 """
 OF_ONE_JOB = """
     show_job job_names task_job forecast_job stack_of payload_starts gathered_kinds await_results try_send
@@ -310,6 +311,14 @@ CASES = [
     case("raise_low", lows="{1}"),
     case("select receive('consumer', '{1}', '[{\"kind\": \"k\"}]')"),
     case("select park_received('consumer', 'topic', '1', 'no', '', '{}')"),
+    case("select tidy_outbox('366 days', '366 days', '366 days', 5)"),
+    *each("parked_received parked_in_order parked_content parking_time", consumer="consumer", at="now", keys="{k}"),
+    case("note_subscriptions", consumer="consumer", topics="{topic}", starting=True),
+    case("select park_received('consumer', 'topic', '2', 'no', '', '{}')",
+         """select replay_received(max(id), '2', '{"kind": "k"}', false) from inbox_parked"""),
+    case("replay_received", event_id="3", job="{}", keep_order=True),
+    case("sequences_behind", grows=ALL),  # for people, on a connection of its own
+    case("prune", chores="{expired_days}", keep=_KEEP, grows=DAYS),
 ]
 
 UNMEASURED = {

@@ -59,6 +59,33 @@ begin
 end
 $fn$;
 
+-- empty_expired_days: delete rows from the daily partitions that could be dropped, without DDL. Internal.
+--
+-- Params   p_table: history or outbox_sent.
+-- Returns  how many rows were deleted, at most p_limit.
+-- Index    the one on id, so that a call does not read the pages that earlier calls have emptied.
+create or replace function {schema}.empty_expired_days(p_table regclass, p_keep interval, p_limit integer) returns integer
+language plpgsql set timezone = 'UTC' set enable_seqscan = off set enable_sort = off set jit = off as $fn$
+declare
+    v_part  regclass;
+    v_count integer;
+    v_total integer := 0;
+begin
+    for v_part in
+        select i.inhrelid from pg_catalog.pg_inherits i
+         where i.inhparent = p_table
+           and to_date(substring(i.inhrelid::regclass::text from '_([0-9]{8})"?$'), 'YYYYMMDD') + 1 < clock_timestamp() - greatest(p_keep, '0')
+    loop
+        execute format('delete from %1$s where ctid = any (array(select ctid from %1$s order by id limit $1))', v_part)
+          using p_limit - v_total;
+        get diagnostics v_count = row_count;
+        v_total := v_total + v_count;
+        exit when v_total >= p_limit;
+    end loop;
+    return v_total;
+end
+$fn$;
+
 -- kept_for: a job's retention period. A rule for its kind overrides a rule for its queue. Internal; inlined.
 --
 -- Params   p_rules: seconds by "kind:NAME" and "queue:NAME", and by "*" for all other jobs.

@@ -103,6 +103,8 @@ begin
     when 'dead' then return {schema}.remove_dead({schema}.overdue_dead(p_keep, p_limit), now(), p_limit);
     when 'done' then return {schema}.thin_history(p_keep -> 'done', p_limit)::integer * p_limit;
     when 'unique_keys' then return {schema}.prune_holds(p_limit);
+    when 'expired_days' then
+        return {schema}.empty_expired_days('{schema}.history', ({schema}.kept_between(array[p_keep -> 'done'])).longest, p_limit);
     when 'history_default' then
         delete from {schema}.history_default h where h.ctid = any (array(
             select x.ctid from {schema}.history_default x

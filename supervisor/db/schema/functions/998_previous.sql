@@ -401,3 +401,19 @@ language sql as $fn$ select {schema}.store_cursor($1, $2) $fn$;
 
 create or replace function {schema}.noted(p_errors jsonb, p_entry jsonb) returns jsonb
 language sql immutable as $fn$ select {schema}.append_event($1, $2) $fn$;
+
+-- tidy_outbox as release 0.7 calls it.
+create or replace function {schema}.tidy_outbox(
+    p_keep_sent interval, p_keep_inbox interval, p_keep_parked interval, p_limit integer
+) returns integer
+language sql security definer set search_path = pg_catalog, pg_temp as $fn$
+    select {schema}.tidy_outbox(p_keep_sent, p_keep_inbox, p_keep_parked, p_limit, true)
+$fn$;
+
+-- park_received as release 0.7 calls it.
+create or replace function {schema}.park_received(
+    p_consumer text, p_topic text, p_event_id text, p_reason text, p_body bytea, p_headers jsonb
+) returns void
+language sql as $fn$
+    select {schema}.park_received(p_consumer, p_topic, p_event_id, p_reason, p_body, p_headers, null, null)
+$fn$;

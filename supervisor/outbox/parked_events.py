@@ -1,0 +1,164 @@
+"""Turns parked events into jobs after all.
+
+During a rolling deploy that adds a topic, old consumers receive some of its events and park them. `Subscriptions`
+replays those. An operator replays any others (cli/inbox.py).
+
+Always true: one transaction removes an event and enqueues its job, so it is replayed once. A consumer replays nothing
+that was parked before the subscription began, or whose job would break the order of its key.
+
+Elsewhere: the statements (sql/inbox.sql).
+"""
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Sequence
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from typing import Final, NamedTuple
+
+from supervisor.db.connections.link import DatabaseError, Link, first_line
+from supervisor.db.connections.refusals import of_the_moment
+from supervisor.db.connections.service_connection import ServiceConnection
+from supervisor.db.queries import kinds as kinds_sql
+from supervisor.errors import DatabaseUnavailable, InvalidJob
+from supervisor.outbox.driver import Delivery
+from supervisor.outbox.event_jobs import NO_KIND, EventJobs, as_delivery
+from supervisor.outbox.queries import inbox as inbox_sql
+from supervisor.outbox.queries.inbox import ParkedEntry
+from supervisor.runtime import encryption
+from supervisor.runtime.log import LogThrottle, get_logger
+
+_PAGE: Final = 1000
+_EVERY_S: Final = 3.0
+_RENEW_EVERY_S: Final = 300.0
+_LATE_COMMIT: Final = timedelta(minutes=2)
+"""Each search begins this long before the previous one, for events whose transactions were still open."""
+_BEGINNING: Final = datetime.fromtimestamp(0, UTC)
+
+log = get_logger("consumer")
+
+
+class Replay(NamedTuple):
+    """What became of one event. *problem* is empty unless it stays parked."""
+
+    problem: str = ""
+    is_out_of_order: bool = False
+
+
+class ParkedEvents:
+    """The parked events of one consumer name."""
+
+    def __init__(self, schema: str, consumer: str, jobs: EventJobs) -> None:
+        self.schema = schema
+        self.consumer = consumer
+        self.jobs = jobs
+
+    async def entries(self, link: Link, since: datetime = _BEGINNING) -> AsyncIterator[ParkedEntry]:
+        """The events that were parked from *since* on, oldest first."""
+        read, after = partial(inbox_sql.parked_after, schema=self.schema, consumer=self.consumer, limit=_PAGE), 0
+        while page := await link.call(partial(read, at=since, after=after)):
+            for entry in page:
+                yield entry
+            since, after = page[-1].parked_at, page[-1].id
+
+    async def replay(
+        self, conn: ServiceConnection, parked_id: int, *, keep_order: bool, dry_run: bool = False
+    ) -> Replay | None:
+        """Enqueue the job of one event. Returns None if another process has dealt with the event meanwhile."""
+        if (parked := await inbox_sql.parked_content(conn, self.schema, parked_id=parked_id)) is None:
+            return None
+        delivery, declared = as_delivery(parked), None
+        is_ordered = self.jobs.ordering_key(delivery) is not None
+        is_late = is_ordered and parked.in_order_of is None
+        if is_late and keep_order:
+            return Replay("a later event with the same key may already have a job")
+        if encryption.keyring() is not None:  # the database cannot fill keys from an encrypted payload
+            declared = await kinds_sql.declared_for(conn, self.schema, [kind for _, kind in self.jobs.kinds])
+        try:
+            job = self.jobs.job(delivery, declared)
+            is_done = dry_run or await inbox_sql.replay(
+                conn,
+                self.schema,
+                parked_id=parked_id,
+                event_id=delivery.event_id,
+                job=job,
+                keep_order=keep_order and is_ordered,
+            )
+        except InvalidJob as refused:
+            return Replay(f"{refused.field}: {refused.reason}")
+        except DatabaseError as error:
+            if of_the_moment(error.sqlstate):
+                raise
+            return Replay(first_line(error))
+        return Replay(is_out_of_order=is_late) if is_done else None
+
+
+class Subscriptions:
+    """Records the topics of a running consumer, and replays their events that other consumers have parked."""
+
+    def __init__(self, parked: ParkedEvents) -> None:
+        self._parked = parked
+        topics = [topic for topic, _ in parked.jobs.kinds]
+        self._note = partial(
+            inbox_sql.note_subscriptions, schema=parked.schema, consumer=parked.consumer, topics=topics
+        )
+        self._since: dict[str, datetime] = {}
+        self._repeats = LogThrottle(every_s=60.0)
+
+    async def begin(self, conn: ServiceConnection) -> list[str]:
+        """Record the topics before the broker learns of them. Returns all topics that this name has ever had."""
+        try:
+            known = await self._note(conn, starting=True)
+        except DatabaseError as error:
+            if error.sqlstate != "42501":
+                raise
+            log.warning(
+                "consumer.topics_not_recorded",
+                reason=first_line(error),
+                remedy="give this role the worker's privileges before you change SUPERVISOR_CONSUME",
+            )
+            return []
+        self._since = {topic: since for topic, since in known.items() if since is not None}
+        return list(known)
+
+    async def run(self, link: Link) -> None:
+        """Replay events regularly, until cancelled."""
+        search_from, renew_at = _BEGINNING, time.monotonic() + _RENEW_EVERY_S
+        while True:
+            await asyncio.sleep(_EVERY_S)
+            if not self._since:
+                continue
+            try:
+                now = await link.call(partial(inbox_sql.database_time, schema=self._parked.schema))
+                async for entry in self._parked.entries(link, max(search_from, min(self._since.values()))):
+                    if self._is_ours(entry):
+                        await link.call(partial(self._replay, entry=entry))
+                search_from = now - _LATE_COMMIT
+                if time.monotonic() >= renew_at:
+                    await link.call(partial(self._note, starting=False))
+                    renew_at = time.monotonic() + _RENEW_EVERY_S
+            except (DatabaseUnavailable, DatabaseError) as error:
+                self._repeats.tell(log.warning, "consumer.not_replayed", reason=first_line(error), did="trying again")
+
+    async def replay_before(self, conn: ServiceConnection, deliveries: Sequence[Delivery]) -> None:
+        """Replay the events that the jobs of *deliveries* would overtake."""
+        parked = self._parked
+        if self._since and (keys := [key for key in map(parked.jobs.ordering_key, deliveries) if key]):
+            for entry in await inbox_sql.parked_in_order(
+                conn, parked.schema, consumer=parked.consumer, keys=keys, limit=_PAGE
+            ):
+                if self._is_ours(entry):
+                    await self._replay(conn, entry)
+
+    def _is_ours(self, entry: ParkedEntry) -> bool:
+        item = self._parked.jobs.item_for(entry.topic, entry.queue)
+        return item is not None and NO_KIND in entry.reason and entry.parked_at >= self._since[item[0]]
+
+    async def _replay(self, conn: ServiceConnection, entry: ParkedEntry) -> None:
+        if (replay := await self._parked.replay(conn, entry.id, keep_order=True)) is None:
+            return
+        if replay.problem:
+            remedy = "see `supervisor inbox replay --all --dry-run`"
+            self._repeats.tell(log.warning, "event.stays_parked", id=entry.id, reason=replay.problem, remedy=remedy)
+        else:
+            self._repeats.tell(log.info, "event.replayed", id=entry.id, topic=entry.topic)
