@@ -176,13 +176,19 @@ def _run(work: Awaitable[T]) -> T:
         wanted.cancel()
         return None
 
+    left_running: asyncio.AbstractEventLoop | None = None
     with loops.runner() as runner:
         task = runner.get_loop().create_task(body())
         while (wanted := runner.run(go_on())) is not None:
+            # Playwright's synchronous API leaves its loop running between calls, which would keep ours from going on.
+            asyncio._set_running_loop(left_running)
             try:
                 value = wanted.call()
             except Exception as error:
                 wanted.tell(error=error)
             else:
                 wanted.tell(value)
+            finally:
+                left_running = asyncio._get_running_loop()
+                asyncio._set_running_loop(None)
         return task.result()

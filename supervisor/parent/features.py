@@ -16,8 +16,8 @@ from supervisor.metrics.gauges import Values
 from supervisor.parent.background_tasks import BackgroundTasks
 from supervisor.parent.common import Common
 from supervisor.parent.dispatch.dispatch import Dispatch
+from supervisor.parent.dispatch.small_batches import SmallBatches
 from supervisor.parent.maintenance.maintenance import Maintenance
-from supervisor.parent.reporting.small_batches import SmallBatches
 from supervisor.parent.workers.workers import Workers
 
 

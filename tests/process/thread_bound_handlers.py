@@ -25,7 +25,11 @@ def note(conn: sqlite3.Connection, what: str) -> None:
 def index() -> Iterator[sqlite3.Connection]:
     asyncio.run(asyncio.sleep(0))  # fails on an event loop
     conn = sqlite3.connect(":memory:")
+    asyncio._set_running_loop(loop := asyncio.new_event_loop())  # as Playwright does
     yield conn
+    assert asyncio.get_running_loop() is loop
+    asyncio._set_running_loop(None)
+    loop.close()
     note(conn, "closed")
     conn.close()
 
