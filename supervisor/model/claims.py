@@ -3,6 +3,7 @@
 Elsewhere: the statements that take and return these (db/queries/worker.py).
 """
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Final, NamedTuple, TypeAlias
@@ -98,14 +99,24 @@ class UnfinishedLane(NamedTuple):
     since: float
 
 
-class QueueFront(NamedTuple):
-    """The most urgent *lane* of a queue that has due jobs, as the SQL function `look_ahead()` describes it."""
+class Scan(NamedTuple):
+    """A request for the first *wanted* jobs of a lane, from *cursor* on. A rewind stops at the lane's *mark*."""
 
     lane: Lane
     mark: Mark
-    startable: int
-    more: bool
-    expiring: int
+    cursor: Mark
+    skipped: frozenset[str]
+    wanted: int
+
+
+class DueJobs(NamedTuple):
+    """What the SQL function `read_ahead()` has found for one `Scan`."""
+
+    kinds: Sequence[str]
+    is_limited: bool = False
+    expiring: Sequence[bool] = ()
+    mark: Mark = Mark()
+    more: bool = False
 
 
 class WorkAnswer(NamedTuple):

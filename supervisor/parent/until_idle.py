@@ -3,8 +3,8 @@
     a worker holds a job, or a claim found one --> the idle period restarts
     the period has passed --poll once more--> nothing is due --> drain and exit
 
-Only jobs that a worker can claim count as work. That excludes jobs that are not due, blocked, held back by a
-concurrency limit, in a paused queue, or of a foreign kind.
+Only jobs that a worker can claim, or that wait for an extra worker, count as work. That excludes jobs that are not due,
+blocked, held back by a concurrency limit, in a paused queue, or of a foreign kind.
 
 Always true: a supervisor that cannot run jobs, for example during a database outage, is not idle.
 """
@@ -31,6 +31,8 @@ class UntilIdle:
     ) -> None:
         self._common = common
         self._fleet = workers.fleet
+        self._extras = workers.extras
+        self._line = workers.line
         self._poller = dispatch.poller
         self._idle_s = idle_s
         self._leave = leave
@@ -57,10 +59,11 @@ class UntilIdle:
             self._worked()
 
     def _busy(self) -> bool:
-        """Whether some worker holds a job, or it is not known whether jobs could run."""
+        """Whether some worker holds a job, a job waits for a process, or it is not known whether jobs could run."""
         return (
             self._fleet.recovering
             or not self._common.health.ready()[0]
+            or bool(self._extras.waits())
             or any(worker.board.glance().holds_jobs for worker in self._fleet.living())
         )
 
@@ -68,7 +71,7 @@ class UntilIdle:
         """Poll once more, because a notification may have been lost or delayed."""
         worked_at, looked_at = self._worked_at, time.monotonic()
         self._poller.look_now()
-        while self._poller.looked_at < looked_at:
+        while self._poller.looked_at < looked_at or not self._line.is_known_since(looked_at):
             if self._busy():
                 return False
             await asyncio.sleep(_LOOK_EVERY_S / 10)

@@ -53,6 +53,9 @@ class Offer:
     room: dict[str, int] = field(default_factory=dict)  # for how many calls of a kind there are extra workers
     seen: int = 0  # how many hand-overs of this worker *room* accounts for
     isolates: bool = True  # whether isolated jobs get their own processes
+    coming: dict[str, int] = field(default_factory=dict)  # for how many further calls there will soon be room
+    paced: tuple[str, ...] = ()  # the kinds whose coming room depends on pacing, and not on a start
+    suspects_wait: tuple[str, ...] = ()  # the kinds whose suspects must not be claimed now
     t: Literal["offer"] = "offer"
 
     @property
@@ -93,6 +96,7 @@ class HandOver:
     session: int
     needs: ProcessNeeds
     suspect: bool = False  # also with the role ISOLATED
+    priority: int = 0
     t: Literal["hand_over"] = "hand_over"
 
     @property

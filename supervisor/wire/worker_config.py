@@ -43,6 +43,8 @@ class WorkerConfig:
     """A number that no living worker has, if a retired worker still uses `number`."""
     kind: str = ""
     """The kind for which an extra worker is started, if that is known."""
+    timed_out_hook: str = ""
+    """A lazy hook that has timed out in the previous worker for `kind`. This one only fails a job with that error."""
 
     @property
     def identity(self) -> int:

@@ -32,6 +32,8 @@ class LazyHooks:
         """The hooks that have no value yet, each with the context that the hooks before it have left."""
         self.on_timeout: Callable[[str], object] = lambda _: None
         """Called with the reason if a hook has timed out. Its thread may still be running."""
+        self.timed_out = ""
+        """The name of a hook that is not called, because it has just timed out in another process."""
         self.retries = True
         """Whether a hook that has failed is called again. Otherwise later jobs get the same error."""
 
@@ -52,6 +54,9 @@ class LazyHooks:
                 raise error
 
     async def _attempt(self, hook: StartHook[Any]) -> BaseException | None:
+        overdue = f"the start hook {hook.name} has exceeded its timeout of {hook.timeout:g} s"
+        if hook.name == self.timed_out:
+            return TimeoutError(overdue)
         limit = asyncio.timeout(hook.timeout)
         try:
             async with limit:
@@ -59,8 +64,8 @@ class LazyHooks:
         except (Exception, SystemExit) as error:
             metrics().errors.labels("hook").inc()
             if limit.expired():
-                self.on_timeout(reason := f"the start hook {hook.name} has exceeded its timeout of {hook.timeout:g} s")
-                return TimeoutError(reason)
+                self.on_timeout(overdue)
+                return TimeoutError(overdue)
             log.error("hook.failed", hook=hook.name, at="start", reason=repr(error), exc_info=error)
             return error if isinstance(error, Exception) else RuntimeError(f"{hook.name} raised {error!r}")
         finally:

@@ -130,6 +130,7 @@ class Worker:
             config.settings, handlers, stop_claiming=self._stop_claiming, recycle=self._ask_for_recycling
         )
         self._hooks = RunningHooks(for_life=None if main_thread is None else in_one_context(main_thread.call_hook))
+        self._hooks.lazy.timed_out = config.timed_out_hook
         self._hooks.lazy.on_timeout = self._replace_worker
         self._start_hooks = StartHooks(self._hooks, self._heed_sigterm if main_thread is None else None)
 
@@ -408,8 +409,7 @@ class Worker:
                 self._marks.leave_to_others(message.kinds)
             case Offer():
                 self._executor.jobs.hand_overs.learn(message)
-                if any(message.room.get(kind, 1) for kind in self._marks.without_room):
-                    self._claim_loop.wake()
+                self._claim_loop.offer_changed(message)
             case Retire():
                 self._limits.reach(message.limit)
                 self._limits.tick(len(self._executor.running))

@@ -9,6 +9,11 @@ HANDLERS = "tests.process.apart_handlers"
 DEADLINE_S = 60.0
 ROOM_FOR_TWO = {"pool_size": 4}
 """Leaves connections for two extra workers with one purpose, even if the parent uses all of its own."""
+CONTAINER = """
+from supervisor.runtime.platform import cgroup
+cgroup.memory = lambda places=None: cgroup.Memory(1024 * 2**20, 260 * 2**20)
+"""
+"""As sitecustomize.py, this gives a supervisor a memory limit."""
 
 
 def wait_started(db: Database, jobs: list[int], count: int | None = None) -> None:

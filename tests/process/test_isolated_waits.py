@@ -4,7 +4,7 @@ import pytest
 
 from supervisor.queues import set_queue
 from tests.e2e.test_cli import cli  # noqa: F401
-from tests.process.apart import DEADLINE_S, most_at_once, pids, start, wait_started, wait_status
+from tests.process.apart import CONTAINER, DEADLINE_S, most_at_once, pids, start, wait_started, wait_status
 from tests.process.test_quarantine import quarantine
 from tests.support.jobs import enqueue
 from tests.support.service import ROOT
@@ -15,10 +15,6 @@ _CLAIMS = "select sum(claims)::int from supervisor.jobs where id = any(%s)"
 _WAITS = "select detail -> 'kinds_wait' from supervisor.parent"
 _BLOCKED_CLAIMS = """select count(*)::int from pg_stat_activity
     where datname = current_database() and wait_event = 'advisory' and application_name ~ 'worker'"""
-_CONTAINER = """
-from supervisor.runtime.platform import cgroup
-cgroup.memory = lambda places=None: cgroup.Memory(1024 * 2**20, 260 * 2**20)
-"""
 
 
 @pytest.mark.parametrize(
@@ -42,7 +38,7 @@ def test_each_job_of_a_backlog_is_claimed_once(db, service, tmp_path, kind, sett
 
 
 def test_running_jobs_reserve_their_memory_and_later_jobs_leave_the_rest_to_the_first(db, service, cli, tmp_path):
-    (tmp_path / "sitecustomize.py").write_text(_CONTAINER)
+    (tmp_path / "sitecustomize.py").write_text(CONTAINER)
     start(service, renew_every_s=0.5, env={"PYTHONPATH": f"{ROOT}:{tmp_path}"})
     large = enqueue(db, "a.large", {"file": str(tmp_path / "end")}, count=2)
     wait_started(db, large, 1)

@@ -134,3 +134,15 @@ def test_the_manuals_recipe_loads_its_model_once(db, service, tmp_path):
     wait_status(db, enqueue(db, "review.score", {"features": [0.5]}, count=20), "done")
 
     assert notes(tmp_path) == ["model.onnx 2"]
+
+
+def test_a_hook_that_times_out_in_an_isolated_process_fails_its_job_and_pauses_no_starts(db, start, tmp_path):
+    (tmp_path / "wait").touch()
+    service = start(LAZY_TIMEOUT_S="3")
+    wait_status(db, failed := enqueue(db, "lazy.warm"), "dead")
+    assert "its timeout" in job(db, failed[0])["last_error"]
+
+    (tmp_path / "wait").unlink()
+
+    wait_status(db, enqueue(db, "lazy.warm") + enqueue(db, "lazy.thumbnail"), "done")
+    assert service.events("extra_workers.unavailable") == []

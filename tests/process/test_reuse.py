@@ -3,8 +3,9 @@
 import pytest
 
 from supervisor.runtime import exit_codes
-from tests.process.apart import DEADLINE_S, most_at_once, pids, start, wait_status
+from tests.process.apart import DEADLINE_S, most_at_once, pids, start, wait_started, wait_status
 from tests.support.jobs import enqueue, job
+from tests.support.service import ROOT
 
 WARM = "tests.process.warm_handlers"
 
@@ -98,3 +99,44 @@ def test_shared_memory_that_a_hook_has_attached_neither_kills_a_run_nor_wears_it
     wait_status(db, jobs := enqueue(db, "w.look_up", count=2), "done")
 
     assert len(set(pids(db, jobs))) == 1
+
+
+def test_a_backlog_of_another_kind_leaves_a_handler_its_last_process(db, service):
+    running = start(service, isolated_workers=2)
+    wait_status(db, first := enqueue(db, "a.warm"), "done")
+
+    wait_status(db, enqueue(db, "a.alone", count=15), "done")
+    wait_status(db, second := enqueue(db, "a.warm"), "done")
+
+    assert pids(db, first) == pids(db, second)
+    assert running.events("extra_worker.evicted", kind="a.warm") == []
+
+
+_ROOM_FOR_ONE = """
+import os
+from supervisor.runtime.platform import cgroup
+def memory(places=None):
+    with open(os.environ["WARM_PID_FILE"]) as file:
+        is_alive = os.path.exists(f"/proc/{file.read() or 0}")
+    return cgroup.Memory(1024 * 2**20, (950 if is_alive else 260) * 2**20)
+cgroup.memory = memory
+"""
+
+
+@pytest.mark.parametrize("purpose", ["quarantined kind", "after a crash", "replacement"])
+def test_an_idle_process_gives_up_its_memory_for_a_purpose_that_has_no_worker(db, service, tmp_path, purpose):
+    (tmp_path / "sitecustomize.py").write_text(_ROOM_FOR_ONE)
+    (pid_file := tmp_path / "pid").touch()
+    env = {"PYTHONPATH": f"{ROOT}:{tmp_path}", "WARM_PID_FILE": str(pid_file)}
+    running = start(service, env=env, max_jobs=3 if purpose == "replacement" else None)
+    wait_status(db, warm := enqueue(db, "a.warm"), "done")
+    pid_file.write_text(str(*pids(db, warm)))
+
+    if purpose != "quarantined kind":
+        wait_started(db, enqueue(db, "a.healthy", {"file": str(tmp_path / "end")}))
+    if purpose != "replacement":
+        wait_status(db, enqueue(db, "a.fragile", {"how": "crash"}), "dead")
+    wait_status(db, enqueue(db, "a.fragile", count=4), "done")
+
+    assert purpose in running.wait_event("extra_worker.evicted", kind="a.warm")["reason"]
+    assert running.events("quarantine.no_room") == running.events("suspects.no_room") == []

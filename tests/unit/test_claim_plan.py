@@ -42,7 +42,7 @@ def test_a_held_queue_keeps_its_share(weights, held_share):
     marks = LaneMarks(weights, rng)
     marks.publish([(Lane(queue, 0), Mark()) for queue in weights])
     while started.total() < 3000:
-        lanes = [lane for lane, _ in marks.in_order()]
+        lanes = marks.plan()[0]
         if rng.random() >= held_share:
             marks.turns.served(lanes, answer(lanes[0].queue))
             started[lanes[0].queue] += 1

@@ -8,7 +8,17 @@ import pytest
 
 from supervisor.db.queries.isolation import StoredQuarantine
 from supervisor.parent.workers.isolation import extra_failures
-from supervisor.parent.workers.isolation.extra_policy import Headroom, host_for, shortage, suspects_allowed
+from supervisor.parent.workers.isolation.extra_policy import (
+    Activity,
+    Budget,
+    Decision,
+    Headroom,
+    PoolProcess,
+    RunNeed,
+    most_quarantine_workers,
+    shortage,
+    suspects_allowed,
+)
 from supervisor.parent.workers.isolation.extra_room import ExtraRoom
 from supervisor.parent.workers.isolation.quarantine import Quarantine
 from supervisor.parent.workers.processes.fleet_events import FleetEvents
@@ -91,7 +101,15 @@ def test_isolation_ends_only_for_a_hook_that_keeps_failing_in_extra_workers_alon
     ],
 )
 def test_a_quarantined_kind_spreads_before_it_shares(loads, may_start, processes, chosen):
-    assert host_for(loads, may_start=may_start, processes=processes, most_calls=3) == chosen
+    host = PoolProcess("feed", Activity.IDLE, role=Role.QUARANTINE, takes=3, entries=100)
+    hosts = tuple(host._replace(use=Activity.BUSY, kinds=("feed",) * load) if load else host for load in loads)
+    budget = Budget(hosts, 0, math.inf, starts=1, headroom=Headroom(5 if may_start else 0, 100, math.inf))
+
+    decision, index = budget.assign(
+        RunNeed("feed", role=Role.QUARANTINE, max_processes=most_quarantine_workers(processes))
+    )
+
+    assert {Decision.RUN: index, Decision.START: len(loads)}.get(decision) == chosen
 
 
 def test_suspects_leave_a_slot_free_unless_it_is_the_only_one():

@@ -7,10 +7,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from supervisor.db.queries.isolation import LaneKinds
-from supervisor.parent.workers.isolation.isolated_policy import Activity, Budget, Decision, PoolProcess, RunNeed
-from supervisor.parent.workers.isolation.offers import divide
+from supervisor.model.claims import DueJobs
+from supervisor.parent.workers.isolation.extra_policy import Activity, Budget, Decision, Loading, PoolProcess, RunNeed
+from supervisor.parent.workers.isolation.offers import divide, level
 from supervisor.wire.hand_over_messages import Offer
+from supervisor.wire.worker_config import Role
 from supervisor.worker.isolation import offered_room
 from supervisor.worker.isolation.offered_room import OfferedRoom
 
@@ -75,6 +76,84 @@ def test_no_line_of_runs_exceeds_a_limit_or_waits_for_nothing():
             assert decisions[0][1] in (Decision.RUN, Decision.START, Decision.EVICT), seed
 
 
+MODEL = PoolProcess("model", Activity.IDLE, 60.0, is_warm=True)
+PARSER = PoolProcess("parser", Activity.BUSY, 1.0, is_warm=True)
+IDLE_PARSER = PARSER._replace(use=Activity.IDLE, for_s=0.0)
+
+
+@pytest.mark.parametrize(
+    ("others", "need", "decision"),
+    [
+        ([PARSER, PARSER], RunNeed("parser", priority=-5), (Decision.AWAIT_PLACE, 0)),
+        ([PARSER, IDLE_PARSER], RunNeed("pdf"), (Decision.EVICT, 2)),
+        ([PARSER, PARSER], RunNeed("pdf"), (Decision.AWAIT_PLACE, 0)),
+        ([PARSER._replace(for_s=60.0)] * 2, RunNeed("pdf"), (Decision.EVICT, 0)),
+        ([PARSER], RunNeed("pdf"), (Decision.EVICT, 0)),
+        ([PoolProcess("", Activity.IDLE)], RunNeed("pdf"), (Decision.EVICT, 1)),
+    ],
+)
+def test_a_last_warm_process_goes_only_to_a_handler_that_would_get_no_other(others, need, decision):
+    assert Budget((MODEL, *others), 1 + len(others), math.inf, starts=1).assign(need) == decision
+
+
+@pytest.mark.parametrize(
+    ("priority", "own", "parsers", "evicts"), [(-1, 5, 2, True), (0, 5, 2, False), (0, 1, 6, True), (1, 1, 6, False)]
+)
+def test_further_processes_go_to_the_most_urgent_jobs(priority, own, parsers, evicts):
+    processes = (IDLE_PARSER, *[PARSER] * (parsers - 1), *[PoolProcess("pdf", Activity.BUSY)] * own)
+    decision, _ = Budget(processes, 7, math.inf, starts=1).assign(RunNeed("pdf", priority=priority))
+    assert (decision is Decision.EVICT) == evicts
+
+
+@pytest.mark.parametrize(
+    ("processes", "victim"),
+    [
+        ([MODEL], 0),
+        ([MODEL, PARSER, IDLE_PARSER], 2),
+        ([MODEL, PARSER, PARSER], 1),
+        ([MODEL, PARSER, PARSER._replace(is_closed=True)], None),
+        ([MODEL, PARSER._replace(for_s=60.0), PARSER._replace(for_s=60.0, is_closed=True)], 0),
+    ],
+)
+def test_an_isolated_process_gives_up_its_memory_for_an_automatic_worker(processes, victim):
+    assert Budget(tuple(processes), 5, 0, starts=1).giving_way(Role.ISOLATED) == victim
+
+
+@pytest.mark.parametrize(
+    ("loading", "need", "decision"),
+    [
+        (Loading.SLOW_COMPUTING, RunNeed("pdf"), Decision.START),
+        (Loading.SLOW_WAITING, RunNeed("ocr", loads=True), Decision.START),
+        (Loading.SLOW_COMPUTING, RunNeed("ocr", loads=True), Decision.AWAIT_HOOK),
+        (Loading.SLOW_WAITING, RunNeed("model", loads=True), Decision.AWAIT_HOOK),
+    ],
+)
+def test_a_slow_lazy_hook_delays_only_its_own_handler_and_hooks_that_need_its_core(loading, need, decision):
+    loader = PoolProcess("model", Activity.STARTING, loading=loading)
+    assert Budget((loader,), 5, math.inf, starts=1, cores=1, promised=frozenset({0})).assign(need)[0] is decision
+
+
+@pytest.mark.parametrize(
+    ("processes", "need", "calls", "coming"),
+    [
+        ([], RunNeed("parser"), 1, 3),
+        ([PoolProcess("parser", Activity.STARTING)], RunNeed("parser"), 0, 4),
+        ([PARSER, IDLE_PARSER], RunNeed("parser", max_processes=3), 1, 1),
+        ([PARSER], RunNeed("parser", max_processes=1), 0, 0),
+        ([PoolProcess("parser", Activity.EXITING)], RunNeed("parser", max_processes=1), 0, 1),
+        ([PoolProcess("parser", Activity.STARTING, loading=Loading.SLOW_WAITING)], RunNeed("parser"), 0, 0),
+        ([], RunNeed("parser", is_paused=True), 0, 0),
+        ([PARSER], RunNeed("parser", 400, 50), 1, 1),
+    ],
+)
+def test_slots_are_kept_only_for_processes_that_can_come_soon(processes, need, calls, coming):
+    assert Budget(tuple(processes), 4, 1000, starts=1).offer(need, slots=10)[:2] == (calls, coming)
+
+
+def test_slots_are_kept_in_the_workers_that_have_them():
+    assert [level(5, [0, 0]), level(5, [0, 9]), level(6, [0, 2, 10]), level(3, [])] == [[3, 2], [5, 0], [4, 2, 0], []]
+
+
 def test_room_is_offered_once_and_stays_with_a_worker_that_may_be_using_it():
     assert [divide(1, [0, 0]), divide(1, [0, 1]), divide(1, [1, 1]), divide(5, [0, 1])] == [
         [1, 0],
@@ -108,18 +187,18 @@ def offered(**room):
     ],
 )
 def test_a_claim_ends_before_the_first_job_without_room(limited, free, limits):
-    assert offered(a=2, b=2, q=1).limits([LaneKinds([*limited], True), LaneKinds([*free])], 10) == limits
+    assert offered(a=2, b=2, q=1).left([]).limits([DueJobs([*limited], True), DueJobs([*free])], 10) == limits
 
 
 def test_a_hand_over_uses_room_until_an_offer_accounts_for_it():
     room = offered(a=1, b=1, q=1)
     room.handed_over("a")
     room.learn(Offer(room={"a": 1, "b": 1, "q": 1}, seen=0))
-    assert room.full_kinds([]) == {"a", "b"}
+    assert room.left([]).full == {"a", "b"}
 
     room.learn(Offer(room={"a": 1, "b": 1, "q": 0}, seen=1))
 
-    assert room.full_kinds([]) == {"q"}
+    assert room.left([]).full == {"q"}
 
 
 def test_a_claim_fits_whatever_jobs_arrive_after_the_read():
@@ -127,10 +206,14 @@ def test_a_claim_fits_whatever_jobs_arrive_after_the_read():
         rng = random.Random(seed)
         calls = {kind: rng.randrange(4) for kind in "aq"}
         room = offered(**calls)
-        skipped = room.full_kinds([])
+        skipped = room.left([]).full
         jobs = [kind for kind in rng.choices("aq..", k=20) if kind not in skipped]
 
-        limit = room.limits([LaneKinds(jobs[: rng.randrange(11)])], 10)[0] if room.may_exceed(10) else 10
+        limit = (
+            room.left([]).limits([DueJobs(jobs[: rng.randrange(11)])], 10)[0]
+            if room.may_exceed(room.left([]), 10)
+            else 10
+        )
 
         assert limit > 0, seed
         assert all(jobs[:limit].count(kind) <= most for kind, most in calls.items()), seed
@@ -143,8 +226,9 @@ def test_an_isolated_kind_without_jobs_costs_a_busy_worker_few_reads(monkeypatch
 
     for millisecond in range(3000):
         clock.now = millisecond / 1000
-        if room.may_exceed(10):
+        if room.may_exceed(room.left([]), 10):
             reads += 1
-            assert room.limits([LaneKinds(["other"] * 10)], 10) == (10, 10)
+            room.note_read(found := [DueJobs(["other"] * 10)])
+            assert room.left([]).limits(found, 10) == (10, 10)
 
     assert reads == 60

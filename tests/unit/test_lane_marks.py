@@ -5,6 +5,7 @@ from collections.abc import Sequence
 
 from supervisor.model.claims import ClaimedJob, Lane, Mark, WorkAnswer, epoch_us, mark_at
 from supervisor.worker.claiming.claim_order import LOOKBACK_S, LaneMarks
+from supervisor.worker.claiming.read_ahead import KindCursors
 
 A, B, C = Lane("a", 0), Lane("a", 5), Lane("b", 0)
 T0 = 1_800_000_000_000_000
@@ -211,17 +212,12 @@ def test_the_suspects_of_a_known_lane_are_found_before_the_parent_has_found_thei
     assert dict(zip(lanes, found, strict=True)) == {A.of_suspects: Mark(), B.of_suspects: at(7)}
 
 
-def test_each_combination_of_kinds_without_room_keeps_its_own_marks():
-    lane, front, end = Lane("q", 0), Mark(mark_at(5), 1), Mark(mark_at(900), 7)
-    marks = LaneMarks({"*": 1})
-    marks.publish([(lane, front)])
-    marks.leave_waiting(frozenset({"pdf"}))
-    marks.learn(marks.plan()[0], WorkAnswer([], {0: end}, 0, [], True, None, 0.0), 0.0)
+def test_each_skipped_kind_keeps_its_own_cursor():
+    front, end = Mark(mark_at(5), 1), Mark(mark_at(900), 7)
+    cursors = KindCursors()
+    cursors.advance(set(), front)
+    cursors.advance({"pdf"}, end)
 
-    def mark_without(*kinds):
-        marks.leave_waiting(frozenset(kinds))
-        return marks.current()[1][0]
-
-    assert [mark_without(), mark_without("pdf"), mark_without()] == [front, end, front]
-    marks.set_back(lane, mark_at(20))
-    assert mark_without("pdf") == Mark(mark_at(20), 0)
+    assert [cursors.start(kinds) for kinds in (set(), {"pdf"}, {"ocr"}, {"pdf", "ocr"})] == [front, end, front, end]
+    cursors.move_back(Mark(mark_at(20), 0))
+    assert cursors.start({"pdf"}) == Mark(mark_at(20), 0)

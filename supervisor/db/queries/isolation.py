@@ -43,52 +43,36 @@ async def quarantine_ran(conn: AsyncConnection, schema: str, *, stored: StoredQu
 
 
 class WaitingKind(NamedTuple):
-    """A kind with due *jobs*. It *is_limited* if all of them are in queues that have a limit."""
+    """A kind with due *jobs*, the most urgent of which has *priority*. It *is_limited* if all their queues are."""
 
     kind: str
     jobs: int
-    is_limited: bool = False
+    is_limited: bool
+    priority: int
 
 
-async def waiting_kinds(
+async def waiting_line(
     conn: AsyncConnection, schema: str, *, lanes: Mapping[Lane, Mark], kinds: Iterable[str], most_rows: int
 ) -> list[WaitingKind]:
     """Return those of *kinds* that have jobs near the front of *lanes*, in the order of their first jobs."""
-    found = await rows(conn, schema, "waiting_kinds", **_arrays(lanes), kinds=texts(kinds), rows=most_rows)
+    found = await rows(
+        conn,
+        schema,
+        "waiting_line",
+        queues=texts([lane.queue for lane in lanes]),
+        priorities=numbers(lane.priority for lane in lanes),
+        mark_at=texts([mark.at for mark in lanes.values()]),
+        mark_id=numbers(mark.id for mark in lanes.values()),
+        kinds=texts(kinds),
+        rows=most_rows,
+    )
     line: dict[str, WaitingKind] = {}
-    for *_, kind, jobs, is_limited in sorted(found):
-        before = line.get(kind, WaitingKind(kind, 0, True))
-        line[kind] = WaitingKind(kind, before.jobs + jobs, before.is_limited and is_limited)
+    for kind, jobs, is_limited, priority in found:
+        before = line.get(kind, WaitingKind(kind, 0, True, priority))
+        line[kind] = before._replace(jobs=before.jobs + jobs, is_limited=before.is_limited and is_limited)
     return list(line.values())
 
 
-class LaneKinds(NamedTuple):
-    """The *kinds* of the first due jobs of a lane. It *is_limited* if its queue has a limit."""
-
-    kinds: list[str]
-    is_limited: bool = False
-
-
-async def next_kinds(
-    conn: AsyncConnection,
-    schema: str,
-    *,
-    lanes: Mapping[Lane, Mark],
-    foreign: Iterable[str],
-    lookback_s: float,
-    limit: int,
-) -> list[LaneKinds]:
-    """Return what a claim with the same arguments would find."""
-    found = await rows(
-        conn, schema, "next_kinds", **_arrays(lanes), foreign=texts(foreign), lookback_s=lookback_s, limit=limit
-    )
-    return [LaneKinds(*row) for row in found]
-
-
-def _arrays(lanes: Mapping[Lane, Mark]) -> dict[str, object]:
-    return {
-        "queues": texts([lane.queue for lane in lanes]),
-        "priorities": numbers(lane.priority for lane in lanes),
-        "mark_at": texts([mark.at for mark in lanes.values()]),
-        "mark_id": numbers(mark.id for mark in lanes.values()),
-    }
+async def suspect_kinds(conn: AsyncConnection, schema: str) -> set[str]:
+    """Return the kinds of the suspects that are due."""
+    return {kind for (kind,) in await rows(conn, schema, "suspect_kinds")}

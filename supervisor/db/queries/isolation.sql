@@ -30,3 +30,31 @@ with changed as (
      where q.kind = %(kind)s and q.expires_at = %(expires_at)s::timestamptz and not q.has_run
     returning q.kind)
 select pg_notify({channel}, '{"quarantine": true, "cancel": 0, "session": 0, "claims": 0}') from changed
+
+
+-- waiting_line: which of some kinds have due jobs near the front of a lane. Paused queues are left out.
+--
+-- Params   lanes and marks, as in work. kinds. rows: how many jobs of each lane are read.
+-- Returns  for each lane and kind, in the order of their first jobs: the kind, the number of its jobs, whether the queue
+--          has a limit, and the priority.
+select j.kind, count(*), r.limited, {schema}.own_priority(l.priority) as own_priority
+  from unnest(%(queues)s::text[], %(priorities)s::smallint[], %(mark_at)s::timestamptz[], %(mark_id)s::bigint[])
+       as l (queue, priority, at, id)
+ cross join lateral {schema}.read_ahead(
+       array[l.queue], array[l.priority], array[l.at], array[l.id], array[l.at], array[l.id], '{0}',
+       array[%(rows)s::integer], '{}', '0', %(rows)s::integer, 0, null, '0') r
+ cross join lateral unnest(r.kinds, r.due) with ordinality as j (kind, due, turn)
+ where j.kind = any (%(kinds)s::text[])
+ group by l.queue, l.priority, j.kind, r.limited
+ order by own_priority, min(j.due), min(j.turn)
+
+
+-- suspect_kinds: the kinds of the suspects that are due.
+--
+-- Index    job_lane, for at most 1,000 suspects of each queue.
+select distinct s.kind
+  from (select distinct l.queue from {schema}.lane l) q
+ cross join lateral (select j.kind, j.lease, j.run_at from {schema}.job j
+                      where j.queue = q.queue and j.priority > {suspects} / 2
+                      order by j.priority, j.run_at, j.id + 0 limit 1000) s
+ where s.lease is null and s.run_at <= now()

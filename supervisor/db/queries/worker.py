@@ -6,7 +6,7 @@ function says what a missing row means. These functions do not retry, log or kee
 Elsewhere: its session (sessions.py); the outcomes of its runs (run_ends.py). The same conventions apply there.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from itertools import groupby
 from operator import itemgetter
 from typing import Final, TypeAlias
@@ -23,9 +23,10 @@ from supervisor.model.claims import (
     SUSPECTS,
     AckRow,
     ClaimedJob,
+    DueJobs,
     Lane,
     Mark,
-    QueueFront,
+    Scan,
     UnfinishedLane,
     WorkAnswer,
 )
@@ -150,34 +151,42 @@ async def claim_one(conn: ServiceConnection, schema: str, *, session: int, job_i
     return WorkAnswer([] if job[0] is None else [ClaimedJob(*job)], {}, 0, [], True, None, now, starts_recorded=True)
 
 
-async def look_ahead(
+async def read_ahead(
     conn: ServiceConnection,
     schema: str,
+    scans: Sequence[Scan],
     *,
-    marks: Mapping[Lane, Mark],
-    cursors: Mapping[Lane, Mark],
-    skipped: Iterable[str],
-    foreign: Iterable[str],
-    **limits: float,
-) -> list[QueueFront]:
-    """Describe the front of each queue that has due jobs in the lanes of *marks*. See functions/054_look_past.sql."""
-    lanes = list(marks)
-    starts = [max(mark, cursors.get(lane, mark)) for lane, mark in marks.items()]
+    most_rows: int,
+    lookback_s: float = 0.0,
+    rewind: int = 0,
+    enough: int | None = None,
+    soon_s: float = 0.0,
+) -> list[DueJobs]:
+    """See functions/054_read_ahead.sql. Of any two *scans*, one must skip all kinds that the other skips."""
+    skipped = dict.fromkeys(kind for kinds in sorted({scan.skipped for scan in scans}, key=len) for kind in kinds)
     found = await conn.fetch(
-        prepared("look_ahead", schema),
+        prepared("read_ahead", schema),
         {
-            "queues": raw_quoted(lane.queue for lane in lanes),
-            "priorities": raw_numbers([lane.priority for lane in lanes]),
-            "mark_at": raw_quoted(mark.at for mark in marks.values()),
-            "mark_id": raw_numbers([mark.id for mark in marks.values()]),
-            "cursor_at": raw_quoted(mark.at for mark in starts),
-            "cursor_id": raw_numbers([mark.id for mark in starts]),
+            "queues": raw_quoted([scan.lane.queue for scan in scans]),
+            "priorities": raw_numbers([scan.lane.priority for scan in scans]),
+            "mark_at": raw_quoted([scan.mark.at for scan in scans]),
+            "mark_id": raw_numbers([scan.mark.id for scan in scans]),
+            "cursor_at": raw_quoted([scan.cursor.at for scan in scans]),
+            "cursor_id": raw_numbers([scan.cursor.id for scan in scans]),
+            "skips": raw_numbers([len(scan.skipped) for scan in scans]),
+            "wanted": raw_numbers([scan.wanted for scan in scans]),
             "skipped": raw_quoted(skipped),
-            "foreign": raw_quoted(foreign),
-            **limits,
+            "lookback_s": lookback_s,
+            "most_rows": most_rows,
+            "rewind": rewind,
+            "enough": enough,
+            "soon_s": soon_s,
         },
     )
-    return [QueueFront(lanes[position - 1], Mark(at, id_), *counts) for position, at, id_, *counts in found]
+    return [
+        DueJobs(kinds, is_limited, expiring, Mark(at, job_id), more)
+        for kinds, _, expiring, at, job_id, more, is_limited in found
+    ]
 
 
 async def connection_limits(conn: AsyncConnection, schema: str) -> list[ConnectionLimit]:

@@ -19,6 +19,7 @@ from dataclasses import replace
 from typing import Final
 
 from supervisor import compatibility
+from supervisor.db.queries.isolation import suspect_kinds
 from supervisor.db.queries.sessions import suspect_at_risk
 from supervisor.model.bottleneck import Bottleneck
 from supervisor.parent.background_tasks import BackgroundTasks
@@ -49,7 +50,7 @@ from supervisor.parent.workers.watchdogs.timeout_watchdog import TimeoutWatchdog
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.formatting import clean
 from supervisor.runtime.this_worker import RunOptions
-from supervisor.wire.messages import Wake
+from supervisor.wire.messages import Ready, Wake
 from supervisor.wire.worker_config import Role, WorkerConfig
 
 _FOR_TRACES: Final = ("opentelemetry.sdk.trace.export",)  # imported once, before the fork
@@ -102,6 +103,8 @@ class Workers:
         IsolatedAftermath(self.fleet, self.extras.processes, common.metrics_dir)
         self.quarantines = SharedQuarantine(common, self.extras.quarantine, applies=lambda: room.limit > 0)
         self.suspects = SuspectTurns(self.fleet, self.extras, self.slots, settings.processes)
+        self.extras.on_suspects_turn.add(self.suspects.turn_came)
+        self.fleet.on_ready.add(self._ready)
         self.fleet.may_retire = self._may_retire
         self.fleet.recycling.has_memory = lambda: room.free_bytes() - room.reserved_bytes() > room.worker_bytes()
         self.on_look.add(self.extras.look)
@@ -173,14 +176,27 @@ class Workers:
             "bottlenecks": [(worker.board.bottleneck or with_room).name.lower() for worker in self.fleet.ready()],
             "kinds_wait": {kind: cause.name.lower() for kind, cause in waits.items()},
             "suspects_wait": obstacle,
-            "start_failure": clean(failures.recent[:500]),
+            "start_failure": clean((failures.recent or self.extras.processes.hook_failures.recent)[:500]),
             "isolation_suspended": failures.has_given_up,
         }
 
     def _may_retire(self) -> bool:
         # A replacement that fails would call off the deadline of the old worker each time.
         is_first = Role.RETIRED not in self.fleet.extra_roles()
-        return not self.room.failures.recent and not self.room.shortage(is_first=is_first)
+        if self.room.failures.recent:
+            return False
+        if is_first:
+            self.extras.placement.free_memory("the replacement of a worker")
+        return not self.room.shortage(is_first=is_first)
+
+    def _ready(self, _: WorkerProcess, message: Ready) -> None:
+        if message.isolated:
+            self.suspects.are_isolated = self._suspects_are_isolated
+
+    async def _suspects_are_isolated(self) -> bool:
+        kinds = await self._common.links.call(lambda conn: suspect_kinds(conn, self._common.schema))
+        own = kinds.difference(self._common.kinds.skipped)
+        return not self.room.failures.has_given_up and own <= self.extras.placement.isolated.keys()
 
     def _config(self, number: int) -> WorkerConfig:
         common = self._common

@@ -105,6 +105,15 @@ def resident_bytes(pid: int) -> int:
         return 0
 
 
+def is_computing(pid: int) -> bool:
+    """Whether a thread of *pid* is running or waiting for a processor at this moment. True if that is unknown."""
+    try:
+        stats = [(thread / "stat").read_bytes() for thread in Path(f"/proc/{pid}/task").iterdir()]
+    except OSError:
+        return True
+    return any(stat.rpartition(b") ")[2].startswith(b"R") for stat in stats)
+
+
 def wait_until_ended(child: int) -> None:
     """Wait for a child to exit, without reaping it. Needs Linux."""
     os.waitid(os.P_PID, child, os.WEXITED | os.WNOWAIT)

@@ -13,7 +13,7 @@ Always true: if the reply to a claim is lost, the worker moves to a new session 
 nothing while `max_unacked` results are pending. The scoreboard shows how long the worker has been waiting for the
 database, and an error reply does not reset that time.
 
-Elsewhere: what to claim (claim_plan.py), from which lanes (claim_order.py), and past held jobs (skipping.py); pending
+Elsewhere: what to claim (claim_plan.py), from which lanes (claim_order.py), and past held jobs (read_ahead.py); pending
 results (result_writer.py); running jobs (executor.py); moving the session (session_recovery.py).
 """
 
@@ -23,7 +23,6 @@ from collections.abc import Callable, Collection, Set
 from typing import Final
 
 from supervisor.db.connections.link import RETRYABLE, DatabaseError, Link, first_line
-from supervisor.db.queries import isolation as isolation_sql
 from supervisor.db.queries import worker as worker_sql
 from supervisor.errors import DatabaseUnavailable, SessionClosed
 from supervisor.metrics import metrics
@@ -34,13 +33,14 @@ from supervisor.runtime.clock import jitter
 from supervisor.runtime.database_faults import fault_of
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.settings import Settings
-from supervisor.wire.hand_over_messages import TakeOver
+from supervisor.wire.hand_over_messages import Offer, TakeOver
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.claiming.claim_order import LaneMarks
 from supervisor.worker.claiming.claim_plan import ClaimPlan, plan_claim
+from supervisor.worker.claiming.claim_route import Route
+from supervisor.worker.claiming.read_ahead import ReadAhead
 from supervisor.worker.claiming.session import Session
 from supervisor.worker.claiming.session_recovery import SessionRecovery
-from supervisor.worker.claiming.skipping import Skipping
 from supervisor.worker.claiming.unknown_floods import UnknownFloods
 from supervisor.worker.isolation.taken_calls import TakenCalls
 from supervisor.worker.results.result_writer import ResultWriter, acks_of
@@ -93,7 +93,9 @@ class ClaimLoop:
         self._on_short = on_short
         self._on_full = on_full
         self._on_paced = on_paced
-        self._skipping = Skipping(link, settings.schema_, marks)
+        self._known = known
+        keeps_order = settings.concurrency == settings.processes == 1
+        self._ahead = ReadAhead(link, settings.schema_, marks, keeps_order=keeps_order)
         self.taken: TakenCalls | None = None
         """Set in a worker whose jobs use the slots of another worker."""
         self._results = ResultWriter(
@@ -131,7 +133,7 @@ class ClaimLoop:
     def room_made(self) -> None:
         """Request a claim, because jobs may be due that the last one did not see or could not take."""
         self._requests += 1
-        self._skipping.again()
+        self._ahead.again()
         self._event.set()
 
     def pace_changed(self) -> None:
@@ -140,6 +142,16 @@ class ClaimLoop:
             self._event.set()
         elif self.taken is not None:
             self.taken.publish()
+        elif self._requests != self._served:
+            self._follow_pacing()
+
+    def offer_changed(self, offer: Offer) -> None:
+        """Request a claim if *offer* may let jobs start that the last claim had to leave."""
+        has_room = any(offer.room.get(kind, 1) or offer.coming.get(kind) for kind in self._ahead.without_room)
+        if has_room or self._ahead.stalled is not None:
+            self.wake()
+        if not offer.room:
+            self._ahead.without_room = frozenset()
 
     def wake(self, job: int | None = None) -> None:
         """Request a claim, by id if *job* is given. If the lease may have expired, also check the session."""
@@ -185,7 +197,7 @@ class ClaimLoop:
         """Log the counts of suppressed lines, and retry rejected results. Call it a few times a second."""
         self._results.log_suppressed()
         self._results.count_committed()  # the loop may be waiting for the database
-        self._skipping.again()  # no wake comes for every job that becomes due
+        self._ahead.again()  # no wake comes for every job that becomes due
         if self._results.retry_set_aside():
             self._event.set()
 
@@ -224,6 +236,8 @@ class ClaimLoop:
                     if self.taken is not None:
                         self.taken.report_ended(self._recovery.held())
                 self._board.note_answer()  # also after a failure: the request may no longer be needed
+                if self._requests != self._served:
+                    self._follow_pacing()
                 if self.taken is not None:
                     self.taken.report_ended(self._recovery.held())
             except asyncio.CancelledError:
@@ -303,7 +317,7 @@ class ClaimLoop:
             return True
         if self._requests == self._served or (plan := self.plan()) is None:
             return False
-        return plan.held is None or self._skipping.is_due(plan.held)
+        return self._ahead.stalled is None or self._ahead.is_due(plan)
 
     def _urgent(self) -> bool:
         # A claim whose reply was lost may have leased jobs to this worker. Only changing the session frees them.
@@ -322,6 +336,11 @@ class ClaimLoop:
             return None
         return plan_claim(room, only_named=only_named, expiring=expiring)
 
+    def _follow_pacing(self) -> None:
+        """Have the pacer observe again soon, if a claim waits for that."""
+        if self._claiming and (room := self.executor.room()) is not None:
+            self.executor.pacer.follow(room.pacing)
+
     async def _round(self) -> None:
         self._results.count_committed()
         if not self._session.id:
@@ -338,8 +357,6 @@ class ClaimLoop:
             await self._floods.put_back()
             self.room_made()
         done = await self._results.gather() if self._results.has_any else []
-        if (offered := self.executor.jobs.hand_overs.room).calls or self._marks.without_room:
-            self._marks.leave_waiting(offered.full_kinds(self.executor.jobs.backlog))
         if self._suspect_request is not None:
             await self._claim_suspect(done)
         elif not await self._claim(done) and (done or self._check_session):
@@ -350,9 +367,11 @@ class ClaimLoop:
     async def _claim(self, done: list[Run]) -> bool:
         """Acknowledge *done* and claim, if there is a reason and room to. Return False if neither was done."""
         named, self._named = self._named, None
+        offered = self.executor.jobs.hand_overs.room
         if named is not None:
             is_all = self._requests == self._served and not (done or self._check_session or self._limited)
-            if (plan := self.plan(only_named=is_all and not self._marks.without_room)) is None:
+            lacks_room = bool(offered.offer.room and offered.left(self.executor.jobs.backlog).full)
+            if (plan := self.plan(only_named=is_all and not lacks_room)) is None:
                 self._on_full()
             elif plan.by_id and await self._claim_one(named, plan):
                 return True
@@ -363,21 +382,38 @@ class ClaimLoop:
             return False
         if self.executor.paced_at > self._sent_at or (plan := self.plan()) is None:  # releases are stored first
             return False
-        return await (self._claim_in_order(done, plan) if plan.held is None else self._claim_past_held(done, plan))
+        pacer, pacing = self.executor.pacer, plan.pacing
+        if pacing is not None and (pacing.may_grow or pacer.was_holding):
+            pacer.follow(pacing)
+        if plan.held is None and not offered.offer.room:
+            return await self._claim_in_order(done, plan, self._requests, *self._marks.plan())
+        return await self._claim_past_held(done, plan)
 
-    async def _claim_in_order(self, done: list[Run], plan: ClaimPlan) -> bool:
-        requests, was_counting = self._requests, bool(self._limited)
-        lanes, marks, lookback_s = self._marks.plan()
+    async def _claim_in_order(
+        self,
+        done: list[Run],
+        plan: ClaimPlan,
+        requests: int,
+        lanes: list[Lane],
+        marks: list[Mark],
+        lookback_s: float,
+        skipped: Collection[str] | None = None,
+    ) -> bool:
+        """Claim from all lanes. If that takes all due jobs, it has served so many *requests*."""
+        was_counting = bool(self._limited)
         if not lanes:
             self._served = requests
             self._on_short(None, False, False)
             return False
-        answer, sent = await self._work(done, plan, lanes, marks, lookback_s)
+        answer, sent = await self._work(done, plan, lanes, marks, lookback_s, skipped)
         took_all = answer.short and not answer.unloaded
-        self._take(answer, sent, plan, took_all=took_all)
+        if self.executor.batch_kinds and (not took_all or answer.left):
+            await self._take_with_full_batches(answer, sent, plan, took_all=took_all)
+        else:
+            self._take(answer, sent, plan, took_all=took_all)
         if answer.short and answer.jobs and not self._results.has_unsettled:
             await asyncio.sleep(0)  # start the jobs before updating the marks, to reduce latency
-        self._marks.learn(lanes, answer, lookback_s)
+        self._marks.learn(lanes, answer, lookback_s, has_skipped=skipped is not None)
         if took_all:
             self._counts.found_nothing()
             self._on_short(answer.next_s, bool(answer.jobs), answer.blocked)
@@ -391,38 +427,73 @@ class ClaimLoop:
         return True
 
     async def _claim_past_held(self, done: list[Run], plan: ClaimPlan) -> bool:
+        """Claim while some kinds are paced, or may lack room in extra workers."""
         self._frees_permit(done)
-        if plan.held is None or not self._skipping.is_due(plan.held):
+        if not self._ahead.is_due(plan):
             return False
-        found = await self._skipping.search(plan.held, plan.limit, plan.free)
-        if (
-            current := self.plan(expiring=found.limit if found and found.would_expire else 0)
-        ) is None or current.held != plan.held:
+        requests, self._served = self._requests, 0
+        offered = self.executor.jobs.hand_overs.room
+        route = await self._ahead.route(plan, offered, offered.left(self.executor.jobs.backlog))
+        current = self.plan(expiring=route.limit if route and route.would_expire else 0)
+        if current is None or current.held != plan.held:
             return False
-        if found is None:
+        if route is None:
             self._on_paced(False)
             return False
-        current.limit, was_counting = min(found.limit, current.limit), bool(self._limited)
-        answer, sent = await self._work(done, current, [found.lane], [found.mark], skipped=found.skipped)
-        # The reply speaks only of this lane's queue.
-        limited = frozenset(self._limited - {found.lane.queue}) | answer.limited
-        self._take(answer._replace(limited=limited), sent, current, took_all=False)
-        self._served = 0
+        current.limit, current.limited = min(route.limit, current.limit), min(route.limited, current.limited)
+        if not route.is_complete:
+            await self._claim_from_lane(done, current, route)
+            return True
+        lanes, marks = list(route.lanes), list(route.lanes.values())
+        return await self._claim_in_order(
+            done, current, requests, lanes, marks, route.lookback_s, route.skipped or None
+        )
+
+    async def _claim_from_lane(self, done: list[Run], plan: ClaimPlan, route: Route) -> None:
+        [lane], was_counting = route.lanes, bool(self._limited)
+        answer, sent = await self._work_in_lane(done, plan, route)
+        await self._take_with_full_batches(answer, sent, plan, took_all=False)
         if answer.jobs:
-            self._marks.turns.passed(found.passes, found.lane.queue, len(answer.jobs))
+            self._marks.turns.repay(lane.queue, len(answer.jobs))
+            self._marks.turns.passed(route.passes, lane.queue, len(answer.jobs))
             self._on_full()
         elif was_counting or not answer.blocked:  # otherwise the next claim reports what is held, and may succeed
-            self._skipping.found_nothing(found.lane)
-            if answer.next_s is not None and found.lane.queue in answer.limited:  # its rate limit allows more then
+            self._ahead.found_nothing(lane)
+            if answer.next_s is not None and lane.queue in answer.limited:  # its rate limit allows more then
                 self._search_again_in(answer.next_s)
-        return True
+
+    async def _work_in_lane(self, done: list[Run], plan: ClaimPlan, route: Route) -> tuple[WorkAnswer, float]:
+        [(lane, mark)] = route.lanes.items()
+        answer, sent = await self._work(done, plan, [lane], [mark], skipped=route.skipped)
+        # The reply speaks only of this lane's queue.
+        return answer._replace(limited=frozenset(self._limited - {lane.queue}) | answer.limited), sent
+
+    async def _take_with_full_batches(
+        self, answer: WorkAnswer, sent: float, plan: ClaimPlan, *, took_all: bool
+    ) -> None:
+        """Take the jobs of *answer*. Before they start, claim the rest of their batches, which needs no more slots."""
+        executor = self.executor
+        last_jobs = {job.kind: job for job in answer.jobs if job.kind in executor.batch_kinds}
+        with_slot = {job.kind for job in answer.jobs[: plan.free]}
+        executor.jobs.pauses.add("filling")
+        try:
+            self._take(answer, sent, plan, took_all=took_all)
+            for kind, last in last_jobs.items():
+                missing = 0 if answer.unloaded else executor.missing_from_batch(kind)
+                route = missing and await self._ahead.rest_of_batch(last, missing, frozenset(self._known) - {kind})
+                if route and self._claiming:
+                    rest = ClaimPlan(
+                        route.limit, route.limit if kind in with_slot else 0, route.limit, fills_batch=True
+                    )
+                    self._take(*await self._work_in_lane([], rest, route), rest, took_all=False)
+        finally:
+            executor.jobs.pauses.discard("filling")
+            executor.fill()
 
     async def _claim_suspect(self, done: list[Run]) -> None:
         plan = ClaimPlan(1, free=int(self.executor.lending.keeps_suspect), limited=1)
         lanes, marks, lookback_s = self._marks.plan_suspects()
-        # The suspects of a quarantined kind need no room in its workers.
-        exempt = self._marks.without_room.intersection(self.executor.jobs.hand_overs.quarantined)
-        skipped = tuple(kind for kind in self._marks.foreign if kind not in exempt)
+        skipped = self.executor.jobs.hand_overs.room.offer.suspects_wait
         answer, sent = await self._work(done, plan if lanes else _NO_CLAIM, lanes, marks, lookback_s, skipped)
         for job in answer.jobs:
             self.executor.take_alone(job, sent)
@@ -446,11 +517,9 @@ class ClaimLoop:
         lanes: list[Lane],
         marks: list[Mark],
         lookback_s: float = 0.0,
-        skipped: tuple[str, ...] | None = None,
+        skipped: Collection[str] | None = None,
     ) -> tuple[WorkAnswer, float]:
         """Acknowledge *done* and claim as planned. Return the reply, and the time at which it was requested."""
-        if (offered := self.executor.jobs.hand_overs.room).calls and offered.may_exceed(plan.limit):
-            await self._fit_offer(plan, dict(zip(lanes, marks, strict=True)), lookback_s, skipped)
         limit, running = plan.limit, None
         if self._limited:
             held = self.executor.jobs.by_queue()
@@ -472,7 +541,7 @@ class ClaimLoop:
                     lookback_s=lookback_s,
                     hands=plan.limited,
                     slots=plan.free,
-                    foreign=self._marks.foreign if skipped is None else skipped,
+                    foreign=self._marks.foreign if skipped is None else (*self._marks.foreign, *skipped),
                     running=running,
                     backlog=backlog,
                 )
@@ -491,19 +560,6 @@ class ClaimLoop:
         if done:
             self._results.acknowledged(done, answer)
         return answer, sent
-
-    async def _fit_offer(
-        self, plan: ClaimPlan, lanes: dict[Lane, Mark], lookback_s: float, skipped: tuple[str, ...] | None
-    ) -> None:
-        """Shorten *plan*, so that it claims no job for which the extra workers have no room."""
-        foreign = self._marks.foreign if skipped is None else skipped
-        found = await self._link.call(
-            lambda conn: isolation_sql.next_kinds(
-                conn, self._schema, lanes=lanes, foreign=foreign, lookback_s=lookback_s, limit=plan.limit
-            )
-        )
-        plan.limit, limited = self.executor.jobs.hand_overs.room.limits(found, plan.limit)
-        plan.limited = min(plan.limited, limited)
 
     async def _store_apart(self) -> None:
         """Store the outcomes that need statements of their own."""
@@ -567,7 +623,13 @@ class ClaimLoop:
             self._release_claimed(answer.jobs, "paced")
         elif answer.jobs:
             self.executor.take(
-                answer.jobs, answer.limited, sent, answer.bytes, plan.admitted, starts_recorded=answer.starts_recorded
+                answer.jobs,
+                answer.limited,
+                sent,
+                answer.bytes,
+                plan.admitted,
+                starts_recorded=answer.starts_recorded,
+                fills_batch=plan.fills_batch,
             )
         if answer.unloaded:
             self._release_claimed(answer.unloaded, "size")

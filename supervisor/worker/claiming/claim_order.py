@@ -20,8 +20,7 @@ A job can still appear below a mark. This is how it is found:
 
 Claims skip jobs of foreign kinds, which only other supervisors run. This worker's marks move past those jobs, and so do
 the published marks from its parent (parent/dispatch/own_marks.py). If a kind stops being foreign, or a published mark
-moves back, the worker rereads from the published mark. Claims also skip the kinds that have no room in extra workers.
-Those change after every such job, so each combination of them has marks of its own.
+moves back, the worker rereads from the published mark.
 
 Queues are read in weighted random order, and the lanes of a queue by ascending priority number. To prevent starvation,
 every tenth claim starts with the lanes whose marks are older than the ageing time, oldest first. This needs no extra
@@ -45,7 +44,6 @@ LOOKBACK_S: Final = 0.25
 _LOOK_BACK_EVERY_S: Final = 0.1
 _RESTART_EVERY_S: Final = 1.0
 _AT_FULL_PACE: Final = 4  # up to this many workers each restart once a second; more workers share that rate
-_MOST_COMBINATIONS: Final = 8
 AGEING_EVERY: Final = 10
 
 
@@ -82,10 +80,7 @@ class LaneMarks:
         # Randomized, so that workers that started together do not all restart at the same moment.
         self._restart_spread_s = 2 * _RESTART_EVERY_S * max(0.0, workers / _AT_FULL_PACE - 1)
         self.foreign: tuple[str, ...] = ()
-        """The kinds that claims skip: those that are left to other supervisors, and those `without_room`."""
-        self.without_room: frozenset[str] = frozenset()
-        self._of_others: tuple[str, ...] = ()
-        self._other_marks: dict[frozenset[str], dict[Lane, Mark]] = {}
+        """The kinds that are left to other supervisors."""
         self.on_move_back: Callable[[Lane, Mark], None] = lambda *_: None
         """Called when jobs may have appeared in a lane, from a mark on."""
 
@@ -137,9 +132,6 @@ class LaneMarks:
         self._set_back_lanes.add(lane)
         self._since_plan[lane] = min(mark, self._since_plan.get(lane, mark))
         self._marks[lane] = min(mark, self._marks[lane])
-        for marks in self._other_marks.values():
-            if lane in marks:
-                marks[lane] = min(mark, marks[lane])
 
     def set_all_back(self, at: str) -> None:
         """Make the next claim read every lane from *at*."""
@@ -155,22 +147,10 @@ class LaneMarks:
 
         If a kind is no longer foreign, its jobs may be below the marks, so the marks move back.
         """
-        if not set(self._of_others).issubset(kinds):
+        if not set(self.foreign).issubset(kinds):
             for lane, mark in self._published.items():
                 self._move_back(lane, mark)
-        self._of_others, self.foreign = kinds, (*kinds, *self.without_room)
-
-    def leave_waiting(self, kinds: frozenset[str]) -> None:
-        """Set the kinds that have no room in extra workers. No claim may be in progress."""
-        if kinds == self.without_room:
-            return
-        known = self._other_marks.pop(kinds, self._marks if kinds > self.without_room else {})
-        self._other_marks[self.without_room] = self._marks
-        if len(self._other_marks) > _MOST_COMBINATIONS:
-            del self._other_marks[next(iter(self._other_marks))]
-        self._marks = {lane: known.get(lane, min(mark, self._marks[lane])) for lane, mark in self._published.items()}
-        self.without_room, self.foreign = kinds, (*self._of_others, *kinds)
-        self._backlogs.clear()
+        self.foreign = kinds
 
     def plan(self) -> tuple[list[Lane], list[Mark], float]:
         """Return the lanes for the next claim in reading order, their marks, and the look-back in seconds."""
@@ -180,7 +160,6 @@ class LaneMarks:
             for lane, mark in self._published.items():
                 if mark < self._marks[lane]:
                     self._marks[lane] = mark
-            self._other_marks = {}
             self._restart_at = now + _RESTART_EVERY_S + jitter.uniform(0, self._restart_spread_s)
         lookback = 0.0
         if self._short or now - self._looked_back_at >= _LOOK_BACK_EVERY_S:
@@ -192,9 +171,9 @@ class LaneMarks:
             lanes = self._oldest_first(lanes, now)
         return lanes, [self._marks[lane] for lane in lanes], lookback
 
-    def in_order(self) -> list[tuple[Lane, Mark]]:
-        """The lanes in a reading order, with their marks. Unlike `plan`, this does not count as a claim."""
-        return [(lane, self._marks[lane]) for queue in self._order() for lane in self._by_queue[queue]]
+    def cancel_plan(self) -> None:
+        """Note that the last `plan` has led to no claim, so that it does not use up the turn of aged jobs."""
+        self._plans -= 1
 
     def backlog(self, lanes: Sequence[Lane]) -> UnfinishedLane | None:
         """The first of *lanes* in which the last claim left jobs, unless its mark has moved back since."""
@@ -238,12 +217,14 @@ class LaneMarks:
         draw, weight, owed = self._rng.random, self.turns.weight, self.turns.first()
         return sorted(queues, key=lambda queue: (queue in owed) + draw() ** (1.0 / weight(queue)), reverse=True)
 
-    def learn(self, lanes: Sequence[Lane], answer: WorkAnswer, lookback_s: float) -> None:
-        """Update the marks from the reply to a claim that read *lanes*."""
+    def learn(self, lanes: Sequence[Lane], answer: WorkAnswer, lookback_s: float, *, has_skipped: bool = False) -> None:
+        """Update the marks from the reply to a claim that read *lanes*, unless it *has_skipped* jobs of this worker."""
         self._short = answer.short
         if self.turns.apply:
             self.turns.served(lanes, answer)
         self._clock_ahead = answer.now - time.monotonic()
+        if has_skipped:
+            return
         for index, mark in answer.marks.items():
             if lanes[index] in self._published:
                 self._marks[lanes[index]] = mark

@@ -24,6 +24,8 @@ class Allowance:
     jobs: int
     starts: int
     held: HeldKinds | None
+    may_grow: bool = False
+    """Whether the next observation may allow more."""
 
 
 @dataclass(slots=True)
@@ -41,6 +43,8 @@ class WorkerRoom:
     pacing: Allowance
     keeps_order: bool = False
     """Whether no job may pass an older one. A claim by id can, because not every job is announced."""
+    per_slot: int = 1
+    """How many of the *free* jobs are expected to share a slot."""
 
 
 @dataclass(slots=True)
@@ -53,6 +57,10 @@ class ClaimPlan:
     admitted: int = 0
     held: HeldKinds | None = None
     by_id: bool = False
+    slots: int = 0
+    """How many slots are free."""
+    pacing: Allowance | None = None
+    fills_batch: bool = False
 
 
 def plan_claim(room: WorkerRoom, *, only_named: bool = False, expiring: int = 0) -> ClaimPlan | None:
@@ -67,4 +75,7 @@ def plan_claim(room: WorkerRoom, *, only_named: bool = False, expiring: int = 0)
         return None
     by_id = only_named and room.free > 0 and room.pacing.held is None and not room.keeps_order
     admitted = min(expiring or room.pacing.starts, room.free)
-    return ClaimPlan(1 if by_id else limit, room.free, room.limited, admitted, room.pacing.held, by_id)
+    slots = room.free // room.per_slot
+    return ClaimPlan(
+        1 if by_id else limit, room.free, room.limited, admitted, room.pacing.held, by_id, slots, room.pacing
+    )

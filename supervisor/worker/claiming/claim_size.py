@@ -83,13 +83,16 @@ class Capacity:
             running: How many jobs run. There are more of them than slots if they run in batches.
         """
         if self.per_slot > 1:  # no prefetching: a later claim may yield a fuller batch
-            most = self.slots + max(self._prefetch, self._prefetch_short) + MAX_BATCH  # as many as the scoreboard holds
-            return 0 if waiting else max(0, min((self.slots - used) * self.per_slot, most - running, self._fitting))
+            return 0 if waiting else max(0, min((self.slots - used) * self.per_slot, self.room_for_batches(running)))
         prefetch = self._prefetch_now()
         if waiting and (waiting > self._low(prefetch) or 2 * waiting > self._fitting):
             return 0
         room = self.slots + prefetch - used - waiting
         return 0 if room <= 0 else room if room < self._fitting else self._fitting
+
+    def room_for_batches(self, held: int) -> int:
+        """How many more jobs fit on the scoreboard and into one reply, if the worker has *held* so many."""
+        return min(self.slots + max(self._prefetch, self._prefetch_short) + MAX_BATCH - held, self._fitting)
 
     def refill_at(self) -> int:
         """The backlog size above which `room` is 0, at the current run times."""

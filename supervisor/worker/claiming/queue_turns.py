@@ -1,4 +1,4 @@
-"""Keeps the weights of queues while pacing holds the jobs of some of them.
+"""Keeps the weights of queues while the jobs of some of them are held (claim_route.py).
 
 A claim that passes a held queue owes it the turns that its weight would have given it. Ordinary claims then read that
 queue first. Until they have, only queues with a higher weight may pass it again.
@@ -43,7 +43,10 @@ class QueueTurns:
         """Note an ordinary claim. If it read a queue first and found nothing there, that queue has had its turns."""
         self._restricted = answer.limited | {lanes[index].queue for index in answer.unread}
         queue = lanes[0].queue
-        count = sum(job.queue == queue for job in answer.jobs)
+        self.repay(queue, sum(job.queue == queue for job in answer.jobs))
+
+    def repay(self, queue: str, count: int) -> None:
+        """Note that *queue* was read first, and has yielded *count* jobs."""
         for pair in [pair for pair, turns in self._owed.items() if pair[0] == queue and turns >= 1]:
             self._owed[pair] -= count
             if not count or self._owed[pair] <= 0:

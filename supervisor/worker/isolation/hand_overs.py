@@ -89,7 +89,7 @@ class HandOvers:
         """Ask the parent for an extra worker for *call*, which consists of *runs*."""
         assert self._send is not None
         job = runs[0].job
-        self._send(HandOver(call, role, self._session(), needs_of(job.kind, handler), job.suspect))
+        self._send(HandOver(call, role, self._session(), needs_of(job.kind, handler), job.suspect, job.priority))
         self.room.handed_over(job.kind)
         self._pending[call.key] = runs
 

@@ -20,7 +20,9 @@ class Intake:
         jobs, pacer = self._executor.jobs, self._executor.pacer
         calls = min(jobs.concurrency, pacer.connections.limits.get(self._kind, jobs.concurrency))
         if pacer.is_on and self._kind not in pacer.interpreter.light:
-            calls = min(calls, jobs.calls + pacer.allowance(jobs.concurrency - jobs.calls).starts)
+            allowance = pacer.allowance(jobs.concurrency - jobs.calls)
+            pacer.follow(allowance)
+            calls = min(calls, jobs.calls + allowance.starts)
         if (calls := max(1, calls)) != self._sent:
             self._sent = calls
             self._send(Takes(calls))

@@ -8,7 +8,8 @@ their jobs turn out to be light. Other workers meanwhile take their share of a b
 
 Always true: no timer runs while nothing waits, and a short job of a light kind costs no call.
 
-Elsewhere: the rules (rule.py, connections.py); keeping rank and deadlines while kinds are held (claiming/skipping.py).
+Elsewhere: the rules (rule.py, connections.py); keeping rank and deadlines while kinds are held
+(claiming/claim_route.py).
 """
 
 import asyncio
@@ -65,31 +66,37 @@ class Pacer:
         self._timer: asyncio.TimerHandle | None = None
         self._claimed = self._ended = 0  # jobs since claims last began small
         self._moved_at = 0.0
-        self._was_holding = False
+        self.was_holding = False
         self.has_released = False
         """Whether held jobs were released since a claim last took all due jobs."""
 
     def allowance(self, free: int) -> Allowance:
-        """What the next claim may ask for, if so many slots are *free*."""
+        """What the next claim may ask for, if so many slots are *free*. Asking changes nothing."""
         if not self.is_on:
             return Allowance(sys.maxsize, 0, None)
-        starts, held = self.interpreter.allowed(), None
+        starts, held, may_grow = self.interpreter.allowed(), None, False
         if not starts or self.connections.limits:
             starts, held = min(starts, 1), self.held_kinds()
-            if free and (not starts or held is not None):
-                self.watch()
+            may_grow = free > 0 and (not starts or held is not None)
             if not starts and (held is None or not self.interpreter.is_busy):  # the next observation decides
-                return Allowance(0, 0, None)
-        if self._was_holding and held is None:  # the held jobs are now the first in their lanes
-            self._claimed = self._ended = 0
-        self._was_holding = held is not None
+                return Allowance(0, 0, None, may_grow)
         if self._claims_in_full and (held is not None or not self.has_released):
-            return Allowance(sys.maxsize, starts, held)
-        if (jobs := _CLAIM_GROWTH * self._ended) < free:  # until jobs end, claims grow by half, and prefetch nothing
-            jobs = min(free, max(jobs, starts, 1 + self._claimed // 2))
-            if self._claimed > 1 and not self._ended:
-                self.watch()
-        return Allowance(jobs, starts, held)
+            return Allowance(sys.maxsize, starts, held, may_grow)
+        # After a hold, the held jobs are the first in their lanes.
+        claimed, ended = (0, 0) if self.was_holding and held is None else (self._claimed, self._ended)
+        if (jobs := _CLAIM_GROWTH * ended) < free:  # until jobs end, claims grow by half, and prefetch nothing
+            jobs = min(free, max(jobs, starts, 1 + claimed // 2))
+            may_grow |= claimed > 1 and not ended
+        return Allowance(jobs, starts, held, may_grow)
+
+    def follow(self, allowance: Allowance) -> None:
+        """Note that the worker wants jobs, and now claims or waits as *allowance* says."""
+        if allowance.may_grow:
+            self.watch()
+        if allowance.held is not None:
+            self.was_holding = True
+        elif self.was_holding and allowance.starts:
+            self._claimed, self._ended, self.was_holding = 0, 0, False
 
     def held_kinds(self) -> HeldKinds | None:
         """The jobs to leave to other workers, if any."""

@@ -137,7 +137,7 @@ class Executor:
         self._capacity = Capacity(slots, prefetch)
         self._capacity.keeps_spares = main_thread is None
         self._limited: Set[str] = frozenset()  # queues with a limit, as of the last claim
-        self._batch_kinds = frozenset(kind for kind, handler in handlers.items() if handler.batch is not None)
+        self.batch_kinds = frozenset(kind for kind, handler in handlers.items() if handler.batch is not None)
         self._slot_freed = asyncio.Event()
         self._recheck: asyncio.TimerHandle | None = None
         self._loop = asyncio.get_running_loop()
@@ -164,8 +164,8 @@ class Executor:
         self.pacer = Pacer(
             jobs,
             is_on=paces,
-            exempt=self._batch_kinds,
-            claims_in_full=bool(prefetch or self._batch_kinds),
+            exempt=self.batch_kinds,
+            claims_in_full=bool(prefetch or self.batch_kinds),
             pools=pools if isinstance(pools, HandlerPools) else None,
             on_observed=self._check_again,
         )
@@ -216,7 +216,16 @@ class Executor:
         if self._limited:
             limited = capacity.limited_room(used, sum(run.job.queue in self._limited for run in jobs.backlog))
         starts_left = sys.maxsize if self._limits is None else self._limits.starts_left - waiting
-        return WorkerRoom(count, free, limited, starts_left, pacing, keeps_order=self._keeps_order)
+        return WorkerRoom(
+            count, free, limited, starts_left, pacing, keeps_order=self._keeps_order, per_slot=capacity.per_slot
+        )
+
+    def missing_from_batch(self, kind: str) -> int:
+        """How many more jobs of *kind* to claim, so that the last batch in the backlog is full."""
+        jobs = self.jobs
+        missing = -sum(run.job.kind == kind for run in jobs.backlog) % (self._handlers[kind].batch or 1)
+        starts_left = sys.maxsize if self._limits is None else self._limits.starts_left - len(jobs.backlog)
+        return max(0, min(missing, starts_left, self._capacity.room_for_batches(len(jobs.all()))))
 
     def refill_at(self) -> int:
         """The backlog size above which there is no `room`."""
@@ -231,6 +240,7 @@ class Executor:
         admitted: int = 0,
         *,
         starts_recorded: bool = False,
+        fills_batch: bool = False,
     ) -> None:
         """Add newly claimed *jobs* to the backlog, and start as many as there are free slots.
 
@@ -240,11 +250,12 @@ class Executor:
                 this worker read the reply.
             size: The total size of the large payloads, in bytes.
             admitted: How many of the first jobs pacing has already allowed to start.
+            fills_batch: Whether the jobs were chosen by their kind, and so say nothing about the next claim.
             starts_recorded: Whether the claim has told the database that the jobs start.
         """
         self._capacity.learn_sizes(len(jobs), size)
         self._limited = limited
-        if self._batch_kinds and jobs:
+        if self.batch_kinds and jobs and not fills_batch:
             found = [self._handlers.get(kind) for kind in {job.kind for job in jobs}]
             together = min(1 if one is None else one.batch or 1 for one in found)
             self._capacity.learn_batches(together, len(jobs), self.jobs.slots_used)

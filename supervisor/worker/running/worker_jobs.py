@@ -29,8 +29,8 @@ class WorkerJobs:
     running: dict[RunKey, Run] = field(default_factory=dict)
     calls: int = 0
     """The handler calls that use a slot, here or in extra workers."""
-    pauses: set[Literal["drain", "starved", "reserving", "emptying"]] = field(default_factory=set)
-    """Why no job starts: a drain, a lack of threads or memory, or a suspect that needs a slot or the empty worker."""
+    pauses: set[Literal["drain", "starved", "reserving", "emptying", "filling"]] = field(default_factory=set)
+    """Why no job starts: a drain, a lack of threads or memory, a suspect's need for room, or an unfilled batch."""
 
     @property
     def slots(self) -> int:

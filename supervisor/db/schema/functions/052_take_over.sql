@@ -7,6 +7,7 @@
 --          p_from: the session that has claimed the jobs. p_ids, p_claims: parallel arrays of job ids and tokens.
 -- Returns  the jobs that were moved, as `work` returns them. A job is left out if it was released or has lost its
 --          lease. It is also left out if it was cancelled, because that notification has named the old session.
+--          The claim has met the start deadline, so a job does not expire while its process starts.
 -- Locks    the rows, in the order of ids, as settle does.
 -- Index    job_pkey.
 create or replace function {schema}.take_over(p_session bigint, p_from bigint, p_ids bigint[], p_claims bigint[])
@@ -30,7 +31,7 @@ begin
          where j.id = r.id and j.claims = r.claims and j.lease = p_from and j.cancel_at is null
         returning j.id, j.claims, j.kind, j.queue, {schema}.own_priority(j.priority), j.payload::text, j.headers::text,
                   j.attempts::integer, j.max_attempts::integer, j.crashes::integer, j.priority > {suspects} / 2,
-                  case when least(j.start_by, j.finish_by) < clock_timestamp() then 0
+                  case when j.finish_by < clock_timestamp() then 0
                        else extract(epoch from j.timeout)::float8 end,
                   j.created_at, j.run_at, j.ctid;
     end loop;

@@ -13,6 +13,136 @@
 
 -- 1. Called by earlier releases.
 
+-- look_past: read_ahead replaces it.
+create or replace function {schema}.look_past(
+    p_queues text[], p_priorities smallint[], p_mark_at timestamptz[], p_mark_id bigint[], p_skipped text[],
+    p_urgent_below integer, p_foreign text[], p_lookback interval, p_most integer, p_most_rows integer
+) returns table (lane integer, mark_at text, mark_id bigint, jobs integer, more boolean)
+language plpgsql stable {pinned_joins} set enable_sort = off set enable_material = off as $fn$
+declare
+    v_floor   timestamptz := statement_timestamp() - p_lookback;
+    v_skipped text[];
+    v_at      timestamptz;
+begin
+    for i in 1 .. coalesce(cardinality(p_queues), 0) loop
+        v_skipped := case when p_priorities[i] < p_urgent_below then p_foreign else p_foreign || p_skipped end;
+        select (array_agg(x.run_at))[1], (array_agg(x.id))[1], count(*) filter (where x.wanted), count(*) > 0
+          into v_at, mark_id, jobs, more
+          from (select r.*
+                  from (select j.run_at, j.id, j.kind <> all (v_skipped) as wanted, row_number() over () as turn
+                          from (select j.run_at, j.id, j.kind from {schema}.job j
+                                 where j.queue = p_queues[i] and j.priority = p_priorities[i] and j.lease is null
+                                   and j.run_at <= statement_timestamp()
+                                   and (j.run_at, j.id + 0) >= (
+                                       least(p_mark_at[i], v_floor),
+                                       case when p_mark_at[i] < v_floor then p_mark_id[i] else 0 end)
+                                 order by j.run_at, j.id + 0 limit p_most_rows) j) r
+                 where r.wanted or r.turn = p_most_rows
+                 limit p_most) x;
+        lane := i;
+        mark_at := to_char(coalesce(v_at, v_floor) at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS.US"+00"');
+        mark_id := coalesce(mark_id, 0);
+        return next;
+        exit when jobs > 0;
+    end loop;
+end
+$fn$;
+
+-- look_ahead: read_ahead replaces it.
+create or replace function {schema}.look_ahead(
+    p_queues text[], p_priorities smallint[], p_mark_at timestamptz[], p_mark_id bigint[], p_cursor_at timestamptz[],
+    p_cursor_id bigint[], p_skipped text[], p_urgent_below integer, p_foreign text[], p_lookback interval, p_most integer,
+    p_most_rows integer, p_free integer, p_soon interval
+) returns table (lane integer, mark_at text, mark_id bigint, jobs integer, more boolean, expiring integer)
+language plpgsql stable {pinned_joins} set enable_sort = off set enable_material = off as $fn$
+declare
+    v_floor timestamptz := statement_timestamp() - p_lookback;
+    v_ahead integer := 0;  -- due jobs in the more urgent lanes of this queue
+    v_due   integer;
+begin
+    for i in 1 .. coalesce(cardinality(p_queues), 0) loop
+        select count(*), coalesce(v_ahead + max(x.turn) filter (where x.deadline < statement_timestamp() + p_soon), expiring, 0)
+          into v_due, expiring
+          from (select j.deadline, row_number() over () as turn
+                  from (select j.kind, least(j.start_by, j.finish_by) as deadline from {schema}.job j
+                         where j.queue = p_queues[i] and j.priority = p_priorities[i] and j.lease is null
+                           and j.run_at <= statement_timestamp()
+                           and (j.run_at, j.id + 0) >= (least(p_mark_at[i], v_floor),
+                                                        case when p_mark_at[i] < v_floor then p_mark_id[i] else 0 end)
+                         order by j.run_at, j.id + 0 limit p_most_rows) j
+                 where j.kind <> all (p_foreign)
+                 limit p_free - v_ahead) x;
+        if v_due > 0 and v_ahead = 0 then
+            select i, p.mark_at, p.mark_id, p.jobs, p.more into lane, mark_at, mark_id, jobs, more
+              from {schema}.look_past(p_queues[i:i], p_priorities[i:i], p_cursor_at[i:i], p_cursor_id[i:i], p_skipped,
+                                      p_urgent_below, p_foreign, p_lookback, p_most, p_most_rows) p;
+        end if;
+        v_ahead := v_ahead + v_due;
+        if v_ahead > 0 and p_queues[i + 1] is distinct from p_queues[i] then
+            return next;
+            v_ahead := 0;
+            expiring := 0;
+        end if;
+    end loop;
+end
+$fn$;
+
+-- next_kinds: read_ahead replaces it.
+create or replace function {schema}.next_kinds(
+    p_queues text[], p_priorities smallint[], p_mark_at timestamptz[], p_mark_id bigint[], p_foreign text[],
+    p_lookback interval, p_limit integer
+) returns table (kinds text[], limited boolean)
+language plpgsql stable {pinned_joins} set enable_sort = off set enable_material = off as $fn$
+declare
+    v_floor  timestamptz := statement_timestamp() - p_lookback;
+    v_count  integer;
+    v_paused boolean;
+begin
+    for i in 1 .. coalesce(cardinality(p_queues), 0) loop
+        select q.paused_at is not null, num_nonnulls(q.max_running, q.rate_limit, q.max_per_worker) > 0
+          into v_paused, limited from {schema}.queue q where q.name = p_queues[i];
+        continue when v_paused;
+        select array_agg(x.kind), count(*) into kinds, v_count
+          from (select j.kind from {schema}.job j
+                 where j.queue = p_queues[i] and j.priority = p_priorities[i] and j.lease is null
+                   and j.run_at <= statement_timestamp() and j.kind <> all (p_foreign)
+                   and (j.run_at, j.id + 0) >= (least(p_mark_at[i], v_floor),
+                                                case when p_mark_at[i] < v_floor then p_mark_id[i] else 0 end)
+                 order by j.run_at, j.id + 0 limit p_limit) x;
+        continue when v_count = 0;
+        limited := limited is true;
+        return next;
+        p_limit := p_limit - case when limited then 0 else v_count end;
+        exit when p_limit = 0;
+    end loop;
+end
+$fn$;
+
+-- waiting_kinds: read_ahead replaces it.
+create or replace function {schema}.waiting_kinds(
+    p_queues text[], p_priorities smallint[], p_mark_at timestamptz[], p_mark_id bigint[], p_kinds text[], p_rows integer
+) returns table (priority smallint, run_at timestamptz, id bigint, kind text, jobs bigint, limited boolean)
+language plpgsql stable {pinned_joins} set enable_sort = off set enable_material = off as $fn$
+declare
+    v_paused  boolean;
+    v_limited boolean;
+begin
+    for i in 1 .. coalesce(cardinality(p_queues), 0) loop
+        select q.paused_at is not null, num_nonnulls(q.max_running, q.rate_limit, q.max_per_worker) > 0
+          into v_paused, v_limited from {schema}.queue q where q.name = p_queues[i];
+        continue when v_paused;
+        return query
+        select {schema}.own_priority(p_priorities[i]), min(x.run_at), min(x.id), x.kind::text, count(*), v_limited is true
+          from (select j.kind, j.run_at, j.id from {schema}.job j
+                 where j.queue = p_queues[i] and j.priority = p_priorities[i] and j.lease is null
+                   and j.run_at <= statement_timestamp() and (j.run_at, j.id + 0) >= (p_mark_at[i], p_mark_id[i])
+                 order by j.run_at, j.id + 0 limit p_rows) x
+         where x.kind = any (p_kinds)
+         group by x.kind;
+    end loop;
+end
+$fn$;
+
 -- reap, without parameters. It calls look itself.
 create or replace function {schema}.reap() returns table (id bigint, name text)
 language sql as $fn$

@@ -11,7 +11,7 @@ A suspect is *at risk* if it was on a lost machine, and one more crash would mak
 down too, every suspect that runs here is charged. So while any is at risk, only one suspect runs per four workers.
 
 Always true: suspects leave one slot of each worker to ordinary jobs, unless it has only one, or another suspect would
-have to wait for long ones (suspect_hosts.py).
+have to wait for long ones (budgets.py).
 
 Elsewhere: what a worker does (worker/isolation/crash_suspects.py); the extra workers (extra_workers.py).
 """
@@ -52,7 +52,12 @@ class SuspectTurns:
         self._obstacle = ""
         self._reported_at = float("-inf")
         self._due = False
+        self._awaits_check = False
         self._at_risk = False
+        self._are_isolated: bool | None = False  # None until the database has answered
+        self.are_isolated: Callable[[], Awaitable[bool]] | None = None
+        """If some kinds are isolated, this asks whether all due suspects are. They need no automatic worker."""
+        self._turn_came_at = float("-inf")
         self._recheck = asyncio.Event()
         self._asked: dict[WorkerProcess, tuple[Isolate, float]] = {}
         self._repeats = LogThrottle(600.0)
@@ -72,21 +77,29 @@ class SuspectTurns:
 
         async def check() -> None:
             self._at_risk = await is_at_risk() or self._recheck.is_set()  # the answer may be out of date already
+            if self.are_isolated is not None:
+                self._are_isolated = await self.are_isolated()
 
         while True:
             await self._recheck.wait()
             self._recheck.clear()
             await periodic.run(check, "suspects")
-            if self._extras.loans.suspects or self._asked:  # the limit may have held the next one back
+            if self._extras.loans.suspects or self._asked or self._awaits_check:  # the next one may be held back
                 self._ask()
             await asyncio.sleep(_RISK_PAUSE_S)
 
     def due(self) -> None:
         """Have a worker claim a suspect when possible, because some may be due."""
         self._due = self._at_risk = True  # until the database says otherwise
+        self._are_isolated = False if self.are_isolated is None else None
         self._reported_at = time.monotonic()
         self._recheck.set()
         self._ask()
+
+    def turn_came(self) -> None:
+        """Like `due`, for suspects that claims have skipped so far, including any claim that is under way."""
+        self._turn_came_at = time.monotonic()
+        self.due()
 
     def idle(self, worker: WorkerProcess) -> None:
         """Note that *worker* has found no more jobs, so a suspect would delay none."""
@@ -95,7 +108,7 @@ class SuspectTurns:
 
     def _ask(self) -> None:
         extras, now = self._extras, time.monotonic()
-        self._obstacle = ""
+        self._obstacle, self._awaits_check = "", False
         if not self._due or any(now - since < _ANSWER_S for _, since in self._asked.values()):
             return
         if self._at_risk and extras.loans.suspects + len(self._asked) >= self._most_at_risk:
@@ -104,7 +117,10 @@ class SuspectTurns:
         running, slots = extras.count(Role.SUSPECT), self._slots.count
         if running and not extras.awaits_suspect and self._fleet.starting >= self._most_starting:
             return  # another start would delay the others, including the replacement of the crashed worker
-        shortage = None if extras.awaits_suspect else extras.shortage(is_first=not running)
+        shortage = None if self._are_isolated or extras.awaits_suspect else extras.shortage(is_first=not running)
+        if shortage is not None and self._are_isolated is None:
+            self._awaits_check = True
+            return
         if slots > 1 and shortage is not None and (running or extras.make_room()):
             self._obstacle = shortage
             return
@@ -133,9 +149,9 @@ class SuspectTurns:
         worker.tell(Isolate(here))
 
     def _answered(self, worker: WorkerProcess, answer: Isolated) -> None:
-        asked, _ = self._asked.pop(worker, (Isolate(True), 0.0))
+        asked, since = self._asked.pop(worker, (Isolate(True), 0.0))
         self._reported_at = float("-inf")  # that may have been the last one
-        if not answer.found:
+        if not answer.found and self._turn_came_at < since:
             self._due = False
-        elif not asked.here:
+        elif not (answer.found and asked.here):
             self._ask()

@@ -7,6 +7,8 @@ To *give up* is to run isolated jobs in the regular workers, and to try again on
 cannot work twice, such as one that binds a port. A hook that has worked next to all regular workers is different, and
 is presumed to suffer from an outage, unless a regular worker has started in the meantime.
 
+A failure in a lazy hook concerns only the handler that takes its value (`HookFailures`).
+
 Always true: each of the two states is logged once, until an extra worker has started again.
 """
 
@@ -89,3 +91,54 @@ class ExtraFailures:
                 remedy="make start hooks work in any number of processes; for example, do not bind a fixed port",
             )
         self._gave_up = gives_up
+
+
+class HookFailures:
+    """The handlers whose extra workers have died in a lazy hook.
+
+    After a timeout, the next worker does not call the hook, and the job that waits fails an attempt there. Any other
+    death charges no job, and pauses the starts for this handler.
+    """
+
+    def __init__(self) -> None:
+        self._timeouts: dict[str, str] = {}
+        self._pauses: dict[str, Pauses] = {}
+        self._paused_until: dict[str, float] = {}
+        self._reason = ""
+
+    @property
+    def recent(self) -> str:
+        """Like `ExtraFailures.recent`."""
+        is_recent = any(time.monotonic() < until + _GIVEN_UP_S[0] for until in self._paused_until.values())
+        return self._reason if is_recent else ""
+
+    def pauses(self, handler: str) -> bool:
+        """Whether no worker is started for *handler* at present."""
+        return handler in self._paused_until and time.monotonic() < self._paused_until[handler]
+
+    def timed_out(self, handler: str, hook: str) -> None:
+        """Note that *hook* has timed out while a job of *handler* was waiting for it."""
+        self._timeouts[handler] = hook
+
+    def take_timeout(self, handler: str) -> str:
+        """The hook whose timeout the next worker of *handler* has to report, or an empty string."""
+        return self._timeouts.pop(handler, "")
+
+    def failed(self, handler: str, reason: str) -> None:
+        """Pause the starts for *handler*."""
+        if handler not in self._pauses:
+            self._pauses[handler] = Pauses(*_PAUSE_S)
+            log.warning(
+                "extra_workers.unavailable",
+                kind=handler,
+                reason=f"an extra worker has ended in a lazy start hook: {reason}",
+                did="trying again shortly; the jobs of this kind wait meanwhile",
+                remedy="if this persists, fix the hook, or give it more time or memory",
+            )
+        if not self.pauses(handler):
+            self._paused_until[handler], self._reason = time.monotonic() + self._pauses[handler].next_s(), reason
+
+    def started(self, handler: str) -> None:
+        """Note that a worker of *handler* is ready."""
+        for failures in (self._pauses, self._paused_until, self._timeouts):
+            failures.pop(handler, None)

@@ -1,23 +1,75 @@
-"""Decides whether an extra worker may start, and where a job that must run apart goes. README.md has the design.
+"""Decides which extra worker a call gets, or what it has to wait for. README.md has the design.
 
-    an automatic extra worker starts     within SUPERVISOR_EXTRA_WORKERS, with spare connections and spare memory
-    a further one for the same purpose   only if a place stays free for another purpose
+A *pool* is a set of processes that can run the same calls. In order of preference, a call of any role gets:
 
-    a job of a quarantined kind goes     to an empty worker of its kind; else to a new one; else to the least busy one
+    an idle process of its pool, or one that is starting
+    a new process                   within the limits of its role, and if a core is free to start it
+    a place in a busy process       only if it is quarantined or a suspect
+    the room of another process     which is *evicted*
 
-Always true: these are pure functions. Connections are spare if the manual's formula allows them and nobody uses them.
+Isolated processes are limited by SUPERVISOR_ISOLATED_WORKERS, `max_processes`, and memory for the process and the run.
+The others are *automatic*, and limited by the `Headroom`.
 
-Elsewhere: acting on the decisions (extra_workers.py); isolated runs (isolated_policy.py);
-measuring what is spare (extra_room.py).
+Always true:
+
+* This is pure.
+* A handler's last warm process is evicted only for a purpose that has no process, and cannot expect another one soon.
+* If no other isolated process is left to wait for, a run gets one whatever the memory.
+
+Elsewhere: acting on the decisions (placement.py); measuring what is spare (extra_room.py).
 """
 
-from collections.abc import Sequence
+import math
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, replace
+from enum import Enum, auto
 from typing import Final, NamedTuple
+
+from supervisor.wire.worker_config import Role
 
 CONNECTIONS: Final = 2
 """What is set aside for an extra worker: its own connection, and one for its handlers' transactions."""
 LACKS_MEMORY: Final = "the container has too little free memory"
 _SLOW_START_S: Final = 1.0
+_UNWANTED_S: Final = 1.0  # no job waits for a process that has been idle for this long
+_LONG_CALL_S: Final = 10.0  # a call that has run for this long is not expected to end soon
+
+
+class Activity(Enum):
+    """What a process is doing."""
+
+    STARTING = auto()
+    IDLE = auto()
+    BUSY = auto()
+    EXITING = auto()
+
+
+class Loading(Enum):
+    """How far a starting process has got with the lazy hooks of its handler."""
+
+    NOTHING = auto()
+    EXPECTED = auto()
+    SLOW_COMPUTING = auto()
+    SLOW_WAITING = auto()
+
+
+class Decision(Enum):
+    """What to do for a call."""
+
+    RUN = auto()
+    START = auto()
+    EVICT = auto()
+    AWAIT_PROCESS = auto()  # one is starting, or will start when a core is free
+    AWAIT_EXIT = auto()
+    AWAIT_HOOK = auto()
+    AWAIT_PLACE = auto()
+    AWAIT_OWN_PLACE = auto()
+    AWAIT_MEMORY = auto()
+    AWAIT_RETRY = auto()  # the last start has failed
+
+
+_SOON: Final = frozenset({Decision.START, Decision.EVICT, Decision.AWAIT_PROCESS, Decision.AWAIT_EXIT})
+_SLOW: Final = (Loading.SLOW_COMPUTING, Loading.SLOW_WAITING)
 
 
 class Headroom(NamedTuple):
@@ -25,44 +77,309 @@ class Headroom(NamedTuple):
 
     Attributes:
         places: How many more its setting allows.
-        connections: How many more the formula allows.
+        connections: How many more the manual's formula allows.
         memory: For how many more workers its container has memory. Infinite without a limit.
+        reserved: How much of that memory isolated runs have reserved.
     """
 
     places: int
     connections: int
     memory: float
+    reserved: float = 0.0
+
+
+class RunNeed(NamedTuple):
+    """What a call of so many *jobs* needs.
+
+    Attributes:
+        is_measured: Whether a process of its pool has been measured. Until then, *process_bytes* is a lower bound.
+        loads: Whether a new process would call lazy hooks.
+        is_paused: Whether no process of its pool may be started at present.
+        joins: Says with which kinds it may share a process.
+    """
+
+    pool: str
+    run_bytes: int = 0
+    process_bytes: int = 0
+    is_measured: bool = True
+    max_processes: int | None = None
+    role: Role = Role.ISOLATED
+    priority: int = 0
+    jobs: int = 1
+    loads: bool = False
+    is_paused: bool = False
+    joins: Callable[[str], bool] = lambda _: True
+
+
+class PoolProcess(NamedTuple):
+    """An extra worker, whose last call began or ended *for_s* ago.
+
+    Attributes:
+        is_warm: Whether it keeps what it has loaded for further runs.
+        priority: That of the next job of its pool, or else of the last one.
+        kinds: The kind of each of its calls.
+        takes: How many calls it can hold at present.
+        entries: For how many more jobs it has room next to these calls.
+        is_closed: Whether it exits after these calls.
+    """
+
+    pool: str
+    use: Activity
+    for_s: float = 0.0
+    role: Role = Role.ISOLATED
+    is_warm: bool = False
+    priority: int = 0
+    loading: Loading = Loading.NOTHING
+    kinds: tuple[str, ...] = ()
+    takes: int = 1
+    entries: int = 0
+    is_closed: bool = False
+
+    def room_for(self, need: RunNeed) -> int:
+        """How many calls like *need* can join the calls that it has."""
+        fits = need.jobs <= self.entries and all(map(need.joins, self.kinds))
+        return max(0, self.takes - len(self.kinds)) if fits else 0
+
+
+class KindRoom(NamedTuple):
+    """So many *calls* of a kind may be claimed now, and room for more is *coming*. The first one without a process gets
+    the *decision*. If the kind *is_paced*, its processes exist, but pacing lets them take no more.
+    """
+
+    calls: int
+    coming: int
+    decision: Decision
+    is_paced: bool = False
 
 
 def shortage(spare: Headroom, *, is_first: bool) -> str | None:
-    """Why an automatic extra worker may not start, or None if it may. *is_first*: none has the same purpose."""
+    """Why an automatic extra worker may not start, or None if it may.
+
+    Only one that *is_first* for its purpose may take the last place. It may also use reserved memory, because its jobs
+    would otherwise use that memory in a regular worker.
+    """
     wanted = 1 if is_first else 2
     if spare.places < wanted:
         return "SUPERVISOR_EXTRA_WORKERS allows no more"
     if spare.connections < wanted * CONNECTIONS:
         return "the other workers use the supervisor's database connections"
-    if spare.memory < wanted:
+    if spare.memory - (0 if is_first else spare.reserved) < wanted:
         return LACKS_MEMORY
     return None
 
 
-def host_for(loads: Sequence[int], *, may_start: bool, processes: int, most_calls: int) -> int | None:
-    """Choose the worker for a call of a quarantined kind.
+@dataclass(slots=True)
+class Budget:
+    """The extra workers, and what is left for more. `assign` uses it up.
 
-    A kind spreads over as many workers as there are regular ones, so that it can use every core. It gets at least two,
-    so that one job that hangs need not interrupt the next.
-
-    Args:
-        loads: How many calls each of the kind's workers has.
-        most_calls: How many calls one worker can run at once.
-
-    Returns:
-        An index into *loads*, `len(loads)` for a new worker, or None if the call must wait.
+    Attributes:
+        limit: The most isolated processes.
+        free_bytes: The container's free memory, less what running jobs and starting processes may still take.
+        starts: How many more processes may be starting at once. Those in a lazy hook do not count.
+        cores: How many processes may compute in lazy hooks at once.
+        yields_memory: Whether isolated runs must leave memory to an automatic worker that is about to start.
+        promised: The indexes of the processes that `assign` has given to calls.
     """
-    least = min(loads, default=most_calls)
-    if least > 0 and may_start and len(loads) < max(2, processes):
-        return len(loads)
-    return loads.index(least) if least < most_calls else None
+
+    processes: tuple[PoolProcess, ...]
+    limit: int
+    free_bytes: float
+    starts: int
+    cores: int = 1
+    headroom: Headroom = Headroom(0, 0, 0)  # noqa: RUF009 - a tuple
+    yields_memory: bool = False
+    promised: frozenset[int] = frozenset()
+
+    def assign(self, need: RunNeed) -> tuple[Decision, int]:
+        """Decide for the next call in line. For RUN and EVICT, the number is the index of the process."""
+        pool = self._pool(need)
+        # The process that was used last goes first, so that the surplus ones become idle for long enough to exit.
+        own = next(iter(self._unpromised(pool, Activity.IDLE) or self._unpromised(pool, Activity.STARTING)), None)
+        obstacle = self._obstacle(need, pool, own)
+        if obstacle is None and own is not None:
+            self.free_bytes -= need.run_bytes
+            self.promised |= {own}
+            if self.processes[own].use is Activity.IDLE:
+                return Decision.RUN, own
+            return Decision.AWAIT_HOOK if self.processes[own].loading in _SLOW else Decision.AWAIT_PROCESS, own
+        decision = obstacle or self._turn_to_start(need, pool)
+        if decision is not Decision.START and (shared := self.shared(need)) is not None:
+            return Decision.RUN, shared
+        if obstacle is None:
+            self.starts -= decision is Decision.START
+            self._add(need)
+        elif need.role is Role.ISOLATED and obstacle is not Decision.AWAIT_RETRY:
+            return self._replace(need, pool, own, obstacle)
+        return decision, 0
+
+    def started_ahead(self, needs: Iterable[RunNeed]) -> None:
+        """Count new processes that no call has been promised yet."""
+        promised = self.promised
+        for need in needs:
+            self.starts -= 1
+            self._add(need._replace(run_bytes=0))
+        self.promised = promised
+
+    def shared(self, need: RunNeed) -> int | None:
+        """The busy process that a call may join: the one with the fewest calls, and then the least work to lose."""
+        able = [index for index in self._pool(need) if self.processes[index].room_for(need)]
+        return min(
+            able, key=lambda index: (len(self.processes[index].kinds), self.processes[index].for_s), default=None
+        )
+
+    def offer(self, need: RunNeed, slots: int) -> KindRoom:
+        """The room for calls like *need*, in a supervisor with so many *slots*.
+
+        One call may be claimed to wait for a new process. The others stay in the queue meanwhile, so that rates space
+        their starts, and they can still be replaced.
+        """
+        trial, pool = replace(self), [self.processes[index] for index in self._pool(need)]
+        is_starting = any(process.use is Activity.STARTING for process in pool)
+        if need.role is Role.QUARANTINE:
+            calls, decision = sum(process.room_for(need) for process in pool), trial.assign(need)[0]
+            is_paced = any(process.entries > 0 and process.use is not Activity.STARTING for process in pool)
+            coming = slots if is_paced or is_starting or decision in _SOON else 0
+        else:
+            calls, is_paced = 0, False
+            while (decision := trial.assign(need)[0]) is Decision.RUN:
+                calls += 1
+            coming = 1 + trial._further_runs(need) if decision in _SOON else 0
+        if not is_paced and any(process.loading in _SLOW for process in pool):
+            coming = 0
+        if not calls and not is_starting and decision in _SOON and decision is not Decision.AWAIT_EXIT:
+            return KindRoom(1, max(0, coming - 1), decision, is_paced)
+        return KindRoom(calls, coming, decision, is_paced)
+
+    def giving_way(self, role: Role) -> int | None:
+        """The process with *role* to evict for an automatic purpose that has none. None if one is leaving anyway."""
+        indexes = self._with_role(role)
+        if any(self.processes[index].is_closed and self.processes[index].for_s < _LONG_CALL_S for index in indexes):
+            return None
+
+        def cost(index: int) -> tuple[bool, bool, bool, int]:
+            process = self.processes[index]
+            is_busy = process.use is not Activity.IDLE
+            return is_busy and process.for_s >= _LONG_CALL_S, self._is_last_warm(process), is_busy, -self._size(process)
+
+        still_open = [index for index in indexes if not self.processes[index].is_closed]
+        chosen = min(still_open, key=cost, default=None)  # the oldest among equals
+        return None if chosen is None or (len(still_open) < len(indexes) and cost(chosen)[0]) else chosen
+
+    def _obstacle(self, need: RunNeed, pool: list[int], own: int | None) -> Decision | None:
+        """What keeps a call from using its *own* process, or a new one."""
+        if own is None and need.is_paused:
+            return Decision.AWAIT_RETRY
+        if own is None and need.max_processes is not None and len(pool) >= need.max_processes:
+            return Decision.AWAIT_OWN_PLACE
+        if need.role is not Role.ISOLATED:
+            lacking = shortage(self.headroom, is_first=not pool) if own is None else None
+            return (
+                None if lacking is None else Decision.AWAIT_MEMORY if lacking == LACKS_MEMORY else Decision.AWAIT_PLACE
+            )
+        others = len(self._with_role(Role.ISOLATED)) - (own is not None)
+        if own is None and others >= self.limit:
+            return Decision.AWAIT_PLACE
+        cost = need.run_bytes + (need.process_bytes if own is None else 0)
+        return Decision.AWAIT_MEMORY if cost > self.free_bytes and (others or self.yields_memory) else None
+
+    def _turn_to_start(self, need: RunNeed, pool: list[int]) -> Decision:
+        """START, unless too many processes are starting. The start of suspects is limited before they are claimed."""
+        if need.role is Role.SUSPECT:
+            return Decision.START
+        loading = [
+            process.loading
+            for index, process in enumerate(self.processes if need.loads else ())
+            if process.loading is not Loading.NOTHING and (process.loading is not Loading.SLOW_WAITING or index in pool)
+        ]
+        one_at_a_time = need.role is Role.QUARANTINE or not need.is_measured
+        follows = one_at_a_time and any(self.processes[index].use is Activity.STARTING for index in pool)
+        if follows or len(loading) >= self.cores:
+            return Decision.AWAIT_HOOK if any(state in _SLOW for state in loading) else Decision.AWAIT_PROCESS
+        return Decision.START if self.starts > 0 else Decision.AWAIT_PROCESS
+
+    def _replace(self, need: RunNeed, pool: list[int], own: int | None, obstacle: Decision) -> tuple[Decision, int]:
+        """Give an isolated run the room of a process that is exiting, or can be evicted."""
+        at_own_limit = obstacle is Decision.AWAIT_OWN_PLACE
+        others = pool if at_own_limit else [index for index in self._with_role(Role.ISOLATED) if index != own]
+        exiting = self._unpromised(others, Activity.EXITING)
+        victim = exiting[0] if exiting else None if at_own_limit else self._victim(need, pool, others)
+        if victim is None:
+            return obstacle, 0
+        if own is None:
+            self._add(need)
+        else:
+            self.free_bytes -= need.run_bytes
+        self.promised |= {victim} if own is None else {victim, own}
+        leaving = self.processes[victim]._replace(use=Activity.EXITING, is_closed=True)
+        self.processes = (*self.processes[:victim], leaving, *self.processes[victim + 1 :])
+        return Decision.AWAIT_EXIT if exiting else Decision.EVICT, victim
+
+    def _victim(self, need: RunNeed, pool: list[int], others: list[int]) -> int | None:
+        is_served = any(self.processes[index].use is Activity.BUSY or index in self.promised for index in pool)
+        idle = self._unpromised(others, Activity.IDLE)[::-1]
+        for index in idle:
+            process = self.processes[index]
+            # Two busy pools of one priority even out, and do not keep replacing each other's processes.
+            outranks = (need.priority, len(pool) + 1) < (process.priority, self._size(process))
+            if (not is_served or outranks or process.for_s >= _UNWANTED_S) and not self._is_last_warm(process):
+                return index
+        if is_served or not idle:
+            return None
+        rest = [self.processes[index] for index in others if index not in idle]
+        expects_one = any(process.for_s < _LONG_CALL_S and not self._is_last_warm(process) for process in rest)
+        return None if expects_one else idle[0]
+
+    def _further_runs(self, need: RunNeed) -> int:
+        """For how many more runs processes can be found at most, without waiting for the end of a run."""
+        pool = self._pool(need)
+        taken = {
+            index
+            for index in self._with_role(Role.ISOLATED)
+            if self.processes[index].use is Activity.BUSY
+            or (index in self.promised and self.processes[index].use is not Activity.EXITING)
+        }
+        runs = min(self.limit - len(taken), (need.max_processes or self.limit) - len(taken.intersection(pool)))
+        if self.free_bytes < math.inf:
+            runs = min(runs, int(self.free_bytes // max(1, need.run_bytes + need.process_bytes)))
+        return max(0, runs)
+
+    def _add(self, need: RunNeed) -> None:
+        self.free_bytes -= need.run_bytes + need.process_bytes
+        self.promised |= {len(self.processes)}
+        loading = Loading.EXPECTED if need.loads else Loading.NOTHING
+        self.processes += (PoolProcess(need.pool, Activity.STARTING, role=need.role, loading=loading),)
+
+    def _pool(self, need: RunNeed) -> list[int]:
+        """The processes of its pool. A quarantined kind does not wait for those that are closed."""
+        return [
+            index
+            for index, process in enumerate(self.processes)
+            if process.pool == need.pool and process.role is need.role
+            if not (process.is_closed and need.role is Role.QUARANTINE)
+        ]
+
+    def _with_role(self, role: Role) -> list[int]:
+        return [index for index, process in enumerate(self.processes) if process.role is role]
+
+    def _size(self, process: PoolProcess) -> int:
+        """How many processes of the same pool have started and stay."""
+        return sum(
+            (other.role, other.pool) == (process.role, process.pool)
+            for other in self.processes
+            if not other.is_closed and (other is process or other.use is not Activity.STARTING)
+        )
+
+    def _is_last_warm(self, process: PoolProcess) -> bool:
+        return process.is_warm and not process.is_closed and self._size(process) == 1
+
+    def _unpromised(self, among: Iterable[int], use: Activity) -> list[int]:
+        found = [index for index in among if self.processes[index].use is use and index not in self.promised]
+        return sorted(found, key=lambda index: self.processes[index].for_s)
+
+
+def most_quarantine_workers(regular: int) -> int:
+    """For one kind: enough to use every core, and at least two, so that a hung job need not interrupt the next."""
+    return max(2, regular)
 
 
 def takes_next_suspect(*, start_s: float, ran_s: float) -> bool:

@@ -5,7 +5,7 @@
 A worker is closed when it has been idle for a while, has reached a recycling limit, or has to make room. One for
 `isolated=True` is closed after its call, and so is one for suspects, unless a new one would take long to start.
 
-Elsewhere: which worker gets a call (extra_workers.py).
+Elsewhere: which worker gets a call (placement.py).
 """
 
 import asyncio
@@ -13,20 +13,24 @@ import time
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from supervisor.parent.workers.isolation.extra_policy import takes_next_suspect
+from supervisor.parent.workers.isolation.extra_failures import HookFailures
+from supervisor.parent.workers.isolation.extra_policy import Loading, takes_next_suspect
 from supervisor.parent.workers.processes.fleet import Fleet
 from supervisor.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.parent.workers.processes.worker_states import ProcessState
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.log import get_logger
+from supervisor.runtime.platform.processes import is_computing
 from supervisor.settings import Settings
-from supervisor.wire.hand_over_messages import CallKey, HandOver, TakeOver
+from supervisor.wire.hand_over_messages import CallKey, HandOver, ProcessNeeds, TakeOver
+from supervisor.wire.scoreboard_layout import kind_on_board
 from supervisor.wire.worker_config import Role
 
 SMALL_BOARD: Final = 50
 """The entries of a worker that runs calls alone. The parent reads every scoreboard ten times a second."""
 _IDLE_S: Final = {Role.SUSPECT: 2.0, Role.QUARANTINE: 30.0, Role.ISOLATED: 30.0}
 _REUSED_IDLE_S: Final = 600.0
+_SLOW_HOOK_S: Final = 1.0
 
 log = get_logger("fleet")
 
@@ -41,17 +45,20 @@ class Request(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class Extra:
-    """An extra worker, from the decision to start it until its exit. Its *kind* is empty if any kind will do."""
+    """An extra worker, from the decision to start it until its exit. It calls the lazy hooks of *handler*."""
 
     role: Role
-    kind: str
+    pool: str
+    handler: str
     reuses: bool = False
+    loading: Loading = Loading.NOTHING
     worker: WorkerProcess | None = None
     unanswered: dict[CallKey, Request] = field(default_factory=dict)
     calls: dict[CallKey, HandOver] = field(default_factory=dict)
     takes: int = 1  # how many calls a quarantine worker can hold at present
     jobs: int = 0  # how many it has been given
     last_kind: str = ""
+    priority: int = 0  # of its last call
     used_at: float = field(default_factory=time.monotonic)
     start_s: float = 0.0
     closed: bool = False
@@ -72,13 +79,23 @@ class Extra:
         return not self.closed and not self.is_leaving
 
 
+def pool_of(role: Role, needs: ProcessNeeds) -> str:
+    """The kind whose processes a call needs. It is empty if any process with that *role* will do."""
+    if role is not Role.ISOLATED:
+        return needs.kind if role is Role.QUARANTINE else ""
+    is_special = needs.reuses or needs.has_lazy_hooks or needs.max_processes or needs.batch > SMALL_BOARD
+    return needs.handler if is_special else ""
+
+
 class ExtraProcesses:
     """Starts and ends the extra workers of one parent."""
 
     def __init__(self, settings: Settings, fleet: Fleet) -> None:
         self._settings = settings
         self._fleet = fleet
-        self._all: list[Extra] = []
+        self.all: list[Extra] = []
+        """The workers that exist or are being started, the oldest first."""
+        self.hook_failures = HookFailures()
         self.on_ready: Callbacks[[Extra, WorkerProcess]] = Callbacks()
         self.on_gone: Callbacks[[Extra]] = Callbacks()
         fleet.on_extra_ready.add(self._ready)
@@ -86,24 +103,31 @@ class ExtraProcesses:
 
     def of(self, role: Role) -> list[Extra]:
         """The workers with *role* that exist or are being started, the oldest first."""
-        return [extra for extra in self._all if extra.role is role]
+        return [extra for extra in self.all if extra.role is role]
 
     def find(self, worker: WorkerProcess) -> Extra | None:
         """The entry of *worker*, or None if it is a regular or retired worker."""
-        return next((extra for extra in self._all if extra.worker is worker), None)
+        return next((extra for extra in self.all if extra.worker is worker), None)
 
-    def start(self, role: Role, kind: str, *, batch: int = 1, reuses: bool = False, takes_any: bool = False) -> Extra:
-        """Start a worker for calls of up to *batch* jobs of *kind*. If it *takes_any*, another kind may get it."""
-        self._all.append(extra := Extra(role, "" if takes_any else kind, reuses))
+    def hosts_of(self, kind: str) -> list[Extra]:
+        """The open quarantine workers of *kind*, which may be cut as on a scoreboard."""
+        hosts = self.of(Role.QUARANTINE)
+        return [extra for extra in hosts if extra.is_open and kind in (extra.pool, kind_on_board(extra.pool))]
+
+    def start(self, role: Role, needs: ProcessNeeds) -> Extra:
+        """Start a worker for calls with these *needs*."""
+        loading = Loading.EXPECTED if needs.has_lazy_hooks else Loading.NOTHING
+        extra = Extra(role, pool_of(role, needs), needs.handler, needs.reuses and role is Role.ISOLATED, loading)
+        self.all.append(extra)
 
         def started(worker: WorkerProcess | None) -> None:
             extra.worker = worker
             if worker is None:
                 self._remove(extra)
 
-        self._fleet.start_extra(
-            role, kind, max(batch, SMALL_BOARD) if role.runs_alone else self._fleet.entries, started
-        )
+        entries = max(needs.batch, SMALL_BOARD) if role.runs_alone else self._fleet.entries
+        kind = needs.handler if role is Role.ISOLATED else needs.kind
+        self._fleet.start_extra(role, kind, entries, started, self.hook_failures.take_timeout(needs.handler))
         return extra
 
     def give(self, extra: Extra, request: Request) -> None:
@@ -111,7 +135,7 @@ class ExtraProcesses:
         asked = request.asked
         extra.calls[asked.call.key], extra.unanswered[asked.call.key] = asked, request
         extra.jobs += len(asked.call.runs)
-        extra.used_at, extra.last_kind = time.monotonic(), asked.needs.handler
+        extra.used_at, extra.last_kind, extra.priority = time.monotonic(), asked.needs.handler, asked.priority
         if extra.worker is not None and not extra.is_starting:
             if extra.role is Role.ISOLATED:
                 extra.worker.memory.begin_run(asked.needs.max_memory_mb)
@@ -140,13 +164,20 @@ class ExtraProcesses:
 
     def close_idle(self) -> None:
         """Close the workers that have had no call for long, and reused ones that have grown too old meanwhile."""
-        for extra in self._all:
+        for extra in self.all:
             if extra.worker is not None and extra.is_open and not extra.calls and not extra.is_starting:
                 idle_s = time.monotonic() - extra.used_at
                 if idle_s > (_REUSED_IDLE_S if extra.reuses else _IDLE_S[extra.role]) or (
                     extra.reuses and extra.jobs and self._is_worn_out(extra, extra.worker)
                 ):
                     self.close(extra)
+
+    def watch_hooks(self) -> None:
+        """Note which starting workers have been in a lazy hook for long, and whether they compute there."""
+        for extra in self.all:
+            worker = extra.worker
+            if worker is not None and worker.in_lazy_hook and time.monotonic() - worker.hook_began > _SLOW_HOOK_S:
+                extra.loading = Loading.SLOW_COMPUTING if is_computing(worker.pid) else Loading.SLOW_WAITING
 
     def _is_worn_out(self, extra: Extra, worker: WorkerProcess) -> bool:
         settings = self._settings
@@ -167,6 +198,7 @@ class ExtraProcesses:
         if (extra := self.find(worker)) is not None:
             extra.used_at = time.monotonic()
             extra.start_s = extra.used_at - worker.born
+            self.hook_failures.started(extra.handler)
             for request in extra.unanswered.values():
                 worker.tell(TakeOver(request.asked.call, request.asked.session))
             if extra.closed:
@@ -179,5 +211,5 @@ class ExtraProcesses:
             asyncio.get_running_loop().call_soon(self._remove, extra)
 
     def _remove(self, extra: Extra) -> None:
-        self._all.remove(extra)
+        self.all.remove(extra)
         self.on_gone(extra)

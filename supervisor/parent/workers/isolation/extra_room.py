@@ -1,6 +1,6 @@
 """Measures what a supervisor can spare for extra workers.
 
-Elsewhere: the rules that use these figures (extra_policy.py, isolated_policy.py).
+Elsewhere: the rules that use these figures (extra_policy.py).
 """
 
 import math
@@ -35,7 +35,7 @@ class ExtraRoom:
         self._fleet = fleet
         self._parent_connections = parent_connections
         self.failures = ExtraFailures()
-        self._cores = usable_cpus()
+        self.cores = usable_cpus()
         self._free_bytes = math.inf
         self._measured_at = 0.0
         fleet.on_ready.add(lambda *_: self.failures.regular_started())
@@ -53,20 +53,17 @@ class ExtraRoom:
         """Why no automatic extra worker may start now, or None if one may."""
         if self.failures.paused:
             return "the last one could not start"
-        return shortage(self.spare(is_first=is_first), is_first=is_first)
+        return shortage(self.spare(), is_first=is_first)
 
     def starts_left(self) -> int:
         """How many more extra workers may begin to start now. Regular workers that are starting leave them one core."""
         starting = self._fleet.starting_roles()
         regular = starting.count(Role.REGULAR)
-        return 0 if self.failures.paused else max(1, self._cores - regular) - (len(starting) - regular)
+        loading = sum(worker.in_lazy_hook and worker.role is not Role.REGULAR for worker in self._fleet.living())
+        return max(1, self.cores - regular) - (len(starting) - regular - loading)
 
-    def spare(self, *, is_first: bool = True) -> Headroom:
-        """What is left for automatic extra workers.
-
-        The first one for a purpose may use memory that isolated runs have reserved. Otherwise its jobs would use that
-        memory in a regular worker.
-        """
+    def spare(self) -> Headroom:
+        """What is left for automatic extra workers."""
         settings, fleet = self._settings, self._fleet
         automatic = [role for role in fleet.extra_roles() if role is not Role.ISOLATED]
         pool = settings.concurrency if settings.pool_size == "auto" else settings.pool_size
@@ -78,9 +75,17 @@ class ExtraRoom:
             if worker.role is not Role.ISOLATED:
                 used += max(0, opened - (1 if worker.role is Role.REGULAR else CONNECTIONS))
         allowed = _PARENT_CONNECTIONS + settings.processes * each
-        if (memory := self.free_bytes()) < math.inf:
-            memory = (memory - (0 if is_first else self.reserved_bytes())) / self.worker_bytes()
-        return Headroom(self.limit - len(automatic), allowed - used, memory)
+        spare = Headroom(self.limit - len(automatic), allowed - used, self.free_bytes())
+        if spare.memory == math.inf:
+            return spare
+        size = self.worker_bytes()
+        return spare._replace(memory=spare.memory / size, reserved=self.reserved_bytes() / size)
+
+    def isolated_would_free_enough(self) -> bool:
+        """Whether an automatic worker would have memory if there were no isolated processes."""
+        isolated = [worker for worker in self._fleet.living() if worker.role is Role.ISOLATED]
+        freed = sum(self.worker_bytes([worker]) + max(0.0, worker.grown_mb) * _MIB for worker in isolated)
+        return bool(isolated) and self.free_bytes() + freed >= self.worker_bytes()
 
     @property
     def has_memory_limit(self) -> bool:

@@ -7,7 +7,7 @@ Workers claim only what they were offered. So a call is sent back only if a star
 
 Always true: every HandOver is answered once, and its loan ends once, also if a process dies.
 
-Elsewhere: choosing the worker (isolated_runs.py, quarantine_hosts.py, suspect_hosts.py); its life
+Elsewhere: choosing the worker (placement.py); its life
 (extra_processes.py); lent slots (loans.py); retired workers (recycling.py).
 """
 
@@ -18,15 +18,14 @@ from typing import Final
 
 from supervisor.metrics import metrics
 from supervisor.model.bottleneck import Bottleneck
-from supervisor.parent.workers.isolation.extra_policy import LACKS_MEMORY
+from supervisor.parent.workers.isolation.budgets import Budgets
+from supervisor.parent.workers.isolation.extra_policy import LACKS_MEMORY, Decision
 from supervisor.parent.workers.isolation.extra_processes import Extra, ExtraProcesses, Request
 from supervisor.parent.workers.isolation.extra_room import ExtraRoom
-from supervisor.parent.workers.isolation.isolated_runs import IsolatedRuns
 from supervisor.parent.workers.isolation.loans import Loans
 from supervisor.parent.workers.isolation.offers import Offers
+from supervisor.parent.workers.isolation.placement import CallPlacement
 from supervisor.parent.workers.isolation.quarantine import Quarantine
-from supervisor.parent.workers.isolation.quarantine_hosts import QuarantineHosts
-from supervisor.parent.workers.isolation.suspect_hosts import SuspectHosts
 from supervisor.parent.workers.isolation.waiting_line import WaitingLine
 from supervisor.parent.workers.processes.concurrency import WorkerSlots
 from supervisor.parent.workers.processes.fleet import Fleet
@@ -39,6 +38,7 @@ from supervisor.wire.hand_over_messages import (
     HandedOver,
     HandOver,
     HandOverMessage,
+    Offer,
     Retiring,
     Takes,
     TookOver,
@@ -68,13 +68,13 @@ class ExtraWorkers:
         self.shortage = room.shortage
         self.on_room: Callbacks[[]] = Callbacks()
         """Called when there may be room for another suspect."""
-        self._isolated = IsolatedRuns(processes, room, settings.isolated_workers)
-        self._hosts = QuarantineHosts(processes, room, regular=settings.processes, entries=fleet.entries)
-        self._suspects = SuspectHosts(processes, room, settings.max_jobs)
+        self.on_suspects_turn: Callbacks[[]] = Callbacks()
+        """Called when the suspects of a kind may be claimed again."""
+        self.placement = CallPlacement(processes, room, Budgets(settings, processes, room, fleet.entries))
         self._offers = Offers(fleet, self.loans, self._update)
         self._waiting: list[Request] = []
         self._kept_apart: tuple[str, ...] = ()
-        self._offered: dict[str, int] = {}
+        self._suspects_wait: tuple[str, ...] = ()
         self._is_stale = False
         self._repeats = LogThrottle(600.0)
         self.quarantine.on_change.add(self._update)
@@ -83,6 +83,7 @@ class ExtraWorkers:
         processes.on_gone.add(self._gone)
         fleet.on_hand_over.add(self._received)
         fleet.on_ready.add(self._regular_ready)
+        fleet.on_lazy_hook_failed.add(self._lazy_hook_failed)
         fleet.on_culprit.add(self._blame)
         fleet.on_unproven.add(self._narrow_down)
 
@@ -93,36 +94,29 @@ class ExtraWorkers:
     @property
     def awaits_suspect(self) -> bool:
         """Whether the next suspect needs no new worker."""
-        return self._suspects.has_host
+        return self.suspects_are_long or any(
+            extra.is_open and not extra.calls for extra in self.processes.of(Role.SUSPECT)
+        )
 
     @property
     def suspects_are_long(self) -> bool:
         """Whether the next suspect should not wait for those that run."""
-        return self._suspects.all_are_long
+        return self.count(Role.SUSPECT) > 0 and self.placement.suspects_may_share()
 
     def waits(self) -> dict[str, Bottleneck]:
         """The kinds whose jobs are left in the queue for lack of an extra worker, each with the cause."""
-        found = {}
-        for kind in (one.kind for one in self._line.kinds if self._offered.get(one.kind) == 0):
-            if self._room.failures.paused:
-                found[kind] = Bottleneck.FAILED_STARTS
-            elif kind in self._isolated.shortages:
-                found[kind] = self._isolated.shortages[kind]
-            else:
-                lacks_memory = self.shortage(is_first=not self._hosts.of(kind)) == LACKS_MEMORY
-                found[kind] = Bottleneck.MEMORY if lacks_memory else Bottleneck.QUARANTINE
-        return found
+        without_room = {kind for kind, room in self.placement.offers.items() if not room.calls}
+        return {kind: self.placement.bottleneck(kind) for kind, *_ in self._line.kinds if kind in without_room}
 
     def make_room(self) -> bool:
-        """Close a worker, so that another purpose gets its turn. Return False if there is none to wait for."""
-        if self._room.failures.paused:
-            return False
-        return (self.shortage(is_first=True) == LACKS_MEMORY and self._isolated.give_way()) or self._hosts.give_way()
+        """Evict a worker, so that a suspect gets its turn. Return False if there is none to wait for."""
+        return self.placement.make_room("a job that must run alone after a crash")
 
     def look(self) -> None:
         """Do what depends on time, or on memory and connections. Call it twice a second."""
         self.quarantine.release_due(time.monotonic(), observed=bool(self._kept_apart))
         self.processes.close_idle()
+        self.processes.watch_hooks()
         self._update()
         if self.count(Role.SUSPECT):
             self.on_room()
@@ -143,58 +137,55 @@ class ExtraWorkers:
         self._is_stale = False
         self._kept_apart = self._quarantined_with_turns()
         left = dict.fromkeys(self._waiting, False) if self._fleet.stopping else self._place()
-        isolates = not self._room.failures.has_given_up
-        unplaced = {request.asked.needs.kind for request in left}
-        self._offered = {kind: 0 if kind in unplaced else self._hosts.offer(kind) for kind in self._kept_apart}
-        self._offered |= self._isolated.offers if isolates else {}
-        self._line.watch(self._offered if 0 in self._offered.values() and not self._fleet.stopping else ())
-        self._offers.tell(self._offered, self._kept_apart, isolates=isolates)
-        self._waiting = []
-        for request, is_expected in left.items():
-            if is_expected or time.monotonic() - request.since < _WAIT_S:
-                self._waiting.append(request)
-            else:
-                self._send_back(request)
+        now = time.monotonic()
+        self._waiting = [
+            request for request, is_expected in left.items() if is_expected or now - request.since < _WAIT_S
+        ]
+        rooms, suspects_waited = self.placement.offers, self._suspects_wait
+        self._suspects_wait = self._kinds_whose_suspects_wait()
+        offer = Offer(
+            self._kept_apart,
+            {kind: room.calls for kind, room in rooms.items()},
+            isolates=not self._room.failures.has_given_up,
+            coming={kind: room.coming for kind, room in rooms.items() if room.coming},
+            paced=tuple(kind for kind, room in rooms.items() if room.is_paced),
+            suspects_wait=self._suspects_wait,
+        )
+        self._line.watch(offer.room if 0 in offer.room.values() and not self._fleet.stopping else ())
+        self._offers.tell(offer)
+        for request in left.keys() - self._waiting:
+            self._send_back(request)
+        self.loans.announce()  # after the offers, so that a worker knows of the process that is free with its slot
+        if not set(suspects_waited).issubset(self._suspects_wait):
+            self.on_suspects_turn()
 
     def _place(self) -> dict[Request, bool]:
-        """Return the requests that cannot be placed yet, each with whether a worker is on its way."""
-        left = {}
-        for request in self._waiting:
-            role, kind = request.asked.role, request.asked.needs.kind
-            if role is Role.SUSPECT and not self._place_suspect(request):
-                left[request] = False
-            elif role is Role.QUARANTINE and not self._hosts.place(request):
-                left[request] = any(extra.is_starting for extra in self._hosts.of(kind))
-        wanted = {one.kind for one in self._line.kinds} | {one.asked.needs.kind for one in left}
-        homeless = {kind for kind in self._kept_apart if kind not in self._isolated.kinds and not self._hosts.of(kind)}
-        if homeless & wanted and self.shortage(is_first=True):
-            self.make_room()
-        if not self._isolated.kinds:
-            return left
+        slots = self._regular * self._slots.count
         busy = sum(worker.load + self.loans.lent_by(worker.number) for worker in self._fleet.ready())
-        return left | self._isolated.place(
-            [request for request in self._waiting if request.asked.role is Role.ISOLATED],
-            self._line.kinds,
-            free_slots=self._regular * self._slots.count - busy,
-            kept_bytes=self._room.worker_bytes() if homeless else 0,
+        return self.placement.place(
+            self._waiting, self._line.kinds, self._kept_apart, slots=slots, free_slots=slots - busy
         )
 
-    def _place_suspect(self, request: Request) -> bool:
-        """A suspect of a quarantined kind may well kill its worker, so it never shares one with a healthy kind."""
-        kind, quarantined = request.asked.needs.kind, self._kept_apart
-        if kind not in quarantined:
-            return self._suspects.place(request, joins=lambda other: other not in quarantined)
-        return (
-            self._suspects.place(request, joins=lambda other: other == kind)
-            or self._hosts.place(request)
-            or self._suspects.place(request, joins=lambda other: other in quarantined)
+    def _kinds_whose_suspects_wait(self) -> tuple[str, ...]:
+        """One suspect of an isolated kind may wait for a process. It takes turns with more urgent jobs of its kind."""
+        next_priorities = {waiting.kind: waiting.priority for waiting in self._line.kinds}
+        served = {request.asked.needs.kind for request in self._waiting if request.asked.suspect}
+        for extra in self.processes.of(Role.ISOLATED):
+            for asked in extra.calls.values():
+                if asked.suspect and next_priorities.get(asked.needs.kind, asked.priority) < asked.priority:
+                    served.add(asked.needs.kind)
+        return tuple(
+            kind
+            for kind, room in self.placement.offers.items()
+            if kind in self.placement.isolated and not room.calls
+            if kind in served or room.decision is Decision.AWAIT_RETRY
         )
 
     def _quarantined_with_turns(self) -> tuple[str, ...]:
         """The quarantined kinds, except those that cannot expect an extra worker."""
         quarantined, failures = tuple(self.quarantine.causes), self._room.failures
         if failures.has_given_up:
-            return tuple(kind for kind in quarantined if self._hosts.of(kind))
+            return tuple(kind for kind in quarantined if self.processes.hosts_of(kind))
         if not quarantined or failures.may_pass or self.count(Role.QUARANTINE) or self.count(Role.SUSPECT):
             return quarantined
         reason = self.shortage(is_first=True)
@@ -210,7 +201,7 @@ class ExtraWorkers:
         return ()
 
     def _memory_will_be_freed(self) -> bool:
-        return bool(self.count(Role.ISOLATED) or self._fleet.starting)
+        return self._fleet.starting > 0 or self._room.isolated_would_free_enough()
 
     def _send_back(self, request: Request) -> None:
         request.origin.tell(HandedOver(request.asked.call.key, ()))
@@ -220,7 +211,7 @@ class ExtraWorkers:
 
     def _regular_ready(self, worker: WorkerProcess, message: Ready) -> None:
         self.quarantine.declare(message.kinds)
-        self._isolated.kinds.update((needs.kind, needs) for needs in message.isolated)
+        self.placement.isolated.update((needs.kind, needs) for needs in message.isolated)
         self._update()  # at once, because the offer must arrive before the lanes
 
     def _received(self, worker: WorkerProcess, message: HandOverMessage) -> None:
@@ -228,7 +219,7 @@ class ExtraWorkers:
         match message:
             case HandOver(needs=needs):
                 if message.role is Role.ISOLATED:
-                    self._isolated.kinds[needs.kind] = needs  # the worker may have found the handler only now
+                    self.placement.isolated[needs.kind] = needs  # the worker may have found the handler only now
                 self.loans.begin(worker.number, message.call, suspect=message.suspect)
                 self._offers.used(worker, needs.kind)
                 self._line.claimed(needs.kind, len(message.call.runs))
@@ -261,7 +252,17 @@ class ExtraWorkers:
             self._send_back(request)
         for key in extra.calls:
             self.loans.end(key)
+        self.loans.announce()
         self.on_room()
+
+    def _lazy_hook_failed(self, worker: WorkerProcess, reason: str, has_timed_out: bool) -> None:
+        if (extra := self.processes.find(worker)) is None or worker.start_hook is None:
+            return
+        is_awaited = extra.calls or any(request.asked.needs.handler == extra.handler for request in self._waiting)
+        if has_timed_out and is_awaited:
+            self.processes.hook_failures.timed_out(extra.handler, worker.start_hook.hook or "")
+        else:
+            self.processes.hook_failures.failed(extra.handler, reason)
 
     def _blame(self, worker: WorkerProcess, kind: str, cause: str) -> None:
         if worker.role is not Role.ISOLATED and self._room.limit:

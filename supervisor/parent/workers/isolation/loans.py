@@ -27,6 +27,7 @@ class Loans:
     def __init__(self, fleet: Fleet) -> None:
         self._fleet = fleet
         self._loans: dict[CallKey, _Loan] = {}
+        self._ended: list[_Loan] = []
         fleet.on_ready.add(lambda worker, _: self._introduce(worker))
         fleet.on_gone.add(self._gone)
 
@@ -40,9 +41,16 @@ class Loans:
             self._loans[call.key] = _Loan(worker.number, call, retiring=worker)
 
     def end(self, key: CallKey) -> None:
-        """Give the slot of a call back, unless that was done before."""
-        if (loan := self._loans.pop(key, None)) is not None and (worker := self._fleet.regular(loan.number)):
-            worker.tell(CallEnded(key))
+        """Give the slot of a call back, unless that was done before. Its worker learns that from `announce`."""
+        if (loan := self._loans.pop(key, None)) is not None:
+            self._ended.append(loan)
+
+    def announce(self) -> None:
+        """Tell the workers which of their slots have become free."""
+        ended, self._ended = self._ended, []
+        for loan in ended:
+            if (worker := self._fleet.regular(loan.number)) is not None:
+                worker.tell(CallEnded(loan.call.key))
 
     @property
     def suspects(self) -> int:
@@ -65,3 +73,4 @@ class Loans:
     def _gone(self, worker: WorkerProcess) -> None:
         for key in [key for key, loan in self._loans.items() if loan.retiring is worker]:
             self.end(key)
+        self.announce()

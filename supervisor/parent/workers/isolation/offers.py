@@ -3,13 +3,13 @@
 The workers with the most free slots get the room. But any worker may be woken for a new job. So once the room of a kind
 has gone unused for a moment, each worker may claim one of its jobs.
 
-Elsewhere: how much room there is (extra_workers.py); keeping a claim within it (worker/isolation/hand_overs.py).
+Elsewhere: how much room there is (extra_workers.py); keeping a claim within it (worker/isolation/offered_room.py).
 """
 
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
@@ -41,12 +41,14 @@ class Offers:
         if (told := self._told.get(worker)) is not None and told.room.get(kind):
             self._told[worker] = replace(told, room={**told.room, kind: told.room[kind] - 1})
 
-    def tell(self, room: Mapping[str, int], quarantined: tuple[str, ...], *, isolates: bool) -> None:
-        """Send each worker its share of *room*, if that has changed."""
-        now = time.monotonic()
+    def tell(self, whole: Offer) -> None:
+        """Send each worker its share of the *whole* room, if that has changed."""
+        now, room = time.monotonic(), whole.room
         self._open_since = {kind: self._open_since.get(kind, now) for kind, calls in room.items() if calls}
         workers = [worker for worker in self._fleet.ready() if not worker.retiring]
-        workers.sort(key=lambda one: one.load + self._loans.lent_by(one.number))
+        loads = {worker: worker.load + self._loans.lent_by(worker.number) for worker in workers}
+        workers.sort(key=loads.__getitem__)
+        coming = {kind: level(calls, [loads[worker] for worker in workers]) for kind, calls in whole.coming.items()}
         shares: dict[str, list[int]] = {}
         for kind, calls in room.items():
             held = [self._told[one].room.get(kind, 0) if one in self._told else 0 for one in workers]
@@ -55,7 +57,12 @@ class Offers:
             if calls and 0 in shares[kind] and self._timer is None:
                 self._timer = asyncio.get_running_loop().call_later(_UNUSED_S, self._timed_out)
         for index, worker in enumerate(workers):
-            offer = Offer(quarantined, {kind: shares[kind][index] for kind in room}, self._seen[worker], isolates)
+            offer = replace(
+                whole,
+                room={kind: shares[kind][index] for kind in room},
+                coming={kind: coming[kind][index] for kind in coming},
+                seen=self._seen[worker],
+            )
             if offer != self._told.get(worker, Offer()):
                 self._told[worker] = offer
                 worker.tell(offer)
@@ -77,4 +84,14 @@ def divide(calls: int, held: list[int]) -> list[int]:
         calls -= shares[-1]
     for _ in range(calls if shares else 0):
         shares[shares.index(min(shares))] += 1
+    return shares
+
+
+def level(calls: int, loads: list[int]) -> list[int]:
+    """Divide *calls* among workers with these ascending *loads*, so that the loads become as even as possible."""
+    shares = [0] * len(loads)
+    for index in reversed(range(len(loads))):
+        even = (calls + sum(loads[: index + 1])) // (index + 1)
+        shares[index] = max(0, even - loads[index])
+        calls -= shares[index]
     return shares

@@ -2,10 +2,11 @@
 
 Always true: nothing is read while all kinds have room. The answer is a hint, which may be a moment old.
 
-Elsewhere: what depends on it (extra_workers.py, isolated_runs.py).
+Elsewhere: what depends on it (extra_workers.py, placement.py).
 """
 
 import asyncio
+import time
 from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
@@ -32,6 +33,7 @@ class WaitingLine:
         """Returns the lanes and their marks."""
         self.kinds: list[WaitingKind] = []
         """The kinds that have such jobs, in the order of their first ones."""
+        self._read_at = 0.0
         self.on_read: Callbacks[[]] = Callbacks()
 
     def watch(self, kinds: Collection[str]) -> None:
@@ -39,6 +41,10 @@ class WaitingLine:
         if kinds and not self._watched:
             self._changed.set()
         self._watched = kinds
+
+    def is_known_since(self, moment: float) -> bool:
+        """Whether `kinds` has been read after this monotonic *moment*, or need not be read."""
+        return not self._watched or self._read_at >= moment
 
     def claimed(self, kind: str, jobs: int) -> None:
         """Note that some *jobs* of *kind* have left the line."""
@@ -58,10 +64,11 @@ class WaitingLine:
             await asyncio.sleep(shortest_s)
 
     async def _read(self) -> None:
-        common = self._common
+        common, began = self._common, time.monotonic()
         served = {queue.name for queue in common.settings.queues}
         lanes = {lane: mark for lane, mark in self.lanes().items() if {lane.queue, ALL_QUEUES} & served}
         kinds = set(self._watched).difference(common.kinds.skipped)
         self.kinds = await common.links.call(
-            lambda conn: isolation_sql.waiting_kinds(conn, common.schema, lanes=lanes, kinds=kinds, most_rows=_ROWS)
+            lambda conn: isolation_sql.waiting_line(conn, common.schema, lanes=lanes, kinds=kinds, most_rows=_ROWS)
         )
+        self._read_at = began

@@ -202,12 +202,14 @@ class Fleet(FleetEvents):
             else:
                 return
 
-    def start_extra(self, role: Role, kind: str, entries: int, started: Callable[[WorkerProcess | None], None]) -> None:
+    def start_extra(
+        self, role: Role, kind: str, entries: int, started: Callable[[WorkerProcess | None], None], timed_out_hook: str
+    ) -> None:
         """Start an extra worker for jobs of *kind*, with a scoreboard of *entries*.
 
         *started* gets its process, or None if it could not be forked.
         """
-        config = replace(self._reserve(None, role), kind=kind)
+        config = replace(self._reserve(None, role), kind=kind, timed_out_hook=timed_out_hook)
         self._spawning += 1
 
         async def start() -> None:
@@ -405,12 +407,12 @@ class Fleet(FleetEvents):
 
     def _extra_exited(self, worker: WorkerProcess, code: int | None, death: Death) -> None:
         if not worker.session:
-            if not self.stopping:
+            if not self.stopping and worker.in_lazy_hook:
+                has_timed_out = worker.caused == "start" or (worker.caused is None and code == exit_codes.OK)
+                self.on_lazy_hook_failed(worker, death.why, has_timed_out)
+            elif not self.stopping:
                 no_session = worker.boot_failure is not None and worker.boot_failure.no_session
-                in_lazy_hook = (
-                    worker.start_hook is not None and worker.start_hook.lazy
-                )  # no regular worker has tried it
-                self.on_extra_failed(death.why, not no_session and not in_lazy_hook and code != -signal.SIGKILL)
+                self.on_extra_failed(death.why, not no_session and code != -signal.SIGKILL)
             return
         is_routine = death.caused not in (None, "fault") and code == exit_codes.OK
         level = routine_level(worker) if is_routine else 30 if death.caused in (None, "fault") else 20

@@ -19,6 +19,8 @@ class FleetEvents:
         """Called with an extra worker that became ready."""
         self.on_extra_failed: Callbacks[[str, bool]] = Callbacks()
         """Called with why a worker could not start next to the others, and whether the application was the cause."""
+        self.on_lazy_hook_failed: Callbacks[[WorkerProcess, str, bool]] = Callbacks()
+        """Called with an extra worker that has ended in a lazy start hook, why, and whether the hook has timed out."""
         self.on_hand_over: Callbacks[[WorkerProcess, HandOverMessage]] = Callbacks()
         """Called with a worker and its message about a call that runs in an extra worker."""
         self.on_culprit: Callbacks[[WorkerProcess, str, str]] = Callbacks()

@@ -101,7 +101,7 @@ class WorkerProcess:
         """The start hook that it calls now; None before the first one. After the last one, its `hook` is None."""
         self.eager_hooks_s: dict[str, float] = {}
         """How long each start hook has taken, except the lazy ones."""
-        self._hook_began = 0.0
+        self.hook_began = 0.0
         self.spawned = spawned
         self.board = spawned.board
         self.record_last_stacks: Callable[[Iterable[ScoreboardEntry]], Awaitable[None]] = _do_nothing
@@ -121,8 +121,13 @@ class WorkerProcess:
     def begins_hook(self, hook: Starting) -> None:
         """Note that it has finished the previous start hook, and calls *hook*."""
         if (previous := self.start_hook) is not None and previous.hook is not None and not previous.lazy:
-            self.eager_hooks_s[previous.hook] = time.monotonic() - self._hook_began
-        self.start_hook, self._hook_began = hook, time.monotonic()
+            self.eager_hooks_s[previous.hook] = time.monotonic() - self.hook_began
+        self.start_hook, self.hook_began = hook, time.monotonic()
+
+    @property
+    def in_lazy_hook(self) -> bool:
+        """Whether its start has reached a lazy hook, and got no further."""
+        return not self.session and self.start_hook is not None and self.start_hook.lazy
 
     @property
     def grown_mb(self) -> float:

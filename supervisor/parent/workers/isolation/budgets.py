@@ -1,0 +1,140 @@
+"""Describes the extra workers and the needs of calls in the terms of the policy (extra_policy.py).
+
+Suspects may share a worker once all of them have run for a while, so a short suspect does not wait for the end of long
+ones. If such a shared worker dies, its jobs are suspects again, and the wait doubles. The cause therefore runs alone
+for long enough in the end.
+
+Elsewhere: acting on the policy's decisions (placement.py).
+"""
+
+import math
+import time
+from collections.abc import Mapping
+from typing import Final
+
+from supervisor.parent.workers.isolation.extra_policy import (
+    Activity,
+    Budget,
+    Loading,
+    PoolProcess,
+    RunNeed,
+    most_quarantine_workers,
+)
+from supervisor.parent.workers.isolation.extra_processes import SMALL_BOARD, Extra, ExtraProcesses, pool_of
+from supervisor.parent.workers.isolation.extra_room import ExtraRoom
+from supervisor.parent.workers.processes.worker_process import WorkerProcess
+from supervisor.settings import Settings
+from supervisor.wire.hand_over_messages import ProcessNeeds
+from supervisor.wire.worker_config import Role
+
+_SUSPECTS_ALONE_S: Final = 10.0
+_FORGET_SUSPECTS_S: Final = 600.0
+
+
+class Budgets:
+    """The input of the policy. The scoreboard of a quarantine worker has so many *entries*."""
+
+    def __init__(self, settings: Settings, processes: ExtraProcesses, room: ExtraRoom, entries: int) -> None:
+        self._settings = settings
+        self._processes = processes
+        self._room = room
+        self._entries = entries
+        self._sizes: dict[str, int] = {}  # of a new isolated process, by pool
+        self._alone_s = _SUSPECTS_ALONE_S
+        self._suspect_gone_at = 0.0
+        processes.on_ready.add(self._ready)
+        processes.on_gone.add(self._gone)
+
+    def current(self, priorities: Mapping[str, int], *, automatic: bool) -> Budget:
+        """The budget, whose processes are in the order of `ExtraProcesses.all`.
+
+        Args:
+            priorities: That of the next job of each isolated pool.
+            automatic: Whether to measure the headroom for automatic workers.
+        """
+        room, extras, now = self._room, self._processes.all, time.monotonic()
+        if (free := room.free_bytes()) < math.inf:
+            usual = room.worker_bytes()
+            larger = sum(max(0, self._sizes.get(extra.pool, 0) - usual) for extra in extras if extra.is_starting)
+            free -= room.reserved_bytes() + larger
+        are_long = all(self._has_run_long(extra, now) for extra in extras if extra.role is Role.SUSPECT)
+        processes = tuple(self._describe(extra, priorities, now, suspects_share=are_long) for extra in extras)
+        budget = Budget(processes, self._settings.isolated_workers, free, room.starts_left(), room.cores)
+        budget.promised = frozenset(index for index, extra in enumerate(extras) if extra.is_starting and extra.calls)
+        if automatic:
+            budget.headroom = room.spare()
+        return budget
+
+    def need(self, role: Role, needs: ProcessNeeds, priority: int = 0, jobs: int = 1) -> RunNeed:
+        """What a call needs in a worker with *role*."""
+        pool, room = pool_of(role, needs), self._room
+        limits = {
+            Role.ISOLATED: needs.max_processes,
+            Role.QUARANTINE: most_quarantine_workers(self._settings.processes),
+        }
+        need = RunNeed(
+            pool,
+            max_processes=limits.get(role),
+            role=role,
+            priority=priority,
+            jobs=jobs,
+            loads=needs.has_lazy_hooks,
+            is_paused=room.failures.paused or self._processes.hook_failures.pauses(needs.handler),
+        )
+        if role is not Role.ISOLATED or not room.has_memory_limit:
+            return need
+        return need._replace(
+            run_bytes=(needs.max_memory_mb or 0) * 2**20,
+            process_bytes=self._sizes.get(pool) or room.worker_bytes(),
+            is_measured=pool in self._sizes or not needs.has_lazy_hooks,
+        )
+
+    def _describe(
+        self, extra: Extra, priorities: Mapping[str, int], now: float, *, suspects_share: bool
+    ) -> PoolProcess:
+        is_open, is_starting = extra.is_open, extra.is_starting
+        if is_open and is_starting:
+            use = Activity.STARTING
+        else:
+            use = Activity.BUSY if extra.calls else Activity.IDLE if is_open else Activity.EXITING
+        priority, loading = (
+            priorities.get(extra.pool, extra.priority),
+            extra.loading if is_starting else Loading.NOTHING,
+        )
+        process = PoolProcess(
+            extra.pool, use, now - extra.used_at, extra.role, extra.reuses, priority, loading, is_closed=not is_open
+        )
+        if extra.role is Role.ISOLATED:
+            return process
+        calls, max_jobs = extra.calls.values(), self._settings.max_jobs
+        process = process._replace(kinds=tuple(asked.needs.kind for asked in calls))
+        is_blocked = extra.worker is not None and extra.worker.blocked_since is not None
+        if is_blocked or any(asked.call.main_thread for asked in calls):
+            return process
+        if extra.role is Role.QUARANTINE:  # large batches fill a scoreboard before they fill the slots
+            jobs = sum(len(asked.call.runs) for asked in calls)
+            return process._replace(takes=extra.takes, entries=self._entries - jobs)
+        if suspects_share and (max_jobs is None or extra.jobs < max_jobs):
+            return process._replace(takes=SMALL_BOARD, entries=SMALL_BOARD - len(calls))
+        return process
+
+    def _has_run_long(self, extra: Extra, now: float) -> bool:
+        if extra.worker is None or extra.is_leaving or extra.unanswered:
+            return False
+        started = [entry.started_ns / 1e9 for entry in extra.worker.board.started()]
+        return len(started) >= max(1, len(extra.calls)) and now - max(started) >= self._alone_s
+
+    def _ready(self, extra: Extra, worker: WorkerProcess) -> None:
+        if extra.role is Role.ISOLATED:
+            self._sizes[extra.pool] = self._room.worker_bytes([worker])
+        elif (
+            self._processes.of(Role.SUSPECT) == [extra]
+            and time.monotonic() - self._suspect_gone_at > _FORGET_SUSPECTS_S
+        ):
+            self._alone_s = _SUSPECTS_ALONE_S
+
+    def _gone(self, extra: Extra) -> None:
+        if extra.role is Role.SUSPECT:
+            self._suspect_gone_at = time.monotonic()
+            if len(extra.calls) > 1:
+                self._alone_s *= 2

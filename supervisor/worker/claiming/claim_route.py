@@ -1,0 +1,145 @@
+"""Decides which jobs a claim takes while some kinds cannot start. What a kind waits for decides who may pass it:
+
+    its jobs wait for                     what they keep
+    the interpreter or a connection       all free slots, against less urgent jobs of their queue
+    a process that is on its way          one slot for each call, against all later jobs of their queue
+    a limit, memory, a slow lazy hook,    nothing
+    or the end of failed starts
+
+Other queues may use the kept slots as far as their weights allow (queue_turns.py). A job that keeps a slot is claimed
+anyway if it is about to expire.
+
+Always true: nothing here has an effect or reads a clock.
+
+Elsewhere: reading the lanes (read_ahead.py); the room in extra workers (isolation/offered_room.py); pacing (pacing/).
+"""
+
+import math
+from collections import Counter, defaultdict
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from supervisor.model.claims import DueJobs, Lane, Mark
+from supervisor.worker.claiming.claim_plan import ClaimPlan, HeldKinds
+from supervisor.worker.claiming.queue_turns import QueueTurns
+from supervisor.worker.isolation.offered_room import RoomLeft
+
+
+class Holds(NamedTuple):
+    """The kinds that cannot start now: those that are *paced* in this worker, and those without *room* in another."""
+
+    paced: HeldKinds | None
+    room: RoomLeft
+
+    def paced_in(self, lane: Lane) -> frozenset[str]:
+        """The kinds whose jobs in *lane* wait for an interpreter or a connection."""
+        is_held = self.paced is not None and lane.priority >= self.paced.urgent_below
+        return self.room.paced | (self.paced.kinds if self.paced is not None and is_held else frozenset())
+
+    def skipped_in(self, lane: Lane) -> frozenset[str]:
+        """The kinds that a claim must leave in *lane*."""
+        return self.room.full | self.paced_in(lane)
+
+    @property
+    def keep_slots(self) -> bool:
+        """Whether the jobs of any skipped kind keep slots."""
+        return self.paced is not None or self.room.full != self.room.passed
+
+
+class LaneFront(NamedTuple):
+    """The first jobs of a *lane*: those that are *startable*, and those *in_rank*, which also has the held ones."""
+
+    lane: Lane
+    in_rank: DueJobs
+    startable: DueJobs
+
+    @property
+    def is_unfinished(self) -> bool:
+        """Whether more rows must be read before it is known which job is next."""
+        return any(found.more and not found.kinds for found in (self.in_rank, self.startable))
+
+
+class Route(NamedTuple):
+    """A claim of up to *limit* jobs from *lanes*, without the *skipped* kinds.
+
+    Attributes:
+        limited: The most jobs from queues with a limit.
+        is_complete: Whether it has all lanes, so that a short claim shows that nothing else can start.
+        passes: The queues whose kept slots it uses.
+        would_expire: Whether it takes held jobs because of a deadline.
+    """
+
+    lanes: dict[Lane, Mark]
+    limit: int
+    limited: int
+    skipped: frozenset[str]
+    lookback_s: float = 0.0
+    is_complete: bool = False
+    passes: tuple[str, ...] = ()
+    would_expire: bool = False
+
+
+def choose_lane(fronts: Sequence[LaneFront], holds: Holds, plan: ClaimPlan, turns: QueueTurns) -> Route | None:
+    """Choose the lane from which to claim, or None if no job may start. *fronts* are in the order of a claim."""
+    queues: defaultdict[str, list[LaneFront]] = defaultdict(list)
+    for front in fronts:
+        if front.in_rank.kinds or front.is_unfinished:
+            queues[front.lane.queue].append(front)
+    for lanes in queues.values():
+        if count := _expiring(lanes, holds.room, plan.slots):
+            return Route({lanes[0].lane: lanes[0].in_rank.mark}, count, count, holds.room.passed, would_expire=True)
+    kept = {queue: _kept_from_other_queues(lanes, holds) for queue, lanes in queues.items()}
+    for queue, lanes in queues.items():
+        if (found := _first_startable(lanes, holds, plan.slots)) is None:
+            continue
+        front, count = found
+        passes = tuple(other for other, slots in kept.items() if slots and other != queue)
+        spare = plan.slots - sum(kept[other] for other in passes)
+        if passes and spare >= 1 and turns.apply:
+            count, passes = int(min(count, spare)), ()
+        if count := turns.may_pass(passes, queue, count):
+            count = holds.room.fitting(front.startable.kinds, count)
+            return Route({front.lane: front.startable.mark}, count, count, holds.skipped_in(front.lane), passes=passes)
+    return None
+
+
+def _expiring(lanes: Sequence[LaneFront], room: RoomLeft, slots: int) -> int:
+    """How many of a queue's jobs must be claimed now, so that none expires that could have had one of the *slots*."""
+    ahead, count = Counter[str](), 0
+    for front in lanes:
+        for kind, is_expiring in zip(front.in_rank.kinds, front.in_rank.expiring, strict=True):
+            ahead[kind] += 1
+            calls = {kind: room.calls_for(kind, jobs) for kind, jobs in ahead.items()}
+            if sum(calls.values()) > slots or calls[kind] > room.expected.get(kind, slots):
+                return count
+            if is_expiring:
+                count = ahead.total()
+    return count
+
+
+def _kept_from_other_queues(lanes: Sequence[LaneFront], holds: Holds) -> float:
+    first = lanes[0]
+    if not first.startable.kinds and not holds.paced_in(first.lane).isdisjoint(first.in_rank.kinds):
+        return math.inf
+    return holds.room.slots_for(Counter(kind for front in lanes for kind in front.in_rank.kinds))
+
+
+def _first_startable(lanes: Sequence[LaneFront], holds: Holds, slots: int) -> tuple[LaneFront, int] | None:
+    """The first lane of a queue with jobs that may start, and their number."""
+    awaiting_process = Counter[str]()
+    for front in lanes:
+        if front.is_unfinished:
+            return None
+        skipped, paced, count = holds.skipped_in(front.lane), holds.paced_in(front.lane), 0
+        in_both = sum(kind not in skipped for kind in front.in_rank.kinds)
+        for kind in (*front.in_rank.kinds, *front.startable.kinds[in_both:]):
+            if kind in skipped:
+                awaiting_process[kind] += kind not in paced
+                continue
+            kept = holds.room.slots_for(awaiting_process)
+            if kept and (count + kept >= slots or front.startable.is_limited):  # it might take the last permit
+                break
+            count += 1
+        if front.startable.kinds or not paced.isdisjoint(front.in_rank.kinds):
+            return (front, min(count, len(front.startable.kinds))) if count else None
+    return None
