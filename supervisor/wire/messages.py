@@ -237,6 +237,8 @@ class Ready:
     declared: dict[str, str] = field(default_factory=dict)  # for each kind, the job options of its handler, as JSON
     async_kinds: tuple[str, ...] = ()
     isolated: tuple[ProcessNeeds, ...] = ()
+    main_thread_kinds: tuple[str, ...] = ()
+    batches: dict[str, int] = field(default_factory=dict)  # the size for each kind that has a batch handler
     t: Literal["ready"] = "ready"
 
     @property

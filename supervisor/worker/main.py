@@ -293,7 +293,11 @@ class Worker:
             for kind, one in sorted(self._handlers.items())
         }
         isolated = tuple(needs_of(kind, one) for kind, one in self._handlers.items() if one.isolated)
-        return Ready(os.getpid(), self._session.id, kinds, rss, queues, entries, declared, on_loop, isolated)
+        in_main = tuple(kind for kind, handler in self._handlers.items() if needs_main_thread(self._settings, handler))
+        batches = {kind: handler.batch for kind, handler in self._handlers.items() if handler.batch}
+        return Ready(
+            os.getpid(), self._session.id, kinds, rss, queues, entries, declared, on_loop, isolated, in_main, batches
+        )
 
     def _heed_sigterm(self) -> None:
         def drain() -> None:

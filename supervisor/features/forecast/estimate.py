@@ -4,7 +4,8 @@
     run times of its kind                                   -->  a range for its end
 
 The available slots are all slots minus those kept busy by other queues and more urgent priorities, but at least as many
-as the job's own lane has recently used.
+as the job's own lane has recently used. Some kinds can use fewer slots, or share one in a batch. If the job's kind has
+a backlog that moves more slowly than all this suggests, the range is extended to match.
 
 Always true: the result is a range, or the reason why there is none. The ranges aim to be right nine times out of ten.
 
@@ -16,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from typing import Final
+from typing import Final, NamedTuple
 
 from supervisor.model.forecast import Forecast, Range
 from supervisor.runtime.formatting import length
@@ -39,6 +40,17 @@ class Load:
     kind: str
     runs: int
     took_s: float
+    latest: Sequence[tuple[float, float]] = ()
+    """Descending shares of these runs, each with how long ago the latest such share began."""
+
+
+class KindCapacity(NamedTuple):
+    """So many *calls* of a kind run at once. Each has up to *batch* jobs, and needs *start_s* for its process."""
+
+    calls: int
+    batch: int = 1
+    start_s: float = 0.0
+    is_isolated: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +68,9 @@ class ForecastFacts:
         seen_s: The period that `load` covers.
         runs_s: Evenly spaced quantiles of its kind's run times, ascending. Empty if there were no recent runs.
         runs: How many runs `runs_s` is based on.
+        capacities: Of the kinds whose jobs do not simply use one slot each.
+        is_paced: Whether pacing holds jobs, so that other kinds may pass them.
+        backlog_s: For how long jobs of its own kind have been waiting ahead of it.
     """
 
     now: float
@@ -77,6 +92,9 @@ class ForecastFacts:
     load: Sequence[Load] = ()
     runs_s: Sequence[float] = ()
     runs: int = 0
+    capacities: dict[str, KindCapacity] = field(default_factory=dict)
+    is_paced: bool = False
+    backlog_s: float = 0.0
 
 
 def forecast(facts: ForecastFacts) -> Forecast:
@@ -120,14 +138,24 @@ def _wait(facts: ForecastFacts) -> tuple[float, float]:
         count, took_s = by_kind.get(one.kind, (0, 0.0))
         by_kind[one.kind] = count + one.runs, took_s + one.took_s
     means = {kind: took_s / count for kind, (count, took_s) in by_kind.items()}
-    work_s = sum(count * means.get(kind, mean_s) for kind, count in facts.before.items())
 
     others = sum(one.took_s for one in facts.load if _goes_first(one, facts)) / max(facts.seen_s, 1.0)
     mine = sum(one.took_s for one in facts.load if not _goes_first(one, facts)) / max(facts.seen_s, 1.0)
     free = max(facts.slots - others, min(mine, facts.slots), _LEAST_SHARE * facts.slots)
     most = min(free, facts.most_running or free)
-    all_s = work_s / min(facts.slots, facts.most_running or facts.slots)  # if it had all slots to itself
-    early_s, late_s = _EARLY * all_s, _LATE * work_s / most
+    all_slots = min(facts.slots, facts.most_running or facts.slots)  # if it had them to itself
+    observed_s, early_s, late_s = _observed_wait(facts), 0.0, 0.0
+    for kind, count in facts.before.items():
+        capacity, is_own = facts.capacities.get(kind, KindCapacity(facts.slots)), kind == facts.kind
+        work_s, calls = count * means.get(kind, mean_s), max(1, capacity.calls)
+        is_at_limit = capacity.is_isolated and calls < all_slots
+        if is_own or not (is_at_limit or facts.is_paced):  # otherwise the job may pass these
+            early_s += _EARLY * work_s / capacity.batch / min(all_slots, calls)
+        if is_own or not is_at_limit or (facts.kind in facts.capacities and facts.capacities[facts.kind].is_isolated):
+            together = capacity.batch if is_own and observed_s else 1  # recent batches may have been small
+            late_s += _LATE * work_s / together / min(most, calls) + count / capacity.batch * capacity.start_s
+    if observed_s > _EARLY * late_s:
+        late_s = _LATE * observed_s
     if facts.rate:
         paced_s = sum(facts.before.values()) / facts.rate
         early_s, late_s = max(early_s, _EARLY * paced_s), max(late_s, _LATE * paced_s)
@@ -135,6 +163,16 @@ def _wait(facts: ForecastFacts) -> tuple[float, float]:
     late_s += _WAKE_S + _GAPS * busy * max(means.values(), default=0.0)
     due_s = max(0.0, facts.run_at - facts.now)
     return max(due_s, early_s), max(due_s + _WAKE_S, late_s)
+
+
+def _observed_wait(facts: ForecastFacts) -> float:
+    """The wait at the rate at which the backlog of the job's kind has moved so far. 0 if too few runs show that."""
+    rate = 0.0
+    for load in facts.load:
+        if (load.queue, load.kind) == (facts.queue, facts.kind) and load.priority <= facts.priority:
+            share, age_s = next(((share, age_s) for share, age_s in load.latest if age_s <= facts.backlog_s), (0, 0))
+            rate += share * load.runs / age_s if share * load.runs >= _FEW and age_s > 0 else 0.0
+    return facts.before.get(facts.kind, 0) / rate if rate else 0.0
 
 
 def _goes_first(one: Load, facts: ForecastFacts) -> bool:

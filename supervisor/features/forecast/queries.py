@@ -8,12 +8,12 @@ Elsewhere: the calculation (estimate.py); the public function (api.py).
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from supervisor.adapters.psycopg import PsycopgAdapter, PsycopgAsyncAdapter
 from supervisor.db.queries.lookups import look_up
 from supervisor.db.sending import ask
-from supervisor.features.forecast.estimate import ForecastFacts, Load, forecast
+from supervisor.features.forecast.estimate import ForecastFacts, KindCapacity, Load, forecast
 from supervisor.features.queue_limits import queries as queues_sql
 from supervisor.model.forecast import Forecast
 
@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
 _MOST_PAGES: Final = 250
 _MOST_BEFORE: Final = 50_000
+_LATEST_SHARES: Final = (1, 0.5, 0.2, 0.1, 0.03, 0.01)  # as in the statement recent_runs
+_PACED_BY: Final = frozenset({"processor", "connections", "server_connections"})
 
 
 class Recent(NamedTuple):
@@ -44,7 +46,11 @@ class Recent(NamedTuple):
 def recent(schema: str) -> Operation[Recent]:
     """Read the statistics of the recently finished runs."""
     rows = yield from look_up(schema, "recent_runs", pages=_MOST_PAGES)
-    return Recent([Load(*row[:5]) for row in rows], [json.loads(row[5]) for row in rows], rows[0][6] if rows else 0.0)
+    load = [
+        Load(queue, priority, kind, runs, took_s, tuple(zip(_LATEST_SHARES, json.loads(ages), strict=True)))
+        for queue, priority, kind, runs, took_s, *_, ages in rows
+    ]
+    return Recent(load, [json.loads(row[5]) for row in rows], rows[0][6] if rows else 0.0)
 
 
 async def recent_async(conn: AsyncConnection, schema: str) -> Recent:
@@ -57,7 +63,8 @@ def of_job(schema: str, job_id: int) -> Operation[Forecast]:
     rows = yield from look_up(schema, "forecast_job", id=job_id)
     if not rows:
         return Forecast(unknown=f"there is no job {job_id}")
-    now, status, queue, priority, kind, run_at, started_at, finished_at, waits_for, suspect, slots = rows[0]
+    now, status, queue, priority, kind, run_at, started_at, finished_at, waits_for, suspect, slots, reports = rows[0]
+    supervisors = json.loads(reports)
     job = ForecastFacts(now, status, queue, priority, kind, run_at, started_at, finished_at)
     if status not in ("queued", "running"):
         return forecast(job)
@@ -65,10 +72,12 @@ def of_job(schema: str, job_id: int) -> Operation[Forecast]:
     mine = [at for at, one in enumerate(found.load) if one.kind == kind]
     typical = max(mine, key=lambda at: found.load[at].runs, default=None)
     before: dict[str, int] = {}
+    backlog_s = 0.0
     held = most_running = rate = None
     if status == "queued" and waits_for is None:
         counts = yield from ask(schema, "jobs_before", id=job_id, most=_MOST_BEFORE)
         before = {row[0]: row[1] for row in counts}
+        backlog_s = next((row[2] for row in counts if row[0] == kind), 0.0)
         for one in (yield from queues_sql.listed(schema)):
             if one.name == queue:
                 held = f"queue {queue} is paused" if one.paused else None
@@ -96,8 +105,20 @@ def of_job(schema: str, job_id: int) -> Operation[Forecast]:
             load=found.load,
             runs_s=[] if typical is None else found.times[typical],
             runs=0 if typical is None else found.load[typical].runs,
+            capacities=_added_up([capacities or {} for capacities, _ in supervisors]),
+            is_paced=any(_PACED_BY.intersection(bottlenecks or ()) for _, bottlenecks in supervisors),
+            backlog_s=backlog_s,
         )
     )
+
+
+def _added_up(reports: list[dict[str, dict[str, Any]]]) -> dict[str, KindCapacity]:
+    total: dict[str, KindCapacity] = {}
+    for report in reports:
+        for kind, fields in report.items():
+            known = KindCapacity(**{name: fields[name] for name in KindCapacity._fields if name in fields})
+            total[kind] = known._replace(calls=known.calls + (total[kind].calls if kind in total else 0))
+    return total
 
 
 _WAITS: Final = {

@@ -2,7 +2,8 @@
 --
 -- Params   pages: the most pages of the history that are read, from its end.
 -- Returns  queue, priority, kind, number of runs, seconds that they took together, their times as JSON (from the shortest
---          to the longest as 21 evenly spaced quantiles), and the seconds that all these rows cover.
+--          to the longest as 21 evenly spaced quantiles), the seconds that all these rows cover, and as JSON how
+--          long ago the latest 100, 50, 20, 10, 3 and 1 percent of the runs began.
 -- Locks    none.
 -- Index    none: rows are only ever added at the end of a partition, so its last pages hold the latest runs.
 with days as (  -- the partitions that cover the 15 minutes, and the page of each at which to start
@@ -19,7 +20,9 @@ with days as (  -- the partitions that cover the 15 minutes, and the page of eac
 select r.queue, r.priority, r.kind, count(*), sum(r.took_s),
        to_json(percentile_disc(array[0, .05, .1, .15, .2, .25, .3, .35, .4, .45, .5, .55, .6, .65, .7, .75, .8, .85, .9, .95, 1])
                within group (order by r.took_s))::text,
-       (select extract(epoch from clock_timestamp() - min(x.started_at))::float8 from recent x)
+       (select extract(epoch from clock_timestamp() - min(x.started_at))::float8 from recent x),
+       to_json(percentile_disc(array[1, .5, .2, .1, .03, .01])
+               within group (order by extract(epoch from statement_timestamp() - r.started_at)::float8))::text
   from recent r
  group by r.queue, r.priority, r.kind
 
@@ -28,8 +31,8 @@ select r.queue, r.priority, r.kind, count(*), sum(r.took_s),
 --
 -- Params   id.
 -- Returns  the time, status, queue, priority, kind, run_at, started_at, finished_at, what it waits for, whether it runs
---          alone next, and how many jobs all services can run at a time. Times are seconds since 1970. No row: there is
---          no such job.
+--          alone next, how many jobs all services can run at a time, and as JSON their capacities and bottlenecks. Times
+--          are seconds since 1970. No row: there is no such job.
 -- Locks    none.
 -- Index    job_pkey, dead_letter_pkey, history_id.
 select extract(epoch from clock_timestamp())::float8, v.status, v.queue, v.priority, v.kind,
@@ -39,6 +42,9 @@ select extract(epoch from clock_timestamp())::float8, v.status, v.queue, v.prior
                                  then (p.detail -> 'slots')::integer * coalesce(  -- a dead worker is soon replaced
                                       (p.detail ->> 'processes')::integer, jsonb_array_length(p.detail -> 'workers')) end), 0)::integer
           from {schema}.parent p
+         where p.expires_at > clock_timestamp() and p.state not like 'drain%%'),
+       (select coalesce(jsonb_agg(jsonb_build_array(p.detail -> 'capacities', p.detail -> 'bottlenecks')), '[]')::text
+          from {schema}.parent p
          where p.expires_at > clock_timestamp() and p.state not like 'drain%%')
   from {schema}.jobs_of(array[%(id)s::bigint]) v
 
@@ -46,14 +52,14 @@ select extract(epoch from clock_timestamp())::float8, v.status, v.queue, v.prior
 -- jobs_before: count the queued jobs that start before a job of the same queue, by kind.
 --
 -- Params   id: the job. most: the most jobs that are counted per lane.
--- Returns  kind, count.
+-- Returns  kind, count, and for how many seconds the oldest of them has been due.
 -- Locks    none.
 -- Index    job_pkey, then job_lane from each lane's mark on.
-select b.kind, count(*)
+select b.kind, count(*), extract(epoch from statement_timestamp() - min(b.due_at))::float8
   from {schema}.job t
   join {schema}.lane l on l.queue = t.queue and l.priority <= t.priority
  cross join lateral (
-       select j.kind from {schema}.job j
+       select j.kind, greatest(j.run_at, j.created_at) as due_at from {schema}.job j
         where j.queue = l.queue and j.priority = l.priority and j.lease is null
           and j.run_at <= greatest(now(), t.run_at)
           and (j.run_at, j.id + 0) >= (l.mark_at, l.mark_id)

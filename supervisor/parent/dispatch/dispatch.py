@@ -121,6 +121,7 @@ class Dispatch:
         self.on_listening_again.add(workers.quarantines.refresh)
         workers.line.lanes = lambda: self.lanes.known
         fleet.on_extra_failed.add(lambda *_: self.heartbeat.beat_now())
+        fleet.on_lazy_hook_failed.add(lambda *_: self.heartbeat.beat_now())
         common.kinds.on_foreign.add(self._foreign_known)
 
     # ---- lifecycle

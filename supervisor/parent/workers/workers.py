@@ -64,6 +64,7 @@ class Workers:
         self._common = common
         self.as_release = compatibility.LATEST
         """The release whose behaviour new workers have."""
+        self._handlers: Ready | None = None  # as the last regular worker has described them
         self._background = BackgroundTasks()
         self.on_idle: Callbacks[[]] = Callbacks()
         """Called regularly while some worker has nothing to do."""
@@ -178,7 +179,24 @@ class Workers:
             "suspects_wait": obstacle,
             "start_failure": clean((failures.recent or self.extras.processes.hook_failures.recent)[:500]),
             "isolation_suspended": failures.has_given_up,
+            "capacities": self._capacities(),
         }
+
+    def _capacities(self) -> dict[str, dict[str, float]]:
+        """For forecasts: the kinds whose jobs do not simply use one slot each (features/forecast/estimate.py)."""
+        if self._handlers is None:
+            return {}
+        settings, slots = self._common.settings, self._common.settings.processes * self.slots.count
+        found: dict[str, dict[str, float]] = {
+            kind: {"calls": settings.processes} for kind in self._handlers.main_thread_kinds
+        }
+        for needs in self._handlers.isolated:
+            calls = min(slots, settings.isolated_workers, needs.max_processes or slots)
+            start_s = 0.0 if needs.reuses else round(self.extras.processes.last_start_s, 2)
+            found[needs.kind] = {"calls": calls, "start_s": start_s, "is_isolated": True}
+        for kind, size in self._handlers.batches.items():
+            found.setdefault(kind, {"calls": slots})["batch"] = size
+        return found
 
     def _may_retire(self) -> bool:
         # A replacement that fails would call off the deadline of the old worker each time.
@@ -190,6 +208,7 @@ class Workers:
         return not self.room.shortage(is_first=is_first)
 
     def _ready(self, _: WorkerProcess, message: Ready) -> None:
+        self._handlers = message
         if message.isolated:
             self.suspects.are_isolated = self._suspects_are_isolated
 

@@ -95,6 +95,8 @@ class ExtraProcesses:
         self._fleet = fleet
         self.all: list[Extra] = []
         """The workers that exist or are being started, the oldest first."""
+        self.last_start_s = 0.0
+        """How long the last process for a single isolated run took to start."""
         self.hook_failures = HookFailures()
         self.on_ready: Callbacks[[Extra, WorkerProcess]] = Callbacks()
         self.on_gone: Callbacks[[Extra]] = Callbacks()
@@ -198,6 +200,8 @@ class ExtraProcesses:
         if (extra := self.find(worker)) is not None:
             extra.used_at = time.monotonic()
             extra.start_s = extra.used_at - worker.born
+            if extra.role is Role.ISOLATED and not extra.reuses:
+                self.last_start_s = extra.start_s
             self.hook_failures.started(extra.handler)
             for request in extra.unanswered.values():
                 worker.tell(TakeOver(request.asked.call, request.asked.session))
