@@ -26,6 +26,7 @@ More tests (see tests/README.md)
   make test-release   what CI leaves out: version matrices and slow tests (40 to 90 minutes)
   make time-limits    the times that the manual promises; needs a quiet machine (about 5 minutes)
   make chaos          half an hour of faults under load, then the mixer; ARGS='--seconds 60 --seed 7' for less
+  make contract       every guarantee for every way of running a job (about 10 minutes)
   make ledger         2,000 random sagas under random commands: does each command do what its preview said?
   make bad-neighbours ten minutes of healthy jobs next to kinds that hang, crash and leak, here and on 0.7.0
   make mixer          half an hour of random jobs, options, commands, kills and deploys; the same ARGS
@@ -175,6 +176,11 @@ chaos:
 	@sh scripts/venv.sh dev
 	@.venv/bin/python -m tests.chaos --seconds 1800 --pause-s 0.4 --per-s 170 $(ARGS)
 	@.venv/bin/python -m tests.mixer --seconds 1800 --after-chaos $(ARGS)
+
+.PHONY: contract
+contract:
+	@sh scripts/venv.sh dev
+	@.venv/bin/python -m pytest -n 3 tests/contract $(ARGS)
 
 .PHONY: ledger
 ledger:

@@ -1,0 +1,15 @@
+"""CI covers every row and column of the table, and the manual explains each cell that differs."""
+
+from tests.contract import test_guarantees
+from tests.contract.table import COLUMNS, DIFFERENCES, in_ci
+from tests.support.service import ROOT
+
+
+def test_ci_runs_a_cell_of_every_row_and_every_column():
+    rows = [name for name in vars(test_guarantees) if name.startswith("test_")]
+    assert [set(found) for found in zip(*in_ci(rows), strict=True)] == [set(rows), set(COLUMNS)]
+
+
+def test_the_manual_gives_the_reason_for_each_difference():
+    page = " ".join((ROOT / "docs/how-it-works.md").read_text().split())
+    assert [reason for _, reason in DIFFERENCES.values() if reason not in page] == []
