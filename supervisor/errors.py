@@ -412,6 +412,8 @@ class JobsFailed(SupervisorError):
         step: The name that was passed to `job.gather`.
         failed: A `FailedJob` for each child job that did not succeed.
         total: The total number of child jobs.
+        results: The results of the child jobs that succeeded, by their index in the list that was passed to
+            `job.gather`. It is empty if a release before 0.8.0 recorded the failure.
     """
 
     _NAMED: ClassVar[int] = 5
@@ -421,6 +423,7 @@ class JobsFailed(SupervisorError):
         self.step = step
         self.failed: tuple[FailedJob, ...] = tuple(failed)
         self.total = total
+        self.results: dict[int, Any] = {}
 
     def __str__(self) -> str:
         named = "; ".join(map(str, self.failed[: self._NAMED]))

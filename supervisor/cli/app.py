@@ -41,7 +41,7 @@ from supervisor.cli.service import run as run_service
 from supervisor.cli.slots import slots
 from supervisor.cli.stack import stack
 from supervisor.cli.status import status
-from supervisor.cli.steps import answer, hand_on, send, signal, unreceived
+from supervisor.cli.steps import answer, discard, hand_on, send, signal, unreceived
 from supervisor.cli.story import story
 from supervisor.cli.try_job import try_
 from supervisor.control.job_commands import COMMANDS
@@ -63,7 +63,7 @@ for _command in _commands:
     app.command()(_command)
 app.command("try")(try_)
 jobs.command("list")(list_)
-for _command in (show, story, logs, stack, send, unreceived, hand_on, answer, correct, failures):
+for _command in (show, story, logs, stack, send, unreceived, hand_on, discard, answer, correct, failures):
     jobs.command()(_command)
 for _kind in COMMANDS:
     jobs.command(_kind.name)(command(_kind))

@@ -25,7 +25,7 @@ import typer
 from supervisor.cli import plan
 from supervisor.cli.error_report import say, wrong_use
 from supervisor.cli.job_commands import FORMS, CommandForm
-from supervisor.cli.matching_jobs import announce, carry_out, in_words, look
+from supervisor.cli.matching_jobs import announce, carry_out, in_words, look, without_orphans
 from supervisor.cli.options import DatabaseUrl, DryRun, Json, Plan, Schema, Yes
 from supervisor.cli.selection import as_wrong_use, chosen, filter_options, option_of
 from supervisor.control.commands import JobCommand
@@ -97,7 +97,7 @@ def _give(form: CommandForm, jobs: Selection | list[int], how: How) -> None:
     from supervisor.cli import output
     from supervisor.cli.common import load
 
-    given, unplanned = form.command, set[int]()
+    unplanned = set[int]()
     if how.plan is not None and not how.dry_run:
         planned = plan.read(how.plan)
         if isinstance(jobs, list):
@@ -107,7 +107,9 @@ def _give(form: CommandForm, jobs: Selection | list[int], how: How) -> None:
     settings = load(database_url=how.database_url, schema=how.schema)
     form.check(settings, jobs)
     form.prepare(settings, jobs)
+    given = form.command
     consequences = announce(given, settings, jobs, form.lines).document()
+    jobs = without_orphans(given, settings, jobs)
     if how.dry_run and isinstance(jobs, Selection):
         found, spared = look(given, settings, jobs, how.plan)
         if how.as_json:

@@ -7,6 +7,7 @@ Elsewhere: shared options and exit codes (bulk_command.py); confirmation and pro
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -34,6 +35,7 @@ if TYPE_CHECKING:
 _LONGEST_DELAY_S = 10 * 366 * 86400.0
 _MOST_LISTED = 20
 _LISTED_BY_STEP = ("new_key", "same_key", "writes_again", "new_children", "resumed")
+_RUN_NOTHING = ("undecided", "replaced", "orphan_skipped", "cancelled_instead")
 _AFTER_WAIT = {
     None: "",
     "sleep": ": its sleep ends then",
@@ -108,6 +110,12 @@ class _RetryForm(CommandForm):
                 help="Keep or repeat the child jobs and parallel steps that started after a compensated step.",
             ),
         ] = None,
+        skip_orphans: Annotated[
+            bool,
+            typer.Option(
+                "--skip-orphans", help="Leave out child jobs whose workflow has been compensated and does not resume."
+            ),
+        ] = False,
         rehearse: Annotated[
             int | None,
             typer.Option(
@@ -132,8 +140,10 @@ class _RetryForm(CommandForm):
             raise wrong_use("--dependent", "cannot be combined with --rehearse or --canary")
         if dependent == "repeat":
             self.unfit_hint = "; or it is a child job that its workflow replaces"
-        super().__init__(RetryJobs(from_, from_start, new_keys=new_keys, dependent=dependent))
-        self._undecided = 0
+        super().__init__(
+            RetryJobs(from_, from_start, new_keys=new_keys, dependent=dependent, skip_orphans=skip_orphans)
+        )
+        self._undecided = self._cancelled = 0
         self._all_need_step = from_ is not None and rehearse is None and canary is None
         self._preview = partial(
             retry_preview.preview, from_step=from_, from_start=from_start, new_keys=new_keys, dependent=dependent
@@ -162,6 +172,8 @@ class _RetryForm(CommandForm):
         from supervisor.adapters.psycopg import PsycopgAdapter
         from supervisor.cli.common import connection
 
+        if not isinstance(jobs, list) and isinstance(self.command, RetryJobs) and self.command.from_start:
+            self.command = replace(self.command, dependent="repeat")  # which skips the child jobs that this replaces
         if isinstance(jobs, list):
             with connection(settings) as conn:
                 try:
@@ -177,8 +189,11 @@ class _RetryForm(CommandForm):
     def lines(self, found: Preview) -> list[str]:
         """List each step of a few jobs, in place of the totals for their kinds."""
         self._undecided = found.undecided
-        if any(one.effect in ("undecided", "replaced") for one in found.found):
-            self._steps = {}  # some of these jobs run nothing
+        self._cancelled = sum(line.jobs for line in found.found if line.effect == "cancelled_instead")
+        if any(line.effect in _RUN_NOTHING for line in found.found):
+            self._steps = {}
+        if any(line.effect in ("orphan", "duplicate") for line in found.found):
+            return found.lines  # it begins with them
         if not self._steps or any(len(steps) > _MOST_LISTED for steps in self._steps.values()):
             return found.lines
         others = found._replace(found=[one for one in found.found if one.effect not in _LISTED_BY_STEP])
@@ -203,7 +218,10 @@ class _RetryForm(CommandForm):
 
     def summary(self, answer: Answer) -> str:
         asked = min(self._undecided, answer.done)
-        return f"{count(answer.done - asked)} queued again" + f", {count(asked)} waiting for your choice" * bool(asked)
+        cancelled = min(self._cancelled, answer.done - asked)
+        others = {"waiting for your choice": asked, "cancelled": cancelled, "left out": answer.orphans}
+        rest = "".join(f", {count(jobs)} {what}" for what, jobs in others.items() if jobs)
+        return f"{count(answer.done - asked - cancelled)} queued again{rest}"
 
     def tell(self, out: Console, answer: Answer) -> None:
         super().tell(out, answer)
@@ -213,8 +231,8 @@ class _RetryForm(CommandForm):
             say("the repeated steps get new idempotency keys, so external services will do the work again")
         elif answer.done and self._repeats:
             say(self._about_keys())
-        if answer.done and (self._repeats or self._repeated(answer)):
-            say(retry_preview.REACHED if self._new_keys else retry_preview.caveat(compensating=self._compensating))
+        if answer.done and self._compensating and not self._new_keys and (self._repeats or self._repeated(answer)):
+            say(retry_preview.COMPENSATING)
         for job_id, found in self._obstacles.items():
             if answer.done and job_id not in answer.left:
                 self._tell_obstacles(job_id, found)
@@ -279,8 +297,10 @@ class _CancelForm(CommandForm):
         return {"cancelled": answer.done, "asked": answer.asked}
 
     def summary(self, answer: Answer) -> str:
-        stopping = f", {count(answer.asked)} running and asked to stop{self._within}" if answer.asked else ""
-        return super().summary(answer) + stopping
+        running = answer.asked - answer.recorded
+        stopping = f", {count(running)} running and asked to stop{self._within}" if running else ""
+        held = f", {count(answer.recorded)} held and to be cancelled by a retry" if answer.recorded else ""
+        return super().summary(answer) + stopping + held
 
 
 class _RescheduleForm(CommandForm):

@@ -15,6 +15,7 @@ from supervisor.cli.database_options import DatabaseOptions, with_database_optio
 from supervisor.cli.options import Decrypt, JobId, Json
 from supervisor.cli.selection import chosen, with_filter_options
 from supervisor.db.schema.job_columns import shown
+from supervisor.model.steps import DEPENDENT_HEADER, FOLLOW_UP_HEADER, UNDONE_HEADER
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -215,6 +216,7 @@ def _lines(value: Any) -> list[str]:
     return json.dumps(value, ensure_ascii=False, indent=2).splitlines()
 
 
+_BOOKKEEPING = (UNDONE_HEADER, DEPENDENT_HEADER, FOLLOW_UP_HEADER)
 _MOST_OF_VALUE = 120
 _NEVER = 9999  # a run_at in this year means "never"
 _TIMES = ("created_at", "run_at", "start_by", "started_at", "finish_by", "finished_at", "cancel_at", "locked_until")
@@ -303,6 +305,8 @@ def _show(
         grid.add_row("result", Text("\n".join(map(output.clean, lines)) + kept))
     elif row["result_until"] is not None:
         grid.add_row("result", Text("expired (result_for)", style="dim"))
+    if row["headers"]:  # the table of steps says what these do
+        row = {**row, "headers": {name: value for name, value in row["headers"].items() if name not in _BOOKKEEPING}}
     for name in ("payload", "headers"):
         if row[name] is None:
             grid.add_row(name, Text("not kept (SUPERVISOR_KEEP_PAYLOAD)", style="dim"))

@@ -26,6 +26,7 @@ from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.cli import plan
 from supervisor.cli.error_report import CommandFailed, say
 from supervisor.control import consequences, paging
+from supervisor.control.job_commands import RetryJobs
 from supervisor.runtime import exit_codes
 from supervisor.runtime.formatting import clean, count, counted
 
@@ -71,7 +72,24 @@ def announce(
         say(clean(line))
     if found.undecided:
         say("to choose, run `supervisor jobs retry` with --dependent keep or --dependent repeat (and --dry-run first)")
+    if any(line.effect == "orphan" for line in found.found):
+        say("`supervisor jobs retry --skip-orphans` leaves out the child jobs of compensated workflows")
+    if again := next((line for line in found.found if line.effect.endswith("message_again")), None):
+        say(f"if a message is wrong, find and discard it with `supervisor jobs discard {again.first}`")
     return found
+
+
+def without_orphans(command: JobCommand, settings: Settings, jobs: Selection | list[int]) -> Selection | list[int]:
+    """Apply --skip-orphans to *jobs*, so that counts, plans and canaries agree with the command."""
+    from supervisor.cli.common import connection
+
+    if not (isinstance(command, RetryJobs) and command.skip_orphans):
+        return jobs
+    with connection(settings) as conn:
+        run, schema = PsycopgAdapter(conn).run, settings.schema_
+        if isinstance(jobs, list):
+            return sorted(set(jobs) - run(command.orphans_among(schema, jobs)))
+        return run(command.narrowed(schema, jobs))
 
 
 def look(
@@ -153,6 +171,11 @@ def _tell_skipped(
     if wanted.no_rejected and (skipped := others(replace(wanted, no_rejected=False))) > 0:
         say(
             f"skipping {counted(skipped, 'job that was', 'jobs that were')} rejected on purpose (Reject): "
+            "to retry one, give its id"
+        )
+    if wanted.no_replaced and (skipped := others(replace(wanted, no_replaced=False))) > 0:
+        say(
+            f"skipping {counted(skipped, 'child job that was', 'child jobs that were')} replaced: "
             "to retry one, give its id"
         )
     only_scheduled = "scheduled" in wanted.statuses and {"waiting", "queued"}.isdisjoint(wanted.statuses)

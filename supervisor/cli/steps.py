@@ -1,4 +1,4 @@
-"""`supervisor signal`, and `jobs send`, `unreceived`, `hand-on` and `answer`: what jobs with steps wait for.
+"""`supervisor signal`, and `jobs send`, `unreceived`, `hand-on`, `discard` and `answer`: what workflows wait for.
 
 Elsewhere: beginning again at a step (`jobs retry --from`, job_commands.py); the page for users (docs/durable.md).
 """
@@ -113,6 +113,54 @@ def hand_on(
         say(f"job {job_id} has no unreceived messages: nothing was changed")
     if not moved:
         raise typer.Exit(exit_codes.FAILED)
+
+
+@with_database_options
+def discard(
+    db: DatabaseOptions,
+    job_id: JobId,
+    message: Annotated[
+        int | None,
+        typer.Argument(min=1, max=2**63 - 1, metavar="[MESSAGE]", help="The message's id.", show_default=False),
+    ] = None,
+    as_json: Json = False,
+) -> None:
+    """Discard a message of a job that is not running, so that a retry does not receive it again.
+
+    Without MESSAGE, this only lists the job's latest received and first waiting messages, with their ids.
+    """
+    from supervisor.cli import output
+    from supervisor.db.queries import messages as messages_sql
+    from supervisor.runtime.suggestions import preview_retry
+
+    if message is None:
+        with db.connect() as conn:
+            found = messages_sql.listed(conn, db.schema, job_id)
+        if as_json:
+            output.print_json({"id": job_id, "messages": [row._asdict() for row in found]})
+            return
+        table = output.table("Messages", messages_sql.Listed._fields, right=("message",))
+        for row in found:
+            table.add_row(*(output.cell(str(field)) for field in row))
+        output.console().print(table if found else f"job {job_id} has no messages")
+        say(f"nothing was changed: to discard a message, run `supervisor jobs discard {job_id} MESSAGE`")
+        return
+    with db.connect() as conn:
+        outcome, step = messages_sql.discard(conn, db.schema, job_id, message)
+    if as_json:
+        output.print_json({"id": job_id, "message": message, "discarded": outcome == "discarded", "recorded_in": step})
+    if outcome != "discarded":
+        say(
+            f"job {job_id} {'is running' if outcome == 'running' else f'has no message {message}'}: nothing was changed"
+        )
+        raise typer.Exit(exit_codes.FAILED)
+    if not as_json:
+        output.console().print("discarded", style="green")
+    if step is not None:
+        say(
+            "the job has begun other steps since, so it replays the recorded value until that step is repeated. Once "
+            f"the job is dead or cancelled, preview that with: {preview_retry(job_id, step)}"
+        )
 
 
 @with_database_options

@@ -34,11 +34,13 @@ class Answer:
 
     Attributes:
         done: How many jobs it has changed.
-        asked: How many running jobs it has asked to stop.
+        asked: How many jobs it has asked to stop. They are running, except for those that are `recorded`.
         left: Jobs that it found but skipped.
         missing: Jobs that do not exist or have the wrong status.
         moved: The jobs that were rescheduled.
         added: Matching jobs enqueued after a delete by tag began, such as the failure handlers of deleted jobs.
+        recorded: How many held workflows have had their cancellation recorded.
+        orphans: How many child jobs it has left out, because their workflow has been compensated.
     """
 
     done: int = 0
@@ -47,6 +49,8 @@ class Answer:
     missing: list[int] = field(default_factory=list)
     moved: dict[int, Moved] = field(default_factory=dict)
     added: list[int] = field(default_factory=list)
+    recorded: int = 0
+    orphans: int = 0
 
     def note(self, batch: list[int], done: Collection[int], left: Collection[int] = (), asked: int = 0) -> None:
         """Add the result of *batch*. *asked* of the jobs *done* were only asked to stop."""
@@ -113,7 +117,12 @@ class JobCommand(ABC):
     def listed(self, wanted: Selection, ids: Iterable[int]) -> Selection:
         """Select those of *ids* that still need the command. They matched *wanted* when it began."""
         statuses = dict.fromkeys("queued" if one in ("scheduled", "waiting") else one for one in wanted.statuses)
-        return Selection(tuple(statuses), among=tuple(sorted(set(ids))))
+        return Selection(tuple(statuses), among=tuple(sorted(set(ids))), with_held=wanted.with_held)
+
+    def narrowed(self, schema: str, wanted: Selection) -> Operation[Selection]:
+        """Return *wanted* without the jobs that the command's options leave out, for callers that do not `apply` it."""
+        yield from ()
+        return wanted
 
     @abstractmethod
     def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:

@@ -21,7 +21,19 @@ if TYPE_CHECKING:
     from supervisor.control.commands import JobCommand
 
 _MOST_LINES: Final = 100
+_WARNINGS: Final = {
+    "orphan": "its workflow has been compensated and does not resume, so nothing would use or reverse this job's work",
+    "orphan_skipped": "not retried, because its workflow has been compensated",
+    "duplicate": "its workflow has replaced it with a new child job, so its work may be done twice",
+    "cancel_recorded": "the workflow waits for other code, so its cancellation is only recorded. A retry then cancels "
+    "it, and nothing is compensated until then",
+    "cancelled_instead": "it or its workflow was cancelled while held, so the retry cancels it before any step",
+    "past_deadline": "its deadline (finish_within) passes before the new time, which makes it dead",
+}
+"""These come first."""
 _EFFECTS: Final = {
+    "deadline_compensated": "at the deadline, step {step!r} is reversed by its compensation",
+    "message_again": "the message on the topic {step!r} is received again",
     "compensated": "step {step!r} is reversed by its compensation",
     "maybe_compensated": "step {step!r} has not finished, and may be reversed by its compensation",
     "handler": "the failure handler runs, and may compensate finished steps",
@@ -70,7 +82,7 @@ class Consequence(NamedTuple):
         which = f"job {self.first}" if self.jobs == 1 else f"{self.jobs:,} jobs, such as job {self.first}"
         if self.effect.startswith(_OF_CHILD):
             which += ", retried with its workflow"
-        words = (_EFFECTS | _NOTES)[self.effect.removeprefix(_OF_CHILD)]
+        words = (_WARNINGS | _EFFECTS | _NOTES)[self.effect.removeprefix(_OF_CHILD)]
         return f"{self.kind} ({which}): {words.format(step=self.step)}"
 
 
@@ -117,5 +129,7 @@ def preview(schema: str, command: JobCommand, ids: list[int], *, more: bool = Fa
         return Preview([])
     yield from paging.batches(schema, ids, read)
     found = (Consequence(*key, len(affected), min(affected)) for key, affected in jobs.items())
-    in_order = sorted(found, key=lambda one: one.effect.removeprefix(_OF_CHILD) in _NOTES)
+    in_order = sorted(
+        found, key=lambda line: (line.effect not in _WARNINGS, line.effect.removeprefix(_OF_CHILD) in _NOTES)
+    )
     return Preview(in_order, len(ids) if more else None)

@@ -130,6 +130,8 @@ def _handler_step(row: Mapping[str, Any], step: Mapping[str, Any]) -> HandlerSte
         text = "" if text == "null" else "(encrypted)" if text.startswith(encryption.START) else text
         if state != "done" and step["value"] is None:
             text = error
+        if step["failed"]:
+            text = _failed(step)
     if step["failed"]:
         jobs, known = [job_id for job_id, *_ in step["failed"]["jobs"]], step["failed"]["count"]
     else:

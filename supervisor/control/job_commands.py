@@ -30,7 +30,8 @@ _LASTING: Final = frozenset({"queue", "kind", "tags", "older_than", "payload_con
 class RetryJobs(JobCommand):
     """Requeue dead or cancelled jobs, and reset their attempt and crash counts.
 
-    A workflow resumes after its finished steps. A filter skips jobs that were rejected on purpose (Reject).
+    A workflow resumes after its finished steps. A filter skips jobs that were rejected on purpose (Reject), and child
+    jobs that their workflow has replaced.
     """
 
     name = verb = "retry"
@@ -48,6 +49,7 @@ class RetryJobs(JobCommand):
     all_or_none: bool = False  # a unique key conflict raises instead of skipping the job
     new_keys: bool = False
     dependent: str | None = None
+    skip_orphans: bool = False  # leave out the child jobs of compensated workflows that are not retried too
 
     def __post_init__(self) -> None:
         if self.dependent not in (None, *CHOICES):
@@ -55,7 +57,7 @@ class RetryJobs(JobCommand):
 
     @classmethod
     def select(cls, values: Mapping[str, Any], *, any_name: bool = False) -> Selection:
-        wanted = super().select(values, any_name=any_name)
+        wanted = replace(super().select(values, any_name=any_name), no_replaced=True)
         if "failure" not in wanted.conditions:
             return replace(wanted, no_rejected="cancelled" in wanted.statuses)
         if "dead" not in wanted.statuses:
@@ -68,9 +70,33 @@ class RetryJobs(JobCommand):
         return commands.Start(self.from_step, self.from_start, self.new_keys, self.dependent)
 
     def consequences(self, schema: str, batch: list[int]) -> Operation[Rows]:
-        return commands.consequences(schema, self.name, batch, **self.start._asdict())
+        return commands.consequences(schema, self.name, batch, **self.start._asdict(), skip_orphans=self.skip_orphans)
+
+    def narrowed(self, schema: str, wanted: Selection) -> Operation[Selection]:
+        if not self.skip_orphans:
+            return wanted
+        ids = (yield from paging.count(schema, wanted, kept=None)).ids
+        orphans = yield from self.orphans_among(schema, ids)
+        return replace(wanted, among=tuple(sorted(set(ids) - orphans))) if orphans else wanted
+
+    def orphans_among(self, schema: str, ids: list[int]) -> Operation[set[int]]:
+        """Return the jobs that `skip_orphans` leaves out of a retry of *ids*."""
+        kept = set(ids)
+
+        def drop_orphans(batch: list[int]) -> Operation[None]:
+            rows = yield from commands.orphans(schema, batch, self.start)
+            if earlier := kept.intersection(workflow for _, workflow in rows).difference(batch):
+                rows = yield from commands.orphans(schema, [*earlier, *batch], self.start)
+            kept.difference_update(job_id for job_id, _ in rows)
+
+        yield from paging.batches(schema, ids, drop_orphans)
+        return set(ids) - kept
 
     def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
+        if self.skip_orphans:
+            orphans = yield from self.orphans_among(schema, batch)
+            answer.orphans += len(orphans)
+            batch = [job_id for job_id in batch if job_id not in orphans]
         if self.all_or_none:
             answer.note(batch, (yield from commands.put_back(schema, batch, self.start)))
         else:
@@ -81,7 +107,8 @@ class RetryJobs(JobCommand):
 class CancelJobs(JobCommand):
     """Cancel queued jobs, and ask the handlers of running jobs to stop.
 
-    A filter skips failure handlers (when_dead), unless it selects them by kind.
+    A filter skips failure handlers (when_dead), unless it selects them by kind. If you give the id or key of a held
+    workflow, the cancellation is recorded, and takes effect when the workflow is retried.
     """
 
     name = verb = "cancel"
@@ -98,14 +125,16 @@ class CancelJobs(JobCommand):
     @classmethod
     def select(cls, values: Mapping[str, Any], *, any_name: bool = False) -> Selection:
         wanted = super().select(values, any_name=any_name)
-        return replace(wanted, no_follow_ups="kind" not in wanted.conditions)
+        with_held = "key" in wanted.conditions and set(cls.statuses) <= set(wanted.statuses)
+        return replace(wanted, no_follow_ups="kind" not in wanted.conditions, with_held=with_held)
 
     def disturbs(self, wanted: Selection) -> bool:
         return "waiting" in wanted.statuses or not {"waits_for", "need"}.isdisjoint(wanted.conditions)
 
     def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
         became = yield from commands.cancel(schema, batch, kill_s=self.kill_s)
-        answer.note(batch, became, asked=list(became.values()).count("asked"))
+        answer.note(batch, became, asked=sum(what != "cancelled" for what in became.values()))
+        answer.recorded += sum(what == "recorded" for what in became.values())
 
 
 class CompensateJobs(JobCommand):

@@ -81,7 +81,8 @@ class Cancelled(NamedTuple):
 
     Attributes:
         cancelled: The number of queued jobs that were cancelled.
-        asked: The number of running jobs that were asked to stop. These jobs are never requeued automatically.
+        asked: The number of running jobs that were asked to stop, and of held workflows whose cancellation was
+            recorded. These jobs are never requeued automatically.
     """
 
     cancelled: int
@@ -141,7 +142,8 @@ def cancel_jobs(
 ) -> Cancelled | Coroutine[Any, Any, Cancelled]:
     """Cancel the given *jobs*, or all jobs that match a filter.
 
-    Queued jobs are cancelled immediately. Running jobs are asked to stop.
+    Queued jobs are cancelled immediately. Running jobs are asked to stop. If you give the id or `key` of a workflow
+    that is dead until other code is deployed, the cancellation is recorded, and a retry carries it out.
 
     Args:
         conn: Any connection that `enqueue` accepts. With an async connection, await the result.
@@ -169,13 +171,14 @@ def retry_jobs(
     from_start: bool = False,
     new_keys: bool = False,
     dependent: Literal["keep", "repeat"] | None = None,
+    skip_orphans: bool = False,
     schema: str | None = None,
     **filters: Unpack[JobFilter],
 ) -> Retried | Coroutine[Any, Any, Retried]:
     """Requeue dead jobs, and reset their attempt and crash counts.
 
     To retry cancelled jobs with a filter, pass `status="cancelled"`. A filter skips jobs that were rejected
-    (`Reject`). The common arguments are described under `cancel_jobs`.
+    (`Reject`), and child jobs that were replaced. The common arguments are described under `cancel_jobs`.
 
     If you pass *jobs* by id and a queued or running job holds the unique key of any of them, the database raises a
     unique violation (23505) and no job is requeued.
@@ -192,6 +195,7 @@ def retry_jobs(
         dependent: Whether to `keep` or `repeat` the child jobs and parallel steps that started after a compensated
             step. Without it, a workflow that has such work counts as retried, but stays dead with the question as its
             error, and a second retry keeps the work.
+        skip_orphans: Leave out child jobs whose workflow has been compensated, unless this call resumes it too.
     """
     if new_keys and from_step is None and not from_start:
         raise InvalidJob("new_keys", "requires from_step or from_start, to select the steps to repeat")
@@ -202,7 +206,14 @@ def retry_jobs(
     if filters.get("status") == "dead" or (jobs is not None and filters.get("status") != "cancelled"):
         filters.pop("status", None)
     step = None if from_step is None else check_key("from_step", from_step)
-    command = RetryJobs(step, from_start, all_or_none=jobs is not None, new_keys=new_keys, dependent=dependent)
+    command = RetryJobs(
+        step,
+        from_start,
+        all_or_none=jobs is not None,
+        new_keys=new_keys,
+        dependent=dependent,
+        skip_orphans=skip_orphans,
+    )
     return _give(conn, schema, command, jobs, filters, dry_run, lambda answer: Retried(answer.done, len(answer.left)))
 
 
@@ -413,9 +424,12 @@ def _give(
         else:
             yield from command.check(where, wanted)
             others = tuple(one for one in wanted.statuses if one != "running")
-            answer.done = (yield from paging.count(where, replace(wanted, statuses=others))).total
+            changed = replace((yield from command.narrowed(where, wanted)), statuses=others)
+            answer.done = (yield from paging.count(where, replace(changed, with_held=False))).total
+            if wanted.with_held:
+                answer.asked = max(0, (yield from paging.count(where, changed)).total - answer.done)
             if "running" in wanted.statuses:
-                answer.asked = (yield from paging.count(where, replace(wanted, statuses=("running",)))).total
+                answer.asked += (yield from paging.count(where, replace(wanted, statuses=("running",)))).total
         return result(answer)
 
     return adapters.of(conn).run(operation())

@@ -20,10 +20,6 @@ if TYPE_CHECKING:
 NO_PLAIN_RETRY: Final = ("handled", "committed")
 """The reasons of dead jobs that a plain retry cannot help."""
 
-REACHED: Final = "A step runs again only if the code reaches it."
-RENAMED: Final = (
-    "If you have changed a step's name or item in the code, it gets a new idempotency key and repeats its effect."
-)
 COMPENSATING: Final = (
     "The compensation job has not finished, and each step that it compensates gets a new idempotency key too."
 )
@@ -87,8 +83,8 @@ def obstacles(conn: SyncConn, schema: str, job_id: int) -> Obstacles:
 
 
 def caveat(*, compensating: bool) -> str:
-    """The sentences that say what a preview cannot know."""
-    return " ".join([REACHED, RENAMED, *([COMPENSATING] if compensating else [])])
+    """What the preview of this job cannot know, if anything."""
+    return COMPENSATING if compensating else ""
 
 
 def preview(

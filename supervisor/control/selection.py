@@ -207,6 +207,8 @@ class Selection:
         among: Only jobs with one of these ids, which are sorted. This is for commands, not for lists.
         no_follow_ups: Exclude failure handlers and their child jobs.
         no_rejected: Exclude jobs whose handler has raised `Reject`.
+        no_replaced: Exclude child jobs that their workflow has replaced with new ones.
+        with_held: Count a workflow that is dead until other code is deployed as queued.
     """
 
     statuses: tuple[str, ...]
@@ -214,6 +216,8 @@ class Selection:
     among: tuple[int, ...] | None = None
     no_follow_ups: bool = False
     no_rejected: bool = False
+    no_replaced: bool = False
+    with_held: bool = False
 
     @property
     def narrow(self) -> bool:
@@ -231,7 +235,11 @@ class Selection:
 
     def document(self, at: int | None = None) -> dict[str, object]:
         """The filter as JSON data for the SQL. *at* is when the operator was asked to confirm, in epoch seconds."""
-        spared = {name: True for name in ("no_follow_ups", "no_rejected") if getattr(self, name)}
+        spared: dict[str, object] = {
+            name: True for name in ("no_follow_ups", "no_rejected", "no_replaced") if getattr(self, name)
+        }
+        if self.with_held and "queued" in self.statuses:
+            spared |= {"status": (*self.statuses, "dead"), "with_held": True}
         older = {"as_0_2": True} if "scheduled" in self.statuses and as_0_2.is_chosen() else {}
         return {"status": self.statuses, **self.conditions, **spared, **older, **({} if at is None else {"at": at})}
 

@@ -37,7 +37,7 @@ from supervisor.runtime.log import get_logger
 
 JOB_COMMANDS: Final = {one.name.partition("-")[0]: one for one in job_commands.COMMANDS}
 COMMANDS: Final = (*JOB_COMMANDS, "force", "answer", "signal", "send", "correct")
-_COUNTS: Final = ("done", "asked", "taken", "missing", "waiting")
+_COUNTS: Final = ("done", "asked", "taken", "missing", "waiting", "recorded", "orphans")
 FORCE_S: Final = 5.0
 """How long a handler may take to stop before its worker is killed, if a job is cancelled by force."""
 QUEUE_COMMANDS: Final = ("pause", "resume", "limit", "unlimit", "rate", "unrate")
@@ -80,6 +80,7 @@ class Done:
     Attributes:
         taken: Jobs that were found, but left alone.
         waiting: Jobs that have a new time, but may wait beyond it.
+        recorded, orphans: As in `Answer`.
     """
 
     command: str
@@ -88,6 +89,8 @@ class Done:
     taken: int = 0
     missing: int = 0
     waiting: int = 0
+    recorded: int = 0
+    orphans: int = 0
 
     def __add__(self, other: "Done") -> "Done":
         return Done(self.command, *map(sum, zip(astuple(self)[1:], astuple(other)[1:], strict=True)))
@@ -161,9 +164,13 @@ class Done:
             parts.append(f"{_jobs(self.done)} {kind.did}{', with your answer' if self.command == 'answer' else ''}.")
         if self.waiting:
             parts.append(f"{_jobs(self.waiting)} still waiting for a signal, other jobs or an unavailable dependency.")
-        if self.asked:
+        if self.recorded:
+            parts.append(f"{_jobs(self.recorded)} held, and to be cancelled by a retry.")
+        if self.orphans:
+            parts.append(f"{_jobs(self.orphans)} left out: the workflow has been compensated.")
+        if self.asked > self.recorded:
             limit = f" within {FORCE_S:g} s" if self.command == "force" else ""
-            parts.append(f"{_jobs(self.asked)} running and asked to stop{limit}.")
+            parts.append(f"{_jobs(self.asked - self.recorded)} running and asked to stop{limit}.")
         if self.taken:
             parts.append(f"{_jobs(self.taken)} skipped: {kind.why_left}.")
         if self.missing:
@@ -203,6 +210,7 @@ async def carry_out(answers: SharedAnswers, command: str, ids: list[int], fields
         answer = await answers.send(lambda schema: given.carry_out(schema, ids))
         waiting = sum(one.waits_on for one in answer.moved.values())
         done = Done(command, answer.done, answer.asked, len(answer.left), len(answer.missing), waiting)
+        done = replace(done, recorded=answer.recorded, orphans=answer.orphans)
     answers.forget()
     log.info("dashboard.order", order=command, job_ids=list(ids)[:20], done=done.done, asked=done.asked)
     return done
@@ -216,13 +224,14 @@ def retry(fields: Mapping[str, str]) -> JobCommand:
         raise RequestRefused(400, "Give from_step or from_start, not both.")
     if new_keys and not (from_step or from_start):
         raise RequestRefused(400, "new_keys requires from_step or from_start, to select the steps to repeat.")
+    skips = parameters.choice(fields, "skip_orphans", ("1",)) is not None
     dependent = parameters.choice(fields, "dependent", job_commands.CHOICES)
-    return job_commands.RetryJobs(from_step, from_start, new_keys=new_keys, dependent=dependent)
+    return job_commands.RetryJobs(from_step, from_start, new_keys=new_keys, dependent=dependent, skip_orphans=skips)
 
 
 def choice_in(fields: Mapping[str, str]) -> dict[str, str]:
-    """The only field of `retry` that applies to all jobs of a failure."""
-    return {"dependent": fields.get("dependent", "")}
+    """The fields of `retry` for all jobs of a failure."""
+    return {"dependent": fields.get("dependent", ""), "skip_orphans": "1"}
 
 
 async def _answer(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[str, str]) -> Done:

@@ -97,7 +97,9 @@ class Trials:
 
     async def _ids(self, failure: str) -> list[int]:
         wanted = RetryJobs.select({"failure": failure})
-        return [one async for ids, _ in self._answers.batches(wanted) for one in ids]
+        found = [job_id async for ids, _ in self._answers.batches(wanted) for job_id in ids]
+        orphans = await self._answers.read_long(lambda schema: RetryJobs().orphans_among(schema, found))
+        return [job_id for job_id in found if job_id not in orphans]
 
     async def _rehearse(self, failure: str, trial: Trial) -> None:
         ids = await self._ids(failure)

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from supervisor.features.needs.call_sites import StepCalls
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.handler import Handler
+    from supervisor.model.hooks import StartHook
     from supervisor.model.new_job import NewJob
     from supervisor.model.outcome import Outcome
     from supervisor.model.run_services import Lend
@@ -111,7 +112,7 @@ class Store(Protocol):
     async def gathered(
         self, run: HostedRun, name: str, number: int, ids: Sequence[int] | None = None
     ) -> list[GatheredJob]:
-        """Return the outcomes of a step's child jobs, in order. Pass *ids* for a done step, which has dropped them."""
+        """Return the outcomes of a step's child jobs, in order. With *ids*, return those of these jobs."""
         ...
 
     def finish(self, work: Awaitable[T]) -> T:
@@ -167,6 +168,10 @@ class Host(Protocol):
 
     def in_its_thread(self, function: Callable[..., Any], around: Callable[..., Any]) -> Callable[..., Any] | None:
         """If async *function* only runs a sync function in a thread, return a variant that calls `around(sync)`."""
+        ...
+
+    async def hook_values(self, run: HostedRun, wanted: Mapping[str, StartHook[Any]]) -> dict[str, Any]:
+        """Return the values of these start hooks. Those that have not run yet are called first."""
         ...
 
     def span(self, what: str, name: str, number: int) -> AbstractContextManager[None]:

@@ -35,9 +35,10 @@ def mistakes_in(handler: Handler[...]) -> list[str]:
     read = {one.module for one in sources}
     names = {name for source in sources for name in source.step_names(read)}
     keys = [("job.step_key", name) for source in sources for name in source.key_names()]
+    known = f"The steps are: {', '.join(sorted(names))}. " if names else ""
     found = [
-        f"`{user}` names {name!r}, but no step or step_transaction has that name. The steps are: "
-        f"{', '.join(sorted(names))}. In a loop, keep the name fixed and pass `item=`"
+        f"`{user}` names {name!r}, but no step or step_transaction has that name. {known}"
+        "In a loop, keep the name fixed and pass `item=`"
         for user, name in (*(("compensate", name) for name in handler.compensations), *keys)
         if not any(fnmatchcase(name, pattern) for pattern in names)
     ]
@@ -77,7 +78,7 @@ class _Source:
             callee, args, given = call.func, call.args, {one.arg: one.value for one in call.keywords}
             if name_of(callee) == "spawn" and len(args) > 1:
                 callee, args = args[1], args[2:]
-            if name_of(callee) in _STEPS:
+            if name_of(callee) in _STEPS or (name_of(callee) == "gather" and self._has_job([callee])):
                 formers = getattr(given["formerly"], "elts", [given["formerly"]]) if "formerly" in given else []
                 yield from map(self._pattern, (args[0] if args else given.get("name"), *formers))
             elif getattr(callee, "id", None) not in local and not _is_known(self._global(callee), read):

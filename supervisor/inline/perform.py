@@ -192,7 +192,11 @@ class Performance:
         arguments = handler.bind(self.run.job.payload, self.run.context, self._shared.hooks.made)
         if self._cancel:
             self.run.stop("cancel")
-        value = self.run.call(handler, arguments)
+        try:
+            value = self.run.call(handler, arguments)
+        finally:
+            if self._shared.late_hooks.running is not None:
+                self._shared.steps.finish(self._shared.late_hooks.stop())
         check_begun(handler, value)
         return _of_one(handler, self._shared.steps.await_for_thread(value) if inspect.isawaitable(value) else value)
 
@@ -219,6 +223,7 @@ class Performance:
             await hooks.load_for_one_run(hooks.missing(handler.signature.provided.values()))
             yield hooks
         finally:
+            await self._shared.late_hooks.stop()
             await hooks.stop(lambda: math.inf)
 
     async def _call_within_hooks(self, handler: Handler[...], in_thread: CallPlain) -> None:

@@ -1,6 +1,7 @@
 """Implements `@workflow(compensate=...)` by generating a `when_dead` handler that compensates each finished step.
 
-Always true: a finished or interrupted step that has a compensation is never skipped silently.
+Always true: a finished or interrupted step that has a compensation is never skipped silently. A gather is marked as
+compensated only after all of its successful child jobs have been reversed.
 
 Elsewhere: what a compensation means for a retry (durable/calls/undo.py); misspelled names (inline/mistakes.py).
 """
@@ -9,16 +10,17 @@ from __future__ import annotations
 
 import inspect
 import json
-from collections.abc import Callable, Mapping
+import math
+from collections.abc import Callable, Generator, Mapping
 from dataclasses import replace
 from functools import partial
 from types import NoneType
-from typing import Any, Final, cast, get_args
+from typing import Any, Final, TypeAlias, cast, get_args
 
 from supervisor.errors import InvalidHandler, InvalidStep, PayloadInvalid
 from supervisor.model import signature
 from supervisor.model.annotations import inspected
-from supervisor.model.ended import Ended, EndedStep
+from supervisor.model.ended import Ended, EndedJob, EndedStep
 from supervisor.model.handler import Handler, handler
 from supervisor.model.job import Job
 from supervisor.model.outcome import InDoubt
@@ -26,6 +28,10 @@ from supervisor.model.return_values import Returned, Unstorable
 from supervisor.model.steps import COMPENSATION_SUFFIX, inside_step
 from supervisor.runtime.suggestions import quoted
 
+_Calls: TypeAlias = Generator[Any, Any, None]
+
+_END: Final = object()
+_UNDO_CHILD: Final = "reverse child job"
 _FORM: Final = (
     "Write `def undo(job: Job, result: ResultType, order_id: int)`. The first parameter after the optional `job` "
     "receives the step's result. Later parameters, and all keyword-only ones, receive the workflow's arguments of "
@@ -72,11 +78,11 @@ class Compensation:
                 reason = f"the recorded values do not fit: {error.reason}"
         raise InvalidStep(self._kind, self._name, f"{self.function.__name__} cannot compensate it: {reason}. {_FORM}")
 
-    def run(self, job: Job, ended: Ended, step: EndedStep, value: object, made: Mapping[str, Any]) -> Any:
-        """Call the function as a step of *job*. *made* has the values of start hooks, by hook name."""
+    def call(self, job: Job, ended: Ended, step: EndedStep, value: object, made: Mapping[str, Any]) -> tuple[Any, ...]:
+        """Return the function and the arguments for a step of *job*. *made* has the values of start hooks, by name."""
         provided = {name: made[hook.name] for name, hook in self.signature.provided.items()}
         call = inspected(self.function).bind(**self.bind(job, ended.payload, value, step.item), **provided)
-        return job.undo(step, partial(self.function, **call.kwargs) if call.kwargs else self.function, *call.args)
+        return partial(self.function, **call.kwargs) if call.kwargs else self.function, *call.args
 
 
 def declare_compensations(workflow: Handler[...], functions: Mapping[str, Callable[..., Any]]) -> None:
@@ -86,16 +92,14 @@ def declare_compensations(workflow: Handler[...], functions: Mapping[str, Callab
     by_name = workflow.compensations = {name: Compensation(workflow, name, one) for name, one in functions.items()}
 
     def plain(job: Job, ended: Ended, **made: Any) -> None:
-        for step, ask in _planned(by_name, ended):
-            value = job.step(f"result of {step.label}", _ask, job, ended.id, step.label) if ask else step.value
-            if not ask or value is not False:
-                by_name[step.name].run(job, ended, step, value, made)
+        calls, answer = _Rollback(by_name, job, ended, made).calls(), None
+        while (answer := _next(calls, answer)) is not _END:
+            pass
 
     async def awaited(job: Job, ended: Ended, **made: Any) -> None:
-        for step, ask in _planned(by_name, ended):
-            value = await job.step(f"result of {step.label}", _ask, job, ended.id, step.label) if ask else step.value
-            if not ask or value is not False:
-                await by_name[step.name].run(job, ended, step, value, made)
+        calls, answer = _Rollback(by_name, job, ended, made).calls(), None
+        while (call := _next(calls, answer)) is not _END:
+            answer = await call
 
     function: Any = awaited if workflow.is_async else plain
     function.__module__, function.__qualname__ = workflow.module, f"{workflow.fn.__qualname__}.compensate"
@@ -107,16 +111,82 @@ def declare_compensations(workflow: Handler[...], functions: Mapping[str, Callab
     workflow._follow_with(made)
 
 
+class _Rollback:
+    """One run of a compensation job. It yields each call of `job`, for an async handler to await."""
+
+    def __init__(self, by_name: Mapping[str, Compensation], job: Job, ended: Ended, made: Mapping[str, Any]) -> None:
+        self._by_name, self._job, self._ended, self._made = by_name, job, ended, made
+        self._children = {child.id: child for child in ended.jobs}
+        self._reversed: set[int] = set()
+
+    def calls(self) -> _Calls:
+        job = self._job
+        for step, ask in _planned(self._by_name, self._ended):
+            if step.members is not None:
+                yield from self._of_gather(step)
+                yield job.undo(step, _nothing)
+                continue
+            value = (yield self._question(step.label)) if ask else step.value
+            if not ask or value is not False:
+                yield job.undo(step, *self._call(step, value))
+
+    def _of_gather(self, gather: EndedStep) -> _Calls:
+        members: list[int | None] = [*(gather.members or ())]
+        recorded = gather.value if isinstance(gather.value, list) else []
+        if isinstance(gather.value, dict):  # releases before 0.8.0 kept only the first members of a finished gather
+            members += [job_id for job_id, _ in gather.value["apart"][len(members) :]]
+        for place in reversed(range(max(len(members), len(recorded)))):
+            if place < len(members):
+                if (job_id := members[place]) is None or job_id in self._reversed:
+                    continue
+                self._reversed.add(job_id)
+            results = [recorded[place][1]] if recorded else (yield from self._results_of(gather, members[place] or 0))
+            for result in results:
+                yield self._job.step(_UNDO_CHILD, *self._call(gather, result), item=f"{gather.label}[{place}]")
+
+    def _results_of(self, gather: EndedStep, job_id: int) -> Generator[Any, Any, list[object]]:
+        """Return the child job's result in a list, which is empty unless the job has succeeded."""
+        child = self._children.get(job_id)
+        if child is None or (child.status == "done" and "result" not in child.model_fields_set):
+            child = EndedJob.model_validate((yield self._job._steps().outcome_of_child(job_id)))
+        if child.status != "done":
+            return []
+        compensation = self._by_name[gather.name]
+        if "result" in child.model_fields_set or compensation.takes_none or compensation.result_name is None:
+            return [child.result]
+        answer = yield self._question(f"{gather.label} (child job {job_id})")
+        return [] if answer is False else [answer]
+
+    def _question(self, label: str) -> Any:
+        return self._job.step(f"result of {label}", _ask, self._job, self._ended.id, label)
+
+    def _call(self, step: EndedStep, value: object) -> tuple[Any, ...]:
+        return self._by_name[step.name].call(self._job, self._ended, step, value, self._made)
+
+
+def _next(calls: _Calls, answer: object) -> Any:
+    try:
+        return calls.send(answer)
+    except StopIteration:
+        return _END
+
+
+def _nothing() -> None:
+    """A gather has no effect apart from its child jobs."""
+
+
 def _planned(by_name: Mapping[str, Compensation], ended: Ended) -> list[tuple[EndedStep, bool]]:
     """Return the steps to compensate, in order. The flag is true if an operator must supply the step's result first."""
-    for step in (*ended.steps, *ended.unfinished):
+    for step in (*ended.steps, *ended.unfinished, *ended.gathers):
         if step.has_compensation and step.name not in by_name:
             remedy = "If the step was renamed, list its former name too. Then retry this job"
             raise InvalidStep(ended.kind, step.name, f"it had a compensation that `compensate` now lacks. {remedy}")
     unfinished = [step for step in reversed(ended.unfinished) if step.name in by_name]
+    gathers = [step for step in ended.gathers if step.members is not None]
+    finished = sorted([*ended.steps, *gathers], key=lambda step: step.ended_s or math.inf)
     return [
         *((step, False) for step in unfinished if by_name[step.name].takes_none),
-        *((step, False) for step in reversed(ended.steps) if step.name in by_name),
+        *((step, False) for step in reversed(finished) if step.name in by_name),
         *((step, True) for step in unfinished if step.interrupted and not by_name[step.name].takes_none),
     ]
 

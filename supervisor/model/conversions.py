@@ -5,7 +5,7 @@
 
 Always true: neither library is imported here.
 
-Elsewhere: converting to a declared type (return_values.py); results that are refused (durable/values/losses.py).
+Elsewhere: converting to a declared type (return_values.py); results that are refused (losses.py).
 """
 
 import dataclasses

@@ -35,6 +35,7 @@ class EndedStep(BaseModel):
         interrupted: True if the step is unfinished because of a crash, cancellation or timeout, rather than an
             exception of its own.
         has_compensation: Whether the workflow declared a compensation for the step when the step started.
+        ended_s, members: For internal use.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -45,6 +46,9 @@ class EndedStep(BaseModel):
     item: int | str | None = None
     interrupted: bool = Field(False, exclude=True, repr=False)
     has_compensation: bool = Field(False, exclude=True, repr=False)
+    # Only for the job of `compensate=` (features/follow_ups/sql/argument.sql):
+    ended_s: float | None = Field(None, exclude=True, repr=False)
+    members: tuple[int | None, ...] | None = Field(None, exclude=True, repr=False)
 
     @property
     def label(self) -> str:

@@ -34,7 +34,7 @@ import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta
-from typing import Any, Concatenate, Final, Generic, NoReturn, Protocol, TypeVar, cast, overload
+from typing import Any, ClassVar, Concatenate, Final, Generic, NoReturn, Protocol, TypeVar, cast, overload
 
 from supervisor.errors import InvalidHook, InvalidJob
 from supervisor.model.annotations import inspected
@@ -57,7 +57,11 @@ class Provided:
 
     __slots__ = ("hook",)
 
+    is_used: ClassVar[bool] = False
+    """Whether any function has such a default. Otherwise steps do not look for one."""
+
     def __init__(self, hook: StartHook[Any]) -> None:
+        Provided.is_used = True
         self.hook: StartHook[Any] = hook
 
     def __getattr__(self, name: str) -> NoReturn:
@@ -145,7 +149,7 @@ class StartHook(Hook, Generic[T]):
     def provided(self) -> T:
         """A placeholder for the hook's value. Use it only as the default value of a parameter.
 
-        The worker fills in that parameter when it calls a handler, a middleware or another hook.
+        The worker fills in that parameter when it calls a handler, a step, a middleware or another hook.
         """
         return cast(T, Provided(self))
 

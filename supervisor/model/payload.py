@@ -77,7 +77,8 @@ def encode_value(value: Any, *, field: str, max_bytes: int, nul: bool = False) -
     """Like `encode`, but for any JSON value, not only a mapping.
 
     Args:
-        nul: Allow NUL in strings. The column must be of type json, and no statement may inspect the value.
+        nul: Allow NUL in strings, and keep large floats. The column must be of type json, and no statement may
+            inspect the value.
     """
     if type(value) is not dict or not _is_simple(value):
         try:
@@ -266,7 +267,7 @@ def _plain(value: Any, depth: int, nul: bool) -> Any:
         if not math.isfinite(value):
             raise _Refused("is not a finite number, which JSON does not know")
         # jsonb stores 1e23 as exactly 10^23, and returns an integer that differs from the float.
-        return int(value) if abs(value) >= _FLOAT_IS_INTEGER else value
+        return int(value) if abs(value) >= _FLOAT_IS_INTEGER and not nul else value
     if isinstance(value, Mapping):
         _check_depth(depth)
         return {_plain_key(key, nul): _under(f".{key}", item, depth, nul) for key, item in value.items()}

@@ -15,11 +15,11 @@ from __future__ import annotations
 
 import inspect
 import typing
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from types import NoneType, SimpleNamespace, UnionType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from pydantic import ConfigDict, PydanticUserError, TypeAdapter, ValidationError
 from pydantic_core import PydanticSerializationError, to_json
@@ -28,6 +28,7 @@ from supervisor.errors import InvalidHandler, InvalidJob, InvalidResult
 from supervisor.model.annotations import written_in
 from supervisor.model.conversions import fetched, fetched_type, is_equal
 from supervisor.model.large_floats import taking_large_floats
+from supervisor.model.losses import first_loss, first_type_change, is_same_plain_data
 from supervisor.model.payload import SIMPLE_INT_BITS, JsonText, encode_value
 from supervisor.runtime.formatting import with_article
 
@@ -122,6 +123,20 @@ class Returned:
             raise Unstorable(f"reading the stored value raised {type(error).__name__}") from error
 
 
+class ChildResult(NamedTuple):
+    """The result of a child job.
+
+    Attributes:
+        text: The JSON that SQL and `result_of` return.
+        exact: The JSON for its workflow, if *text* may lose something.
+        loss: Why the workflow does not get the same value from either.
+    """
+
+    text: str
+    exact: str | None = None
+    loss: str | None = None
+
+
 class Returns:
     """How the results of one handler are written.
 
@@ -147,12 +162,46 @@ class Returns:
         Raises:
             InvalidResult: it does not fit the annotation, has no JSON form, or is too large.
         """
+        return self._encoded(value)[0]
+
+    def encode_for_workflow(self, value: object) -> ChildResult:
+        """Do what `encode` does for a child job, and add the form in which a step would record *value*."""
+        if (simple := self._form.as_it_is(value)) is not None and len(simple) <= self.max_bytes:
+            return ChildResult(simple)
+        text, value = self._encoded(value)
         try:
-            return self._form.encode(value, field="result", max_bytes=self.max_bytes)
+            exact = self._exactly(value)
+        except Exception as error:  # comparing values runs the user's code
+            with suppress(Exception):  # the first error is the one to report
+                if not isinstance(value, Iterator):  # it is used up
+                    return ChildResult(text, self._exactly(self._form.converted(value)))
+            return ChildResult(text, None, str(error) if isinstance(error, Unstorable) else type(error).__name__)
+        survives_jsonb = exact == text and "{" not in text and "-0.0" not in text
+        return ChildResult(text, None if survives_jsonb else exact)
+
+    def _exactly(self, value: object) -> JsonText:
+        """Return a text from which *value* is restored unchanged. Raises Unstorable."""
+        loss = None
+        for by_name in (False, True):  # a model may serialize under different field names than it parses
+            try:
+                text = self._form.encode(value, field="result", max_bytes=MOST_BYTES, nul=True, by_name=by_name)
+                read = self._form.decode(text)
+            except Unstorable as error:
+                loss = str(error)
+                continue
+            if is_same_plain_data(value, read):
+                return text
+            if (loss := first_type_change(value, read) or first_loss(value, read)) is None:
+                return text
+        raise Unstorable(loss)
+
+    def _encoded(self, value: object) -> tuple[JsonText, object]:
+        try:
+            return self._form.encode(value, field="result", max_bytes=self.max_bytes), value
         except Unstorable as error:
             with suppress(Unstorable):
                 converted = self._form.converted(fetched(value))
-                return self._form.encode(converted, field="result", max_bytes=self.max_bytes)
+                return self._form.encode(converted, field="result", max_bytes=self.max_bytes), converted
             raise InvalidResult(self.kind, str(error)) from error.__cause__
 
     def decode(self, text: str) -> Any:

@@ -70,6 +70,12 @@ MAX_GATHERED: Final = 10_000
 MAX_GATHERED_BYTES: Final = 16 * 1024 * 1024
 PARENT_HEADER: Final = "supervisor-parent-job"
 """On a gathered job: the id of the job that gathers it. A gathered job's result is always stored."""
+REPLACED_HEADER: Final = "supervisor-replaced"
+"""On a child job that has not succeeded: its workflow enqueues a new one in its place."""
+CANCEL_HEADER: Final = "supervisor-cancel-requested"
+"""On a dead workflow that waits for other code: when it was cancelled, and by whom."""
+EXACT_SEPARATOR: Final = "\x1e"
+"""Stands between the two forms of a child job's result on their way to the database. No JSON text can contain it."""
 GATHERED_FOR_S: Final = 30 * 86_400.0
 """How long the result of a gathered job is kept if its handler has no `result_for`."""
 

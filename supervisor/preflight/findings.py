@@ -55,8 +55,7 @@ RULES: Final = {
     "order": Rule(
         "problem",
         "would run a new step before, or instead of, a recorded step",
-        "add formerly= to a renamed step. For other changes, including signals, branch on job.version so that older "
-        "jobs follow the old code",
+        "branch on job.version so that older jobs follow the old code. If you have only renamed a step, add formerly=",
     ),
     "error": Rule(
         "problem",

@@ -38,7 +38,7 @@ from supervisor.model.inherited import batch_key
 from supervisor.model.outcome import Outcome
 from supervisor.model.progress_timeout import PROGRESS_HEADER, progress_timeout_of
 from supervisor.model.return_values import MOST_BYTES, Returns, returns_nothing
-from supervisor.model.steps import GATHERED_FOR_S, PARENT_HEADER
+from supervisor.model.steps import EXACT_SEPARATOR, GATHERED_FOR_S, PARENT_HEADER
 from supervisor.model.task_rules import TaskRules
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.encryption import seal
@@ -85,6 +85,7 @@ class Run:
         "ended_in_step",
         "ends_on",
         "entry",
+        "exact_result",
         "excused_s",
         "finished",
         "finished_in_cleanup",
@@ -171,6 +172,7 @@ class Run:
         """For how long it has used the interpreter, as far as that was measured."""
         self.outcome: Outcome | None = None
         self.result: str | None = None
+        self.exact_result: str | None = None
         """The result that the handler returned or set, as JSON. It is stored when the job finishes."""
         self.spent: int | None = None
         """How much of its key's rate limit it has used, if its handler has reported that."""
@@ -290,7 +292,12 @@ class Run:
         returns = self.returns
         if returns is None:
             raise InvalidResult(self.job.kind, "its handler does not store results: set result_for on the handler")
-        self.result = returns.encode(value)
+        if not self._gathered:
+            self.result = returns.encode(value)
+            return
+        self.result, self.exact_result, loss = returns.encode_for_workflow(value)
+        if loss is not None:
+            _warn_of_loss(self.job.kind, loss)
 
     def returned(self, value: object) -> Outcome:
         """Return the outcome for a handler that returned *value*, and keep the value if results are stored.
@@ -354,7 +361,8 @@ class Run:
         kept_s = max(returns.kept_s, GATHERED_FOR_S) if PARENT_HEADER in self.job.headers else returns.kept_s
         if unknown:
             return ("", kept_s) if self.owes else (None, 0.0)
-        return seal(self.result or "null"), kept_s
+        exact = "" if self.exact_result is None else EXACT_SEPARATOR + seal(self.exact_result)
+        return seal(self.result or "null") + exact, kept_s
 
     @property
     def revoked_success(self) -> Outcome | None:
@@ -464,3 +472,8 @@ def _gathered_returns(handler: Handler[...]) -> Returns:
     return Returns(
         handler.kind, handler.fn, kept_s=GATHERED_FOR_S, max_bytes=MOST_BYTES, each=handler.batch is not None
     )
+
+
+@lru_cache(1024)  # once for each loss
+def _warn_of_loss(kind: str, loss: str) -> None:
+    log.warning("result.changed", kind=kind, reason=loss, did="passes the changed result to the workflow")

@@ -13,11 +13,13 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from supervisor.model.handler import Handler
+from supervisor.model.hooks import StartHook
 from supervisor.model.run_services import Lend
 from supervisor.patches import sync_to_async
 from supervisor.worker import orm_statements
 from supervisor.worker.frameworks import atomic_blocks, give_back_connections
 from supervisor.worker.hooks import RunningHooks
+from supervisor.worker.late_hooks import LateHooks
 from supervisor.worker.run import Run
 from supervisor.worker.running.timeouts import RunTimeouts
 from supervisor.worker.tracing import Traces
@@ -40,6 +42,7 @@ class SharedServices:
         time_limits: Enforces the timeouts of steps, and extends deadlines on progress.
         rehearsal: Whether the runs are dry runs.
         outer_blocks: The `atomic()` blocks that a test or a dry run has opened. Steps may write inside these.
+        late_hooks: Outside a worker, the start hooks that only steps have needed.
     """
 
     transactions: Transactions
@@ -52,6 +55,7 @@ class SharedServices:
     rehearsal: bool = False
     undone: bool = False
     outer_blocks: Sequence[tuple[Any, Any]] = field(default_factory=atomic_blocks)
+    late_hooks: LateHooks = field(default_factory=LateHooks)
 
     @property
     def schema(self) -> str:
@@ -71,6 +75,16 @@ class SharedServices:
     def in_its_thread(self, function: Callable[..., Any], around: Callable[..., Any]) -> Callable[..., Any] | None:
         """If *function* is `sync_to_async(plain)`, return an equivalent wrapper that calls `around(plain)`."""
         return sync_to_async.surrounded(function, around)
+
+    async def hook_values(self, run: HostedRun, wanted: Mapping[str, StartHook[Any]]) -> dict[str, Any]:
+        """The values of start hooks for a step. A test calls a hook only when a step first needs it."""
+        assert isinstance(run, Run)
+        if self.steps.in_test:
+            await self.late_hooks.load(wanted.values(), self.hooks.made)
+        elif missing := self.hooks.missing(wanted.values()):
+            with self.time_limits.waiting_for_connection(run):
+                await self.hooks.lazy.provide(missing)
+        return {name: self.hooks.made[hook] for name, hook in wanted.items()}
 
     def span(self, what: str, name: str, number: int) -> AbstractContextManager[None]:
         """A block in which a step is traced."""

@@ -172,7 +172,6 @@ def test_no_step_is_preselected_after_a_handled_error_and_the_preview_warns(db, 
     def shown():
         [selected] = re.findall(r"<option[^>]* selected>([^<]*)", page.get(f"/jobs/{one}").text)
         previews = [page.get(f"/jobs/{one}/retry", params={"from_step": step}).text for step in ("<ship>", "reserve")]
-        assert [text.count(retry_preview.REACHED) for text in previews] == [1, 1]
         return html.unescape(selected), ["may have reversed them" in text for text in previews]
 
     assert shown() == ("<ship> (failed)", [False, False])

@@ -8,12 +8,14 @@ import sys
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from bench.tools.ports import free_port
-from supervisor import AsyncJob, Cancel, result_of, workflow
+from supervisor import AsyncJob, Cancel, Reject, result_of, retry_jobs, workflow
+from supervisor.testing import drain
 from tests.durable.stage import Stage, stage  # noqa: F401
 from tests.support import warm
 from tests.support.database import Database
@@ -191,6 +193,26 @@ def test_a_failure_handler_deletes_the_download(stage: Stage, tmp_path: Path) ->
     names["run_import"].enqueue(stage.conn, "rows.csv")
     assert stage.go().effects == ["download rows.csv", "delete download rows.csv"]
     assert [ran.status for ran in stage.ran] == ["dead", "done"]
+
+
+@pytest.mark.parametrize(("full", "other"), [("hotel", "flight"), ("flight", "hotel")])
+def test_a_trip_reverses_the_leg_that_succeeded(stage, tmp_path, full, other):
+    conn, booked, cancelled = stage.conn, [], []
+
+    def book(leg, idempotency_key):
+        if leg == full:
+            raise Reject("full")
+        booked.append(leg)
+        return leg
+
+    names = declared("endings.md", "trip", tmp_path, agency=SimpleNamespace(book=book, cancel=cancelled.append))
+    trip = names["book_trip"].enqueue(conn).id
+    drain(conn)
+    assert booked == cancelled == [other]
+    full = None
+    retry_jobs(conn, trip)
+    ran = drain(conn)
+    assert (booked, cancelled, ran[-1].status) == ([other, "flight", "hotel"], [other], "done")
 
 
 def test_a_conversation(db: Database, terminals: Terminals) -> None:

@@ -13,9 +13,9 @@ from supervisor.durable.branches.conductor import Conductor
 from supervisor.durable.inferred.digests import mark_of
 from supervisor.durable.inferred.marks import arguments_of
 from supervisor.durable.journal.keys import Keys, Use
-from supervisor.durable.values.losses import first_loss, first_type_change, is_same_plain_data
 from supervisor.errors import LeaseLost, SignalTimeout
 from supervisor.inline.job_services import OnConnection
+from supervisor.model.losses import first_loss, first_type_change, is_same_plain_data
 from tests.db.shared import shares_db
 from tests.durable.stage import DAY, Stage, db, shared_dbs, stage  # noqa: F401
 from tests.unit.test_executor import claimed

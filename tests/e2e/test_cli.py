@@ -547,6 +547,7 @@ def test_version_completion_and_typing_errors(bare: Cli) -> None:
         "send",
         "unreceived",
         "hand-on",
+        "discard",
         "answer",
         "correct",
         "failures",

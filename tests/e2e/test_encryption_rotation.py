@@ -61,6 +61,7 @@ def test_after_reencrypt_no_store_needs_the_old_key(db: Database, cli: Cli, serv
         [cancelled.id, encryption.seal("1")],
     )
     db.execute("update supervisor.step set identity = value")
+    db.execute("update supervisor.result set exact = value::json")
     db.execute("insert into supervisor.past_step select *, now(), null, null, false from supervisor.step")
     db.execute("update supervisor.message set starts = %s::jsonb", [encryption.seal("{}")])
     db.execute("insert into supervisor.run_log values (1, 9, now() + '1 day', 0, 1, 'w', %s)", [encryption.seal("[]")])

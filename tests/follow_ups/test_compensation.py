@@ -360,12 +360,12 @@ def many_names(job: SyncJob, order_id: int):
     job.gather("children", [])
 
 
-@pytest.mark.parametrize("name", ["charge", "room 7", "book", "booking", "in helper", "spawned"])
+@pytest.mark.parametrize("name", ["charge", "room 7", "book", "booking", "in helper", "spawned", "children"])
 def test_names_of_steps_are_found_in_the_source(stage, name):
     assert run(workflow("names", compensate={name: by_keyword})(many_names), 7).event == "waiting"
 
 
-@pytest.mark.parametrize("name", ["chrage", "Charge", "room", "signal", "branch", "children"])
+@pytest.mark.parametrize("name", ["chrage", "Charge", "room", "signal", "branch"])
 def test_a_name_that_matches_no_step_fails_each_test(stage, name):
     with pytest.raises(InvalidHandler, match=f"`compensate` names '{name}', but no step"):
         run(workflow("names", compensate={name: by_keyword})(many_names), 7)

@@ -38,7 +38,6 @@ def test_the_preview_knows_each_state_of_a_compensation(db, sagas, monkeypatch):
         (RetryJobs("charge", new_keys=True), "held", "new_key"),
         (RetryJobs(), "waiting", None),
         (CancelJobs(), "waiting", "compensated"),
-        (CancelJobs(), "held", None),
         (DeleteJobs(), "waiting", "compensated"),
         (DeleteJobs(), "held", None),
         (CompensateJobs(), "held", "compensated"),
@@ -47,6 +46,7 @@ def test_the_preview_knows_each_state_of_a_compensation(db, sagas, monkeypatch):
     ):
         assert effects(db, command, [sagas[state]]) == ({("charge", effect): 1} if effect else {}), (command, state)
     monkeypatch.setattr(paging, "BATCH", 1)
+    assert effects(db, CancelJobs(), [sagas["held"]]) == {(None, "cancel_recorded"): 1}
     assert effects(db, RetryJobs(), list(sagas.values()))["charge", "new_key"] == 2
 
 

@@ -118,6 +118,15 @@ def test_a_compensation_does_not_wait_for_a_child_that_was_retried(db):
     assert saga.retry(saga.child) == ["charge", "undo charge", "undo open"]
 
 
+def test_a_question_keeps_the_job_in_its_failure_group_and_does_not_depend_on_its_wording(db):
+    saga = Subscription(db)
+    failure = db.value("select failure from supervisor.failed_job where job_id = %s", [saga.id])
+    saga.retry(saga.child)
+    assert (retry_jobs(saga.conn, failure=failure).retried, saga.work()) == (1, [])
+    db.execute("update supervisor.dead_letter set last_error = 'in other words'")
+    assert (retry_jobs(saga.conn, failure=failure).retried, saga.work()) == (1, ["open"])
+
+
 def test_a_question_of_release_0_6_is_not_asked_again(db):
     saga, error = Subscription(db), "If that work is intact, retry the job once more to keep the recorded results"
     db.execute("update supervisor.dead_letter set reason = 'step', last_error = %s where id = %s", [error, saga.id])

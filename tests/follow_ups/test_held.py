@@ -554,7 +554,8 @@ def test_a_compensation_does_not_wait_for_a_replaced_child_that_was_retried(stag
     stage.go()
     retry_jobs(stage.conn, stage.id, dependent="repeat")
     stage.go()
-    assert retry_jobs(stage.conn, kind="order", status="cancelled").retried == 1
+    [replaced] = stage.conn.execute("select id from supervisor.dead_letter where kind = 'order'").fetchone()
+    assert retry_jobs(stage.conn, replaced).retried == 1
     before = len(stage.go().effects)
     cancel_jobs(stage.conn, stage.id)
     assert sorted(stage.go().effects[before:]) == ["refund 9", "refund 90"]

@@ -7,11 +7,16 @@ The tests in CORRECTED, ADDED, WORDING and INTERNAL are run. If all tests of an 
 """
 
 CORRECTED = {
+    "7 follow_ups/test_held.py::test_a_compensation_does_not_wait_for_a_replaced": "a filter retried a replaced child",
     "7 process/test_reuse.py::test_only_the_temporary_files": "a kill deleted files of mkstemp that other jobs needed",
 }
 """These expect a wrong result."""
 
 ADDED = {
+    "67 e2e/test_cli.py::test_version_completion_and_typing_errors": "there is a further command, `jobs discard`",
+    "67 db/test_roles.py::test_the_page_gives_a_role_to_every_command": "there are more commands",
+    "67 follow_ups/test_compensation.py::test_a_name_that_matches_no_step_fails_each_test"
+    "[pg18-children": "`compensate` can name a gather",
     "6 upgrade/test_stored.py::test_a_custom_role_gets_the_functions_that_its_clients_call": "previews call one more",
     "67 doctor/test_command.py::test_the_page_names_every_check": "there are more checks",
 }
@@ -56,6 +61,11 @@ NOT_RUN = {
 """Folders, files and tests that are not run: the reason, and a text in their source that confirms it."""
 
 EDITS = {
+    # It fills each encrypted column by hand, and there is one more.
+    "67 e2e/test_encryption_rotation.py": (
+        "set identity = value",
+        "set identity = value; update supervisor.result set exact = value::json",
+    ),
     # It takes each leased row for a running task. Now short tasks are prefetched, and acknowledged together.
     "67 celery/test_kills.py": (
         '{open_jobs}")',

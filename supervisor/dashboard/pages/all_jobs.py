@@ -42,7 +42,7 @@ _LATEST_S: Final = 2**37
 async def ask(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
     """The page that says how many jobs the command would reach."""
     command, wanted = _command(params)
-    given = actions.job_command(command, _options(params))
+    given = actions.job_command(command, _fields(params))
     await _check(answers, given, wanted)
     place = await answers.read(partial(paging.begin, timed=True))
     async with answers.searching() as patience_s:
@@ -66,7 +66,7 @@ async def go_on(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
     round_, after = parameters.number(params, "round", "0 or 1", 1), parameters.number(params, "after")
     place: Place | None = Place(upto, at, round_ or 0, after or 0)
     done = Done(command, *(parameters.number(params, name, "a count") or 0 for name in _COUNTS))
-    given, until = actions.job_command(command, _options(params)), time.monotonic() + WORK_S
+    given, until = actions.job_command(command, _fields(params)), time.monotonic() + WORK_S
     if not after:
         await _check(answers, given, wanted)
     try:
@@ -78,13 +78,13 @@ async def go_on(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
             for part in parts:
                 async for ids, _ in answers.batches(part, place, paging.BATCH):
                     if ids:
-                        done += await actions.carry_out(answers, command, ids, _options(params))
+                        done += await actions.carry_out(answers, command, ids, _fields(params))
                         unmet.difference_update(ids)
             done += Done(command, len(await answers.read_long(partial(given.taken_along, unmet=unmet))))
             return _page(params, wanted, done, None, {})
         async for ids, following in answers.batches(wanted, place, paging.BATCH):
             if ids:
-                done += await actions.carry_out(answers, command, ids, _options(params))
+                done += await actions.carry_out(answers, command, ids, _fields(params))
             place = following
             if time.monotonic() >= until:
                 break
@@ -112,12 +112,16 @@ def _command(params: Mapping[str, str]) -> tuple[str, Selection]:
         for address, name in FILTERS.items():
             if not CONDITIONS[name].many and len(set(params.getlist(address))) > 1:
                 raise RequestRefused(400, f"{address} accepts only one value: run the command once per value")
-    return command, Asked.read(params).selection(actions.job_command(command, _options(params)).select)
+    return command, Asked.read(params).selection(actions.job_command(command, _fields(params)).select)
 
 
 def _options(params: Mapping[str, str]) -> dict[str, str]:
     """The delay of `reschedule`, and the choice of `retry`."""
     return {name: params[name] for name in ("in", "unit", "dependent") if params.get(name)}
+
+
+def _fields(params: Mapping[str, str]) -> dict[str, str]:
+    return {**_options(params), "skip_orphans": "1"}
 
 
 def _page(

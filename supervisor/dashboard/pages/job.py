@@ -14,6 +14,7 @@ from supervisor.control.describe import JobDescription, describe
 from supervisor.control.handler_steps import HandlerStep, steps_of
 from supervisor.control.signals import awaited
 from supervisor.control.time_spent import Period, fine_length, summary
+from supervisor.dashboard import family
 from supervisor.dashboard.actions import FORCE_S, JOB_COMMANDS
 from supervisor.dashboard.correction import editable
 from supervisor.dashboard.error_pages import RequestRefused
@@ -33,7 +34,7 @@ from supervisor.features.forecast.estimate import words
 from supervisor.features.job_logs import queries as logs_sql
 from supervisor.features.stacks import queries as stacks_sql
 from supervisor.features.stacks.api import LOOK_EVERY_S, JobStack, described
-from supervisor.model.steps import SKIPPED_PREFIX
+from supervisor.model.steps import CANCEL_HEADER, SKIPPED_PREFIX
 from supervisor.runtime import id_ranges
 from supervisor.runtime.encryption import key_of
 from supervisor.runtime.tracebacks import shorten_traceback
@@ -155,6 +156,9 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
     linked = [one for step in steps for one in step.jobs][-_MOST_NAMED:]
     linked += [one for one, *_ in (gate and gate.parents) or ()]
     linked += [row[name] for name in ("parent", "follows", "follow_up") if row[name] is not None]
+    tree = await answers.read(partial(family.tree, job_id=job_id)) if steps else None
+    descendants = [] if tree is None else list(tree.descendants())
+    linked += [member.id for member in descendants]
     names = await answers.pool.look(operator_sql.job_names, linked) if linked else {}
     reversals = await answers.pool.look(_steps_of, row["follow_up"]) if steps and row["follow_up"] in names else []
     chart = StepChart(steps, row["follow_up"], reversals, datetime.now(UTC))
@@ -174,6 +178,10 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
     starts = retry.starts(steps)
     caught = _caught_timeouts(row, steps)
     failed = [step for step in starts if step.state != "done" and step not in caught]
+    # A handler that has acted on an error may have reversed earlier steps. Only a person knows which.
+    suggested = None if handled else next(reversed(failed or starts), None)
+    if suggested is not None and (suggested in caught or (suggested.kind, suggested.state) == ("jobs", "done")):
+        suggested = None
     return Page(
         "job.html",
         f"Job {job_id}",
@@ -190,6 +198,8 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             else [],
             "messages": [{"topic": one.topic, "sent_at": one.sent_at, "text": one.line} for one in mailbox.first],
             "repeats": await retry.repeats(answers, job_id) if can_retry and steps else None,
+            "family": asdict(tree) if tree and descendants else None,
+            "workflow_fate": await answers.read(partial(family.fate, row=row)) if row["parent"] else None,
             "messages_all": mailbox.total,
             "steps_all": found[0]["steps_all"] if found else 0,
             "logs": [run._asdict() | {"lines": [line._asdict() for line in run.lines]} for run in logs],
@@ -201,6 +211,8 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "most_runs": logs_sql.MOST_RUNS,
             "events": of_runs,
             "chart": chart,
+            "is_family_cut": any(member.counts is None for member in descendants),
+            "cancel_recorded": CANCEL_HEADER in headers,
             "caught_timeouts": caught,
             "follower": job.follower,
             "failing": _failing(chart, names.get(row["follow_up"])),
@@ -240,9 +252,10 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "plain_retry": can_retry and not handled and not needs_answer,
             "starts": starts,
             "handled": handled,
-            # A handler that has acted on an error may have reversed earlier steps. Only a person knows which.
-            "suggested": None if handled else next(reversed(failed or starts), None),
-            "can_cancel": living and row["cancel_at"] is None,
+            "must_choose": handled or (bool(starts) and suggested is None),
+            "suggested": suggested,
+            "can_cancel": (living and row["cancel_at"] is None)
+            or (row["compensation_held"] and CANCEL_HEADER not in headers),
             "can_force": row["status"] == "running",
             "can_move": row["status"] == "queued",
             "can_run_now": row["status"] == "queued" and (sleeps or later),

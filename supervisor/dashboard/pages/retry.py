@@ -19,6 +19,7 @@ from supervisor.db.queries import operator as operator_sql
 
 MOST_STEPS: Final = 100
 _MOST_OF_NAMES: Final = 10_000  # characters, so that long names do not make a page large
+_NOT_ON_THE_PAGE: Final = ("lacks_child", "orphan", "duplicate", "cancelled_instead", "message_again")
 
 
 def starts(steps: Iterable[HandlerStep]) -> list[HandlerStep]:
@@ -63,5 +64,5 @@ async def page(answers: SharedAnswers, job_id: int, params: Mapping[str, str]) -
     }
     command = RetryJobs(from_step, from_step is None, new_keys=new_keys)
     shown = await answers.read(lambda schema: consequences.preview(schema, command, [job_id]))
-    asks = shown.has_choice or any(one.first != job_id or one.effect == "lacks_child" for one in shown.found)
+    asks = shown.has_choice or any(one.first != job_id or one.effect in _NOT_ON_THE_PAGE for one in shown.found)
     return Page("retry.html", f"Retry job {job_id}", data, {"asks": asks})

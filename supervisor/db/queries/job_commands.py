@@ -38,7 +38,7 @@ def retried(schema: str, ids: Sequence[int], *, snoozes_count: bool = False) -> 
 def cancel(schema: str, ids: Sequence[int], *, kill_s: float | None = None) -> Operation[dict[int, str]]:
     """Cancel jobs. Return for each id "cancelled", or "asked" if it runs and its handler is being asked to stop.
 
-    An id is missing in the answer if the job was neither queued nor running. If a handler still runs after *kill_s*
+    A held workflow is "recorded". An id is missing if the job had finished. If a handler still runs after *kill_s*
     seconds, its worker is killed. None: it is never killed.
     """
     rows = yield from beside_claims(lambda: ask(schema, "cancel_job", ids=numbers(ids), kill_after_s=kill_s))
@@ -110,7 +110,12 @@ def repeated_steps(schema: str, job_id: int, start: Start) -> Operation[Rows]:
 
 def consequences(schema: str, command: str, ids: Sequence[int], **options: object) -> Operation[Rows]:
     """Which steps *command* would reverse, repeat or bring forward."""
-    return ask(schema, "consequences", command=command, ids=numbers(ids), options=json.dumps(options))
+    return ask(schema, "consequences", command=command, ids=numbers(ids), options=json.dumps({**options, "all": True}))
+
+
+def orphans(schema: str, ids: Sequence[int], start: Start) -> Operation[Rows]:
+    """The child jobs among *ids* whose workflow has been compensated and is not retried, each with that workflow."""
+    return ask(schema, "orphans", ids=numbers(ids), **start._asdict())
 
 
 def answer_step(schema: str, job_id: int, step: str, value: str | None) -> Operation[bool]:

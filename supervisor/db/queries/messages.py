@@ -77,6 +77,29 @@ def hand_on(schema: str, ended: int, to: int) -> Operation[int]:
     return int(moved)
 
 
+class Listed(NamedTuple):
+    """A message that can be discarded. *state* is received or waiting, and *value* the start of its JSON."""
+
+    message: int
+    topic: str
+    state: str
+    value: str
+
+
+def listed(conn: Connection[Any], schema: str, job_id: int) -> list[Listed]:
+    """List the latest messages that the job has received, and the first ones that wait."""
+    rows = rows_sync(conn, schema, "listed_messages", id=job_id, most=1000) if 0 < job_id < 2**63 else []
+    return [Listed(*row) for row in rows]
+
+
+def discard(conn: Connection[Any], schema: str, job_id: int, message: int) -> tuple[str, str | None]:
+    """Delete a message. Return the outcome and the step of `discard_message` in durable/sql/repair.sql."""
+    if not 0 < job_id < 2**63:
+        return "unknown", None
+    [(outcome, step)] = rows_sync(conn, schema, "discard_message", id=job_id, message=message)
+    return outcome, step
+
+
 def unreceived(conn: Connection[Any], schema: str, most: int) -> list[Unreceived]:
     """List the unreceived messages of finished jobs, the latest job first."""
     return [Unreceived(*row) for row in rows_sync(conn, schema, "unreceived_messages", most=most)]

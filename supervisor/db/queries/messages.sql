@@ -40,3 +40,17 @@ select m.job_id, coalesce((select d.status::text from {schema}.dead_letter d whe
  where not m.taken and not exists (select from {schema}.job j where j.id = m.job_id) and (m.step is null or not {schema}.is_received(m))
  group by m.job_id, m.topic
  order by m.job_id desc, m.topic limit %(most)s::integer
+
+
+-- listed_messages: the latest messages that a job has received, and the first ones that wait.
+--
+-- Params   id. most: how many of each.
+-- Index    message_pkey.
+select m.id, m.topic, case when {schema}.is_received(m) then 'received' else 'waiting' end,
+       case when m.value::text ~ ('^' || {encrypted_start}) then '(encrypted)' else left(m.value::text, 200) end
+  from {schema}.message m
+ where m.job_id = %(id)s::bigint and m.id = any (array(
+       (select x.id from {schema}.message x where x.job_id = %(id)s::bigint and x.taken order by x.id desc limit %(most)s::integer)
+        union all
+       (select x.id from {schema}.message x where x.job_id = %(id)s::bigint and not x.taken order by x.id limit %(most)s::integer)))
+ order by m.id

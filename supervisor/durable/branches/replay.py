@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import unquote
 
 from supervisor.durable.branches.tree import lineages_of
-from supervisor.durable.journal.call import CANCELLED, Call, Unsure
+from supervisor.durable.journal.call import CANCELLED, CHANGED_VERDICT, Call, Unsure
 from supervisor.durable.journal.origin import Origin
 
 if TYPE_CHECKING:
@@ -49,17 +49,21 @@ class CatchUp:
             return True
         if (acted := await self._explain(wanted)) is not None:
             return acted
-        if (call := next(iter(of.pending.loose), None)) is not None and call.of_agent:
+        call = next(iter(of.pending.loose), None)
+        asks_again = call is not None and call.of_agent and call.only_asks
+        verdict = CHANGED_VERDICT if asks_again != wanted.is_model_call else ""
+        if call is not None and call.of_agent:
             raise Unsure(
                 wanted.step,
                 f"{self._missed()}. If you changed the agent, its tools or the workflow, use `job.version` to keep the "
-                "old code for older jobs. Otherwise the workflow or a hook of the agent is not deterministic",
+                f"old code for older jobs. Otherwise the workflow or a hook of the agent is not deterministic{verdict}",
             )
+        renamed = ", or pass `formerly=` to a renamed step" if call is not None and call.family != wanted.name else ""
         raise Unsure(
             wanted.step,
             f"{self._missed()}. If you changed the code, raise its `version` and put new steps, items and branches "
-            "under `if job.version >= 2:`, or pass `formerly=` to a renamed step. Otherwise the code is not "
-            "deterministic: put I/O in steps, and get the time and random values from `job`",
+            f"under `if job.version >= 2:`{renamed}. Otherwise the code is not "
+            f"deterministic: put I/O in steps, and get the time and random values from `job`{verdict}",
         )
 
     def may_go_another_way(self) -> bool:

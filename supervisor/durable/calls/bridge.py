@@ -87,6 +87,8 @@ class Bridge:
         self._context = copy_context()
         self._requests: list[_Request] = []
         self._began_at = 0  # the place of the first step
+        self.recorded_time: float | None = None
+        """When the library got the result of its latest step without an item. It is the same in each replay."""
         self._woken = asyncio.Event()
         self._has_ordered_request = self._has_abandoned = self._is_closed = self._joins = False
 
@@ -138,6 +140,8 @@ class Bridge:
             call.announced = handler.when_dead is not None
             value = await StepFunction(steps, call, ANYTHING, function, (), None, 1, None).carry_out()
             steps.untyped, self._began_at = None, self._began_at or call.stored.place
+            if item is None:
+                self.recorded_time = (call.stored.identity or {}).get("at", self.recorded_time)
             return StepName(call.stored.name, call.label, call.stored.number, steps.key_of(call)), value
 
         return await self.call(work, item)

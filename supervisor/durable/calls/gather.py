@@ -8,7 +8,8 @@ The step's value has one of these forms:
     [[kind, result], ...]                       done
     {"apart": [[id, kind], ...]}                done, with more than 16 MiB of results. They stay in the children's
                                                 rows for as long as the step exists, and `whole` reads them in each run
-    {"failed": [FailedJob, ...], "total": n}    failed
+    {"failed": [FailedJob, ...], "total": n,    failed. `results` has one of the other two forms, for the children that
+     "places": [index, ...], "results": ...}    succeeded. Releases before 0.8.0 recorded only the first two keys
 
 Always true: a result is what the child's handler returned. An unknown result is a failure, never None. All validation
 happens before any child is enqueued, so `outcome` never fails.
@@ -32,6 +33,7 @@ from supervisor.model.handler import Handler, registry
 from supervisor.model.new_job import NewJob
 from supervisor.model.return_values import Returned, Unstorable, returns_nothing
 from supervisor.model.steps import MAX_GATHERED, MAX_GATHERED_BYTES, PARENT_HEADER
+from supervisor.runtime.log import get_logger
 from supervisor.runtime.suggestions import preview_retry
 
 if TYPE_CHECKING:
@@ -46,6 +48,8 @@ _NO_RESULT: Final = (
     "the child job is done, but has left no result. Either it was enqueued or started without result_for before it "
     "was gathered, or its handler did not return after job.transaction()"
 )
+
+log = get_logger("worker")
 
 
 def check(run: HostedRun, name: str, jobs: Sequence[NewJob]) -> None:
@@ -90,12 +94,18 @@ def outcome(run: HostedRun, name: str, jobs: Sequence[NewJob], ended: Sequence[G
     asked = [job.kind for job in jobs] if len(jobs) == len(ended) else [""] * len(ended)
     ended = [_with_kind(one, one.kind or kind) for one, kind in zip(ended, asked, strict=True)]
     if failed := _failed(ended):
-        return "failed", to_json({"failed": failed, "total": len(ended)}).decode()
+        places = [place for place, job in enumerate(ended) if _has_result(job)]
+        head = to_json({"failed": failed, "total": len(ended), "places": places}).decode()
+        return "failed", f'{head[:-1]},"results":{_recorded([ended[place] for place in places])}}}'
+    return "done", _recorded(ended)
+
+
+def _recorded(ended: Sequence[GatheredJob]) -> str:
     if sum(len(one.value or "") for one in ended) <= MAX_GATHERED_BYTES:
         text = _results(ended)
         if len(text.encode()) <= MAX_GATHERED_BYTES:
-            return "done", text
-    return "done", f"{_APART}{json.dumps([(one.id, one.kind) for one in ended])}}}"
+            return text
+    return f"{_APART}{json.dumps([(one.id, one.kind) for one in ended])}}}"
 
 
 async def whole(store: Store, run: HostedRun, name: str, number: int, text: str) -> str:
@@ -104,11 +114,16 @@ async def whole(store: Store, run: HostedRun, name: str, number: int, text: str)
     Raises:
         InvalidStep: A child's result was deleted.
     """
-    if not text.startswith(_APART):
+    if not text.startswith("{"):
         return text
-    apart = json.loads(text)["apart"]
-    found = await store.gathered(run, name, number, [job_id for job_id, _ in apart])
-    ended = [_with_kind(one, kind) for one, (_, kind) in zip(found, apart, strict=True)]
+    stored = json.loads(text)
+    if "apart" not in (results := stored.get("results", stored)):
+        return text
+    found = await store.gathered(run, name, number, [job_id for job_id, _ in results["apart"]])
+    ended = [_with_kind(job, kind) for job, (_, kind) in zip(found, results["apart"], strict=True)]
+    if "failed" in stored:
+        kept = {place: job for place, job in zip(stored["places"], ended, strict=True) if _has_result(job)}
+        return json.dumps(stored | {"places": [*kept], "results": json.loads(_results([*kept.values()]))})
     if failed := _failed(ended):
         label = name if number == 1 else f"{name}#{number}"
         raise InvalidStep(
@@ -126,19 +141,31 @@ def value(run: HostedRun, name: str, state: str, text: str, handlers: Mapping[st
     """
     stored = from_json(text)
     if state == "failed":
-        raise JobsFailed(name, [FailedJob(*one) for one in stored["failed"]], stored["total"])
+        failure = JobsFailed(name, [FailedJob(*one) for one in stored["failed"]], stored["total"])
+        for place, (kind, result) in zip(stored.get("places", ()), stored.get("results", ()), strict=True):
+            try:
+                failure.results[place] = _decoded(kind, result, handlers)
+            except Unstorable as error:  # the workflow may not need it
+                log.warning("result.changed", kind=kind, reason=str(error), did="passes the result as plain JSON")
+                failure.results[place] = result
+        raise failure
     if not isinstance(stored, list):
         raise InvalidStep(
             run.job.kind, name, f"its recorded value is not a list of results. To recover, {_again(run, name)}"
         )
     try:
-        return [
-            _form(handlers[kind]).decode(to_json(result).decode()) if kind in handlers else result
-            for kind, result in stored
-        ]
+        return [_decoded(kind, result, handlers) for kind, result in stored]
     except Unstorable as error:
         reason = f"{error}. Change the type back, or {_again(run, name)}"
         raise InvalidStep(run.job.kind, name, reason) from error
+
+
+def _decoded(kind: str, result: object, handlers: Mapping[str, Handler[...]]) -> Any:
+    return _form(handlers[kind]).decode(to_json(result).decode()) if kind in handlers else result
+
+
+def _has_result(job: GatheredJob) -> bool:
+    return job.status == "done" and job.value is not None
 
 
 def _with_kind(job: GatheredJob, kind: str) -> GatheredJob:
@@ -147,11 +174,13 @@ def _with_kind(job: GatheredJob, kind: str) -> GatheredJob:
         handler = registry().get(kind)
         if handler is not None and returns_nothing(handler.fn, each=handler.batch is not None):
             return job._replace(kind=kind, value="null")
+    if job.exact is not None and kind in registry():  # without the return type, the workflow gets the public JSON
+        return job._replace(kind=kind, value=job.exact)
     return job._replace(kind=kind)
 
 
 def _failed(ended: Sequence[GatheredJob]) -> list[FailedJob]:
-    failed = [one for one in ended if one.status != "done" or one.value is None]
+    failed = [job for job in ended if not _has_result(job)]
     chars = _ALL_ERROR_CHARS // max(len(failed), 1)
     return [
         FailedJob(one.id, one.kind or "", "gone", "result", _NO_RESULT)

@@ -30,17 +30,19 @@ from supervisor import compatibility
 from supervisor.adapters import step_writes
 from supervisor.durable.branches import sequential
 from supervisor.durable.branches.tree import follow, here
+from supervisor.durable.calls import start_hooks
 from supervisor.durable.calls.caller import StepCaller, named
 from supervisor.durable.calls.one_try import Try
 from supervisor.durable.calls.stream import trying
 from supervisor.durable.journal.call import UNSTORABLE, Call, Unsure
 from supervisor.durable.values import stored_errors
 from supervisor.durable.values.forms import ANYTHING, misuse_of
-from supervisor.durable.values.losses import PLAIN_DATA, first_loss, first_type_change, is_same_plain_data
 from supervisor.errors import InvalidStep, StepTimeout
 from supervisor.model.annotations import inspected
 from supervisor.model.backoff import Backoff, BackoffFunction, evaluate
 from supervisor.model.compensation import Compensation
+from supervisor.model.hooks import Provided
+from supervisor.model.losses import PLAIN_DATA, first_loss, first_type_change, is_same_plain_data
 from supervisor.model.outcome import InDoubt, Outcome, is_failure
 from supervisor.model.return_values import Returned, Unfit, Unstorable
 from supervisor.model.steps import Found, Waiting, inside_step
@@ -168,6 +170,9 @@ class StepFunction:
         trying.set(one)
         try:
             value = None
+            if Provided.is_used:
+                self.function = await self._with_hooks(self.function, len(self.args) + (call.kind != "step"))
+                self.find = self.find and await self._with_hooks(self.find, len(self.args))
             if self.find is not None and one.finds:
                 finding = Invocation(self, _FIND, self.find, one)
                 value = await finding.on_loop() if self.on_loop else finding.in_thread()
@@ -215,6 +220,13 @@ class StepFunction:
         finally:
             del raised  # its traceback refers to this frame
         return None
+
+    async def _with_hooks(self, function: Callable[..., Any], given: int) -> Callable[..., Any]:
+        if not (wanted := start_hooks.wanted_by(function, given)):
+            return function
+        loading = self.steps.host.hook_values(self.steps.run, wanted)
+        values = await loading if self.on_loop else self.steps.conductor.finish(loading)
+        return start_hooks.with_values(self.steps.host, function, values)
 
     def _is_bare(self) -> bool:
         """Whether the function is an `async def` that needs no `Invocation`: no thread, span, guard or time limit."""

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import json
 from collections.abc import Callable, Mapping, Sequence
 from datetime import MAXYEAR, MINYEAR, UTC, datetime, timedelta
 from functools import partial
@@ -26,15 +27,16 @@ from supervisor.durable.calls.library_errors import Verdicts, failed_in_a_row, v
 from supervisor.durable.calls.step import StepFunction
 from supervisor.durable.calls.stream import StreamPart
 from supervisor.durable.journal.call import Call, Procedure, label_of
-from supervisor.durable.journal.origin import digest_of_jobs, hash_of, places_in
+from supervisor.durable.journal.child_jobs import identify
+from supervisor.durable.journal.origin import places_in
 from supervisor.durable.journal.wordings import is_reworded
 from supervisor.durable.values.forms import ANYTHING, advice_for_uncallable, form_of
-from supervisor.durable.values.losses import PLAIN_DATA
 from supervisor.durable.values.mocks import unmocked
-from supervisor.errors import InvalidStep, MessageTimeout, SignalTimeout, StepTimeout, SupervisorError
+from supervisor.errors import InvalidStep, JobsFailed, MessageTimeout, SignalTimeout, StepTimeout, SupervisorError
 from supervisor.model.backoff import Backoff, BackoffFunction
 from supervisor.model.items import Item
 from supervisor.model.job_options import MAX_DELAY_S, Seconds, check_int, check_seconds, check_timeout
+from supervisor.model.losses import PLAIN_DATA
 from supervisor.model.new_job import MAX_TRIES, NewJob
 from supervisor.model.options import MAX_TIMEOUT_S
 from supervisor.model.payload import check_key
@@ -50,6 +52,7 @@ from supervisor.model.steps import (
     Waiting,
     inside_step,
 )
+from supervisor.runtime.encryption import open_
 
 if TYPE_CHECKING:
     from supervisor.model.ended import EndedStep
@@ -62,6 +65,8 @@ class WorkerSteps(Branching, Chance):
     """The steps of one run."""
 
     verdicts: Verdicts = ()
+    final_verdicts: Verdicts = ()
+    """These apply even if the next attempt would repeat the failed step."""
 
     # ---- what a handler calls
 
@@ -106,6 +111,10 @@ class WorkerSteps(Branching, Chance):
     def undo(self, finished: EndedStep, as_step: Callable[[str], Any]) -> Any:
         """Compensate a step of the job for which this failure handler runs."""
         return undo.undo(self, finished, as_step)
+
+    def outcome_of_child(self, job_id: int) -> Any:
+        """Read a child job of the workflow that is being compensated, as a step. Return the data of an `EndedJob`."""
+        return undo.outcome_of_child(self, job_id)
 
     def transaction(self, name: str, timeout: Seconds | None = None, item: Item | None = None) -> StepTransaction:
         """Reject the `with` form: a replay skips the block, and could only guess what else the block did."""
@@ -177,8 +186,10 @@ class WorkerSteps(Branching, Chance):
             self.reject(name, error.reason)
         jobs = list(self._checked(name, with_inherited, jobs, self.run.job.headers))
         call = self.new_call(name, "jobs", item=item)
-        texts = [f"{job.kind} {job.payload_json}" for job in jobs]
-        call.digest, call.jobs, call.job_digests = digest_of_jobs(self.run.job.id, texts), jobs, [*map(hash_of, texts)]
+        call.jobs = jobs
+        identify(call, self.run.job.id)
+        if (handler := self.run.handler) is not None and handler.compensations:
+            call.compensation = next(filter(None, map(handler.compensations.get, self._keys.names_of(name))), None)
         return self.carry_out(call, self._gather(call))
 
     def restart(self, arguments: Mapping[str, object]) -> NoReturn:
@@ -230,10 +241,17 @@ class WorkerSteps(Branching, Chance):
     def explained(self, error: BaseException, *, by_handler: bool) -> BaseException:
         """Return the exception that the run fails with, which may be a library's verdict on *error*."""
         error = super().explained(error, by_handler=by_handler)
+        for known, final in self.final_verdicts:
+            if by_handler and known is error:
+                final.__cause__, self.run.diverged = error, True
+                return final
         if not (self.verdicts and by_handler) or (verdict := verdict_on(error, self.verdicts, self.conductor)) is error:
             return error
         if self.run.diverged and self.in_workflow:  # a Cancel would start the compensations
-            reason = f"the replay fails at a point that an earlier run has passed. Was the agent changed? {error}"
+            reason = (
+                "the replay fails at a point that an earlier run has passed. Was the agent changed? Or has a validator "
+                f"changed its verdict? {error}"
+            )
             verdict = InvalidStep(self.run.job.kind, "run_agent", reason)
         self.run.diverged |= isinstance(verdict, InvalidStep)
         return verdict
@@ -327,14 +345,19 @@ class WorkerSteps(Branching, Chance):
             text = yield gather.whole(self.host.steps, run, step.name, step.number, step.value or "")
         except Exception as error:
             yield self.conductor.stop_at(call, error)
+        places = places_in((step.identity or {}).get("jobs", ()), call.job_digests)
         try:
             results = gather.value(run, call.label, step.state, text, self.host.handlers)
-            places = places_in((step.identity or {}).get("jobs", ()), call.job_digests)
+            if call.compensation is not None and self.host.steps.in_test:
+                for _, result in json.loads(text):
+                    call.compensation.bind(None, json.loads(open_(run.job.payload)), result, call.item)
             return results if places is None else [results[place] for place in places]
         except InvalidStep as error:
             yield self.conductor.stop_at(call, error)
         except Exception as error:
             call.error = error
+            if places is not None and isinstance(error, JobsFailed):
+                error.results = {at: error.results[place] for at, place in enumerate(places) if place in error.results}
             if is_reworded(error):
                 self.conductor.journal.has_reworded_error = True
             raise

@@ -15,9 +15,11 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from supervisor.db.statements import DEFAULT_SCHEMA
+from supervisor.durable.calls.step import StepFunction
+from supervisor.durable.values.forms import ANYTHING
 from supervisor.features.follow_ups.queries import step_undone
 from supervisor.model.ended import EndedStep
-from supervisor.model.steps import ALERT_OF_HEADER, FOLLOWS_HEADER, MAX_STEP_NAME_BYTES
+from supervisor.model.steps import ALERT_OF_HEADER, FOLLOWS_HEADER, MAX_SERIES_STEP_BYTES, MAX_STEP_NAME_BYTES
 
 if TYPE_CHECKING:
     from supervisor.durable.calls.steps import WorkerSteps
@@ -60,3 +62,20 @@ def undo(steps: WorkerSteps, finished: EndedStep, as_step: Callable[[str], Any])
         return after()
     as_transaction(mark)
     return answer
+
+
+def outcome_of_child(steps: WorkerSteps, job_id: int) -> Any:
+    """Record the status and the result of a child job whose result is not in the compensation job's payload."""
+
+    async def read() -> object:
+        [child] = await steps.host.steps.gathered(steps.run, call.name, 1, [job_id])
+        result = {} if child.value is None else {"result": json.loads(child.exact or child.value)}
+        return {"id": job_id, "status": child.status or "gone", **result}
+
+    def read_in_thread() -> object:
+        return steps.conductor.finish(read())
+
+    function = read if steps.is_on_loop() else read_in_thread
+    call = steps.new_call("read child job", "step", (), function, job_id)
+    call.max_bytes = MAX_SERIES_STEP_BYTES
+    return StepFunction(steps, call, ANYTHING, function, (), None, 1, None).carry_out()

@@ -33,6 +33,12 @@ CANCELLED: Final = 0
 UNSTORABLE: Final = "the function ran, but what it returned cannot be stored"
 """The prefix of the stored error since release 0.3.0. It is compared with stored text, so do not change it."""
 
+CHANGED_VERDICT: Final = (
+    ". This also happens if an agent's validator changes its verdict on a recorded answer. Validators run again in "
+    "each replay, so read data that can change in a tool instead"
+)
+"""Added to the error of a replay in which an agent asks its model more or less often."""
+
 TIMERS_PER_CALL: Final = 1000
 
 
@@ -150,6 +156,8 @@ class Call:
     jobs: Sequence[NewJob] | None = None
     job_digests: Sequence[str] = ()
     """The digests of the child jobs, in the handler's order. `jobs` is in the recorded order."""
+    salt = 0
+    """What the digest of the child jobs was salted with."""
     rivals: Sequence[Call] = ()
     """The waits that race with each other, including this one. Only the first to finish counts."""
 

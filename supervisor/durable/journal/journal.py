@@ -23,7 +23,8 @@ from itertools import product
 from supervisor import compatibility
 from supervisor.durable.branches.tree import Tree
 from supervisor.durable.journal.arguments import DigestWithFields, as_recorded
-from supervisor.durable.journal.call import CANCELLED, TIMER, Call, Unsure, label_of, step_of
+from supervisor.durable.journal.call import CANCELLED, CHANGED_VERDICT, TIMER, Call, Unsure, label_of, step_of
+from supervisor.durable.journal.child_jobs import identify
 from supervisor.durable.journal.origin import (
     FORGOTTEN,
     OUT_OF_TURN,
@@ -76,6 +77,11 @@ class Entry:
     def is_out_of_turn(self) -> bool:
         """Whether new steps may run before this one, because an earlier step was compensated or skipped."""
         return self.origin.code.endswith(OUT_OF_TURN)
+
+    @property
+    def is_model_call(self) -> bool:
+        """Whether the step is named like an agent's request to its model. Only error messages depend on this."""
+        return self.step.name.endswith(".model")
 
     @property
     def had_effect(self) -> bool:
@@ -164,6 +170,8 @@ class Journal:
         entry = self.entry_of(call)
         if entry is not None and (call.bound or call.digest != entry.origin.digest):
             known = entry.step.identity or {}
+            if call.jobs and "jobs" in known:
+                identify(call, call.salt, known["jobs"])
             call.digest = as_recorded(call.digest, entry.origin.digest, known.get("fields"))
             call.bound = call.bound and as_recorded(call.bound, known.get("bound", ""), known.get("bound_fields"))
         if self.past and (call.replaces or (entry is not None and self._drop_outdated(call, entry))):
@@ -277,7 +285,7 @@ class Journal:
                 "the replay calls this step with different arguments than the recorded call. In a loop, pass "
                 "`item=`. Get the time and random values from `job`. If the code was changed, raise the handler's "
                 "`version`. If the job was edited, restore its arguments, or preview a retry from this step with "
-                "`--dry-run --from`",
+                f"`--dry-run --from`{CHANGED_VERDICT if self.wanted and self.wanted.is_model_call else ''}",
             )
         return True
 

@@ -19,6 +19,7 @@ class GatheredJob(NamedTuple):
         kind, status: None if its record has been deleted.
         value: Its result as JSON text, or None if none is stored.
         owed: Whether its worker has yet to store the result.
+        exact: Its result as a step would record it, if *value* may have lost something.
     """
 
     id: int
@@ -28,6 +29,7 @@ class GatheredJob(NamedTuple):
     reason: str | None
     error: str | None
     owed: bool = False
+    exact: str | None = None
 
 
 class Circle(NamedTuple):
@@ -60,12 +62,12 @@ def members(schema: str, job_id: int, name: str, number: int) -> Operation[list[
 
 def first_ends(schema: str, job_id: int, ids: Sequence[int]) -> Operation[list[GatheredJob]]:
     """The outcomes of as many of *ids*, in order, as fit into one reply. Their values may be encrypted."""
-    return [GatheredJob(*row) for row in (yield from ask(schema, "gathered_ends", id=job_id, members=numbers(ids)))]
+    return [GatheredJob(*row) for row in (yield from ask(schema, "gathered_results", id=job_id, members=numbers(ids)))]
 
 
 def readable(ended: Sequence[GatheredJob]) -> list[GatheredJob]:
     """Return *ended* with decrypted values. Raises CannotDecrypt."""
-    return [one if one.value is None else one._replace(value=open_(one.value)) for one in ended]
+    return [job._replace(value=job.value and open_(job.value), exact=job.exact and open_(job.exact)) for job in ended]
 
 
 def kinds(schema: str, ids: Sequence[int]) -> Operation[dict[int, str]]:

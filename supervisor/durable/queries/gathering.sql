@@ -7,6 +7,11 @@ select m.id
  order by m.nth
 
 
+-- gathered_results: the rows of gathered_ends (durable/sql/child_jobs.sql), each with the exact form of its result.
+select e.*, (select r.exact::text from {schema}.result r where r.job_id = e.id)
+  from {schema}.gathered_ends(%(id)s::bigint, %(members)s::bigint[]) e
+
+
 -- gathered_kinds: the kinds of jobs in any state. A job whose record is gone has no row.
 select j.id, j.kind from {schema}.jobs_of(%(ids)s::bigint[]) j
 

@@ -170,6 +170,30 @@ begin
 end
 $fn$;
 
+-- mark_replaced: record on own members that the workflow p_id has discarded their gather. Internal.
+--
+-- The mark outlives the workflow. A member that another gather still has is not marked.
+-- Locks    the members that have not succeeded, in id order.
+create or replace function {schema}.mark_replaced(p_id bigint, p_members bigint[]) returns void
+language plpgsql {pinned_joins} as $fn$
+declare
+    c_mark constant jsonb := jsonb_build_object({replaced_header}, true);
+begin
+    if p_members = '{}' then
+        return;
+    end if;
+    p_members := array(
+        select m.id from unnest(p_members) as m (id)
+         where not exists (select from {schema}.job_after l where l.parent = m.id and l.child <> p_id and l.failed = 'gather' offset 0)
+        except select unnest(s.jobs) from {schema}.step s where s.job_id = p_id and s.origin is distinct from {forgotten_origin});
+    perform from {schema}.job j where j.id = any (p_members) order by j.id for update;
+    update {schema}.job j set headers = j.headers || c_mark
+     where j.id = any (p_members) and j.headers ->> {parent_header} = p_id::text and not j.headers ? {replaced_header};
+    update {schema}.dead_letter d set headers = d.headers || c_mark
+     where d.id = any (p_members) and d.headers ->> {parent_header} = p_id::text and not d.headers ? {replaced_header};
+end
+$fn$;
+
 -- begin_gather: record the members of a gather. Called after resume_gather, once the members are enqueued.
 --
 -- Params   p_members: in result order; an id repeats if two jobs had the same unique key. p_found: members that already
@@ -185,6 +209,7 @@ set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 declare
     v_tags     constant text[] := (select j.tags from {schema}.job j
                                     where j.id = p_id and j.tags is not null and not {schema}.keeps_follow_ups(j.kind));
+    v_joined   bigint[];
     v_may_wait bigint[] := p_found || array(
         select g.job_id from {schema}.gated g where g.job_id = any (p_members) and g.gate in ({parents_gate}, {order_gate}));
 begin
@@ -199,7 +224,21 @@ begin
     update {schema}.job j set tags = tsvector_to_array(array_to_tsvector(j.tags || v_tags))
      where v_tags is not null and j.id = any (p_members) and j.headers ->> {parent_header} = p_id::text;
     update {schema}.step s set jobs = p_members where s.job_id = p_id and s.name = p_name and s.number = p_number;
+    if p_found <> '{}' then
+        v_joined := array(
+            select m.id from unnest(p_found) as m (id)
+             where not exists (select from {schema}.job j where j.id = m.id and j.headers ->> {parent_header} = p_id::text offset 0)
+               and not exists (select from {schema}.job_after l where l.parent = m.id and l.child + 0 = p_id offset 0));
+    end if;
+    if exists (select from {schema}.past_step s where s.job_id = p_id) then  -- see durable/journal/outdated.py
+        perform {schema}.mark_replaced(p_id, array(select unnest(s.jobs) from {schema}.step s where s.job_id = p_id and s.origin = {forgotten_origin}));
+    end if;
     perform {schema}.link_gathered(p_id, p_members);
+    if p_found <> '{}' then
+        update {schema}.job_after l set joined = true where l.parent = any (v_joined) and l.child + 0 = p_id;
+        update {schema}.job j set headers = j.headers - {replaced_header} where j.id = any (p_found) and j.headers ? {replaced_header};
+        update {schema}.dead_letter d set headers = d.headers - {replaced_header} where d.id = any (p_found) and d.headers ? {replaced_header};
+    end if;
 end
 $fn$;
 

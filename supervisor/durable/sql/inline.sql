@@ -139,3 +139,41 @@ select x.name, x.number, x.place, x.kind, x.until from {schema}.step x
  where x.job_id = $id and x.until is not null and x.seen is distinct from 0
    and (x.state = 'begun' or x.state = 'waiting' and x.kind = 'sleep' and x.name <> {timer_step})
  order by x.until, x.place limit 1
+
+
+-- was_interrupted(step): whether an unfinished step was stopped from outside, and so may have taken effect.
+--
+-- This block and the following ones are the only SQL of retries that knows how the engine writes a step's row.
+($step.state = 'begun' or ($step.last_error ^@ 'StepTimeout:') is true)
+
+
+-- seen_at(step): when the handler saw the step's outcome. If it was cancelled, or release 0.2.0 recorded it, its start.
+case when $step.origin is null or $step.seen = 0 then $step.place else $step.seen end
+
+
+-- is_out_of_turn(step): whether the step was kept when an earlier one was compensated (OUT_OF_TURN in journal/origin.py).
+(split_part($step.origin, ' ', 3) like '%+')
+
+
+-- origin_out_of_turn(step): the step's origin with that mark.
+regexp_replace($step.origin, '^([1-9][^ ]* [^ ]* [^ ]*) ', E'\\1+ ')
+
+
+-- is_first_turn(step): whether the step was the first use of its name in its branch.
+($step.origin like '1 %')
+
+
+-- origin_parts(origin): an array of the turn, the digest of the arguments, and the branch.
+regexp_match($origin, '^([1-9][0-9]*) [.]?([^ .]*)[^ ]* [^ ]* (.*)$')
+
+
+-- origin_branch(origin): the branch, which is empty for the handler itself.
+coalesce(substring($origin from '^[^ ]* [^ ]* [^ ]* (.*)$'), '')
+
+
+-- parent_branch(branch): the branch that has started this one.
+regexp_replace($branch, '/?[^/]*$', '')
+
+
+-- branch_functions(branch): the name without its items and ordinals, which all tasks of one pool share.
+regexp_replace($branch, '(~[^/#]*)?#[0-9]+', '', 'g')

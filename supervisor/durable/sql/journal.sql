@@ -57,9 +57,7 @@ begin
                           case when excluded.state = 'done' and s.signal is not null then ({schema}.wait_end(s, v_now)).at end,
                           excluded.ended_at, s.ended_at) end,
            until = case when excluded.state = 'woken' then s.until else excluded.until end,
-           signal = case when excluded.state = 'woken' then s.signal end,
-           -- A retry checks all child jobs again. A finished step keeps only a few ids, for display.
-           jobs = case when excluded.state = 'done' then s.jobs[1:11] else s.jobs end;
+           signal = case when excluded.state = 'woken' then s.signal end;
     foreach v_place in array v_kept loop  -- cheaper than a query
         return next v_place;
     end loop;
@@ -123,7 +121,8 @@ $fn$;
 -- Params   p_ids: ascending, because job rows may be locked.
 -- Returns  the columns of step. An unfinished step also has left_s (seconds until its time is up) and, if its wait is
 --          over, the outcome (ends, value) and its age in seconds (ago_s).
---          Rows of kind `past` follow, oldest first: the past steps that had idempotency keys. Their state is undone or
+--          Rows of kind `past` follow, oldest first: the past steps that had idempotency keys, and the gathers whose
+--          child jobs were reversed. Their state is undone or
 --          superseded (by a compensation), or repeated or renewed (by an operator).
 --          A final row with the state 0.2 means that release 0.2.0 began the job.
 create or replace function {schema}.read_journals(p_ids bigint[])
@@ -152,7 +151,9 @@ begin
         select s.job_id, s.name, s.number, s.place,
                case when s.undone_at is not null then 'undone' when s.renewed then 'renewed'
                     when s.follow_up is null then 'repeated' else 'superseded' end, s.origin, s.identity
-          from {schema}.past_step s where s.job_id = any (p_ids) and s.kind in ('step', 'transaction') order by s.left_at, s.place
+          from {schema}.past_step s
+         where s.job_id = any (p_ids) and (s.kind in ('step', 'transaction') or {follow_ups.is_reversed_gather(s)})
+         order by s.left_at, s.place
     loop
         return next;
     end loop;

@@ -127,7 +127,8 @@ $fn$;
 --
 -- Params   p_job: as an element of enqueue_many.
 -- Returns  refusal: as try_send.
--- Held     A workflow whose compensation is held still has its key, so it gets the message.
+-- Held     A workflow whose compensation is held still has its key, so it gets the message, unless it has been
+--          cancelled. The lock makes a compensation wait until it can see the message.
 create or replace function {schema}.try_send_or_start(p_job jsonb, p_topic text, p_value json,
                                                       out id bigint, out created boolean, out refusal text)
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
@@ -139,6 +140,9 @@ begin
     v_key := {schema}.all_declared(jsonb_build_array(p_job)) -> 0 ->> 'unique_key';
     select h.ended, false into id, created from {schema}.key_hold h
      where h.key = v_key and not h.ordering and {schema}.held_compensation(h.ended) = h.job_id limit 1;
+    if found then
+        perform from {schema}.dead_letter d where d.id = try_send_or_start.id and not d.headers ? {cancel_header} for share;
+    end if;
     if found then
         refusal := {schema}.add_message(id, p_topic, p_value, v_key, p_job);
         if refusal is null or refusal = 'full' then
@@ -242,6 +246,32 @@ begin
 exception when lock_not_available then  -- a table is locked, as by a migration
     {core.add_timer_at(clock_timestamp() + interval '500 ms', {step_gate}, {job_prefix} || unnest(p_ids))};
     return null;
+end
+$fn$;
+
+-- restart_for_messages: move the unreceived send_or_start messages of a held workflow that will not resume to a new job.
+-- Internal; the caller has locked its row of dead_letter.
+create or replace function {schema}.restart_for_messages(p_id bigint) returns void
+language plpgsql {pinned_joins} as $fn$
+declare
+    v_left constant bigint[] := array(select m.id from {schema}.message m
+                                       where m.job_id = p_id and m.starts is not null and not {schema}.is_received(m) order by m.id);
+    v_next record;
+begin
+    if v_left = '{}' then
+        return;
+    end if;
+    begin
+        select e.id, e.created into v_next from {schema}.enqueue_many((
+            select jsonb_build_array(m.starts - 'after' - 'after_failed') from {schema}.message m where m.job_id = p_id and m.id = v_left[1])) e;
+    exception when invalid_parameter_value then
+        raise warning 'job % keeps its messages, because no job could be started for them: %', p_id, sqlerrm;
+        return;
+    end;
+    update {schema}.message m
+       set job_id = v_next.id, step = null, (unique_key, starts) = (select m.unique_key, m.starts where not v_next.created or m.id > v_left[1])
+     where m.job_id = p_id and m.id = any (v_left) and v_next.id <> p_id;
+    perform {schema}.add_message_timers(array[v_next.id]);
 end
 $fn$;
 

@@ -111,7 +111,8 @@ $fn$;
 create or replace function {schema}.leave_steps(p_id bigint, p_places integer[], p_follow_up bigint) returns void
 language plpgsql set plan_cache_mode = force_custom_plan as $fn$
 declare
-    v_now constant timestamptz := clock_timestamp();
+    v_now     constant timestamptz := clock_timestamp();
+    v_members constant bigint[] := array(select unnest(s.jobs) from {schema}.step s where s.job_id = p_id and s.place = any (p_places));
 begin
     perform {schema}.take_back_step(p_id, s.name, s.number) from {schema}.step s
      where s.job_id = p_id and s.place = any (p_places) and s.kind = 'step';
@@ -123,7 +124,38 @@ begin
          where kind in ('step', 'transaction', 'jobs') or kind <> 'branch' and p_follow_up is not null)
     update {schema}.message m set taken = false, step = null
      where m.job_id = p_id and (m.topic, m.step) in (select g.name, g.number from gone g where g.kind = 'message');
+    perform {schema}.mark_replaced(p_id, v_members);
     perform {schema}.drop_gathered(p_id);
+end
+$fn$;
+
+-- discard_message: delete a message of a job that is not running. Internal.
+--
+-- If the job has received it and begun no step since, it waits for another message in its place.
+-- Returns  outcome: discarded, running or unknown. step: the step that still has the message as its recorded value.
+-- Rights   as retry_job.
+create or replace function {schema}.discard_message(p_id bigint, p_message bigint, out outcome text, out step text)
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+declare
+    v_message {schema}.message;
+    v_step    {schema}.step;
+begin
+    perform from {schema}.dead_letter d where d.id = p_id for update;
+    if (select j.lease from {schema}.job j where j.id = p_id for update) is not null then
+        outcome := 'running';
+        return;
+    end if;
+    delete from {schema}.message m where m.job_id = p_id and m.id = p_message returning m.* into v_message;
+    outcome := case when found then 'discarded' else 'unknown' end;
+    select s.* into v_step from {schema}.step s
+     where (s.job_id, s.name, s.number) = (p_id, v_message.topic, v_message.step) and s.state = 'done' and s.seen is distinct from 0;
+    if not found then
+        return;
+    elsif exists (select from {schema}.step s where s.job_id = p_id and s.kind <> 'branch' and s.place > v_step.place) then
+        step := {schema}.step_label(v_step.name, v_step.number);
+    else
+        perform {schema}.leave_steps(p_id, array(select s.place from {schema}.step s where s.job_id = p_id and s.place >= v_step.place), null);
+    end if;
 end
 $fn$;
 

@@ -9,11 +9,11 @@ import json
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from supervisor.db.sending import array, send
+from supervisor.db.sending import array, ask, send
 from supervisor.db.statements import render
 
 if TYPE_CHECKING:
-    from supervisor.adapters.operation import Operation
+    from supervisor.adapters.operation import Operation, Rows
 
 _UNDECLARED: Final = """
 select array(select unnest(%s::text::text[])
@@ -34,3 +34,17 @@ def declare(schema: str, kinds: Mapping[str, Mapping[str, Any] | None]) -> Opera
     [(new,)] = yield from send(schema, _UNDECLARED, array(kind for kind in kinds if kinds[kind]))
     yield from send(schema, "select {schema}.declare_follow_ups(%s::text::jsonb)", json.dumps(kinds))
     yield from send(schema, "select {schema}.catch_up_follow_ups(%s::text::text[], '-infinity')", new)
+
+
+def child_jobs(schema: str, job_id: int, most: int) -> Operation[Rows]:
+    """Up to *most* child jobs of each status, as described in queries.sql."""
+    return ask(schema, "child_jobs", id=job_id, most=most)
+
+
+def workflow_fate(schema: str, job_id: int) -> Operation[Rows]:
+    """The ancestors that have replaced a job, or have been compensated (sql/family.sql).
+
+    A custom role may lack the right to ask, and gets no rows.
+    """
+    [(may_ask,)] = yield from send(schema, "select has_function_privilege('{schema}.workflow_fate(bigint)', 'execute')")
+    return (yield from ask(schema, "workflow_fate", id=job_id)) if may_ask else []

@@ -47,3 +47,29 @@ select k.kind, e.step, e.effect, json_agg(distinct e.id)::text
                       union all select d.kind from {schema}.dead_letter d where d.id = e.id offset 0) k
  group by k.kind, e.step, e.effect
  order by k.kind, min(e.place), e.effect
+
+
+-- child_jobs: some child jobs of a workflow, with the number of all that have the same status.
+--
+-- Params   id. most: how many rows for each status.
+-- Returns  id; the label of its gather; whether that was compensated, or only discarded; status, in which a running job
+--          counts as queued and a deleted one as done; that number. Jobs that need attention come first.
+-- Locks    none.
+-- Index    step_pkey, past_step_pkey, history_id; job_pkey and dead_letter_pkey for each child job.
+with gathers as (
+    select s.name, s.number, s.jobs, false as undone, s.origin = {forgotten_origin} as past from {schema}.step s where s.job_id = %(id)s::bigint
+     union all
+    select s.name, s.number, s.jobs, s.undone_at is not null, true from {schema}.past_step s where s.job_id = %(id)s::bigint
+     union all
+    select e.name, e.number, e.jobs, e.undone_at is not null, e.undone_at is not null from {schema}.done_jobs(array[%(id)s::bigint]) h
+     cross join lateral json_to_recordset(h.steps) as e (name text, number integer, jobs bigint[], undone_at timestamptz)),
+members as materialized (
+    select distinct on (m.id) m.id, g.name || case when g.number > 1 then '#' || g.number else '' end as label, g.undone, g.past is true as past,
+           coalesce((select d.status::text from {schema}.dead_letter d where d.id = m.id),
+                    (select 'queued' from {schema}.job j where j.id = m.id), 'done') as status
+      from gathers g, unnest(g.jobs) as m (id) order by m.id, g.past is true)
+select x.id, x.label, x.undone, x.past, x.status, x.alike
+  from (select m.*, count(*) over (partition by m.status) as alike, row_number() over (partition by m.status order by m.past, m.id) as nth
+          from members m) x
+ where x.nth <= %(most)s::integer
+ order by x.past, array_position(array['dead', 'cancelled', 'queued', 'done'], x.status), x.id

@@ -4,11 +4,12 @@ from random import Random
 
 from psycopg import Connection
 
-from supervisor import adapters, answer_step, enqueue, signal
+from supervisor import adapters, answer_step, enqueue, send, signal
 from supervisor.control import consequences, paging
 from supervisor.control.commands import JobCommand
 from supervisor.control.job_commands import CancelJobs, CompensateJobs, DeleteJobs, RescheduleJobs, RetryJobs
 from supervisor.db.queries import preflight
+from supervisor.db.statements import render
 from supervisor.durable.queries.steps import read_step
 from supervisor.model.handler import registry
 from supervisor.preflight.replay import Replay
@@ -33,6 +34,22 @@ select from supervisor.job
 _UNANSWERED = """
 select s.job_id, s.name || '#' || s.number from supervisor.step s join supervisor.dead_letter d on d.id = s.job_id
  where s.again = 'answer' order by 1, 2 limit 1"""
+_RECEIVING = """
+select s.job_id, s.name from supervisor.step s join supervisor.job j on j.id = s.job_id
+ where s.kind = 'message' and s.state = 'waiting' order by 1, 2"""
+_RECEIVED = """
+select m.job_id, m.topic, m.id, s.ended_at from supervisor.message m
+  join supervisor.step s on (s.job_id, s.name, s.number, s.state) = (m.job_id, m.topic, m.step, 'done')"""
+_HELD = "select id from supervisor.dead_letter where supervisor.held_compensation(id) is not null order by id"
+_TOO_LATE = "select id from supervisor.job where id = any (%s) and finish_by < now() + interval '30 days'"
+
+
+def expire(conn: Connection, job_id: int) -> None:
+    """Let the job's deadline pass now, without ending any sleep."""
+    conn.execute("update supervisor.job set finish_by = now() where id = %s", [job_id])
+    conn.execute(
+        render("insert into {schema}.gate_note (at, gate, key) values (now(), {start_gate}, %s)", SCHEMA), [str(job_id)]
+    )
 
 
 class Incident:
@@ -48,8 +65,9 @@ class Incident:
         self._set_version(1)
         if self._rng.random() < 0.1:
             self._deploy()
-        enqueue(self._conn, next(iter(self._shop.program)))
+        enqueue(self._conn, next(iter(self._shop.program)), finish_within=self._rng.choice((None, 20 * 86_400)))
         self._work()
+        self._send()
         for _ in range(_MOVES):
             if not self._having("queued", "dead", "cancelled"):
                 break
@@ -64,6 +82,11 @@ class Incident:
 
     def _look(self) -> None:
         self.books.observe([Row(*row) for row in self._conn.execute(_ROWS)])
+        for row in self._conn.execute(_RECEIVED):
+            self.books.received(*row)
+
+    def _held(self) -> list[int]:
+        return [row[0] for row in self._conn.execute(_HELD)]
 
     def _work(self, ahead: float = 0) -> list:
         drain(self._conn, ahead=ahead)
@@ -75,7 +98,14 @@ class Incident:
 
     # ---- the world
 
+    def _send(self) -> None:
+        for job_id, topic in self._conn.execute(_RECEIVING).fetchall()[:1]:
+            self.books.history.append(f"send {job_id} {topic}")
+            send(self._conn, job_id, topic, None)
+            self._work()
+
     def _signal(self) -> None:
+        self._send()
         if names := self._conn.execute("select signal from supervisor.step where signal > '' order by 1").fetchall():
             [name] = self._rng.choice(names)
             self.books.history.append(f"signal {name}")
@@ -119,6 +149,8 @@ class Incident:
             options = {"from_step": (step := rng.choice(steps)), "from_start": not step, "new_keys": rng.random() < 0.4}
         if (choice := rng.choice((None, None, "keep", "repeat"))) and hasattr(RetryJobs, "dependent"):
             options["dependent"] = choice
+        if rng.random() < 0.3 and hasattr(RetryJobs, "skip_orphans"):
+            options["skip_orphans"] = True
         return RetryJobs(**options)
 
     def _command(self) -> None:
@@ -128,6 +160,12 @@ class Incident:
             shop.refunds_fail = rng.random() < 0.1
         if shop.had_mistakes and rng.random() < 0.3 and (found := self._conn.execute(_UNANSWERED).fetchone()):
             self._give(RetryJobs(), [found[0]], lambda: answer_step(self._conn, *found, None), "answer")
+            return
+        if shop.had_mistakes and rng.random() < 0.3 and (held := self._held()):
+            chosen = [rng.choice(held)]
+            self.books.cancelled.update(chosen)
+            self.books.totals["held cancellations"] += 1
+            self._give(CancelJobs(), chosen, lambda: self._run(CancelJobs().carry_out(SCHEMA, chosen)), "cancel")
             return
         weights = {
             RetryJobs: 14,
@@ -141,7 +179,7 @@ class Incident:
         )
         row = rng.choice(self._having(*kind.statuses))
         command = self._retry(row) if kind is RetryJobs else kind()
-        if kind is RescheduleJobs and rng.random() < 0.1:
+        if kind is RescheduleJobs and rng.random() < 0.25:
             command = RescheduleJobs(delay_s=30 * 86_400)
         jobs = ids = [row.id]
         if rng.random() < 0.5 and not getattr(command, "from_step", None):
@@ -151,20 +189,29 @@ class Incident:
         self._give(command, ids, lambda: self._run(command.carry_out(SCHEMA, jobs)), command.name)
 
     def _give(self, command: JobCommand, ids: list[int], carry_out, name: str) -> None:
-        books, was_settled = self.books, self._is_settled
+        books, was_settled, is_late = self.books, self._is_settled, False
         books.history.append(f"{name} {ids} { ({key: value for key, value in vars(command).items() if value}) }")
         books.totals["commands"] += 1
         found, before = self._run(consequences.preview(SCHEMA, command, ids)).found, books.jobs
         books.previewed(found)
         carry_out()
+        if name == "compensate":
+            books.cancelled.intersection_update(self._held())
+        if getattr(command, "delay_s", None):
+            for (job_id,) in self._conn.execute(_TOO_LATE, [ids]).fetchall():
+                books.totals["deadlines"] += 1
+                expire(self._conn, job_id)
+                is_late = True
         self._look()
         self._is_settled = False
         asked = sum(one.jobs for one in found if one.effect == "undecided")
         books.totals["questions"] += asked
-        staying = asked + sum(one.jobs for one in found if one.effect == "replaced")
+        staying = asked + sum(
+            one.jobs for one in found if one.effect in ("replaced", "orphan_skipped", "cancelled_instead")
+        )
         if command.name == "retry" and staying != sum(books.jobs[one].status in ("dead", "cancelled") for one in ids):
             raise Violation("wrong count: of the jobs that stay dead")
-        if self._rng.random() < 0.25:  # the next command comes before any worker
+        if self._rng.random() < 0.25 and not is_late:  # the next command comes before any worker
             return
         events = self._work()
         if was_settled:

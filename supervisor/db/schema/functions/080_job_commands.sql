@@ -41,7 +41,8 @@ $fn$;
 --
 -- Params   p_kill_after: kill the worker if the handler has not stopped after this long; null: never. The worker's
 --          other jobs are requeued without penalty. If the command is repeated, the earlier kill time applies.
--- Returns  each id with `cancelled`, or `asked` for a running job. A missing job was neither queued nor running.
+-- Returns  each id with `cancelled`, `asked` for a running job, or `recorded` for a workflow that is dead until other
+--          code is deployed, and that a retry then cancels. A missing job had already finished.
 -- Locks    queued jobs first, in unique key order like bulk enqueues; then running jobs, in id order like workers. A
 --          job that is claimed during the call can cause a deadlock (40P01). The worker retries, and so must the
 --          caller.
@@ -58,6 +59,7 @@ begin
     if p_kill_after < interval '0' or p_kill_after > interval '1 day' then
         raise exception 'kill_after must be between 0 and 1 day' using errcode = '22023';
     end if;
+    perform from {schema}.dead_letter d where d.id = any (p_ids) order by d.id for update;  -- or a retry could slip past
     for v_job in
         select j.* from {schema}.job j where j.id = any (p_ids)
          order by j.lease is not null, case when j.lease is null then {schema}.key_of(j.id, j.unique_key) end nulls first, j.id
@@ -87,6 +89,7 @@ begin
         end if;
         return next;
     end loop;
+    return query select r.id, 'recorded' from {seam.cancel_later(p_ids)} as r (id);
     if v_over is not null then
         perform {schema}.bury_jobs(v_over, array_fill('cancelled'::text, array[cardinality(v_over)]),
                                    array_fill('operator'::text, array[cardinality(v_over)]), null, null, null, null);

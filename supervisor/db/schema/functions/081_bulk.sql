@@ -23,7 +23,7 @@ $fn$;
 --     select * from supervisor.cancel_jobs(queue => 'bulk', older_than => '1 day');
 --
 -- You must filter by at least one of `kind`, `queue`, `statuses`, `older_than` and `key`. Failure handlers
--- (`when_dead`) are skipped unless you filter by their kind.
+-- (`when_dead`) are skipped unless you filter by their kind. `key` also finds held workflows, which count as `asked`.
 --
 -- Params   statuses: `queued`, `running` or both. older_than: only jobs that were enqueued longer ago than this. key: a
 --          unique, ordering, concurrency or rate key. after: continue after this id. upto: the highest id to cancel.
@@ -40,7 +40,8 @@ create or replace function {schema}.cancel_jobs(
 ) returns table (cancelled integer, asked integer, edge bigint)
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 declare
-    v_ids bigint[];
+    v_held constant boolean := key is not null and statuses @> '{queued,running}';
+    v_ids  bigint[];
 begin
     if kind is null and queue is null and older_than is null and key is null and statuses @> '{queued,running}' then
         raise exception 'cancel_jobs needs a filter: kind, queue, statuses, older_than or key' using errcode = '22023';
@@ -51,17 +52,21 @@ begin
     if most not between 1 and 10000 then
         raise exception 'most must be between 1 and 10000' using errcode = '22023';
     end if;
-    select m.ids, m.edge into v_ids, edge
-      from {schema}.matching(true, statuses, null, kind, queue, older_than, key, after,
-                             coalesce(upto, 9223372036854775807), most, 20000) m;
+    select f.ids, f.edge into v_ids, edge
+      from {schema}.find_jobs(jsonb_strip_nulls(jsonb_build_object(
+               'status', statuses || case when v_held then array['dead'] end, 'with_held', nullif(v_held, false), 'kind', kind,
+               'queue', queue, 'older_than', extract(epoch from now() - (now() - older_than)), 'key', key)),
+           after, coalesce(upto, 9223372036854775807), null, 20000, most) f
+     where after is not null;
     if kind is null then
-        v_ids := array(select j.id from {schema}.job j where j.id = any (v_ids) and not {schema}.follows_up(j.headers));
+        v_ids := array(select unnest(v_ids) except select j.id from {schema}.job j where j.id = any (v_ids) and {schema}.follows_up(j.headers));
     end if;
     if dry_run then
         select count(*) filter (where j.lease is null), count(*) filter (where j.lease is not null)
           into cancelled, asked from {schema}.job j where j.id = any (v_ids);
+        asked := asked + (select count(*) from {schema}.dead_letter d where d.id = any (v_ids) and v_held);
     else
-        select count(*) filter (where c.what = 'cancelled'), count(*) filter (where c.what = 'asked')
+        select count(*) filter (where c.what = 'cancelled'), count(*) filter (where c.what <> 'cancelled')
           into cancelled, asked from {schema}.cancel_job(v_ids, kill_after) c;
     end if;
     return next;
@@ -70,7 +75,7 @@ $fn$;
 
 -- retry_jobs: retry one batch of the dead or cancelled jobs that match a filter. The parameters are those of
 -- `cancel_jobs`, except that `statuses` takes `dead` and `cancelled`. The filter is optional: without one, every dead
--- job matches. Jobs that were rejected (`Reject`) never match.
+-- job matches. Jobs that were rejected (`Reject`) never match, nor do child jobs that their workflow has replaced.
 --
 -- Returns  the number of jobs that were `retried`, the number that were skipped because their unique key is `taken` by
 --          a queued or running job, and the cursor `edge`, as in `cancel_jobs`.
@@ -93,9 +98,7 @@ begin
     select m.ids, m.edge into v_ids, edge
       from {schema}.matching(false, statuses, null, kind, queue, older_than, key, after,
                              coalesce(upto, 9223372036854775807), most, 20000) m;
-    if 'cancelled' = any (statuses) then
-        v_ids := array(select d.id from {schema}.dead_letter d where d.id = any (v_ids) and d.reason <> 'rejected');
-    end if;
+    v_ids := array(select d.id from {schema}.dead_letter d where d.id = any (v_ids) and d.reason <> 'rejected' and not {seam.is_replaced(d)});
     retried := 0;
     taken := 0;
     if dry_run then

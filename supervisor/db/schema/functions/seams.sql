@@ -330,6 +330,14 @@ exists (select from {schema}.job_after l
 perform {schema}.go_back($id, $at, true);
 
 
+-- is_replaced(job): whether other jobs do the work of this dead or cancelled one, so that a retry by filter skips it.
+case when $job.headers ? {parent_header} then {schema}.was_replaced($job.id) else false end
+
+
+-- cancel_later(ids): record the cancellation of those dead jobs that are only suspended. A set of their ids.
+{schema}.record_cancellations($ids)
+
+
 -- before_retry(ids, asked): dead or cancelled jobs are about to be requeued.
 --
 -- Params   both are variables. Jobs that stay dead until an operator has made a choice are moved from ids to asked.
@@ -347,6 +355,9 @@ if $gated is not null then
     perform {schema}.enter_gates($gated);
 end if;
 perform {schema}.limit_finish($ids);
+if $gated is not null then
+    perform {schema}.apply_cancellations($gated);
+end if;
 
 
 -- before_reschedule(job, at, left, was): a locked, queued job is about to get the due time `at`.
@@ -420,6 +431,8 @@ and (not $1 ? 'compensation' or x.status = 'dead' and x.headers -> {follow_up_he
                                 and {schema}.held_compensation(x.id) is not null)
 and (not $1 ? 'no_rejected' or x.status <> 'cancelled' or not exists (
          select from {schema}.dead_letter d where d.id = x.id and d.reason = 'rejected' offset 0))
+and (not $1 ? 'no_replaced' or not {seam.is_replaced(x)})
+and (not $1 ? 'with_held' or x.status <> 'dead' or not x.headers ? {cancel_header} and {schema}.waits_for_code(x.id))
 and (not $1 ? 'no_follow_ups' or not x.headers ?| array[{follows_header}, {parent_header}] or not {schema}.follows_up(x.headers))
 
 

@@ -12,7 +12,7 @@ $fn$;
 
 -- ended_jobs: a failed workflow's child jobs and their outcomes, for its follow-up. Internal.
 --
--- Results  are omitted beyond a total of 8 MiB.
+-- Results  are omitted beyond a total of 8 MiB. The job of `compensate=` gets their exact forms.
 create or replace function {schema}.ended_jobs(p_id bigint) returns jsonb
 language plpgsql stable {pinned_scans} as $fn$
 declare
@@ -20,16 +20,38 @@ declare
                               order by l.parent + 0 limit 50000);
     v_jobs jsonb := '[]';
     v_part jsonb;
+    v_exact constant boolean := {follow_ups.is_saga(p_id)};
 begin
     while v_left <> '{}' loop
         select jsonb_agg(jsonb_strip_nulls(jsonb_build_object(
                    'id', e.id, 'kind', e.kind, 'status', e.status,
-                   'stored', case when v_jobs = '[]' and octet_length(e.value) <= 8388608 then {schema}.as_stored(e.value) end)))
+                   'stored', case when v_jobs = '[]' and octet_length(e.value) <= 8388608 then {schema}.as_stored(
+                       coalesce((select r.exact::text from {schema}.result r where v_exact and r.job_id = e.id), e.value)) end)))
           into v_part from {schema}.gathered_ends(p_id, v_left) e;
         v_jobs := v_jobs || v_part;
         v_left := v_left[jsonb_array_length(v_part) + 1:];
     end loop;
     return v_jobs;
+end
+$fn$;
+
+-- ended_gather: what the job of `compensate=` needs to know about a gather. Internal.
+--
+-- Returns  members: its child jobs, with null for one that the workflow has only joined. succeeded: whether one of the
+--          others has. stored: the recorded results, if the members cannot supply them. One may have been deleted, and
+--          releases before 0.8.0 kept only the first 11 of a finished gather.
+create or replace function {schema}.ended_gather(p_id bigint, p_members bigint[], p_results json) returns jsonb
+language plpgsql stable {pinned_joins} as $fn$
+begin
+    return (select jsonb_build_object(
+                       'members', coalesce(jsonb_agg(case when l.joined is null then m.id end order by m.nth), '[]'),
+                       'succeeded', bool_or(l.joined is null and (p_results is not null or l.parent is not null and exists (
+                                                select from {schema}.result r where r.job_id = m.id offset 0))) is true)
+                   || case when p_results is not null and (count(*) = 11 or count(l.parent) < count(*))
+                           then jsonb_build_object('stored', {schema}.as_stored(p_results::text)) else '{}' end
+              from unnest(p_members) with ordinality as m (id, nth)
+              left join lateral (select x.parent, x.joined from {schema}.job_after x
+                                  where x.parent = m.id and x.child + 0 = p_id offset 0) l on true);
 end
 $fn$;
 
@@ -53,11 +75,14 @@ begin
                                             order by s.ended_at, s.seen, s.place)
                                   filter (where s.state = 'done' and s.kind <> 'jobs' and s.origin is distinct from {forgotten_origin}), '[]'),
                 'unfinished', coalesce(jsonb_agg(n.named || jsonb_build_object('interrupted',
-                                           s.state = 'begun' or (s.last_error ^@ 'StepTimeout:') is true) order by s.place)
+                                           {durable.was_interrupted(s)}) order by s.place)
                                        filter (where s.state <> 'done' and s.kind = 'step'), '[]'),
-                'gathers', coalesce(jsonb_agg(n.named order by s.place) filter (where s.kind = 'jobs'), '[]'))
+                'gathers', coalesce(jsonb_agg(n.named || case when v_all and s.origin is distinct from {forgotten_origin}
+                                                              then {schema}.ended_gather(s.job_id, s.jobs, case when s.state = 'done' then s.value end) else '{}' end order by s.place)
+                                    filter (where s.kind = 'jobs'), '[]'))
               from {schema}.step s
              cross join lateral jsonb_build_object('name', s.name, 'number', s.number, 'origin', s.origin,
+                                                   'ended_s', case when v_all then extract(epoch from s.ended_at) end,
                                                    'identity', case when v_all or s.item is not null then s.identity end) as n (named)
              where s.job_id = p_id and s.kind in ('step', 'transaction', 'jobs'));
 end

@@ -9,7 +9,7 @@
 -- branch_of: the branch name in an origin. It is empty for the handler's main branch. Internal.
 create or replace function {schema}.branch_of(p_origin text) returns text
 language sql immutable as $fn$
-    select coalesce(substring(p_origin from '^[^ ]* [^ ]* [^ ]* (.*)$'), '')
+    select {durable.origin_branch(p_origin)}
 $fn$;
 
 -- followers: the places of the steps that depend on a compensated step. Internal.
@@ -26,7 +26,6 @@ $fn$;
 create or replace function {schema}.followers(p_id bigint, p_name text, p_branch text, p_item text, p_seen integer) returns integer[]
 language plpgsql stable as $fn$
 declare
-    c_ordinals constant text := '(~[^/#]*)?#[0-9]+';
     v_knows    jsonb := jsonb_build_object(p_branch, p_seen);  -- when each branch learned the outcome
     v_acted    jsonb := v_knows;                               -- the same, ignoring the ends of other branches
     v_names    text[] := array[p_name];
@@ -40,23 +39,23 @@ begin
         return v_places;
     end if;
     for r in
-        select x.*, regexp_replace(x.branch, c_ordinals, '', 'g') = regexp_replace(p_branch, c_ordinals, '', 'g') as alike
+        select x.*, {durable.branch_functions(x.branch)} = {durable.branch_functions(p_branch)} as alike
           from (select s.place, s.name, s.kind, s.item, s.origin, b.branch, min(s.place) over (partition by b.branch) as first
                   from {schema}.step s cross join lateral {schema}.branch_of(s.origin) as b (branch) where s.job_id = p_id) x
          where x.place > p_seen and x.kind <> 'jobs' and (x.item ^@ p_item or p_item ^@ x.item) is not false
          order by x.place
     loop
         v_follows := (num_nonnulls(r.item, p_item) = 2 or v_knows ? r.branch
-                      or r.alike and coalesce(r.item, p_item) is null and r.name = any (v_names) and r.origin not like '1 %') is true;
+                      or r.alike and coalesce(r.item, p_item) is null and r.name = any (v_names) and not {durable.is_first_turn(r)}) is true;
         v_above := r.branch;
         while not v_follows and v_above <> '' loop
-            v_above := regexp_replace(v_above, '/?[^/]*$', '');
+            v_above := {durable.parent_branch(v_above)};
             v_follows := ((case when r.alike then v_acted else v_knows end ->> v_above)::integer < r.first) is true;
         end loop;
         continue when not v_follows;
         v_places := v_places || r.place;
         if r.name = {branch_end_step} then
-            v_knows := jsonb_build_object(regexp_replace(r.branch, '/?[^/]*$', ''), r.place) || v_knows;
+            v_knows := jsonb_build_object({durable.parent_branch(r.branch)}, r.place) || v_knows;
         elsif not v_acted ? r.branch then
             v_knows := jsonb_build_object(r.branch, r.place) || v_knows;
             v_acted := v_acted || jsonb_build_object(r.branch, r.place);
@@ -80,8 +79,7 @@ create or replace function {schema}.undone_uses(
 ) returns jsonb
 language plpgsql stable as $fn$
 declare
-    c_form  constant text := '^([1-9][0-9]*) [.]?([^ .]*)[^ ]* [^ ]* (.*)$';  -- of an origin: turn, arguments, branch
-    v_parts constant text[] := regexp_match(p_origin #>> '{}', c_form);
+    v_parts constant text[] := {durable.origin_parts(p_origin #>> '{}')};
     v_use   constant text := case when p_origin = 'null' then p_number || ' ' else v_parts[1] || ' ' || v_parts[3] end;
     v_items jsonb;
 begin
@@ -93,7 +91,7 @@ begin
     if p_places <> '{}' then
         select coalesce(jsonb_object_agg(x.item, x.use), '{}') || v_items into v_items
           from (select o.parts[2] as item, min(o.parts[1] || ' ' || o.parts[3]) as use
-                  from {schema}.step s, regexp_match(s.origin, c_form) as o (parts)
+                  from {schema}.step s, {durable.origin_parts(s.origin)} as o (parts)
                  where s.job_id = p_id and s.name = p_name and o.parts[2] ~ '^[0-9a-f]+$'
                  group by 1 having count(*) = 1 and bool_and(o.parts[3] <> '' and s.place = any (p_places))) x
          where x.use not in (select e.value from jsonb_each_text(v_items) e);
@@ -105,7 +103,7 @@ $fn$;
 -- step_undone: record that a failure handler has compensated a step of the job p_id. Internal; called in a
 -- step_transaction, which checks the fencing token.
 --
--- For a cancelled step, or one from release 0.2.0, the time of its outcome is not recorded, so its start is used.
+-- Keys     Reversed child jobs give up their unique keys (unique_for), or a retry would join them and get their results.
 -- Order    Later steps that remain get a '+' after their code digest, which lets a replay reach them out of order.
 -- Returns  false if the job is gone, or has another follow-up by now.
 -- Rights   those of its owner.
@@ -128,7 +126,7 @@ begin
     if v_headers -> {follow_up_header} -> 'id' is distinct from to_jsonb(p_follow_up) then
         return false;
     end if;
-    select s.place, s.origin, s.item, case when s.origin is null or s.seen = 0 then s.place else s.seen end as seen into v_step
+    select s.place, s.origin, s.item, s.jobs, {durable.seen_at(s)} as seen into v_step
       from (select {step_columns}, 'infinity' as left_at from {schema}.step union all select {step_columns}, left_at from {schema}.past_step) s
      where (s.job_id, s.name, s.number) = (p_id, p_name, p_number) order by s.left_at desc limit 1;
     -- Under release 0.3.0 an earlier compensation may have deleted the step. The follow-up's payload has its origin.
@@ -149,11 +147,16 @@ begin
     v_headers := v_headers || jsonb_build_object({undone_header}, coalesce(v_headers -> {undone_header}, '{}') || jsonb_build_object(p_name, v_uses));
     update {schema}.dead_letter d set headers = v_headers where d.id = p_id;
     update {schema}.job j set headers = v_headers where j.id = p_id;
+    if v_step.jobs is not null and {follow_ups.is_saga(p_id)} then
+        delete from {schema}.unique_hold h
+         where h.job_id = any (v_step.jobs) and not exists (select from {schema}.job j where j.id = h.job_id offset 0)
+           and not exists (select from {schema}.job_after l where l.parent = h.job_id and l.child + 0 = p_id and l.joined offset 0);
+    end if;
     perform {schema}.leave_steps(p_id, v_places || v_step.place, p_follow_up);
     update {schema}.past_step s set follow_up = p_follow_up, undone_at = clock_timestamp(), renewed = true
      where (s.job_id, s.name, s.number, s.place) = (p_id, p_name, p_number, v_step.place) and s.undone_at is null;
-    update {schema}.step s set origin = regexp_replace(s.origin, '^([1-9][^ ]* [^ ]* [^ ]*) ', E'\\1+ ')
-     where s.job_id = p_id and s.place > v_step.seen and split_part(s.origin, ' ', 3) not like '%+';
+    update {schema}.step s set origin = {durable.origin_out_of_turn(s)}
+     where s.job_id = p_id and s.place > v_step.seen and not {durable.is_out_of_turn(s)};
     return true;
 end
 $fn$;

@@ -24,13 +24,14 @@ returns table (name text, number integer, finished boolean)
 language plpgsql stable as $fn$
 begin
     return query
-    select e.name, e.number, e.interrupted is null
+    select e.name, e.number, coalesce(e.succeeded, e.interrupted is null)
       from (select j.payload -> 'ended' from {schema}.job j where j.id = p_follow_up
              union all
             select d.payload -> 'ended' from {schema}.dead_letter d where d.id = p_follow_up) a (ended)
       join {schema}.follow_up f on f.kind = a.ended ->> 'kind'
-     cross join lateral jsonb_to_recordset((a.ended -> 'steps') || (a.ended -> 'unfinished'))
-           as e (name text, number integer, interrupted boolean)
+     cross join lateral jsonb_to_recordset((a.ended -> 'steps') || (a.ended -> 'unfinished')
+                                           || jsonb_path_query_array(a.ended, '$.gathers[*] ? (exists (@.members))'))
+           as e (name text, number integer, interrupted boolean, succeeded boolean)
      where {follow_ups.compensates(f.job, e.name, e.interrupted is not false)}
        and not exists (select from {schema}.step s
                         where s.job_id = p_follow_up and s.state = 'done'
@@ -51,7 +52,7 @@ begin
     undone := '{}';
     superseded := '{}';
     for r in
-        select s.place, s.name, s.origin, s.item, case when s.origin is null or s.seen = 0 then s.place else s.seen end as seen
+        select s.place, s.name, s.origin, s.item, {durable.seen_at(s)} as seen
           from {schema}.pending_compensations(p_follow_up) c
           join {schema}.step s on s.job_id = p_id and s.name = c.name collate "C" and s.number = c.number
          where p_follow_up is not null order by s.place
@@ -72,14 +73,13 @@ create or replace function {schema}.are_peers(p_item text, p_branch text, p_late
 returns boolean
 language plpgsql immutable as $fn$
 declare
-    c_ordinals constant text := '(~[^/#]*)?#[0-9]+';
-    v_other    constant text := array_to_string(
+    v_other constant text := array_to_string(
         (string_to_array(rtrim(p_later_item, '.'), '.'))[1:cardinality(string_to_array(p_item, '.')) - 1], '.') || '.';
 begin
     if v_other is not null then
         return (not p_item ^@ v_other and p_names -> v_other ?| array(select jsonb_object_keys(p_names -> p_item))) is true;
     end if;
-    return (select regexp_replace(b.one, c_ordinals, '', 'g') = regexp_replace(b.other, c_ordinals, '', 'g')
+    return (select {durable.branch_functions(b.one)} = {durable.branch_functions(b.other)}
               from unnest(string_to_array(p_branch, '/'), string_to_array(p_later_branch, '/')) with ordinality as b (one, other, nth)
              where b.one <> b.other order by b.nth limit 1) is true;
 end
@@ -108,20 +108,20 @@ begin
     select jsonb_object_agg(i.item, i.names) into v_names
       from (select s.item, jsonb_object_agg(s.name, true) as names
               from (select x.item, x.name from {schema}.step x where x.job_id = p_id
-                     union select x.item, x.name from {schema}.past_step x where x.job_id = p_id and x.kind in ('step', 'transaction')) s
+                     union select x.item, x.name from {schema}.past_step x where x.job_id = p_id and (x.kind in ('step', 'transaction') or {follow_ups.is_reversed_gather(x)})) s
              where s.item is not null group by s.item) i;
     return query
     with causes as materialized (
         select {schema}.step_label(s.name, s.number) as label, s.place, s.item, {schema}.branch_of(s.origin) as branch
           from (select x.name, x.number, x.place, x.item, x.origin from {schema}.past_step x
-                 where x.job_id = p_id and x.undone_at is not null and x.kind <> 'jobs'
+                 where x.job_id = p_id and x.undone_at is not null and (x.kind <> 'jobs' or {follow_ups.is_reversed_gather(x)})
                  union all
                 select x.name, x.number, x.place, x.item, x.origin from {schema}.step x
                  where x.job_id = p_id and x.place = any (v_pending.undone)) s
          order by s.place desc),
     kept as materialized (  -- step_undone marks the later steps that it keeps
         select s.name, s.number, s.place, s.kind, s.state, s.item, {schema}.branch_of(s.origin) as branch,
-               (split_part(s.origin, ' ', 3) like '%+' or s.place > v_seen) is true as is_later
+               ({durable.is_out_of_turn(s)} or s.place > v_seen) is true as is_later
           from {schema}.step s
          where s.job_id = p_id and s.origin is distinct from {forgotten_origin} and (s.place >= p_from) is not true
            and s.place <> all (v_pending.undone || v_pending.superseded))

@@ -3,6 +3,7 @@
 --
 --   follow_up_jobs --hold_compensation--> the compensation job waits, with the dead workflow as its prerequisite
 --       retry_job --withdraw_held--> it is deleted, and the workflow resumes       compensate_job --> it runs
+--       cancel_job --record_cancellations--> nothing runs --retry_job: apply_cancellations--> cancelled, and compensated
 --
 -- What must hold   The compensation job exists while it is held, so it reserves the workflow's keys (reserved_keys.sql).
 --                  The workflow's child jobs go on until somebody asks for the compensation.
@@ -65,6 +66,33 @@ begin
 end
 $fn$;
 
+-- record_cancellations: note that those of these jobs which wait for other code are cancelled. Internal; called by
+-- cancel_job. The deployed compensations may be as wrong as the rest of the code, so nothing runs yet.
+create or replace function {schema}.record_cancellations(p_ids bigint[]) returns setof bigint
+language plpgsql {pinned_joins} as $fn$
+begin
+    return query
+    update {schema}.dead_letter d
+       set headers = jsonb_build_object({cancel_header}, jsonb_build_object('at', clock_timestamp(), 'by', session_user)) || d.headers
+     where d.id = any (p_ids) and d.status <> 'cancelled' and {schema}.waits_for_code(d.id)
+    returning d.id;
+end
+$fn$;
+
+-- apply_cancellations: cancel those of these requeued jobs that have such a note. Internal; called by retry_job.
+create or replace function {schema}.apply_cancellations(p_ids bigint[]) returns void
+language plpgsql {pinned_joins} as $fn$
+begin
+    with noted as (
+        update {schema}.job j set headers = j.headers - {cancel_header} where j.id = any (p_ids) and j.headers ? {cancel_header} returning j.id)
+    select array_agg(n.id) into p_ids from noted n;
+    if p_ids is not null then
+        perform {schema}.cancel_job(p_ids, null);
+        perform {schema}.restart_for_messages(i.id) from unnest(p_ids) as i (id);
+    end if;
+end
+$fn$;
+
 -- delete_held: delete the held compensation jobs of workflows that are about to be deleted. Internal; called by
 -- delete_job.
 create or replace function {schema}.delete_held(p_ids bigint[]) returns void
@@ -122,9 +150,10 @@ begin
         v_held := {schema}.held_compensation(v_id);
         perform from {schema}.job j where j.id = v_held for update;
         continue when not found;
-        update {schema}.dead_letter d set headers = d.headers #- array[{follow_up_header}, 'held'] where d.id = v_id;
+        update {schema}.dead_letter d set headers = (d.headers - {cancel_header}) #- array[{follow_up_header}, 'held'] where d.id = v_id;
         delete from {schema}.job_after l where l.parent = v_id and l.child = v_held;
         perform {schema}.announce_timer({schema}.add_gate_timers(array[v_held]));
+        perform {schema}.restart_for_messages(v_id);
         if v_id = any (p_ids) then
             return next v_id;
         end if;

@@ -18,8 +18,25 @@ exists (select from {schema}.job_after l
 
 
 -- is_asking(job): whether this row of dead_letter only waits for a choice about its dependent work (dependent_work.sql).
-(($job.reason = 'step' and $job.headers -> {dependent_header} ? 'step'
-  and strpos($job.last_error, split_part({dependent_question}, ',', 1)) > 0) is true)
+--
+-- Either a retry has asked and left its options, or a run has, under the condition of durable/branches/kept_work.py.
+(($job.reason = 'step' and $job.headers -> {dependent_header} ? 'step' and not $job.headers -> {dependent_header} ? 'chosen'
+  and ($job.headers -> {dependent_header} ? 'new_keys'
+       or exists (select from {schema}.follow_up asking where asking.kind = $job.kind and asking.job ? 'asks')
+          and (select {durable.is_out_of_turn(latest)} from {schema}.step latest
+                where latest.job_id = $job.id and latest.origin <> {forgotten_origin} order by latest.place desc limit 1))) is true)
+
+
+-- was_asked_by_error(job): as is_asking, for a job of release 0.6.0, which stored nothing but the question.
+($job.reason = 'step' and $job.last_error like '%retry the job once more to keep%')
+
+
+-- is_saga(id): whether this unfinished, dead or cancelled job is a workflow with `compensate=`.
+exists (select from {schema}.follow_up saga where saga.kind = {schema}.kind_of_ended($id) and saga.job ? 'compensates')
+
+
+-- is_reversed_gather(step): whether this row of past_step is a gather whose child jobs `compensate=` has reversed.
+case when $step.kind = 'jobs' and $step.undone_at is not null then {follow_ups.is_saga($step.job_id)} else false end
 
 
 -- parent_of(job): the id of the workflow that has enqueued this job as its child, or null.

@@ -11,21 +11,25 @@
 create or replace function {schema}.reversed_steps(p_ids bigint[], p_sure boolean)
 returns table (id bigint, step text, place integer, effect text)
 language plpgsql stable as $fn$
+#variable_conflict use_column
 begin
     return query
     select i.id, case when f.job ? 'compensates' then s.name::text end, -s.place,
            case when not f.job ? 'compensates' then case when p_sure then 'handler' else 'parent_handler' end
-                when not p_sure then 'parent_compensated' when s.state = 'done' then 'compensated' else 'maybe_compensated' end
+                when not p_sure then 'parent_compensated'
+                when case when s.kind = 'jobs' then {schema}.ended_gather(s.job_id, s.jobs, case when s.state = 'done' then s.value end) -> 'succeeded' = 'true' else s.state = 'done' end
+                then 'compensated' else 'maybe_compensated' end
       from unnest(p_ids) as i (id)
-     cross join lateral (select x.name, x.place, x.kind, x.state, x.last_error, x.origin from {schema}.step x where x.job_id = i.id
+     cross join lateral (select {step_columns} from {schema}.step x where x.job_id = i.id
                           union all
-                         select x.name, x.place, x.kind, x.state, x.last_error, x.origin from {schema}.past_step x
+                         select {step_columns} from {schema}.past_step x
                           where x.job_id = i.id and not p_sure offset 0) s
      cross join lateral (select x.job from {schema}.follow_up x where x.kind = {schema}.kind_of_ended(i.id) and x.job ? 'job' offset 0) f
-     where (s.kind = 'step' or s.kind = 'transaction' and (s.state = 'done' or not p_sure))
+     cross join lateral (select s.state = 'done' or s.kind = 'jobs' or {durable.was_interrupted(s)}) e (may_have_effect)
+     where (s.kind = 'step' or s.kind = 'jobs' and f.job ? 'compensates' or s.kind = 'transaction' and (s.state = 'done' or not p_sure))
        and s.origin is distinct from {forgotten_origin}
        and (not f.job ? 'compensates'
-            or {follow_ups.compensates(f.job, s.name, not p_sure or s.state = 'done' or s.state = 'begun' or s.last_error ^@ 'StepTimeout:')});
+            or {follow_ups.compensates(f.job, s.name, not p_sure or e.may_have_effect)});
 end
 $fn$;
 
@@ -129,6 +133,71 @@ begin
 end
 $fn$;
 
+-- resumed_gathers: the gathers whose child jobs the workflow p_id waits for again under a plan of retry_plan. Internal.
+create or replace function {schema}.resumed_gathers(p_id bigint, p_from integer, p_pending bigint) returns setof {schema}.step
+language plpgsql stable rows 1 as $fn$
+begin
+    return query
+    select s.* from {schema}.step s
+     where s.job_id = p_id and {durable.is_open_gather(s)} and (s.place >= p_from) is not true
+       and (s.name, s.number) not in (select c.name collate "C", c.number from {schema}.pending_compensations(p_pending) c);
+end
+$fn$;
+
+-- repeated_messages: the topics on which the workflow p_id gets a message again under a plan of retry_plan. Internal.
+--
+-- That includes a recorded message after which the workflow has failed without finishing another step.
+create or replace function {schema}.repeated_messages(p_id bigint, p_from integer, p_pending bigint) returns table (topic text, place integer)
+language plpgsql stable as $fn$
+begin
+    if not exists (select from {schema}.message m where m.job_id = p_id) then
+        return;
+    end if;
+    return query
+    select s.name::text, min(s.place) from {schema}.past_step s
+     where s.job_id = p_id and s.kind = 'message' and s.state = 'done'
+       and s.ended_at >= (select m.sent_at from {schema}.message m
+                           where m.job_id = p_id and m.topic = s.name and not m.taken and m.step is null order by m.topic, m.id limit 1)
+     group by s.name
+     union all
+    select s.name::text, s.place
+      from {schema}.pending_places(p_id, p_pending) p, {schema}.message m
+     cross join lateral (select x.* from {schema}.step x where (x.job_id, x.name, x.number) = (p_id, m.topic, m.step) offset 0) s
+     where m.job_id = p_id and s.state = 'done'
+       and (s.place >= p_from or coalesce(s.place = any (p.superseded), s.place > p.undone[1])
+            or s.place = (select max(x.place) from {schema}.step x where x.job_id = p_id and x.kind <> 'branch' and x.state = 'done')
+               and exists (select from {schema}.dead_letter d
+                            where d.id = p_id and d.reason in ('attempts', 'no_retry', 'cancel', 'rejected') and not {schema}.has_diverged(p_id)));
+end
+$fn$;
+
+-- deadline_effects: the deadlines that pass if these jobs wait until p_at, also those of their workflows. Internal.
+create or replace function {schema}.deadline_effects(p_ids bigint[], p_at timestamptz)
+returns table (id bigint, step text, place integer, effect text)
+language plpgsql stable as $fn$
+declare
+    v_late bigint[] := array(  -- the deadline of a job that has not begun moves with it
+        with recursive delayed (id, is_moved) as (
+            select j.id, j.claims = 0 from {schema}.job j where j.id = any (p_ids) and j.lease is null
+             union
+            select l.child, false from delayed d
+             cross join lateral (select x.child from {schema}.job_after x where x.parent = d.id and x.withdrawn is null offset 0) l)
+        select d.id from delayed d
+         where exists (select from {schema}.job j where j.id = d.id and j.finish_by <= p_at offset 0)
+         group by d.id having not bool_or(d.is_moved));
+begin
+    if v_late = '{}' then
+        return;
+    end if;
+    return query select unnest(v_late), null::text, 0, 'past_deadline';
+    v_late := {schema}.ending_with(v_late);
+    return query
+    select e.id, e.step, e.place, case when e.step is null then e.effect else 'deadline_compensated' end from {schema}.cancel_effects(v_late) e
+     union all
+    select * from {schema}.reversed_steps({schema}.failing_with(v_late, '{}', v_late), false);
+end
+$fn$;
+
 -- retry_effects: the effects of retry_workflows, also on the child jobs that the workflows requeue or replace. Internal.
 create or replace function {schema}.retry_effects(p_ids bigint[], p_step text, p_from_start boolean, p_new_keys boolean, p_dependent text)
 returns table (id bigint, step text, place integer, effect text)
@@ -143,14 +212,27 @@ declare
     v_ended    bigint[] := '{}';
     v_lost     bigint[];
     v_diverged bigint[];
+    v_cancelled bigint[] := array(select d.id from {schema}.dead_letter d where d.id = any (p_ids) and d.headers ? {cancel_header});
 begin
+    if v_cancelled <> '{}' then  -- their child jobs end with them, also those that are retried now
+        loop
+            v_ended := {schema}.ending_with(v_cancelled);
+            v_lost := array(select d.id from {schema}.dead_letter d
+                             where d.id = any (p_ids) and d.id <> all (v_cancelled) and {follow_ups.parent_of(d)} = any (v_ended)
+                               and exists (select from {schema}.job_after l where l.parent = d.id and l.withdrawn is null and l.failed = 'gather' offset 0));
+            exit when v_lost = '{}';
+            v_cancelled := v_cancelled || v_lost;
+        end loop;
+        return query select unnest(v_cancelled), null::text, 0, 'cancelled_instead';
+        return query select * from {schema}.reversed_steps(v_cancelled, true);
+        p_ids := array(select unnest(p_ids) except select unnest(v_cancelled));
+    end if;
     for r in
         with recursive plans (id, replaced, from_place, new_keys, asks, note, pending, whose) as (
             select p.*, '' from {schema}.retry_plans(p_ids, p_step, p_from_start, p_new_keys, p_dependent) p
              union all
             select c.id, false, p.*, 'child_' from plans w
-             cross join lateral (select x.jobs from {schema}.step x
-                                  where x.job_id = w.id and {durable.is_open_gather(x)} and (x.place >= w.from_place) is not true offset 0) s
+             cross join lateral {schema}.resumed_gathers(w.id, w.from_place, w.pending) s
              cross join lateral (select unnest({schema}.cancelled_members(w.id, s.jobs)) except select unnest(p_ids)) c (id)
              cross join lateral {schema}.retry_plan(c.id, null, false, false, case when w.note -> 'chosen' = 'true' then 'keep' end) p
              where not (w.asks or w.replaced))
@@ -166,7 +248,7 @@ begin
         v_retried := v_retried || r.id;
         return query
         select r.id, s.name, s.place,
-               r.whose || case when s.kind = 'jobs' then 'new_children' when s.pending then 'compensated_and_repeated'
+               r.whose || case when s.pending then 'compensated_and_repeated' when s.kind = 'jobs' then 'new_children'
                                when s.new_key then 'new_key' when s.kind = 'transaction' then 'writes_again'
                                when s.resumed then 'resumed' else 'same_key' end
           from {schema}.steps_to_repeat(r.id, r.from_place, r.new_keys, r.pending) s where s.finished or s.new_key or s.resumed
@@ -174,10 +256,11 @@ begin
         select r.id, w.name, w.place, case when w.kind = 'jobs' then 'children_kept' else 'kept' end
           from {schema}.dependent_steps(r.id, r.pending, r.from_place) w
          union all
+        select r.id, m.topic, m.place, r.whose || 'message_again' from {schema}.repeated_messages(r.id, r.from_place, r.pending) m
+         union all
         select r.id, null, null, 'handler_pending' where r.pending is not null
            and not exists (select from {schema}.follow_up f where f.kind = {schema}.kind_of_ended(r.id) and f.job ? 'compensates');
-        v_lost := array(select unnest(s.jobs) from {schema}.step s
-                         where s.job_id = r.id and {durable.is_open_gather(s)} and (s.place >= r.from_place) is not true);
+        v_lost := array(select unnest(s.jobs) from {schema}.resumed_gathers(r.id, r.from_place, r.pending) s);
         if v_lost <> '{}' then
             v_members := v_members || v_lost;
         end if;
@@ -204,23 +287,26 @@ begin
     select s.job_id, s.name::text, s.place, 'lacks_child' from {schema}.step s
      where s.job_id = any (v_retried) and {durable.is_open_gather(s)} and s.jobs && (v_lost || v_diverged)
      union all
-    select * from {schema}.reversed_steps({schema}.failing_with(v_lost, v_retried, v_ended), false)
+    select * from {schema}.reversed_steps({schema}.failing_with(v_lost || v_cancelled, v_retried, v_ended), false)
      union all
     select e.* from {schema}.reversed_steps({schema}.failing_with(v_diverged, v_retried, v_ended), false) e where e.step is null;
 
     return query select * from {schema}.follow_up_effects(v_requeued);
+    return query
+    select d.id, null::text, 0, 'duplicate' from {schema}.dead_letter d
+     where d.id = any (v_requeued) and d.headers ? {parent_header} and ({schema}.was_replaced(d.id) or p_from_start and {follow_ups.parent_of(d)} = any (v_retried));
 end
 $fn$;
 
--- command_effects: what a command would do to the steps of these jobs and of related workflows. Internal.
+-- all_effects: what a command would do to the steps of these jobs and of related workflows. Internal.
 --
 -- Params   p_command: retry, cancel, delete, compensate or reschedule. p_options: those of retry_workflows or
---          reschedule_job, without the prefix, and with the delay in seconds.
+--          reschedule_job, without the prefix, and with the delay in seconds. skip_orphans: as in RetryJobs.
 -- Returns  place: orders the steps of a job as they are affected.
 -- Locks    none.
-create or replace function {schema}.command_effects(p_command text, p_ids bigint[], p_options jsonb)
+create or replace function {schema}.all_effects(p_command text, p_ids bigint[], p_options jsonb)
 returns table (id bigint, step text, place integer, effect text)
-language plpgsql stable security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
+language plpgsql stable {pinned_joins} as $fn$
 #variable_conflict use_column
 declare
     v_ended bigint[];
@@ -230,6 +316,12 @@ declare
 begin
     case p_command
     when 'retry' then
+        v_lost := array(select o.id from {schema}.orphans(p_ids, p_options ->> 'step', p_options -> 'from_start' = 'true',
+                                                          p_options -> 'new_keys' = 'true', p_options ->> 'dependent') o);
+        return query select unnest(v_lost), null::text, 0, case when p_options -> 'skip_orphans' = 'true' then 'orphan_skipped' else 'orphan' end;
+        if p_options -> 'skip_orphans' = 'true' then
+            p_ids := array(select unnest(p_ids) except select unnest(v_lost));
+        end if;
         return query select * from {schema}.retry_effects(p_ids, p_options ->> 'step', p_options -> 'from_start' = 'true',
                                                           p_options -> 'new_keys' = 'true', p_options ->> 'dependent');
         return;
@@ -238,6 +330,8 @@ begin
         select j.id, w.name::text, w.place, case when w.kind = 'sleep' then 'woken' else 'attempted_early' end
           from {schema}.job j cross join lateral ({durable.first_pause(j.id)}) w
          where j.id = any (p_ids) and j.lease is null and j.gated and w.until > v_at
+         union all
+        select * from {schema}.deadline_effects(p_ids, v_at)
          union all
         select * from {schema}.follow_up_effects(array(
             select j.id from {schema}.job j
@@ -253,6 +347,8 @@ begin
         select * from {schema}.cancel_effects({schema}.cancelled_with(v_lost, '{}'));
         return;
     when 'cancel' then
+        return query select d.id, null::text, 0, 'cancel_recorded' from {schema}.dead_letter d
+                      where d.id = any (p_ids) and d.status <> 'cancelled' and {schema}.waits_for_code(d.id);
         v_ended := array(select j.id from {schema}.job j where j.id = any (p_ids));
     when 'delete' then  -- a queued job is cancelled first, and an open gather needs its finished jobs too
         v_ended := array(select j.id from {schema}.job j where j.id = any (p_ids) and j.lease is null);
@@ -269,4 +365,15 @@ begin
      union all
     select * from {schema}.reversed_steps({schema}.failing_with(v_ended || v_lost, '{}', v_ended), false);
 end
+$fn$;
+
+-- command_effects: the rows of all_effects for which the caller has words. Internal.
+--
+-- Params   as in all_effects. Release 0.7.0 fails on an effect that it does not know, and does not pass the option `all`.
+create or replace function {schema}.command_effects(p_command text, p_ids bigint[], p_options jsonb)
+returns table (id bigint, step text, place integer, effect text)
+language sql stable security definer set search_path = pg_catalog, pg_temp as $fn$
+    select * from {schema}.all_effects(p_command, p_ids, p_options) e
+     where p_options ? 'all' or e.effect not in ('orphan', 'duplicate', 'cancel_recorded', 'cancelled_instead', 'past_deadline',
+                                                 'deadline_compensated', 'message_again', 'child_message_again')
 $fn$;

@@ -19,13 +19,16 @@ declare
     v_keeps boolean;
 begin
     select d.kind, d.headers, d.headers -> {dependent_header} as note,
-           {follow_ups.is_asking(d)}
-           or d.reason = 'step' and d.last_error like '%retry the job once more to keep%' as was_asked,  -- by release 0.6.0
+           {follow_ups.is_asking(d)} or {follow_ups.was_asked_by_error(d)} as was_asked,
            d.reason in ('operator', 'parent') and exists (
                select from {schema}.job j
                 where j.id = {follow_ups.parent_of(d)} and j.headers -> {dependent_header} -> 'chosen' = 'true') as inherits
       into v_job from {schema}.dead_letter d where d.id = p_id and d.reason <> 'committed';
     if not found then
+        return;
+    end if;
+    if v_job.headers ? {cancel_header} then  -- it is cancelled at once, and its compensation needs all of its steps
+        return query select null::integer, false, false, v_job.note, null::bigint;
         return;
     end if;
     pending := case when not v_job.headers -> {follow_up_header} ? 'held' then {schema}.pending_follow_up(v_job.headers) end;

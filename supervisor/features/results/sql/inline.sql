@@ -19,3 +19,7 @@ when 'results' then
 when 'awaited' then
     delete from {schema}.awaited a where a.ctid = any (array(
         select x.ctid from {schema}.awaited x where x.until < $now limit $limit for update skip locked));
+
+
+-- both_forms(text): the columns value and exact for a text of finish_with_results.
+coalesce(nullif(split_part($text, {exact_separator}, 1), ''), 'null')::jsonb, nullif(split_part($text, {exact_separator}, 2), '')::json

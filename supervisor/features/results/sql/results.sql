@@ -7,6 +7,7 @@
 -- Moves    running -> done for (ids, claims).
 -- Params   p_session, p_ids, p_claims, p_took, p_keep: as in work. p_values: JSON texts; null: no result. p_for_s: how
 --          many seconds each result is kept, or null. Both are parallel to p_ids.
+-- Exact    A child job's text may be followed by EXACT_SEPARATOR (model/steps.py) and the form for its workflow.
 -- Owed     An empty text means that a child job is finishing before its result is known. The run then calls again, with
 --          the result, or with the empty text if there is none.
 -- Returns  the ids that were acknowledged. If an id is missing, the job's lease was lost, and its result is not stored.
@@ -40,20 +41,21 @@ begin
           from gone g
          where p_keep > 0),
     put as (
-        insert into {schema}.result as r (job_id, value, stored_at, expires_at, owed_by, owed_claims)
-        select g.id, coalesce(nullif(p_values[g.place], ''), 'null')::jsonb, v_now, v_now + make_interval(secs => p_for_s[g.place]),
+        insert into {schema}.result as r (job_id, value, exact, stored_at, expires_at, owed_by, owed_claims)
+        select g.id, {results.both_forms(p_values[g.place])},
+               v_now, v_now + make_interval(secs => p_for_s[g.place]),
                case when p_values[g.place] = '' then p_session end, case when p_values[g.place] = '' then p_claims[g.place] end
           from gone g
          where p_values[g.place] is not null
             on conflict (job_id) do update
-           set value = excluded.value, stored_at = excluded.stored_at, expires_at = excluded.expires_at)
+           set value = excluded.value, exact = excluded.exact, stored_at = excluded.stored_at, expires_at = excluded.expires_at)
     select coalesce(array_agg(g.id), '{}'), array_agg(g.id) filter (where g.gated), array_agg(g.started_at) filter (where g.gated)
       into v_acked, v_gated, v_started from gone g;
     {seam.done(v_acked, v_gated, v_started, v_now, false, v_admitted)}
     if cardinality(v_acked) < cardinality(p_ids) then
         return query
         update {schema}.result r
-           set value = coalesce(nullif(o.value, ''), 'null')::jsonb, owed_by = case when o.value = '' then 0 end
+           set (value, exact) = ({results.both_forms(o.value)}), owed_by = case when o.value = '' then 0 end
           from unnest(p_ids, p_claims, p_values) as o (id, claims, value)
          where r.job_id = o.id and r.owed_claims = o.claims and o.value is not null and o.id <> all (v_acked)
         returning r.job_id;

@@ -1,9 +1,9 @@
-"""Detects data that a step's result would silently lose in a round trip through JSON.
+"""Detects data that the result of a step or a child job would silently lose in a round trip through JSON.
 
 Always true: getting plain JSON back for a tuple, a date or an object without a declared type does not count as a loss.
 Only a workflow rejects that too.
 
-Elsewhere: encoding and decoding (forms.py); handling a result that cannot be stored (calls/step.py).
+Elsewhere: encoding and decoding (return_values.py); a result that cannot be stored (durable/calls/step.py).
 """
 
 from __future__ import annotations

@@ -1,0 +1,22 @@
+"""Identifies the child jobs of a gather, also if their handlers have been renamed with `aliases=`."""
+
+from collections.abc import Sequence
+
+from supervisor.durable.journal.call import Call
+from supervisor.durable.journal.origin import digest_of_jobs, hash_of
+from supervisor.model.handler import registry
+from supervisor.model.new_job import NewJob
+
+
+def identify(call: Call, salt: int, recorded: Sequence[str] = ()) -> None:
+    """Set the digests of the gather *call*. A job counts under the name that one of the *recorded* digests has."""
+    known = set(recorded)
+    texts = [_text(job, known) if known else f"{job.kind} {job.payload_json}" for job in call.jobs or ()]
+    call.digest, call.job_digests, call.salt = digest_of_jobs(salt, texts), [*map(hash_of, texts)], salt
+
+
+def _text(job: NewJob, known: set[str]) -> str:
+    handler = registry().get(job.kind)
+    kinds = (job.kind,) if handler is None else (job.kind, handler.kind, *handler.aliases)
+    texts = [f"{kind} {job.payload_json}" for kind in kinds]
+    return next((text for text in texts if hash_of(text) in known), texts[0])

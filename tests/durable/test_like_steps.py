@@ -1,0 +1,114 @@
+"""What holds for a step holds for a child job: its result and its renaming. Steps get start hooks, as handlers do."""
+
+from functools import partial
+
+import pytest
+from asgiref.sync import sync_to_async
+from pydantic import BaseModel, SecretStr
+from structlog.testing import capture_logs
+
+from supervisor import AsyncJob, Cancel, SyncJob, handler, result_of, signal, workflow
+from supervisor.errors import JobsFailed
+from supervisor.model.handler import _registry
+from supervisor.model.hooks import StartHook
+from supervisor.testing import drain, provide
+from tests.durable.ledger.moved import Fare
+from tests.follow_ups.test_dependent_work import own_registry  # noqa: F401
+from tests.support.jobs import enqueue, wait_done
+
+
+class Room(BaseModel):
+    door_code: SecretStr
+
+
+def test_only_the_workflow_gets_the_exact_result_and_a_secret_stays_masked(db):
+    conn, got = db.connect(), []
+
+    @handler("fare", result_for=60)
+    def fare() -> Fare:
+        return Fare(city_tax=12)
+
+    @handler("room")
+    def room() -> Room:
+        return Room(door_code=SecretStr("sesame"))
+
+    @workflow("stay")
+    def stay(job: SyncJob) -> None:
+        got.extend(job.gather("both", [fare.new_job(), room.new_job()]))
+
+    job_id = stay.enqueue(conn).id
+    with capture_logs() as logs:
+        drain(conn)
+    assert (got[0].city_tax, result_of(conn, job_id + 1)) == (12, {"cityTax": 12})
+    [warning] = [line for line in logs if line["event"] == "result.changed"]
+    assert "door_code" in warning["reason"]
+    assert "sesame" not in str(db.rows("select r::text from supervisor.result r")) + str(logs)
+
+
+def test_results_keep_their_places_if_the_children_are_renamed_and_reordered(db):
+    conn, order, got = db.connect(), [0, 1, 2], []
+
+    def tenfold(number: int) -> int:
+        if number == 1:
+            raise Cancel("no")
+        return number * 10
+
+    child = handler("old")(tenfold)
+
+    @workflow("parent")
+    def parent(job: SyncJob) -> None:
+        try:
+            job.gather("all", [child.new_job(number) for number in order])
+        except JobsFailed as error:
+            got.append(error.results)
+        job.wait_for("deployed")
+
+    parent.enqueue(conn)
+    drain(conn)
+    del _registry["old"]
+    child, order = handler("new", aliases=["old"])(tenfold), [2, 0, 1]
+    signal(conn, "deployed")
+    assert [ran.status for ran in drain(conn)] == ["done"]
+    assert got == [{0: 0, 2: 20}, {0: 20, 1: 0}]
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_step_gets_the_value_of_a_start_hook_in_a_test(db, is_async):
+    conn, seen = db.connect(), []
+
+    async def connect():
+        yield "client"
+        seen.append("closed")
+
+    http = StartHook(connect)
+
+    def ship(client: str = http.provided) -> None:
+        seen.append(client)
+
+    def write(conn, *, client: str = http.provided) -> None:
+        seen.append(client)
+
+    def plain(job: SyncJob) -> None:
+        job.step("default", ship)
+        job.step_transaction("other", write)
+        job.step("own", ship, "own")
+
+    async def awaited(job: AsyncJob) -> None:
+        await job.step("default", ship)
+        await job.step("other", sync_to_async(ship))
+        await job.step("own", partial(ship, client="own"))
+
+    order = workflow("order")(awaited if is_async else plain)
+    order.enqueue(conn)
+    drain(conn)
+    order.enqueue(conn)
+    with provide(http, "fake"):
+        drain(conn)
+    assert seen == ["client", "client", "own", "closed", "fake", "fake", "own"]
+
+
+def test_a_worker_starts_a_lazy_hook_for_a_step_and_passes_on_exact_results(db, service):
+    [job_id] = enqueue(db, "quote", {})
+    service(handlers="tests.durable.fare_handlers", processes=1)
+    wait_done(db, 4)
+    assert result_of(db.connect(), job_id) == [12, 12, 12]
