@@ -15,6 +15,9 @@ Elsewhere: the hooks of Pydantic AI (capability.py) pass each call to a recorder
 
 from supervisor.pydantic_ai.capability import JobDurability
 from supervisor.pydantic_ai.inferred import steps_of
+from supervisor.pydantic_ai.internals import warn_of_missing
 from supervisor.pydantic_ai.workflow import run_agent
 
 __all__ = ["JobDurability", "run_agent", "steps_of"]
+
+warn_of_missing()

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, M
 from contextlib import aclosing
 from dataclasses import dataclass, fields, replace
 from datetime import timedelta
+from functools import cache
 from typing import Any, ClassVar, Final
 
 from pydantic import JsonValue, ValidationError
@@ -23,6 +24,7 @@ from pydantic_ai.durable_exec import (
     RoleBasedOperationConfig,
     conversation_id_from_run_id,
     durable_unit_scope,
+    record_durable_unit,
 )
 from pydantic_ai.exceptions import (
     FallbackExceptionGroup,
@@ -31,13 +33,14 @@ from pydantic_ai.exceptions import (
 )
 from pydantic_ai.messages import (
     AgentStreamEvent,
+    ModelResponse,
     ModelResponseRejectedEvent,
     PartDeltaEvent,
     PartStartEvent,
     TextPart,
     TextPartDelta,
 )
-from pydantic_ai.models import Model
+from pydantic_ai.models import Model, ModelRequestContext
 from pydantic_ai.tools import AgentDepsT, ToolDefinition
 from pydantic_ai.toolsets import AbstractToolset
 
@@ -48,6 +51,7 @@ from supervisor.model.steps import StepName, Waiting, current_step, inside_workf
 from supervisor.model.streams import MAX_CHUNK_BYTES, StreamWriter
 from supervisor.pydantic_ai.recording import AgentRun, Operation, Recorder, agent_run, recorder
 from supervisor.pydantic_ai.workflow import WorkflowRecorder
+from supervisor.runtime.log import get_logger
 from supervisor.runtime.suggestions import preview_retry
 
 _QUOTED_CHARS: Final = 300
@@ -59,6 +63,8 @@ _PRIVATE_SPEC: Final[dict[str, Any]] = {
     one.name: True for one in fields(DurabilityEngineSpec) if one.name == "_suspends_by_ending_run"
 }
 """Tasks do not outlive a wait. Pydantic AI has only a private field for that, which a later version may drop."""
+
+log = get_logger("worker")
 
 
 def _current() -> Recorder[AgentRun]:
@@ -105,7 +111,18 @@ class _Steps(JournalCallableOperationBackend[None]):
         ctx = next((one for one in cache_key if isinstance(one, RunContext)), None)
         run = agent_run.get(None) if ctx is None else await _current().run_of(self._agent, ctx)
         run = run or _current().without_run(self._agent)
-        step, value = await run.record(Operation(operation_id, name, body, cache_key, ctx))
+        executed = False
+
+        async def noted() -> object:
+            nonlocal executed
+            executed = True
+            return await body()
+
+        try:
+            step, value = await run.record(Operation(operation_id, name, noted, cache_key, ctx))
+        finally:
+            record_durable_unit(executed=executed)  # so that traces and metrics leave out what was only replayed
+            run.requests_sent += executed and isinstance(operation_id, ModelRequestId)
         if isinstance(operation_id, ModelRequestId):
             run.answer = step
             if ctx is not None:
@@ -141,6 +158,17 @@ async def _written(events: AsyncIterable[AgentStreamEvent], out: StreamWriter) -
         for start in range(0, len(text), _CHUNK_CHARS):
             out.write(text[start : start + _CHUNK_CHARS])
         yield event
+
+
+@cache  # once for each pair
+def _warn_of_nesting(agent: str, step: str | None) -> None:
+    log.warning(
+        "agent.inside_step",
+        agent=agent,
+        step=step,
+        reason="its tool calls share the step's idempotency key, and all run again if the step is repeated",
+        remedy="declare the tool that runs this agent with @agent.tool(durable=False)",
+    )
 
 
 def _advice(job: Job, error: Exception, answer: StepName) -> str:
@@ -188,6 +216,8 @@ class JobDurability(BaseDurabilityCapability[AgentDepsT]):
         if not self.in_durable_context:
             if (workflow := inside_workflow.get()) is not None:
                 workflow.runs_agent()
+            if recorder.get() is not None:
+                _warn_of_nesting(self.name, current_step())
             return await super().wrap_run(ctx, handler=handler)
         running = _current()
         run = await running.run_of(self.name, ctx)
@@ -202,6 +232,22 @@ class JobDurability(BaseDurabilityCapability[AgentDepsT]):
             finally:
                 agent_run.reset(outer)
                 running.runs.pop(ctx.run_id, None)
+
+    async def wrap_model_request(
+        self,
+        ctx: RunContext[AgentDepsT],
+        *,
+        request_context: ModelRequestContext,
+        handler: Callable[[ModelRequestContext], Awaitable[ModelResponse]],
+    ) -> ModelResponse:
+        """Tell the request's span whether it was replayed. The step of a streamed request is in another task."""
+        run = agent_run.get(None) if self.in_durable_context else None
+        before = run and run.requests_sent
+        try:
+            return await super().wrap_model_request(ctx, request_context=request_context, handler=handler)
+        finally:
+            if run is not None:
+                record_durable_unit(executed=run.requests_sent != before)
 
     def get_wrapper_toolset(self, toolset: AbstractToolset[AgentDepsT]) -> AbstractToolset[AgentDepsT] | None:
         """Make the calls of the agent's tools steps."""

@@ -23,6 +23,7 @@ from pydantic_ai import Agent, RunContext
 from pydantic_ai.durable_exec import (
     ModelRequestId,
     ToolsetCallToolId,
+    replay_scope,
 )
 from pydantic_ai.exceptions import (
     ModelAPIError,
@@ -201,6 +202,7 @@ def steps_of(job: Job, *, stream: str | None = None) -> Iterator[None]:
         ) from None
     token = recorder.set(_Running(job, stream))
     try:
-        yield
+        with replay_scope():
+            yield
     finally:
         recorder.reset(token)

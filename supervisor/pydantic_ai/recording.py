@@ -40,11 +40,13 @@ class AgentRun(ABC):
         id: The same in all replays, even if the handler has given the run an id of its own.
         answer: The step of the model's latest answer.
         streamed: By the number of the agent's round, the steps of the model's answers that readers still have.
+        requests_sent: How many of its requests to the model were really sent, and not replayed.
     """
 
     agent: str
     id: str
     answer: StepName | None = None
+    requests_sent: int = 0
     streamed: dict[int, list[StepName]] = field(default_factory=dict)
 
     @abstractmethod

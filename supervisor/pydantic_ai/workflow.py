@@ -18,12 +18,12 @@ import json
 from collections.abc import Awaitable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, Final, TypeVar, cast
 
 from pydantic_ai import RunContext
-from pydantic_ai.durable_exec import ModelRequestId, ToolsetCallToolId, model_error_retry_after
+from pydantic_ai.durable_exec import ModelRequestId, ToolsetCallToolId, model_error_retry_after, replay_scope
 from pydantic_ai.exceptions import UserError
 from pydantic_ai.models import Model
 from pydantic_ai.toolsets import AbstractToolset
@@ -35,6 +35,7 @@ from supervisor.errors import InvalidStep
 from supervisor.model.job import Job
 from supervisor.model.outcome import Retry
 from supervisor.model.steps import StepName, current_step
+from supervisor.pydantic_ai.internals import with_clock
 from supervisor.pydantic_ai.recording import AgentRun, Ask, Body, Operation, Recorder, agent_run, recorder
 from supervisor.runtime.causes import leaves
 
@@ -46,6 +47,12 @@ _LONGEST_CALL_ID: Final = 200
 _UNANSWERED: Final = (
     "the answer to the agent's request for approval left out some tool calls. One answer must approve or deny all of "
     "them, because only the first signal with a name counts. The calls that it approved have run"
+)
+_DEFERRED: Final = "A deferred tool call was present"
+_CANNOT_WAIT: Final = "was called from inside a durable unit"
+_NOBODY_TO_ASK: Final = (
+    "an agent inside a tool's step needs an approval, but a step cannot wait for one. Declare the tool that runs it "
+    "with @agent.tool(durable=False), and give the inner agent JobDurability and HandleDeferredToolCalls"
 )
 _NOT_RECORDED: Final = (
     "no call was recorded, because no agent with JobDurability ran. Create the agent with a name and "
@@ -107,6 +114,7 @@ class WorkflowRecorder(Recorder["_Run"]):
     Attributes:
         innermost: The run in progress. A hook or an output function may run another agent inside it.
         models: The model objects of its runs, which `agent.override` or `model=` may have supplied.
+        unanswerable: The errors of tools in which another agent has asked for an approval.
     """
 
     bridge: Bridge
@@ -114,21 +122,30 @@ class WorkflowRecorder(Recorder["_Run"]):
     has_asked: bool = False
     innermost: AgentRun | None = None
     models: dict[str, Model] = field(default_factory=dict)
+    unanswerable: list[BaseException] = field(default_factory=list)
 
     async def around(self, run: Awaitable[T]) -> T:
         """Await *run* in the helper task, and decide what its error means if the workflow does not catch it."""
         recorder.set(self)
         try:
-            return await run
+            with replay_scope(), with_clock(self._now):
+                return await run
         except Exception as error:
             waits = [model_error_retry_after(one, maximum=_LONGEST_RETRY_AFTER_S) for one in leaves(error)]
             if seconds := min(filter(None, waits), default=None):
                 self.steps.verdicts += ((error, Retry(seconds, f"{type(error).__name__}: {error}")),)
+            elif any(cause in self.unanswerable for cause in leaves(error)):
+                self.steps.final_verdicts += ((error, InvalidStep(self.job.kind, _NAME, _NOBODY_TO_ASK)),)
             elif isinstance(error, UserError):
-                is_partial = self.has_asked and str(error).startswith("A deferred tool call was present")
+                is_partial = self.has_asked and str(error).startswith(_DEFERRED)
                 reason = _UNANSWERED if is_partial else str(error)
                 self.steps.verdicts += ((error, InvalidStep(self.job.kind, _NAME, reason)),)
             raise
+
+    def _now(self) -> datetime:
+        """The time for new messages. Outside of steps it is a recorded one, so that each replay has the same."""
+        at = self.bridge.recorded_time
+        return datetime.now(UTC) if at is None or current_step() is not None else datetime.fromtimestamp(at, UTC)
 
     async def begin(self, agent: str, inputs: Mapping[str, Any], *, for_parent: bool) -> _Run:
         """Take the first step of a run."""
@@ -192,7 +209,12 @@ class _Run(AgentRun):
             body = partial(_or_unstorable, body)
             if not getattr(operation.inputs[-1], "is_async", True):
                 body = partial(_to_its_end, body)
-        return await self.of.bridge.step(f"{self.agent}.{name}", body, self._item(operation))
+        try:
+            return await self.of.bridge.step(f"{self.agent}.{name}", body, self._item(operation))
+        except UserError as error:  # Pydantic AI has no narrower class for these
+            if _DEFERRED in str(error) or _CANNOT_WAIT in str(error):
+                self.of.unanswerable.append(error)
+            raise
 
     def _item(self, operation: Operation) -> str:
         subject = operation.ctx or next(iter(operation.inputs), None)  # an event handler gets only the event
