@@ -13,6 +13,7 @@ def test_random_commands_do_what_their_previews_say():
     code, figures, said = run("--seed=1", f"--programs={2000 if FULL else 100}", module=LEDGER)
     assert (code, figures.get("violations")) == (0, 0), said
     assert all(figures.get(what) for what in ("reverse", "repeat", "renew", "wake", "questions")), said
+    assert all(figures.get(what) for what in ("receive again", "deadlines", "held cancellations")), said
 
 
 @pytest.mark.release
@@ -21,3 +22,18 @@ def test_the_ledger_finds_the_faults_of_release_0_6_0():
     code, _, said = run("--seed=1", "--programs=100", "--release=0.6.0", module=LEDGER)
     assert code == 1, said
     assert all(f"not named: {what}" in said for what in ("reverse", "renew", "wake")), said
+
+
+@pytest.mark.timeout(3000 if FULL else 600)
+def test_steps_that_are_moved_into_child_jobs_have_the_same_values_and_effects():
+    code, figures, said = run("--seed=1", "--moved", f"--programs={1000 if FULL else 20}", module=LEDGER)
+    assert (code, figures.get("violations")) == (0, 0), said
+    assert figures["reverse"], said
+
+
+@pytest.mark.release
+@pytest.mark.timeout(600)
+def test_moving_steps_finds_the_faults_of_release_0_7_0():
+    code, _, said = run("--seed=1", "--moved", "--programs=20", "--release=0.7.0", module=LEDGER)
+    assert code == 1, said
+    assert all(f"other {what}" in said for what in ("effects", "values")), said

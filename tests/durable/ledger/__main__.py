@@ -12,14 +12,27 @@ from random import Random, SystemRandom
 import structlog
 
 from supervisor.errors import WorkflowWarning
-from tests.durable.ledger import shop
+from tests.durable.ledger import moved, shop
 from tests.durable.ledger.books import Violation
 from tests.durable.ledger.incident import Incident
 from tests.support.database import Database
 from tests.support.servers import Servers
 from tests.upgrade import releases
 
-_TABLES = ("job", "dead_letter", "history", "step", "past_step", "job_after", "gated", "gate_note", "signal", "session")
+_TABLES = (
+    "job",
+    "dead_letter",
+    "history",
+    "step",
+    "past_step",
+    "job_after",
+    "gated",
+    "gate_note",
+    "signal",
+    "session",
+    "message",
+    "result",
+)
 _CLEAR = "; ".join(f"delete from supervisor.{table}" for table in _TABLES)
 _VACUUM_EVERY = 50
 
@@ -30,6 +43,7 @@ def main() -> int:
     words.add_argument("--first", type=int, default=0, help="the number of the first program")
     words.add_argument("--seed", type=int, default=SystemRandom().randrange(10**6), help="default: random")
     words.add_argument("--release", help="run against this release, such as 0.6.0")
+    words.add_argument("--moved", action="store_true", help="compare steps with child jobs, and give no commands")
     words.add_argument("--pg", default="18")
     asked = words.parse_args()
     if asked.release:
@@ -38,7 +52,7 @@ def main() -> int:
     logging.disable()  # programs fail on purpose
     structlog.configure(logger_factory=structlog.ReturnLoggerFactory(), processors=[lambda *_: ""])
     warnings.simplefilter("ignore", WorkflowWarning)
-    shop.declare()
+    (moved if asked.moved else shop).declare()
     servers, began = Servers(), time.monotonic()
     totals, violations = Counter(seed=asked.seed, programs=asked.programs, violations=0), defaultdict(list)
     try:
@@ -47,7 +61,7 @@ def main() -> int:
         # Planning would take much of the time, and each change of search_path in a function discards plans.
         conn.execute("set search_path = pg_catalog, pg_temp; set plan_cache_mode = force_generic_plan; set jit = off")
         for number in range(asked.first, asked.first + asked.programs):
-            incident = Incident(conn, Random(f"{asked.seed} {number}"))
+            incident = (moved.Comparison if asked.moved else Incident)(conn, Random(f"{asked.seed} {number}"))
             try:
                 incident.play()
             except Violation as error:

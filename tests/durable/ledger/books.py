@@ -9,10 +9,18 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 _PERMITS = {
-    "reverse": {"compensated", "maybe_compensated", "handler", "parent_compensated", "parent_handler"},
+    "reverse": {
+        "compensated",
+        "maybe_compensated",
+        "handler",
+        "parent_compensated",
+        "parent_handler",
+        "deadline_compensated",
+    },
     "repeat": {"new_key", "same_key", "writes_again", "compensated_and_repeated", "handler_pending", "resumed"},
     "renew": {"new_key", "writes_again", "compensated_and_repeated", "handler_pending", "resumed"},
-    "enqueue again": {"new_children"},
+    "enqueue again": {"new_children", "compensated_and_repeated"},
+    "receive again": {"message_again", "handler_pending"},
     "enqueue others": {"new_children", "children_kept", "handler_pending"},
     "wake": {"woken"},
 }
@@ -45,6 +53,10 @@ class Event(NamedTuple):
     by: int | None = None
 
 
+def _undo_of(step: str) -> str:
+    return "reverse child job" if step.startswith("legs") else f"undo {step}"
+
+
 class Books:
     def __init__(self) -> None:
         self.jobs: dict[int, Row] = {}
@@ -61,6 +73,9 @@ class Books:
         self._failed: set[int] = set()
         self._excused: set[int] = set()
         self._losers: set[int] = set()
+        self._received_at: dict[int, object] = {}
+        self.cancelled: set[int] = set()
+        """The held workflows whose cancellation was recorded."""
 
     # ---- what handlers report
 
@@ -75,7 +90,7 @@ class Books:
 
     def reverses(self, job: int, step: str, key: str, by: int) -> None:
         self._events.append(
-            Event("repeat", by, f"undo {step}") if (key, by) in self._once else Event("reverse", job, step, by)
+            Event("repeat", by, _undo_of(step)) if (key, by) in self._once else Event("reverse", job, step, by)
         )
         self._once.add((key, by))
 
@@ -83,6 +98,11 @@ class Books:
         if (job, where) not in self._once:
             self._once.add((job, where))
             self._events.append(Event("wake", job, step))
+
+    def received(self, job: int, topic: str, message: int, at: object) -> None:
+        if self._received_at.get(message, at) != at:
+            self._events.append(Event("receive again", job, topic))
+        self._received_at[message] = at
 
     def fails(self, job: int) -> None:
         self._failed.add(job)
@@ -142,6 +162,10 @@ class Books:
             one.id: one for one in rows
         }
         for row in self.jobs.values():
+            if row.id in self.cancelled and row.status != "dead":
+                self.cancelled.remove(row.id)
+                if row.status in ("queued", "done"):
+                    raise Violation(f"lost: the cancellation of job {row.id}")
             if row.status in ("queued", "done"):
                 self._lost_at.pop(row.id, None)
                 self._failed.discard(row.id)

@@ -15,6 +15,8 @@ _WEIGHTS = {
     "verify": 3,  # fails until it is repaired
     "sleep": 2,
     "signal": 2,
+    "message": 2,
+    "legs": 3,  # two child jobs with a compensation
     "gather": 5,
     "loop": 2,
     "branches": 2,

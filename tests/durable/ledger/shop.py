@@ -5,7 +5,7 @@ from typing import ClassVar
 
 from psycopg import AsyncConnection
 
-from supervisor import AsyncJob, Cancel, Ended, Job, NewJob, Reject, workflow
+from supervisor import AsyncJob, Cancel, Ended, Job, NewJob, Reject, handler, workflow
 from supervisor.errors import JobsFailed
 from tests.durable.ledger.books import Books
 from tests.durable.ledger.programs import MOST_NAMES, MOST_WORKFLOWS, STYLES, Node, Program
@@ -56,6 +56,12 @@ async def verify(job: Job, name: str, where: str, rejects: bool) -> None:
     return None
 
 
+async def leg(job: Job, gather: str, where: str, payment: str) -> tuple[int, str, str]:
+    if job.kind == "unreliable leg":
+        _fail(job, Cancel)
+    return int(job.headers["supervisor-parent-job"]), gather, str(job.id)
+
+
 async def nothing() -> None: ...
 
 
@@ -95,6 +101,8 @@ async def _block(job: AsyncJob, body: tuple[Node, ...], path: str, item: int | N
                 books.wakes(job.id, name, where)
             case "signal":
                 await job.wait_for(f"{job.kind} {name}", item=item)
+            case "message":
+                await job.receive(name, item=item)
             case "loop":
                 for turn in (1, 2):
                     await _block(job, parts[0], f"{where}/{turn}", turn if variant else None, payment)
@@ -102,10 +110,12 @@ async def _block(job: AsyncJob, body: tuple[Node, ...], path: str, item: int | N
                 await job.wait_all(
                     [job.spawn(f"b{n}", _block, job, one, f"{where}/{n}", None, payment) for n, one in enumerate(parts)]
                 )
-            case "gather":
-                payload = {"gather": name, "where": where, "payment": payment * variant}
+            case "gather" | "legs":
+                payload = {"gather": name, "where": where, "payment": payment * (variant and what == "gather")}
+                kinds = parts if what == "gather" else ("leg", "unreliable leg")
+                books.attempts(job.id, name)
                 try:
-                    await job.gather(name, [NewJob(kind, payload) for kind in parts], item=item)
+                    await job.gather(name, [NewJob(kind, payload) for kind in kinds], item=item)
                 except JobsFailed as error:
                     books.loses(job.id, [one.id for one in error.failed])
                     raise
@@ -120,7 +130,9 @@ async def order(job: AsyncJob, gather: str = "", where: str = "", payment: str =
 
 
 def declare() -> None:
-    reversals = {"charge": refund, "reserve": release}
+    for kind in ("leg", "unreliable leg"):
+        handler(kind)(leg)
+    reversals = {"charge": refund, "legs": refund, "reserve": release}
     compensate = {f"{what}{n}": function for what, function in reversals.items() for n in range(MOST_NAMES)}
     options = {"compensate": {"compensate": compensate}, "when_dead": {"when_dead": workflow("clean up")(clean_up)}}
     for style in STYLES:
