@@ -36,7 +36,7 @@ class _Backlog(NamedTuple):
 HELP: Final = "a Celery application here and on Redis; needs redis-server"
 _APP: Final = "bench.tools.celery_tasks:app"
 _BACKLOGS: Final = {
-    "without results": _Backlog("celery-without", "empty", ignore_result=True, target=1),
+    "without results": _Backlog("celery-without", "empty", ignore_result=True, target=1.5),
     "with results": _Backlog("celery-with", "empty", ignore_result=False, target=1),
     "acks_late, without results": _Backlog("celery-late-without", "empty_late", ignore_result=True, target=2),
     "acks_late, with results": _Backlog("celery-late-with", "empty_late", ignore_result=False, target=2),

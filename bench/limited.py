@@ -12,8 +12,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -21,10 +20,9 @@ from typing import Final, NamedTuple
 import psycopg
 
 from bench.tools.ground import Ground, in_turns, opened
-from bench.tools.ports import free_port
+from bench.tools.pooler import pooler
 from bench.tools.service import ROOT, BenchService
 from bench.versus import checkout, ratio
-from supervisor.db.embedded.installation import server_account
 
 _HANDLERS: Final = """
 from supervisor import Job, handler
@@ -36,17 +34,6 @@ async def transaction(job: Job) -> None:
 
 @handler("nothing")
 async def nothing() -> None: ...
-"""
-_POOLER: Final = """
-[databases]
-app = host={info.host} port={info.port} dbname={info.dbname} user={info.user} {password}
-[pgbouncer]
-listen_addr = 127.0.0.1
-listen_port = {port}
-unix_socket_dir =
-auth_type = any
-pool_mode = transaction
-default_pool_size = {size}
 """
 _LEFT: Final = "select exists (select from limited.job)"
 
@@ -104,7 +91,7 @@ def _round(ground: Ground, case: Workload, trees: dict[str, Path], tree: str, _:
         migrate = [sys.executable, "-m", "supervisor", "migrate", "--database-url", direct]
         subprocess.run(migrate, env=os.environ | env, capture_output=True, check=True)
         conn = stack.enter_context(psycopg.connect(direct, autocommit=True))
-        url = stack.enter_context(_pooler(conn.info, case.pooler, place)) if case.pooler else direct
+        url = stack.enter_context(pooler(conn.info, case.pooler)) if case.pooler else direct
         settings = {"handlers": "limited_jobs", "processes": 2, "concurrency": 20, "pool_size": "auto"}
         service = BenchService(url, env, listen_database_url=direct, key_priority=case.priorities > 1, **settings)
         stack.enter_context(service)
@@ -118,21 +105,6 @@ def _round(ground: Ground, case: Workload, trees: dict[str, Path], tree: str, _:
             longest_s = max(longest_s, time.monotonic() - asked)
             time.sleep(0.02)
         return case.jobs / (time.monotonic() - began), longest_s
-
-
-@contextmanager
-def _pooler(info: psycopg.ConnectionInfo, size: int, place: Path) -> Iterator[str]:
-    port, password = free_port(), f"password={info.password}" if info.password else ""
-    place.chmod(0o755)
-    (place / "pooler.ini").write_text(_POOLER.format(info=info, password=password, port=port, size=size))
-    account = server_account()
-    with subprocess.Popen(
-        ["pgbouncer", "-q", "pooler.ini"], cwd=place, user=account.uid if account else None
-    ) as process:
-        try:
-            yield f"host=127.0.0.1 port={port} dbname=app user={info.user}"
-        finally:
-            process.kill()
 
 
 if __name__ == "__main__":

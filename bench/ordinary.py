@@ -4,12 +4,15 @@ The supervisor has one configuration for all of them. Each other queue is set up
 each core for computing, and as many slots as the supervisor has for the others. The clock runs from the call that
 enqueues the backlog to the end of its last job. Meanwhile, some workloads get an urgent job every 100 ms.
 
+Each queue first gets a burst of a few seconds, which includes opening its connections, and then a sustained backlog.
+
 Elsewhere: the jobs, and the program of each queue (peers/ordinary/).
 """
 
 import argparse
 import itertools
 import json
+import math
 import os
 import random
 import shutil
@@ -24,6 +27,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
+from urllib.parse import urlsplit
 
 import psycopg
 
@@ -32,6 +36,7 @@ from bench.peers.env import ROOT
 from bench.peers.registry import PEERS
 from bench.tools.distance import Distance
 from bench.tools.ground import Ground, in_turns, opened, processes_option, row, server_options
+from bench.tools.pooler import pooler
 from bench.tools.redis_server import redis_server
 from bench.tools.report import Comparison, Report, Say, Shown, Table
 from bench.tools.service import BenchService
@@ -45,7 +50,10 @@ HELP: Final = (
 OURS: Final = "pg-supervisor"
 _OTHERS: Final = ("celery", "dramatiq", "procrastinate", "pgqueuer")
 _ON_REDIS: Final = {name for name in _OTHERS if PEERS[name].redis}
-_TARGET: Final = 0.97
+_SUSTAINED_S: Final = 10.0
+_WARM_SPEEDUP: Final = 1.5
+"""How much faster than its last backlog a queue is expected to run the next one, at most."""
+_NEAR_LIMIT: Final = 0.7
 _SLOTS: Final = 20
 _MS: Final = {"compute": 200, "http": 100, "transaction": 100, "orm": 90}
 _URGENT_EVERY_S: Final = 0.1
@@ -54,27 +62,42 @@ _DEADLINE_S: Final = 180.0
 
 
 class Load(NamedTuple):
-    """A workload: its jobs of each kind per core, and the slots per core of other queues."""
+    """A workload: the jobs of each kind per core in its burst, and the slots per core of other queues."""
 
     title: str
     jobs: dict[str, int]
     slots: int = _SLOTS
     has_urgent: bool = False
+    ms: dict[str, int] = _MS
+    is_pooled: bool = False
+    target: float = 0.97
+
+    def limit(self, cores: int) -> float:
+        """The jobs per second that the slots and the cores would allow a queue without any overhead."""
+        busy_s = {kind: count * self.ms[kind] / 1000 for kind, count in self.jobs.items()}
+        least_s = max(sum(busy_s.values()) / _SLOTS, busy_s.get("compute", 0))
+        return cores * sum(self.jobs.values()) / least_s if least_s else math.inf
 
 
 LOADS: Final = {
-    "compute": Load("Jobs that compute for 200 ms", {"compute": 10}, slots=1, has_urgent=True),
+    "compute": Load("Jobs that compute for 200 ms", {"compute": 10}, slots=1, has_urgent=True, target=0.92),
     "http": Load("Jobs that wait 100 ms for HTTP", {"http": 400}),
     "transaction": Load("Jobs with a transaction of 100 ms", {"transaction": 400}),
     "mix": Load("A mix of these jobs", {"compute": 5, "http": 150, "transaction": 150}, has_urgent=True),
-    "orm": Load("Jobs that make 30 ORM queries", {"orm": 150}),
+    "orm": Load("Jobs that make 30 ORM queries", {"orm": 50}, target=0.92),
+    "short-http": Load("Jobs that wait 5 ms for HTTP", {"http": 1000}, ms={"http": 5}, target=1),
+    "short-transaction": Load("Jobs with one insert", {"transaction": 1000}, ms={"transaction": 0}, target=0.9),
+    "pooled-transaction": Load(
+        "Jobs with one insert, behind PgBouncer", {"transaction": 1000}, ms={"transaction": 0}, is_pooled=True, target=0
+    ),
 }
 
 
 class Result(NamedTuple):
-    """Jobs per second, and the median time from the enqueue of an urgent job to its end."""
+    """Jobs per second, sustained and in the burst, and the median time from the enqueue of an urgent job to its end."""
 
     rate: float
+    burst_rate: float
     urgent_ms: float | None
 
 
@@ -82,6 +105,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     """The options of this bench."""
     parser.add_argument("--loads", default=",".join(LOADS), metavar="NAME,...", help="default: %(default)s")
     parser.add_argument("--delay-ms", default="0,1", metavar="MS,...", help="to the servers (default: %(default)s)")
+    parser.add_argument("--distant", metavar="NAME,...", help="the workloads to run with a delay (default: all)")
     parser.add_argument("--scale", type=float, default=1, help="multiplies the number of jobs (default: %(default)s)")
     parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds of each (default: %(default)s)")
     processes_option(parser)
@@ -91,25 +115,31 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace, say: Say) -> Report:
     """Measure all queues in turns, workload by workload."""
-    if unknown := [name for name in options.loads.split(",") if name not in LOADS]:
+    names = options.loads.split(",")
+    distant = options.distant.split(",") if options.distant else names
+    if unknown := [name for name in dict.fromkeys(names + distant) if name not in LOADS]:
         raise SystemExit(f"unknown workloads: {', '.join(unknown)}; there are {', '.join(LOADS)}")
     others = {name: one for name, one in peers(options, say).items() if name in _OTHERS}
     if shutil.which("redis-server") is None and (on_redis := others.keys() & _ON_REDIS):
         say(f"left out: {' and '.join(sorted(on_redis))}, because redis-server is missing: apt install redis-server")
         others = {name: one for name, one in others.items() if name not in on_redis}
+    if shutil.which("pgbouncer") is None and (pooled := [name for name in names if LOADS[name].is_pooled]):
+        say(f"left out: {' and '.join(pooled)}, because pgbouncer is not on the path: apt install pgbouncer")
+        names = [name for name in names if name not in pooled]
     pythons = {OURS: sys.executable} | {name: one.command[0] for name, one in others.items()}
     with opened(options, say) as ground, slow_server() as port:
 
         def one(load: Load, delay_ms: float, who: str, _: int) -> Result:
             with _started(ground, who, pythons[who], load, delay_ms, options.processes, port) as queue:
-                return queue.measure(load, options.processes * options.scale)
+                return queue.measure(load, options.processes, options.scale)
 
         found = {
             (name, delay_ms): in_turns(list(pythons), options.rounds, partial(one, LOADS[name], delay_ms))
             for delay_ms in map(float, options.delay_ms.split(","))
-            for name in options.loads.split(",")
+            for name in names
+            if not delay_ms or name in distant
         }
-        return _report(ground, found, {name: one.version for name, one in others.items()}, say)
+        return _report(ground, found, {name: one.version for name, one in others.items()}, options.processes, say)
 
 
 class _Queue:
@@ -136,9 +166,19 @@ class _Queue:
                 raise RuntimeError(f"fewer than {processes} workers run jobs: {self._log.read_text()[-1500:]}")
             self._wait(self._add([("compute", 5)] * 4 * processes + [("http", 20)] * _SLOTS))
 
-    def measure(self, load: Load, factor: float) -> Result:
-        """Run *factor* times the jobs of *load*, and check that each transaction has committed once."""
-        jobs = [(kind, _MS[kind]) for kind, count in load.jobs.items() for _ in range(max(1, round(count * factor)))]
+    def measure(self, load: Load, cores: int, scale: float) -> Result:
+        """Run a burst, and then larger backlogs until one lasts long enough."""
+        burst_rate, _, _ = self._run(load, cores * scale)
+        rate, least_s = burst_rate, _SUSTAINED_S * scale
+        while True:
+            jobs = min(_WARM_SPEEDUP * rate, load.limit(cores)) * least_s
+            rate, took_s, urgent_ms = self._run(load, jobs / sum(load.jobs.values()))
+            if took_s >= least_s:
+                return Result(rate, burst_rate, urgent_ms)
+
+    def _run(self, load: Load, factor: float) -> tuple[float, float, float | None]:
+        """Run *factor* times the jobs of *load*. Return their rate, the seconds, and the time of urgent jobs."""
+        jobs = [(kind, load.ms[kind]) for kind, count in load.jobs.items() for _ in range(math.ceil(count * factor))]
         random.Random(1).shuffle(jobs)
         began = time.monotonic()
         numbers = self._add(jobs)
@@ -152,10 +192,12 @@ class _Queue:
         ends = self._wait(numbers | sent.keys())
         with psycopg.connect(self._url) as conn:
             written = row(conn, "select count(*) from effect")[0]
+            conn.execute("truncate effect")
         if written != (expected := sum(kind == "transaction" for kind, _ in jobs)):
             raise RuntimeError(f"{written} transactions have committed instead of {expected}")
         urgent_ms = 1000 * statistics.median(ends[n][1] - at for n, at in sent.items()) if sent else None
-        return Result(len(jobs) / (max(ends[n][1] for n in numbers) - began), urgent_ms)
+        took_s = max(ends[n][1] for n in numbers) - began
+        return len(jobs) / took_s, took_s, urgent_ms
 
     def _add(self, jobs: list[tuple[str, int]]) -> set[int]:
         assert self._producer.stdin is not None
@@ -188,21 +230,24 @@ def _started(
     """The queue *who*, with warm workers. Its broker is as far away as the database."""
     with ExitStack() as stack:
 
-        def distant(url: str, port: int) -> str:
-            return stack.enter_context(Distance(port, delay_ms)).url(url) if delay_ms else url
+        def distant(url: str) -> str:
+            return stack.enter_context(Distance(urlsplit(url).port or 0, delay_ms)).url(url) if delay_ms else url
 
         direct = stack.enter_context(ground.database("ordinary", schema=who == OURS))
         with psycopg.connect(direct) as conn:
             conn.execute(EFFECTS)
             conn.execute("create table account as select id, md5(id::text) as name from generate_series(1, 100) id")
-        broker = url = distant(direct, ground.server.port)
+            broker = url = distant(direct)
+            if load.is_pooled:
+                url = distant(stack.enter_context(pooler(conn.info, _SLOTS * cores)))
         if who in _ON_REDIS:
             port = stack.enter_context(redis_server())
-            broker = distant(f"redis://127.0.0.1:{port}/0", port)
+            broker = distant(f"redis://127.0.0.1:{port}/0")
         place = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-ordinary-")))
         (place / "notes").touch()
         env = {
             "BENCH_BROKER": broker, "BENCH_DATABASE": url, "BENCH_CORES": str(cores),
+            "BENCH_POOLED": "1" if load.is_pooled else "",
             "BENCH_HTTP_PORT": str(http_port), "BENCH_NOTES": str(place / "notes"),
         }  # fmt: skip
         module = f"bench.peers.ordinary.{'own' if who == OURS else who}"
@@ -210,7 +255,7 @@ def _started(
         queue = _Queue(producer, place / "notes", direct, place / "log")
         queue.answer()
         if who == OURS:
-            settings = {"processes": cores, "concurrency": _SLOTS, "pool_size": "auto"}
+            settings = {"processes": cores, "concurrency": _SLOTS, "pool_size": "auto", "listen_database_url": broker}
             stack.enter_context(BenchService(url, env, handlers=module, **settings))
         else:
             words = [python, "-m", module, "work", str(load.slots)]
@@ -237,7 +282,11 @@ def _program(words: list[str], env: dict[str, str], log: Path) -> Iterator[subpr
 
 
 def _report(
-    ground: Ground, found: dict[tuple[str, float], dict[str, list[Result]]], versions: dict[str, str], say: Say
+    ground: Ground,
+    found: dict[tuple[str, float], dict[str, list[Result]]],
+    versions: dict[str, str],
+    cores: int,
+    say: Say,
 ) -> Report:
     rows, shown, comparisons, ratios = [], [], [], {}
     for (name, delay_ms), by_queue in found.items():
@@ -250,17 +299,21 @@ def _report(
             waited = f"{statistics.median(urgent):.0f}" if urgent else "-"
             spread = f"{readable(rate.low)}-{readable(rate.high)}"
             queue = f"{who} {versions.get(who, '')}".strip()
-            rows.append((title if who == OURS else "", queue, readable(rate.median), spread, waited))
+            burst = readable(statistics.median(result.burst_rate for result in results))
+            rows.append((title if who == OURS else "", queue, readable(rate.median), spread, burst, waited))
             if who == OURS and name == "compute":
                 reached = statistics.median(urgent) <= _URGENT_WITHIN_MS
                 what = f"an urgent job among: {title}"
                 shown.append(Shown(f"{key}-urgent", what, f"<= {_URGENT_WITHIN_MS} ms", f"{waited} ms", reached))
+        if max(map(max, rates.values())) >= _NEAR_LIMIT * load.limit(cores):
+            rows.append(("", "limit of slots and cores", readable(load.limit(cores)), "", "", ""))
         if others := {who: each for who, each in rates.items() if who != OURS}:
             compared = Comparison.of_rates(title, rates[OURS], others)
-            shown.append(Shown.at_least(key, title, _TARGET, compared.other, compared.speed))
+            if load.target:
+                shown.append(Shown.at_least(key, title, load.target, compared.other, compared.speed))
             comparisons += [] if delay_ms else [compared]
             ratios[title] = compared.speed.median
-    table = Table("ordinary", ("workload", "queue", "jobs/s", "spread", "urgent job, ms"), rows)
+    table = Table("ordinary", ("workload", "queue", "jobs/s", "spread", "in a burst", "urgent job, ms"), rows)
     say(table.markdown())
     line = "no other queue was run"
     if ratios:

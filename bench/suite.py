@@ -26,7 +26,7 @@ from bench.tools.chart import draw
 from bench.tools.machines_section import Machines
 from bench.tools.report import Bench, Comparison, Report, Say, as_dict, targets
 
-HELP: Final = "run the benches (all of them take two hours) and write docs/benchmarks.md"
+HELP: Final = "run the benches (all of them take three hours) and write docs/benchmarks.md"
 BEGIN: Final = "<!-- bench: begin -->"
 END: Final = "<!-- bench: end -->"
 _SECTION: Final = re.compile(r"^## ([a-z]+)$.*?(?=^## |\Z)", re.MULTILINE | re.DOTALL)

@@ -2,7 +2,7 @@
 
     compute       keeps the interpreter busy for so much processor time
     http          waits for a slow server on loopback
-    transaction   inserts a row, and keeps its transaction open in a slow query
+    transaction   inserts a row, and keeps its transaction open for so long
     orm           makes many short queries through SQLAlchemy (orm.py)
     urgent        does nothing, with a higher priority
 
@@ -28,6 +28,8 @@ BROKER: Final = os.environ.get("BENCH_BROKER", "")
 CORES: Final = int(os.environ.get("BENCH_CORES", "1"))
 WRITE: Final = "insert into effect (n) select %s from pg_sleep(%s / 1000.0)"
 
+_DATABASE: Final = os.environ.get("BENCH_DATABASE", "")
+_OPTIONS: Final[dict[str, Any]] = {"prepare_threshold": None} if os.environ.get("BENCH_POOLED") else {}
 _threads: Final = ThreadPoolExecutor(1000)  # the default pool has fewer threads than a queue has slots
 _idle: Final[list[psycopg.Connection[Any]]] = []
 _idle_async: Final[list[psycopg.AsyncConnection[Any]]] = []
@@ -48,7 +50,7 @@ def perform(kind: str, n: int, ms: int) -> None:
         try:
             conn = _idle.pop()
         except IndexError:
-            conn = psycopg.connect(os.environ["BENCH_DATABASE"])
+            conn = psycopg.connect(_DATABASE, **_OPTIONS)
         conn.execute(WRITE, (n, ms))
         conn.commit()
         _idle.append(conn)
@@ -67,7 +69,7 @@ async def perform_async(kind: str, n: int, ms: int) -> None:
         await reader.read()
         writer.close()
     elif kind == "transaction":
-        conn = _idle_async.pop() if _idle_async else await psycopg.AsyncConnection.connect(os.environ["BENCH_DATABASE"])
+        conn = _idle_async.pop() if _idle_async else await psycopg.AsyncConnection.connect(_DATABASE, **_OPTIONS)
         await conn.execute(WRITE, (n, ms))
         await conn.commit()
         _idle_async.append(conn)
