@@ -3,6 +3,7 @@
 import asyncio
 import math
 from collections.abc import AsyncIterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
 
 import psycopg
@@ -13,13 +14,13 @@ from psycopg_pool import PoolTimeout
 
 from supervisor.db.connections import lent_connection, pool_limits
 from supervisor.db.connections.handler_pools import HandlerPools
-from supervisor.db.queries.last_statement import LastStatement, send_last
+from supervisor.db.queries.last_statement import LastStatement, send_last, send_last_sync
 from supervisor.db.queries.run_ends import finishing
 from supervisor.errors import LeaseLost
 from supervisor.model.claims import Ack
 from tests.support.database import Database
 from tests.support.queue import Held, Holder, close_session, enqueue
-from tests.support.waiting import wait_until_async
+from tests.support.waiting import wait_until, wait_until_async
 
 STATE = """
 select pg_backend_pid(), current_user, current_setting('search_path'), current_setting('timezone'),
@@ -286,6 +287,31 @@ async def test_a_waiter_that_is_cancelled_as_its_turn_comes_loses_no_connection(
             0,
         )
         assert await ask() == (1,)
+
+
+@pytest.mark.parametrize("served_by", ["this connection", "another"])
+async def test_a_thread_begins_the_loan_of_a_waiting_one_with_its_commit(db: Database, served_by: str) -> None:
+    holder, [job] = claimed(db, 1)
+
+    def state() -> object:
+        with pools.sync_connection(math.inf, lambda _: None) as sync:
+            return sync.execute(STATE).fetchone()
+
+    async with of_one(db) as pools:
+        opened = state()
+        with ThreadPoolExecutor(1) as other, pools.sync_connection(math.inf, lambda _: None) as sync:
+            waiter = other.submit(state)
+            wait_until(lambda: pools.stats()["waiting"])
+            sync.execute("".join(f"set {change};" for change in CHANGES).encode())
+            assert send_last_sync(sync, db.schema, ending(holder, job))
+            assert sync.begun_ahead
+            if served_by == "another":
+                pools._sync.limits.size = 2
+                pools._sync.grow()
+                waiter.result(60)
+        assert (waiter.result() == opened) is (served_by == "this connection")
+        db.wait_for("select state from pg_stat_activity where pid = %s", "idle", 60, [opened[0]])
+        assert state() == opened
 
 
 async def test_a_handler_may_borrow_in_an_event_loop_of_its_own(db: Database) -> None:

@@ -42,6 +42,7 @@ _BEGINNING: Final = ("begin isolation level read committed", "show transaction_r
 _BEGIN: Final = "; ".join(_BEGINNING)
 _FACTORIES: Final = ("row_factory", "cursor_factory", "server_cursor_factory")
 _HAS_PIPELINE: Final = psycopg.capabilities.has_pipeline()
+_ACTIVE: Final = pq.TransactionStatus.ACTIVE
 _IDLE: Final = pq.TransactionStatus.IDLE
 _IN_TRANSACTION: Final = pq.TransactionStatus.INTRANS
 _NOT_PERMITTED: Final = b"42501"
@@ -413,8 +414,23 @@ class LentConnection(_Loans, ServerConnection):
 
     def begin_loan(self, run: Borrower | None) -> Self:
         """Begin a handler's transaction, and return the handler's object. Another thread may call `hang_up`."""
-        self._run(self._beginning(run))
+        if self.pgconn.transaction_status == _ACTIVE:
+            self._run(self._abandoning())
+        if not self.begun_ahead:
+            self._run(self._beginning(run))
         return self._lend(run)
+
+    def abandon_beginning(self) -> bool:
+        """Roll back the transaction that was begun ahead, without waiting. Return whether that could be sent."""
+        self.begun_ahead = False
+        try:
+            self.pgconn.send_query(b"rollback")
+            return self.pgconn.flush() == 0
+        except psycopg.OperationalError:
+            return False
+
+    def _abandoning(self) -> Generator[Any, Any, None]:
+        raise_first(self, (yield from fetch_many(self.pgconn)))
 
     def commit_after(self, last: Prepared, parameters: Mapping[str, object], schema: str) -> None:
         """Run *last*, and commit unless it fails."""

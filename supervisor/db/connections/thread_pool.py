@@ -89,6 +89,8 @@ class ThreadPool:
                 taker = self._takers.popleft()
                 taker.conn = conn
                 taker.served.release()
+            elif conn.begun_ahead and not conn.abandon_beginning():  # its taker has left, or got another connection
+                self._drop(conn)
             else:
                 self._idle.append((conn, now))
                 if not self._looking:
@@ -130,6 +132,7 @@ class ThreadPool:
                 time.sleep(pool_limits.AGAIN_S)
             else:
                 self.limits.note_connected()
+                conn.waiters = self._takers
                 with self._lock:
                     self._ends_at[conn] = pool_limits.end_of_life()
                 self.give_back(conn)
