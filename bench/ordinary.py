@@ -91,6 +91,7 @@ LOADS: Final = {
         "Jobs with one insert, behind PgBouncer", {"transaction": 1000}, ms={"transaction": 0}, is_pooled=True, target=0
     ),
 }
+_DISTANT: Final = ("http", "transaction", "short-transaction")
 
 
 class Result(NamedTuple):
@@ -103,9 +104,10 @@ class Result(NamedTuple):
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     """The options of this bench."""
-    parser.add_argument("--loads", default=",".join(LOADS), metavar="NAME,...", help="default: %(default)s")
+    parser.add_argument(
+        "--loads", metavar="NAME,...", help=f"default: {', '.join(LOADS)}; with a delay only {', '.join(_DISTANT)}"
+    )
     parser.add_argument("--delay-ms", default="0,1", metavar="MS,...", help="to the servers (default: %(default)s)")
-    parser.add_argument("--distant", metavar="NAME,...", help="the workloads to run with a delay (default: all)")
     parser.add_argument("--scale", type=float, default=1, help="multiplies the number of jobs (default: %(default)s)")
     parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds of each (default: %(default)s)")
     processes_option(parser)
@@ -115,9 +117,8 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace, say: Say) -> Report:
     """Measure all queues in turns, workload by workload."""
-    names = options.loads.split(",")
-    distant = options.distant.split(",") if options.distant else names
-    if unknown := [name for name in dict.fromkeys(names + distant) if name not in LOADS]:
+    names = options.loads.split(",") if options.loads else list(LOADS)
+    if unknown := [name for name in names if name not in LOADS]:
         raise SystemExit(f"unknown workloads: {', '.join(unknown)}; there are {', '.join(LOADS)}")
     others = {name: one for name, one in peers(options, say).items() if name in _OTHERS}
     if shutil.which("redis-server") is None and (on_redis := others.keys() & _ON_REDIS):
@@ -137,7 +138,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
             (name, delay_ms): in_turns(list(pythons), options.rounds, partial(one, LOADS[name], delay_ms))
             for delay_ms in map(float, options.delay_ms.split(","))
             for name in names
-            if not delay_ms or name in distant
+            if not delay_ms or options.loads or name in _DISTANT
         }
         return _report(ground, found, {name: one.version for name, one in others.items()}, options.processes, say)
 

@@ -25,7 +25,7 @@ ROOT = Path(__file__).parents[2]
 # The bench, its size, and what it promises to show.
 SMALL: dict[str, tuple[str, set[str] | None]] = {
     "ordinary": (
-        "--loads compute,mix,orm --delay-ms 1 --scale 0.05 --rounds 1 --processes 1",
+        "--loads compute,mix,orm,short-transaction --delay-ms 1 --scale 0.05 --rounds 1 --processes 1",
         {"ordinary-compute-1-urgent"},
     ),
     "drawn": ("--workloads 1 --seconds 0.2 --processes 1", {"drawn-off"}),
