@@ -154,6 +154,8 @@ def test_a_crash_charges_only_its_cause_and_suspects_do_not_wait_for_the_backlog
 
 @pytest.mark.timeout(400)
 def test_the_rows_read_for_a_job_do_not_grow_with_the_backlog(db, cell, report):
+    """Sweeps and gauges are left out. They read a backlog on their own schedules, whether or not any job runs."""
+
     def rows_for_30_calls():
         counts = []
         for calls in (15, 30):  # the first ones give time for one pass, and for the statistics to show it
@@ -162,8 +164,9 @@ def test_the_rows_read_for_a_job_do_not_grow_with_the_backlog(db, cell, report):
             counts.append(db.value(_ROWS_READ))
         return counts[1] - counts[0]
 
-    cell.start(isolated_workers=1)
+    cell.start(isolated_workers=1, watch_every_s=3600)
     busy_neighbour(cell)
+    keep_sweeps_out(db)
     cell.enqueue(cell.jobs(1500, "work"))
     small = rows_for_30_calls()
     db.execute("""insert into supervisor.job (kind, payload, headers, run_at)
