@@ -46,3 +46,12 @@ def test_the_check_names_a_function_and_its_remedy_works(blank_db):
     blank_db.execute(f"{head} language sql as $$ {body} $$")
     migrate(blank_db.conninfo)
     assert blank_db.value("select public.greet()")
+
+
+def test_a_function_that_depends_on_enqueue_does_not_stop_the_upgrade_from_the_last_release(blank_db):
+    restore(blank_db, "0.7.0")
+    blank_db.execute("create function greet() returns bigint begin atomic select id from supervisor.enqueue('k'); end")
+
+    migrate(blank_db.conninfo)
+
+    assert blank_db.value("select greet()")

@@ -50,6 +50,8 @@ _SECONDS: Final = "make_interval(secs => %s::float8)"
 _OPTIONS: Final = {
     name: _SECONDS if one.type.sql == "interval" else f"%s::{one.type.sql}" for name, one in OPTIONS.items()
 }
+#: The function has no parameter for a batch window, so the statement rounds the due time as `window_end` does.
+_WINDOW_END: Final = f"run_at => (select date_bin(w, clock_timestamp(), 'epoch') + w from {_SECONDS} w)"
 
 LAST: Final = "select id, created from {schema}.enqueue_batch('[]', %s::jsonb, %s::bigint[])"
 
@@ -334,6 +336,8 @@ def _options_of(like: NewJob, on_conflict: str) -> tuple[str, list[object]]:
     chosen = like.chosen(on_conflict)
     if like.headers_json != EMPTY:
         chosen["headers"] = like.headers_json
+    if "run_at" in chosen or "delay" in chosen:
+        chosen.pop("batch_window", None)
     usual = tuple(name for name in chosen if name == "as_given" or (name in USUAL and chosen[name] == USUAL[name]))
     args = [
         _literal(value) if isinstance(value, list) else value for name, value in chosen.items() if name not in usual
@@ -345,7 +349,8 @@ def _options_of(like: NewJob, on_conflict: str) -> tuple[str, list[object]]:
 def _one(names: tuple[str, ...], usual: tuple[str, ...]) -> str:
     """The statement for the options *names*. The values of those in *usual* are written into its text."""
     values = ((name, _USUAL_TEXT[name] if name in usual else _OPTIONS[name]) for name in names)
-    return _ONE.format(options="".join(f", {name} => {value}" for name, value in values))
+    arguments = (_WINDOW_END if name == "batch_window" else f"{name} => {value}" for name, value in values)
+    return _ONE.format(options="".join(f", {argument}" for argument in arguments))
 
 
 def question(jobs: Sequence[NewJob], on_conflict: str) -> str | None:

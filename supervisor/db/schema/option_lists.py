@@ -46,8 +46,8 @@ def _item(option: Option, form: str, value: str) -> str | None:
             return job_columns.AS_STORED.get(name, "%s") % value
         case "texts":
             return f"'{name}'"
-        case "signature":  # of enqueue
-            return f"{name} {sql} default {option.default}"
+        case "signature":  # of enqueue; a further parameter would stop the migration of views that depend on it
+            return None if name == "batch_window" else f"{name} {sql} default {option.default}"
         case "columns":  # of a table, with the types of enqueue
             return f"{name} {sql}"
         case "lists":  # the texts of the array that the JSON object p_each has under the option's name

@@ -33,7 +33,6 @@
 --          dead or cancelled: wait for it to be retried (`hold`), `cancel` this job, or `run` it anyway.
 --          start_within: cancel the job as expired if it has not started this long after it was due.
 --          finish_within: stop the job and mark it dead if it has not succeeded this long after it was due.
---          batch_window: without `run_at` or `delay`, round the due time up to a multiple of this interval.
 -- Returns  one row with the `id` of the new job, or of the job that holds the unique key, and whether it was `created`.
 -- Locks    If another open transaction has just used the unique_key, this waits for it to commit or roll back. No other
 --          key is locked. Replacements that have prerequisites are serialized (order_links).
@@ -42,7 +41,9 @@ create or replace function {schema}.enqueue(kind text, payload jsonb default '{}
 returns table (id bigint, created boolean)
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 #variable_conflict use_column
+<<enqueue>>
 declare
+    batch_window interval;  -- only a handler's declaration sets it; the label lets it be named like a parameter
     v_now      timestamptz;
     v_run_at   timestamptz;
     v_declared jsonb;
