@@ -43,6 +43,7 @@ _WHOLE: Final = {
     "options": "--rounds 1 --no-trips",
     "workflows": "--rounds 1 --orders 1000 --flow order",
     "features": "--rounds 1 --rows django",
+    "isolated": "--rounds 1 --jobs 200 --alone",
     "pinned": "",
     "crash": "--kills 10",
     "idle": "--waiting 0",
@@ -204,6 +205,8 @@ def _whole(bench: str, jobs: int, processes: int) -> dict[str, float]:
         return {f"{row['flow']}s/s": row["rate"]["median"] for row in found["rows"]}
     if bench == "features":
         return {"Django tasks/s": found["jobs_per_s"]["django"]["service"]["median"]}
+    if bench == "isolated":
+        return {f"{side}, {name}": value for side, [first] in found["rounds"].items() for name, value in first.items()}
     if bench == "pinned":
         return {"jobs/s": found["looks"][-1]["rate"], "claim p50 ms": found["looks"][-1]["p50_ms"]}
     if bench == "crash":
