@@ -73,7 +73,9 @@ class Cell:
     def jobs(self, count, action="return", kind="subject", **options):
         """Describe jobs for `enqueue`."""
         names = (f"job-{next(self._numbers)}" for _ in range(count))
-        return [{"kind": kind, "payload": {"name": name, "action": action}, **options} for name in names]
+        return [
+            {"kind": kind, "queue": "default", "payload": {"name": name, "action": action}, **options} for name in names
+        ]
 
     def calls(self, count, action="return", **options):
         """Describe the jobs for so many calls of the subject."""

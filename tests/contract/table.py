@@ -44,6 +44,7 @@ DIFFERENCES = {
         "While a job runs in the main thread, its worker starts no other job.",
     ),
     "fails_together": ({"batch", "batch_reuse"}, "A batch's exception or timeout counts against all of its jobs."),
+    "finishes_anyway": ({"celery"}, "A running Celery task finishes even if you cancel its job, unless you force it."),
     "no_hook_values": ({"celery"}, "A Celery task cannot take the value of a start hook."),
 }
 """The ways whose cells differ by design, and the reason as docs/how-it-works.md gives it."""

@@ -128,9 +128,12 @@ def test_a_cancellation_stops_a_running_job_and_a_waiting_one_never_starts(db, c
     running, waiting, later = cell.enqueue(cell.calls(1, "wait"), cell.calls(1, "wait"), cell.calls(1))
     cell.wait_started(running)
 
-    for jobs in (waiting, running):
-        cancel_jobs(db.connect(), jobs)
-        wait_status(db, jobs, "cancelled")
+    cancel_jobs(db.connect(), waiting)
+    wait_status(db, waiting, "cancelled")
+    cancel_jobs(db.connect(), running)
+    if cell.differs("finishes_anyway"):
+        cell.finish()
+    wait_status(db, running, "done" if cell.differs("finishes_anyway") else "cancelled")
     cell.finish()
 
     wait_status(db, later + neighbour, "done")
@@ -200,11 +203,12 @@ def test_a_worker_the_try_command_and_the_test_helpers_give_the_same_hooks_and_p
     (cell.folder / "vendor").mkdir()
     (cell.folder / "vendor/vendored.py").write_text("NAME = 'vendored'")
     [jobs] = cell.enqueue(cell.jobs(1, "inspect"))
-    [(payload, headers)] = db.rows("select payload, headers from supervisor.job")
-    in_test = f"testing.run_job(NewJob('subject', {payload}, headers={headers}))"
+    payload, item = db.value("select payload from supervisor.job"), {"name": "test", "action": "inspect"}
+    in_test = f"subject.apply(kwargs={item})" if cell.way.name == "celery" else f"run_job(NewJob('subject', {item}))"
+    imports = f"from {HANDLERS} import subject; from supervisor import NewJob; from supervisor.testing import run_job"
 
     cell.python("-m", "supervisor", "try", "subject", json.dumps(payload))
-    cell.python("-c", f"import {HANDLERS}; from supervisor import NewJob, testing; {in_test}")
+    cell.python("-c", f"{imports}; {in_test}")
     cell.start()
     wait_status(db, jobs, "done")
 
