@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final
 
+from celery.app import backends
 from celery.beat import Scheduler
 
 from supervisor.celery import store
@@ -79,8 +80,14 @@ def scheduler_of(app: Any) -> str | None:
         return app.conf.beat_scheduler  # type: ignore[no-any-return]
     if "django_celery_beat.models" in sys.modules:  # projects often name it only on the command line
         return OF_DJANGO
-    needs_cleanup = app.conf.result_backend and app.conf.result_expires and not app.backend.supports_autoexpire
+    needs_cleanup = app.conf.result_backend and app.conf.result_expires and not _expires_results(app)
     return STORED if app.conf.beat_schedule or needs_cleanup else None
+
+
+def _expires_results(app: Any) -> bool:
+    # Ask the class: creating the file backend writes a file, which `supervisor check` does not allow.
+    backend, _ = backends.by_url(app.backend_cls or app.conf.result_backend, app.loader)
+    return bool(backend.supports_autoexpire)
 
 
 def is_ours(app: Any) -> bool:

@@ -12,6 +12,7 @@ application and scheduler (check_guesses.py).
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
@@ -72,6 +73,7 @@ def remarks(app: Any, settings: Settings | None = None, *, is_guessed: bool = Fa
         yield NOTE, _SHUTDOWN.format(seconds=settings.drain_timeout_s)
     uses = (
         *_of_settings(app),
+        *_of_environment(app),
         *_of_transport(app),
         *_of_workers(app),
         *_of_tasks(app, settings),
@@ -118,6 +120,20 @@ def _of_settings(app: Any) -> Iterator[FeatureUse]:
             yield FeatureUse(entry, f"{written}{shown}" + ("" if name in written.lower() else f" ({name})"))
 
 
+def _of_environment(app: Any) -> Iterator[FeatureUse]:
+    """Celery prefers these variables to its settings."""
+    overridden = {}
+    if not has_our_backend(app) and "supervisor.celery" in str(app.conf.get("result_backend")):
+        overridden["CELERY_RESULT_BACKEND"] = "`result_backend`, so results still go to the old backend"
+    if not app.conf.broker_transport and str(app.conf.get("broker_url")).startswith("supervisor:"):
+        for name in ("CELERY_BROKER_URL", "CELERY_BROKER_WRITE_URL"):
+            overridden[name] = "`broker_url`, so tasks still go to the old broker"
+    for name, effect in overridden.items():
+        if (value := os.environ.get(name)) and not value.startswith("supervisor"):
+            text = f"It overrides {effect}. Remove it from the environment of every process."
+            yield FeatureUse(different(text, WARNING), f"the environment variable {name}")
+
+
 def _of_transport(app: Any) -> Iterator[FeatureUse]:
     remedy = (
         'It sends its tasks to its old broker. Set `broker_transport = "supervisor.celery:Transport"`, and use a '
@@ -145,10 +161,9 @@ def _of_transport(app: Any) -> Iterator[FeatureUse]:
 def _of_workers(app: Any) -> Iterator[FeatureUse]:
     for name in internals.connected_signals():
         yield FeatureUse(SIGNALS.get(name, UNKNOWN), f"the signal {name}")
-    if any(app.steps.values()):
-        yield FeatureUse(
-            unsupported("They do not run. Use the signal `worker_ready` or `worker_process_init`."), "bootsteps"
-        )
+    if names := sorted({getattr(step, "__name__", str(step)) for steps in app.steps.values() for step in steps}):
+        text = f"They do not run: {', '.join(names)}. Use the signal `worker_ready` or `worker_process_init`."
+        yield FeatureUse(unsupported(text), "bootsteps")
 
 
 def _of_tasks(app: Any, settings: Settings) -> Iterator[FeatureUse]:
@@ -162,6 +177,8 @@ def _of_tasks(app: Any, settings: Settings) -> Iterator[FeatureUse]:
     )
     for task in internals.own_tasks(app):
         for option, entry in TASK_OPTIONS.items():
+            if entry.rule is None:  # nothing to report, and reading `backend` would create the backend
+                continue
             if getattr(task, option, None) != getattr(Task, option, None) and entry.applies_to(task):
                 yield FeatureUse(
                     entry, task.name, f"{option} ({setting_of[option]})" if option in setting_of else option

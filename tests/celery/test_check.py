@@ -280,3 +280,23 @@ def test_settings_of_a_scheduler_that_would_not_run_are_a_problem(findings):
     conf = {"redbeat_key_prefix": "shop"}
     assert only(findings(conf))[:2] == ("guess", "beat_scheduler")
     assert findings({**conf, "beat_scheduler": "redbeat.RedBeatScheduler"}) == []
+
+
+@pytest.mark.parametrize("namespace", [None, "CELERY"])
+def test_a_variable_that_overrides_the_backend_is_named_without_its_value(findings, monkeypatch, namespace):
+    monkeypatch.setenv("CELERY_RESULT_BACKEND", "redis://:secret@127.0.0.1")
+    base = {f"CELERY_{name.upper()}": value for name, value in SETTINGS.items()} if namespace else SETTINGS
+    found = findings(base=base, namespace=namespace)
+    assert only(found)[:2] == (WARNING, "the environment variable CELERY_RESULT_BACKEND")
+    assert "secret" not in str(found)
+
+
+def test_bootsteps_are_named(findings):
+    class LivenessProbe(bootsteps.Step):
+        pass
+
+    assert "LivenessProbe" in str(findings(prepare=lambda app: app.steps["consumer"].add(LivenessProbe)))
+
+
+def test_the_check_does_not_write_to_a_file_backend(findings, tmp_path):
+    assert findings({"result_backend": f"file://{tmp_path}/missing"}) == []
