@@ -13,6 +13,7 @@ import typer
 from supervisor.cli import debezium as debezium_commands
 from supervisor.cli import inbox as inbox_commands
 from supervisor.cli import keys as key_commands
+from supervisor.cli import limits as limit_commands
 from supervisor.cli import needs as need_commands
 from supervisor.cli import outbox as outbox_commands
 from supervisor.cli import paused_kinds as kind_commands
@@ -114,6 +115,10 @@ needs.command("list")(need_commands.list_)
 needs.command("close")(need_commands.close)
 needs.command("open")(need_commands.open_)
 app.add_typer(needs)
+limits = typer.Typer(name="limits", no_args_is_help=True, help="Change the limit of a key for queued jobs.")
+limits.command("set")(limit_commands.set_)
+app.add_typer(limits)
+
 keys = typer.Typer(
     name="keys", no_args_is_help=True, help="List encryption keys, and re-encrypt stored data with a new key."
 )

@@ -26,7 +26,7 @@ from supervisor.runtime.secrets import mask
 _SECTIONS = {
     "Run jobs": ("run", "enqueue", "try", "demo"),
     "Inspect jobs": ("status", "jobs", "dashboard", "doctor", "mcp"),
-    "Control jobs": ("queues", "kinds", "schedules", "needs", "signal", "slots", "drain"),
+    "Control jobs": ("queues", "kinds", "limits", "schedules", "needs", "signal", "slots", "drain"),
     "Events and brokers": ("outbox", "inbox", "relay", "consume"),
     "Database and installation": ("check", "migrate", "database", "keys", "files"),
 }

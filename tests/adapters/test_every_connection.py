@@ -46,6 +46,7 @@ from supervisor.errors import (
     UniqueConflict,
 )  # fmt: skip
 from supervisor.kinds import end_quarantine, pause_kind, paused_kinds, resume_kind
+from supervisor.limits import set_key_limit
 from supervisor.model.new_event import NewEvent
 from supervisor.model.new_job import NewJob
 from supervisor.needs import close_need, needs, open_need
@@ -180,6 +181,9 @@ def providers(conn: Any, _: Write) -> Script:
     assert (yield open_need(conn, "stripe")) is True
     job = yield enqueue(conn, "k", {"text": "100% 'änn' \\"})
     assert (yield forecast(conn, job)).start is None, "no service runs"
+    yield enqueue(conn, "k", concurrency_key="shop", concurrency_limit=1, rate_key="shop", rate_limit=1, rate_period=1)
+    assert (yield set_key_limit(conn, "shop", concurrency_limit=2)) == (1, 1, 0)
+    assert (yield set_key_limit(conn, "shop", rate_limit=2, rate_period=60)) == (1, 1, 0)
     [found] = yield assert_enqueued(conn, "k", {"text": "100% 'änn' \\"})
     assert found.id == job.id
 

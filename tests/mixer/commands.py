@@ -7,6 +7,7 @@ from typing import Final
 
 import psycopg
 
+from supervisor.limits import set_key_limit
 from tests.mixer.handlers import NEEDS
 from tests.mixer.producer import QUEUES
 from tests.support.queue import Conn
@@ -47,7 +48,7 @@ _OTHERS: Final = {
     "pace": "select supervisor.set_queue('paced', rate_limit => 5 + %(number)s, max_per_worker => 2)",
     "run schedule": "select supervisor.run_schedule(name) from supervisor.schedule where retired_at is null",
 }
-COMMANDS: Final = (*_FOR_JOBS, *_OTHERS)
+COMMANDS: Final = (*_FOR_JOBS, *_OTHERS, "key limits")
 
 
 class Operator:
@@ -71,6 +72,8 @@ class Operator:
         if name in _FOR_JOBS:
             ids = self._ids(_FOR_JOBS[name][0])
             self._for_jobs(name, random.Random(rng.random()).sample(ids, min(len(ids), 3)))
+        elif name == "key limits":
+            self._change_key_limits(rng.randint(1, 2), rng.randint(8, 10))
         else:
             values = {"queue": rng.choice(QUEUES), "need": rng.choice(NEEDS), "number": rng.randrange(12)}
             self._conn.execute(_OTHERS[name].encode(), values)
@@ -83,6 +86,14 @@ class Operator:
 
     def stop_schedules(self) -> None:
         self._conn.execute("select supervisor.pause_schedule(name) from supervisor.schedule")
+
+    def _change_key_limits(self, concurrency: int, rate: int) -> None:
+        """Lower or restore limits, but never above those that the checker knows."""
+        keys = self._conn.execute("select distinct concurrency_key, rate_key from supervisor.gated").fetchall()
+        for key in {key for key, _ in keys if key and key.startswith("c:")}:
+            set_key_limit(self._conn, key, concurrency_limit=concurrency)
+        for key in {key for _, key in keys if key}:
+            set_key_limit(self._conn, key, rate_limit=rate, rate_period=1)
 
     def _resume(self) -> None:
         self._conn.execute("select supervisor.resume_queue(name) from supervisor.queue where paused_at is not null")

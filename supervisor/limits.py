@@ -1,0 +1,8 @@
+"""Change the limit of a concurrency key or a rate key for queued jobs.
+
+This is the public import path. The implementation is in features/keys/api.py.
+"""
+
+from supervisor.features.keys.api import LimitChange, set_key_limit
+
+__all__ = ["LimitChange", "set_key_limit"]
