@@ -171,14 +171,20 @@ def _enqueue_one(db: DatabaseOptions, job: "NewJob", on_conflict: OnConflict, *,
 def payload_text(argument: str) -> str:
     """The payload that an argument gives: itself, or for - the standard input."""
     from supervisor.errors import InvalidJob
-    from supervisor.model.payload import json_text
+    from supervisor.model.payload import MAX_PAYLOAD_BYTES, json_text
 
     if argument != "-":
         return argument
-    given = sys.stdin.buffer.read()
+    given = bytearray()
+    while chunk := sys.stdin.buffer.read(2**20):
+        given += chunk
+        if len(given) > 6 * MAX_PAYLOAD_BYTES:  # an escape is up to six times as long as the character that is stored
+            raise InvalidJob("payload", f"standard input is far larger than the limit of {MAX_PAYLOAD_BYTES:,} bytes")
+        if len(chunk) < 2**20:  # on a terminal, another read would wait for a second end of input
+            break
     if not given.strip():
         raise InvalidJob("payload", "standard input was empty; write {} for no arguments")
-    return json_text(given)
+    return json_text(bytes(given))
 
 
 def no_handler(kind: str, running: Collection[str]) -> str:

@@ -159,6 +159,7 @@ def read_line(line: Any, zone: str | None = None) -> tuple[Any, str | None]:
     """
     if not isinstance(line, str):
         return line, zone  # Timetable rejects it
+    line = re.sub(r"[^\S\0-\x7f]", " ", line)  # such as a no-break space, which the database would not split at
     found = _ZONE_BEFORE.fullmatch(line)
     if found is not None:
         named, line = found[2], found[3]

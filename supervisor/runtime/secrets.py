@@ -16,6 +16,7 @@ Elsewhere: where the address comes from (settings/); connecting (db).
 
 from __future__ import annotations
 
+import errno
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -217,13 +218,16 @@ def _parse_pairs(text: str) -> CheckedAddress:
     return CheckedAddress(text, values.get("user"), values.get("dbname"), secrets)
 
 
+_MAX_FILE_BYTES: Final = 4 * 2**20
 _known: set[str] = set()
 
 
 def file_text(path: str) -> str:
     """The text of a file with a secret. Raises OSError or UnicodeDecodeError."""
     with open(path, "rb") as file:
-        content = file.read()
+        content = file.read(_MAX_FILE_BYTES + 1)
+    if len(content) > _MAX_FILE_BYTES:
+        raise OSError(errno.EFBIG, "the file is larger than 4 MiB")
     # Shells on Windows write UTF-16 when they redirect text to a file.
     return content.decode("utf-16" if content[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8")
 

@@ -46,6 +46,7 @@ _HOURS: Final = 24
 _MOST_COUNTED: Final = 10_000
 _EPOCH: Final = datetime(2001, 1, 1)  # noqa: DTZ001 - only for parsing
 _ORIGIN: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_LONG_NAME: Final = re.compile(r"(SUN|MON|TUE|WED|THU|FRI|SAT|JAN|FEB|MAR|APR|MAY|JUN|JUL|AUG|SEP|OCT|NOV|DEC)[A-Z]")
 _FIELDS: Final = (("second", 60), ("minute", 60), ("hour", 24), ("day-of-month", 31), ("month", 12), ("day-of-week", 7))
 _SECOND: Final = timedelta(seconds=1)
 _DAY: Final = timedelta(days=1)
@@ -90,7 +91,9 @@ class Timetable:
             named = dict(zip((f"bad {name}" for name, _ in _FIELDS), self._six.split(), strict=True))
             if problem == "bad day-of-month" and _has_valid_days(self._six):
                 problem += "; the chosen months have no such day, so the schedule would never be due"
-            if "-" in named.get(problem, ""):
+            if long_name := _LONG_NAME.search(named.get(problem, "")):
+                problem += f"; names have three letters, as in {long_name[1]}"
+            elif "-" in named.get(problem, ""):
                 problem += "; a range must go upwards within its field, as in 22-23,0-2"
             if problem.startswith("bad month") and _is_followed_by_year(self.expression):
                 problem = "it seems to end with a year, as in AWS. Leave out the last field"

@@ -27,6 +27,9 @@ begin
     if p_cron is null or octet_length(p_cron) > 200 then
         return 'cron must be at most 200 bytes long';
     end if;
+    if p_cron collate "C" ~ '[^[:ascii:]]' then
+        return 'cron has a character that is not ASCII, such as a no-break space: type the expression again';
+    end if;
     if btrim(p_cron) = '' or cardinality(v_fields) not in (5, 6) then
         return format('cron has %s fields, must have 5 or 6: minute hour day month weekday, optionally a second before them',
                       case when btrim(p_cron) = '' then 0 else cardinality(v_fields) end);
@@ -45,7 +48,8 @@ begin
             -- Names become numbers. Then each term is a number, a range or a star, with or without a step.
             v_match := regexp_match(v_term, '^(?:([*])|([A-Z]{3}|' || v_number || ')(?:-([A-Z]{3}|' || v_number || '))?)(?:/(' || v_number || '))?$');
             if v_match is null then
-                return format('cron is not a cron expression: bad %s', c_names[i]);
+                return format('cron is not a cron expression: bad %s%s', c_names[i], '; names have three letters, as in '
+                              || substring(v_term from '(' || array_to_string(c_days || c_months, '|') || ')[A-Z]'));
             end if;
             for n in 2 .. 3 loop
                 if v_match[n] ~ '^[A-Z]' then
