@@ -239,6 +239,8 @@ def _entry(entry: Mapping[str, Any]) -> Step:
         if entry.get(key) is not None
     }
     facts.setdefault("attempt", "?")
+    if entry.get("who"):
+        facts["by"] = f"{entry['who']}, as {facts['by']}"
     for name in ("was", "to"):
         if (point := time_of(entry.get(name))) is not None:
             facts[name] = utc(point)
@@ -270,7 +272,7 @@ def _entry(entry: Mapping[str, Any]) -> Step:
     )
 
 
-def _correction(entry: Mapping[str, Any], role: str) -> str:
+def _correction(entry: Mapping[str, Any], who: str) -> str:
     changes = []
     if isinstance(names := entry.get("arguments"), list):
         changes.append(f"the argument{'s' * (len(names) > 1)} {', '.join(map(str, names))}")
@@ -278,7 +280,6 @@ def _correction(entry: Mapping[str, Any], role: str) -> str:
         match entry.get(option):
             case [was, to]:
                 changes.append(f"the {option} from {was} to {to}")
-    who = f"{entry['who']}, as {role}" if entry.get("who") else role
     return f"edited by an operator ({who}): {'; '.join(changes)}"
 
 

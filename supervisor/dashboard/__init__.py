@@ -21,6 +21,7 @@ from __future__ import annotations
 from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
+from supervisor.dashboard.users import DashboardUser, UserSource
 from supervisor.errors import SettingsInvalid
 from supervisor.runtime.package import extra_command
 
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
     from supervisor.dashboard.app import Dashboard
     from supervisor.settings import Settings
 
-__all__ = ["DEFAULT_PORT", "dashboard_app", "missing_packages", "require_packages"]
+__all__ = ["DEFAULT_PORT", "DashboardUser", "dashboard_app", "missing_packages", "require_packages"]
 
 DEFAULT_PORT = 9180
 """The default port of `supervisor dashboard`."""
@@ -47,7 +48,11 @@ def require_packages(*, server: bool = True) -> None:
 
 
 def dashboard_app(
-    settings: Settings | None = None, *, database_url: str | None = None, guarded_elsewhere: bool = False
+    settings: Settings | None = None,
+    *,
+    database_url: str | None = None,
+    guarded_elsewhere: bool = False,
+    user: UserSource | None = None,
 ) -> Dashboard:
     """Return the dashboard as an ASGI application that you can mount in Starlette or FastAPI.
 
@@ -60,6 +65,8 @@ def dashboard_app(
             the settings.
         guarded_elsewhere: Pass True if your application authenticates requests and validates the Host header. Otherwise
             the settings must contain a token, or a user and a password.
+        user: A function, sync or async, that gets each authenticated Starlette `Request` and returns a `DashboardUser`,
+            a name or None. It runs on the event loop. If it raises, the request is refused.
 
     Raises:
         SettingsInvalid: A package is missing, no database is configured, or the dashboard would have no authentication.
@@ -81,4 +88,4 @@ def dashboard_app(
                 "dashboard_app(guarded_elsewhere=True) if your application handles authentication"
             ]
         )
-    return Dashboard(settings, url, guarded_elsewhere=guarded_elsewhere)
+    return Dashboard(settings, url, guarded_elsewhere=guarded_elsewhere, user=user)

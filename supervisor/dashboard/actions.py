@@ -22,7 +22,7 @@ from supervisor.dashboard.correction import correct
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.dashboard.trials import Trials
-from supervisor.db.connections.dashboard_pool import Conn
+from supervisor.db.connections.dashboard_pool import Conn, acting_user
 from supervisor.db.queries.failures import check_failure
 from supervisor.errors import InvalidJob, InvalidQueue, InvalidSchedule, MessageRefused
 from supervisor.features.cron.api import pause_schedule, resume_schedule, run_schedule
@@ -181,6 +181,16 @@ class Done:
         return " ".join(parts) or "There was nothing to do."
 
 
+def actor() -> str:
+    """Who is recorded as the sender of the current command."""
+    return acting_user.get() or "the dashboard"
+
+
+def log_action(event: str, **fields: object) -> None:
+    """Log a command, with the name of its user if that is known."""
+    log.info(event, **fields, **({"user": user} if (user := acting_user.get()) else {}))
+
+
 def job_command(command: str, fields: Mapping[str, str]) -> JobCommand:
     """The command for jobs that a form names, with its options. Raises RequestRefused."""
     if command not in (*JOB_COMMANDS, "force"):
@@ -212,7 +222,7 @@ async def carry_out(answers: SharedAnswers, command: str, ids: list[int], fields
         done = Done(command, answer.done, answer.asked, len(answer.left), len(answer.missing), waiting)
         done = replace(done, recorded=answer.recorded, orphans=answer.orphans)
     answers.forget()
-    log.info("dashboard.order", order=command, job_ids=list(ids)[:20], done=done.done, asked=done.asked)
+    log_action("dashboard.order", order=command, job_ids=list(ids)[:20], done=done.done, asked=done.asked)
     return done
 
 
@@ -311,13 +321,13 @@ async def carry_out_on_failure(answers: SharedAnswers, trials: Trials, fields: M
             trials.stop(failure)
         else:
             trials.start(failure, {"rehearse": "rehearsal"}.get(command, command))
-        log.info("dashboard.order", order=command, failure=failure)
+        log_action("dashboard.order", order=command, failure=failure)
         return Done(command)
     done = Done("retry")
     async for ids, _ in answers.batches(job_commands.RetryJobs.select({"failure": failure})):
         if ids:
             done += await carry_out(answers, "retry", ids, choice_in(fields))
-    log.info("dashboard.order", order="retry", failure=failure, done=done.done, asked=0)
+    log_action("dashboard.order", order="retry", failure=failure, done=done.done, asked=0)
     return replace(done, missing=0)
 
 
@@ -331,7 +341,7 @@ async def carry_out_on_queue(answers: SharedAnswers, fields: Mapping[str, str], 
     except InvalidQueue as error:
         raise RequestRefused(400, f"{error.field}: {error.reason}".capitalize() + ".") from None
     answers.forget()
-    log.info("dashboard.queue_order", order=command, queue=queue)
+    log_action("dashboard.queue_order", order=command, queue=queue)
     return Done(command)
 
 
@@ -373,7 +383,7 @@ async def carry_out_on_kind(answers: SharedAnswers, fields: Mapping[str, str], w
     except InvalidJob as error:
         raise RequestRefused(400, f"{error.field}: {error.reason}".capitalize() + ".") from None
     answers.forget()
-    log.info("dashboard.kind_order", order=command, kind=kind)
+    log_action("dashboard.kind_order", order=command, kind=kind)
     return Done(command, missing=int(unknown))
 
 
@@ -391,7 +401,7 @@ async def carry_out_on_need(answers: SharedAnswers, fields: Mapping[str, str], w
     except InvalidJob as error:
         raise RequestRefused(400, f"{error.field}: {error.reason}".capitalize() + ".") from None
     answers.forget()
-    log.info("dashboard.need_order", order=command, need=need)
+    log_action("dashboard.need_order", order=command, need=need)
     return Done(command)
 
 
@@ -414,7 +424,7 @@ async def carry_out_on_schedule(answers: SharedAnswers, fields: Mapping[str, str
     except InvalidSchedule as error:
         raise RequestRefused(409, f"{error.field}: {error.reason}".capitalize() + ".") from None
     answers.forget()
-    log.info("dashboard.schedule_order", order=command, name=name)
+    log_action("dashboard.schedule_order", order=command, name=name)
     return Done(command, taken=int(not added))
 
 
@@ -425,7 +435,7 @@ async def carry_out_on_events(answers: SharedAnswers, command: str, ids: Sequenc
         raise RequestRefused(400, f"The command must be one of {', '.join(EVENT_COMMANDS)}.")
     touched = await answers.pool.command(action, ids)
     answers.forget()
-    log.info("dashboard.event_order", order=command, event_ids=list(ids)[:20], done=len(touched))
+    log_action("dashboard.event_order", order=command, event_ids=list(ids)[:20], done=len(touched))
     return Done(command, done=len(touched), missing=len(ids) - len(touched))
 
 

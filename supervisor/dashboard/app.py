@@ -28,11 +28,15 @@ from supervisor.dashboard.headers import SecurityHeaders
 from supervisor.dashboard.navigation import DATABASES, NAV, database_path
 from supervisor.dashboard.render import TOP, Page, as_html, as_json, top, wants_json
 from supervisor.dashboard.routes import Endpoint, routes
+from supervisor.dashboard.users import DashboardUser, UserSource, user_of
 from supervisor.db import statements
+from supervisor.db.connections.dashboard_pool import acting_user
 from supervisor.errors import SupervisorError
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.version import VERSION
 from supervisor.settings import Settings
+
+_USER = "supervisor.user"  # in the scope of a request
 
 log = get_logger("dashboard")
 
@@ -40,9 +44,17 @@ log = get_logger("dashboard")
 class Dashboard:
     """The dashboard as an ASGI application. Create it with `supervisor.dashboard.dashboard_app`."""
 
-    def __init__(self, settings: Settings, database_url: str | None, *, guarded_elsewhere: bool = False) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        database_url: str | None,
+        *,
+        guarded_elsewhere: bool = False,
+        user: UserSource | None = None,
+    ) -> None:
         statements.preload()
         self.settings = settings
+        self._user_source = user
         self._views: dict[str | None, DatabaseView] = {}
         if database_url is not None:
             self._views[None] = DatabaseView(settings, database_url)
@@ -78,8 +90,23 @@ class Dashboard:
         _strip_doubled_root(scope)
         request = Request(scope, receive)
         scope[TOP] = _root(request)
-        refusal = self._refusal(request)
-        await (refusal or self._app)(scope, receive, send)
+        refusal = self._refusal(request) or await self._identify(request)
+        before = acting_user.set(_user(request).name)
+        try:
+            await (refusal or self._app)(scope, receive, send)
+        finally:
+            acting_user.reset(before)
+
+    async def _identify(self, request: Request) -> Response | None:
+        """Find the user of an authenticated request. Returns an error page if the application's function fails."""
+        try:
+            if self.guard.knows(request) and not _below(request).startswith("/static/"):
+                request.scope[_USER] = await user_of(request, self._user_source, self.settings.dashboard_user_header)
+        except Exception as error:
+            if not isinstance(error, HTTPException):
+                log.error("dashboard.fault", path=_below(request), exc_info=error)
+            return await self._problem(request, error)
+        return None
 
     def _refusal(self, request: Request) -> Response | None:
         if not self.guard.knows_host(request):
@@ -121,6 +148,9 @@ class Dashboard:
         fields = await self.form(request)
         if self.settings.dashboard_read_only:
             raise RequestRefused(403, "This dashboard is read-only (SUPERVISOR_DASHBOARD_READ_ONLY).")
+        if (user := _user(request)).read_only:
+            self.refused(request, f"a command of the read-only user {user.name!r}")
+            raise RequestRefused(403, "Your access to this dashboard is read-only.")
         return fields
 
     # ---- answers
@@ -150,7 +180,8 @@ class Dashboard:
             "schema": self.settings.schema_,
             "service": self.settings.name,
             "version": VERSION,
-            "read_only": self.settings.dashboard_read_only,
+            "read_only": self.settings.dashboard_read_only or _user(request).read_only,
+            "user": _user(request).name,
             "inside": inside,
             "can_sign_out": self.guard.has_login and inside,
             "said": None if done is None else {"text": done.text(), "good": done.good},
@@ -188,6 +219,11 @@ def _strip_doubled_root(scope: Scope) -> None:
     if root and (scope["path"] + "/").startswith(f"{root}{root}/"):
         scope["path"] = scope["path"][len(root) :]
         scope["raw_path"] = scope["path"].encode()
+
+
+def _user(request: Request) -> DashboardUser:
+    user: DashboardUser = request.scope.get(_USER, DashboardUser())
+    return user
 
 
 def _root(request: Request) -> str:

@@ -228,7 +228,7 @@ def _all_jobs_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
 
 def _all_queues_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
-        done = await all_queues.carry_out(view.answers, await _all_fields(dashboard, request), "the dashboard")
+        done = await all_queues.carry_out(view.answers, await _all_fields(dashboard, request), actions.actor())
         if wants_json(request):
             return as_json({"text": done.text(), **done.query()})
         return _back(request, "/queues", request.url.query, done)
@@ -252,7 +252,7 @@ def _failure_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
 def _queue_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         fields = dict(await dashboard.command_form(request))
-        done = await actions.carry_out_on_queue(view.answers, fields, "the dashboard")
+        done = await actions.carry_out_on_queue(view.answers, fields, actions.actor())
         if wants_json(request):
             return as_json({"text": done.text(), **done.query()})
         return _back(request, "/queues", request.url.query, done)
@@ -263,7 +263,7 @@ def _queue_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
 def _kind_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         fields = dict(await dashboard.command_form(request))
-        done = await actions.carry_out_on_kind(view.answers, fields, "the dashboard")
+        done = await actions.carry_out_on_kind(view.answers, fields, actions.actor())
         if wants_json(request):
             return as_json({"text": done.text(), **done.query()})
         return _see(request, "/queues", done.query())
@@ -274,7 +274,7 @@ def _kind_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
 def _need_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         fields = dict(await dashboard.command_form(request))
-        done = await actions.carry_out_on_need(view.answers, fields, "the dashboard")
+        done = await actions.carry_out_on_need(view.answers, fields, actions.actor())
         if wants_json(request):
             return as_json({"text": done.text(), **done.query()})
         return _see(request, "/queues", done.query())
@@ -285,7 +285,7 @@ def _need_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
 def _schedule_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         fields = dict(await dashboard.command_form(request))
-        done = await actions.carry_out_on_schedule(view.answers, fields, "the dashboard")
+        done = await actions.carry_out_on_schedule(view.answers, fields, actions.actor())
         if wants_json(request):
             return as_json({"text": done.text(), **done.query()})
         return _see(request, "/schedules", done.query())

@@ -539,6 +539,13 @@ class Fields(BaseSettings):
     dashboard_read_only: bool = _setting(
         "Make the dashboard read-only, so that it cannot be used to change anything.", False
     )
+    dashboard_user_header: str | None = _setting(
+        "Request header in which a reverse proxy names the dashboard's user, such as `X-Forwarded-User`. The name is "
+        "recorded with each action, and grants no access. The proxy must overwrite the header in every request.",
+        None,
+        says="none",
+        pattern=r"^[A-Za-z0-9_-]+$",
+    )
     dashboard_allowed_hosts: Annotated[tuple[str, ...], NoDecode, BeforeValidator(read_names)] = _setting(
         "Host names, in addition to localhost, that a dashboard without authentication accepts in requests. If the "
         "dashboard is behind a reverse proxy, list the proxy's host names.",

@@ -15,6 +15,8 @@ def test_an_outage_is_shown_and_ended(db: Database, dashboard: Callable[..., Das
     db.rows("select supervisor.pass_gates('-infinity', 100)")
     page = dashboard()
     assert "&lt;b&gt;stripe&lt;/b&gt; has been unavailable for" in page.get("/").text
+    assert "waits for &lt;b&gt;stripe" in page.get("/jobs?kind=k").text
+    assert "stripe&lt;/b&gt;</b>, a dependency" in page.get(f"/jobs/{job_id}").text
     assert "Resume jobs" in page.get("/queues").text
     assert "is unavailable</a>" in page.get(f"/jobs/{job_id}").text
     assert "the job waits for an unavailable dependency" in page.get(f"/jobs/{job_id}").text

@@ -47,6 +47,7 @@ VALUES: Final[Mapping[str, tuple[object, object]]] = {
     "dashboard_port": ("off", "auto"),
     "dashboard_token": (None, "0123456789abcdef"),
     "dashboard_user": (None, "ann"),
+    "dashboard_user_header": (None, "X-Forwarded-User"),
     "dashboard_password": (None, "a word"),
     "dashboard_allowed_hosts": (None, "jobs.example"),
     "dashboard_root_path": (None, "/ops/jobs"),

@@ -6,16 +6,13 @@ Always true: it is one transaction, which locks the queues in the order of their
 from collections.abc import Mapping
 
 from supervisor.dashboard import parameters
-from supervisor.dashboard.actions import Done
+from supervisor.dashboard.actions import Done, log_action
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.pages.queues import known, matching
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.db.connections.dashboard_pool import Conn
 from supervisor.features.queue_limits.api import pause_queue, resume_queue
-from supervisor.runtime.log import get_logger
-
-log = get_logger("dashboard")
 
 
 async def ask(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
@@ -47,5 +44,5 @@ async def carry_out(answers: SharedAnswers, params: Mapping[str, str], who: str)
     changed = await answers.pool.command(change)
     answers.forget()
     for name in names:
-        log.info("dashboard.queue_order", order=command, queue=name)
+        log_action("dashboard.queue_order", order=command, queue=name)
     return Done(f"{command}_all", done=changed)

@@ -32,6 +32,7 @@ from supervisor.errors import StepTimeout, SupervisorError
 from supervisor.features.forecast import queries as forecast_sql
 from supervisor.features.forecast.estimate import words
 from supervisor.features.job_logs import queries as logs_sql
+from supervisor.features.needs import queries as needs_sql
 from supervisor.features.stacks import queries as stacks_sql
 from supervisor.features.stacks.api import LOOK_EVERY_S, JobStack, described
 from supervisor.model.steps import CANCEL_HEADER, SKIPPED_PREFIX
@@ -269,6 +270,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             },
             "can_release": gate is not None and gate.holds,
             "waits_for": None if gate is None else gate.words,
+            "need": await answers.pool.look(needs_sql.of_job, job_id) if row["waits_for"] == "need" else None,
             "grace_s": round(FORCE_S),
             # A result may be null, so its size decides whether it is shown.
             "result_shown": row["result_bytes"] is not None and row["result_bytes"] <= MOST_SHOWN,

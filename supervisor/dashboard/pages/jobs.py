@@ -21,6 +21,7 @@ from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import PATIENCE_S, SharedAnswers
 from supervisor.db.queries import dashboard as dashboard_sql
 from supervisor.errors import InvalidJob
+from supervisor.features.needs import queries as needs_sql
 
 SIZE: Final = 50
 MOST_RUNNING: Final = 200
@@ -92,7 +93,9 @@ async def page(answers: SharedAnswers, params: Mapping[str, str], *, data_only: 
     ids = [row.id for row in found.rows]
     running = any(row.status == "running" for row in found.rows)
     ended = [row.id for row in found.rows if row.status in ("dead", "cancelled")]
+    held = [row.id for row in found.rows if row.waits_for == "need"]
     hints = {
+        "needs": await answers.pool.look(needs_sql.of_jobs, held) if held else {},
         "payloads": await answers.pool.look(dashboard_sql.payload_starts, ids, _MOST_CHARS + 1) if ids else {},
         "stuck": {one.id for one in await answers.stuck_jobs()} if running else (),
         "renewed": await answers.pool.look(dashboard_sql.with_new_keys, ended) if ended else (),

@@ -21,6 +21,7 @@ import time
 from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from contextvars import ContextVar
 from typing import Any, Concatenate, Final, ParamSpec, TypeAlias, TypeVar
 
 import psycopg
@@ -38,6 +39,9 @@ Conn: TypeAlias = Connection
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+acting_user: Final[ContextVar[str]] = ContextVar("dashboard_user", default="")
+"""The name of the request's user, if known. The SQL function `append_event` adds it to the history of jobs."""
 
 _IDLE_S: Final = 30.0
 _GRACE_S: Final = 1.0
@@ -99,7 +103,14 @@ class DashboardPool:
         self, action: Callable[Concatenate[Connection, str, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """Like `look`, but *action* may write. Its transaction has committed when this returns."""
-        return await self._ask(self._read_only, lambda conn: action(conn, self.schema, *args, **kwargs))
+        user = acting_user.get()
+
+        def as_user(conn: Connection) -> T:
+            if user:
+                conn.execute("select set_config('pg_supervisor.who', %s, true)", [user])
+            return action(conn, self.schema, *args, **kwargs)
+
+        return await self._ask(self._read_only, as_user)
 
     async def examine(self, work: Callable[[AsyncConnection], Coroutine[Any, Any, T]]) -> T:
         """Call *work* with a new async connection outside the pool, and return its result. Raises like `look`."""

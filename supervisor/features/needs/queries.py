@@ -79,6 +79,11 @@ async def report(conn: AsyncConnection, schema: str, ages_s: Mapping[Evidence, f
     return set(await value(conn, schema, "need_seen", **texts, jobs=numbers(jobs), ages_s=numbers(ages_s.values())))
 
 
+def of_jobs(conn: Connection, schema: str, ids: list[int]) -> dict[int, str]:
+    """The dependency that each of these jobs waits for, if any."""
+    return dict(rows_sync(conn, schema, "needs_of_jobs", ids=ids))
+
+
 def of_job(conn: Connection, schema: str, job_id: int) -> str | None:
     """The name of the need that a job waits for, or None."""
     return next((name for (name,) in rows_sync(conn, schema, "need_of_job", id=job_id)), None)

@@ -63,7 +63,7 @@ PLAIN = """
     run_schedule set_schedule set_slots stream_names sweep_ended unset_schedule version waiting_messages
     work workers add_schedule call_back tidy_outbox gates compact_partition figure
     lane_depths waiting_depths later_at_gates dead_depths lacks_index index_day connection_limits
-    doctor_published_partitions doctor_read_only_source
+    doctor_published_partitions doctor_read_only_source needs_of_jobs
 """
 OF_ONE_JOB = """
     show_job job_names task_job forecast_job stack_of payload_starts gathered_kinds await_results try_send
@@ -325,6 +325,8 @@ CASES = [
     case("select park_received('consumer', 'topic', '2', 'no', '', '{}')",
          """select replay_received(max(id), '2', '{"kind": "k"}', false) from inbox_parked"""),
     case("replay_received", event_id="3", job="{}", keep_order=True),
+    *(case("last_gated_id", "change_key_limit", key=key, period_s=period_s, upto=2**62, dry_run=False)
+      for key, period_s in (("c", None), ("r", 1))),
     case("sequences_behind", grows=ALL),  # for people, on a connection of its own
     case("prune", chores="{expired_days}", keep=_KEEP, grows=DAYS),
 ]

@@ -9,14 +9,17 @@
 -- Params   p_entry: an object with "at", "event" and other fields. Events of move_jobs that had an error add "attempt",
 --          "claims" and "error". Operator commands add "by", the database role: retried, cancelled (a running job was
 --          asked to stop) and rescheduled (with "was", "to"). A cancellation by the job's workflow has "parent".
+--          An operator's command also gets "who", if the dashboard has set pg_supervisor.who to its user's name.
 create or replace function {schema}.append_event(p_errors jsonb, p_entry jsonb) returns jsonb
-language sql immutable as $fn$
+language sql stable as $fn$
     select case when jsonb_typeof(p_errors) <> 'array' then '[]'
                 when p_entry ->> 'event' in ('unknown', 'unavailable') and p_errors -> -1 ->> 'event' = p_entry ->> 'event' then p_errors - -1
                 when jsonb_array_length(p_errors) >= 10 then p_errors - case
                     when p_errors -> 0 ->> 'event' <> 'corrected' then 0 when p_errors -> 1 ->> 'event' <> 'corrected' then 1
                     when p_errors -> 2 ->> 'event' <> 'corrected' then 2 when p_errors -> 3 ->> 'event' <> 'corrected' then 3 else 0 end
-                else p_errors end || p_entry
+                else p_errors end
+           || case when p_entry ? 'by' and current_setting('pg_supervisor.who', true) > ''
+                   then p_entry || jsonb_build_object('who', left(current_setting('pg_supervisor.who'), 200)) else p_entry end
 $fn$;
 
 -- bury_jobs: move jobs to dead_letter, where they stay unless an operator retries them. Internal.
