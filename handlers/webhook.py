@@ -51,13 +51,12 @@ from pathlib import Path
 from typing import Annotated, Any, Final
 from urllib.parse import urlsplit
 
-from psycopg import AsyncConnection, sql
+from psycopg import AsyncConnection, errors, sql
 from pydantic import AfterValidator
 from pydantic_core import PydanticCustomError
 
 from handlers._addresses import Address, Refused, resolve
 from supervisor import Backoff, Cancel, Job, Retry, handler
-from supervisor.runtime import this_worker
 
 with contextlib.suppress(ImportError):  # a delivery reports that httpx is missing
     import httpx  # here, so that the workers share it and the first delivery does not wait for it
@@ -97,8 +96,8 @@ HookUrl = Annotated[str, AfterValidator(check_url)]
 @handler("webhook.deliver", queue="webhooks", max_attempts=24, timeout=TOTAL_S + 10, backoff=Backoff(base=5, cap=21600))
 async def deliver(job: Job, url: HookUrl, event: str, data: dict[str, Any]) -> None:
     """Send *event* with *data* to *url*."""
-    worker = this_worker.facts  # None in a test, which may have no database
-    message_id = await job.step_transaction("id", _choose_id, job, worker.schema) if worker else f"job_{job.id}"
+    has_database = job.services is not None and job.id != 0  # a unit test has none
+    message_id = await job.step_transaction("id", _choose_id, job) if has_database else f"job_{job.id}"
     try:
         async with asyncio.timeout(TOTAL_S):
             await _deliver(job, message_id, url, event, data)
@@ -106,12 +105,15 @@ async def deliver(job: Job, url: HookUrl, event: str, data: dict[str, Any]) -> N
         raise Retry(reason=f"{_host(url)} had not answered in full after {TOTAL_S:g} s") from None
 
 
-async def _choose_id(conn: AsyncConnection[Any], job: Job, schema: str) -> str:
+async def _choose_id(conn: AsyncConnection[Any], job: Job) -> str:
     """The message's id. A job from before the upgrade to release 0.8 keeps the id that its receiver may have seen."""
-    query = sql.SQL("select from {}.migration where name ~ 'published_roots' and applied_at > %s")
-    upgraded_since = await conn.execute(query.format(sql.Identifier(schema)), [job.created_at])
-    may_have_been_sent = job.attempt > 1  # by an older worker, during the deploy
-    return f"job_{job.id}" if upgraded_since.rowcount or may_have_been_sent else f"msg_{job.step_key()}"
+    is_older = job.attempt > 1  # an older worker has made the first attempt
+    table = sql.Identifier(os.environ.get("SUPERVISOR_SCHEMA") or "supervisor", "migration")
+    with contextlib.suppress(errors.UndefinedTable):  # the schema was given only as --schema
+        async with conn.transaction():
+            upgrade = sql.SQL("select from {} where name ~ 'published_roots' and applied_at > %s").format(table)
+            is_older |= (await conn.execute(upgrade, [job.created_at])).rowcount > 0
+    return f"job_{job.id}" if is_older else f"msg_{job.step_key()}"
 
 
 async def _deliver(job: Job, message_id: str, url: str, event: str, data: dict[str, Any]) -> None:

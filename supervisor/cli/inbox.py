@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.cli.options import DryRun, Json, Yes
-from supervisor.cli.outbox import All, Ids, Topic
+from supervisor.cli.outbox import All, Ids
 from supervisor.runtime import exit_codes
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ def replay(
     db: DatabaseOptions,
     ids: Ids = None,
     every: All = False,
-    topic: Topic = None,
+    topic: Annotated[str | None, typer.Option(help="Only events that arrived with this topic.")] = None,
     yes: Yes = False,
     dry_run: DryRun = False,
     as_json: Json = False,

@@ -38,7 +38,7 @@ _BEGINNING: Final = datetime.fromtimestamp(0, UTC)
 log = get_logger("consumer")
 
 
-class Replay(NamedTuple):
+class EventReplay(NamedTuple):
     """What became of one event. *problem* is empty unless it stays parked."""
 
     problem: str = ""
@@ -63,7 +63,7 @@ class ParkedEvents:
 
     async def replay(
         self, conn: ServiceConnection, parked_id: int, *, keep_order: bool, dry_run: bool = False
-    ) -> Replay | None:
+    ) -> EventReplay | None:
         """Enqueue the job of one event. Returns None if another process has dealt with the event meanwhile."""
         if (parked := await inbox_sql.parked_content(conn, self.schema, parked_id=parked_id)) is None:
             return None
@@ -71,7 +71,7 @@ class ParkedEvents:
         is_ordered = self.jobs.ordering_key(delivery) is not None
         is_late = is_ordered and parked.in_order_of is None
         if is_late and keep_order:
-            return Replay("a later event with the same key may already have a job")
+            return EventReplay("a later event with the same key may already have a job")
         if encryption.keyring() is not None:  # the database cannot fill keys from an encrypted payload
             declared = await kinds_sql.declared_for(conn, self.schema, [kind for _, kind in self.jobs.kinds])
         try:
@@ -85,12 +85,12 @@ class ParkedEvents:
                 keep_order=keep_order and is_ordered,
             )
         except InvalidJob as refused:
-            return Replay(f"{refused.field}: {refused.reason}")
+            return EventReplay(f"{refused.field}: {refused.reason}")
         except DatabaseError as error:
             if of_the_moment(error.sqlstate):
                 raise
-            return Replay(first_line(error))
-        return Replay(is_out_of_order=is_late) if is_done else None
+            return EventReplay(first_line(error))
+        return EventReplay(is_out_of_order=is_late) if is_done else None
 
 
 class Subscriptions:

@@ -198,3 +198,11 @@ async def test_compressed_kafka_records_are_read():
     finally:
         await subscriber.close()
     assert [delivery.body.decode() for delivery in received] == [codec * 500 for codec in codecs]
+
+
+def test_events_copied_from_another_server_are_not_read_again_and_again(db):
+    publish(db, "topic", 1, 3)
+    db.execute("update supervisor.outbox set xid = '4000000000'")
+    late = """select count(id) from supervisor.read_outbox(
+        '{1,2,3}', '{3,3,3}', 10, 10, '{}', pg_snapshot_xmax(pg_current_snapshot()), 10)"""
+    assert db.value(late) == 0

@@ -198,3 +198,14 @@ async def test_a_part_is_given_to_another_relay_only_when_none_of_its_events_is_
     lead.unsent.clear()
     await lead.leadership.renew()
     assert (lead.given, lead.buffer.parts) == ([1, 0], {})
+
+
+@in_virtual_time
+async def test_a_broker_that_connects_but_confirms_nothing_is_reported_until_it_does():
+    broker = Broker(event(1), event(2))
+    async with broker.sending():
+        await asyncio.sleep(1.5 * TIMEOUT_S)
+        assert broker.sender.connected
+        assert "no confirmation" in broker.sender.silence
+        await broker.answer(1)
+        assert broker.sender.silence is None

@@ -23,6 +23,7 @@ from handlers.webhook import deliver, retry_after
 from supervisor import Backoff, Cancel, Job, Retry
 from supervisor.errors import InvalidJob, PayloadInvalid
 from supervisor.model.outcome import Outcome
+from supervisor.testing import run
 from tests.support.receiver import Receiver, status
 
 SECRET = "a key that must not be seen"
@@ -409,3 +410,7 @@ def test_the_id_survives_a_restore_and_older_jobs_keep_theirs(db, service, recei
     service(handlers="handlers.webhook", processes=1)
     assert delivered_id("created_at = '2020-01-01'") == delivered_id("attempts = 1") == "job_41"
     assert delivered_id("attempts = 0") != delivered_id("attempts = 0")
+
+
+def test_it_can_be_tested_without_a_database(receiver):
+    assert run(deliver, url=receiver.url, event="order.paid", data={}).status == "done"
