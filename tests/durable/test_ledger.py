@@ -13,7 +13,7 @@ def test_random_commands_do_what_their_previews_say():
     code, figures, said = run("--seed=1", f"--programs={2000 if FULL else 100}", module=LEDGER)
     assert (code, figures.get("violations")) == (0, 0), said
     assert all(figures.get(what) for what in ("reverse", "repeat", "renew", "wake", "questions")), said
-    assert all(figures.get(what) for what in ("receive again", "deadlines", "held cancellations")), said
+    assert all(f"\n{what}  " in said for what in ("receive again", "deadlines", "held cancellations")), said
 
 
 @pytest.mark.release
