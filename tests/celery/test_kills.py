@@ -83,9 +83,7 @@ def test_a_default_task_never_runs_twice_and_is_dead_only_if_it_ran_at_a_kill(db
             outage(fault)
             continue
         were_running = kill(running) - at_kills
-        numbers = "select (payload -> 'args' ->> 1) from supervisor.job where id = any (%s)"
-        recorded = {number for [number] in db.rows(numbers, [list(were_running)])}
-        assert len(recorded - {number for number, _ in starts()}) <= WORKERS
+        assert len(were_running) <= WORKERS
         at_kills |= were_running
         running = start()
     db.wait_for("select count(*) from supervisor.job", 0, 600)

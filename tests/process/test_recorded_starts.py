@@ -137,3 +137,18 @@ async def test_a_failed_attempt_is_retried_as_usual(db, prefetching):
     async with worker(db.conninfo, concurrency=1, retry_base_s=0.01) as running:
         await wait_until_async(lambda: running.claim_loop.wake() or db.statuses() == {"done": 3})
     assert sorted(starts) == sorted(2 * ids)
+
+
+@pytest.mark.parametrize("fails", [False, True])
+async def test_the_outcome_of_a_job_is_stored_before_the_next_one_uses_its_slot(db, prefetching, fails):
+    """Otherwise a lost machine would make jobs dead that had finished."""
+    db.execute("""create table seen (recorded bigint);
+        create function count_recorded() returns trigger language plpgsql as $$ begin
+            insert into public.seen select count(*) from supervisor.job where lease is not null and had_slot;
+            return null;
+        end $$;
+        create trigger count_recorded after update on supervisor.job execute function count_recorded()""")
+    add(db, 30, fails=fails)
+    async with worker(db.conninfo, concurrency=1, retry_base_s=600):
+        await wait_until_async(lambda: len(starts) >= 30)
+    assert db.value("select max(recorded) from seen") == 1

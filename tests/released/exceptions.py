@@ -66,13 +66,8 @@ EDITS = {
         "set identity = value",
         "set identity = value; update supervisor.result set exact = value::json",
     ),
-    # It takes each leased row for a running task. Now short tasks are prefetched, and acknowledged together.
-    "67 celery/test_kills.py": (
-        '{open_jobs}")',
-        '{open_jobs} and j.had_slot")',
-        "assert len(were_running) <= WORKERS",
-        "assert len(were_running - {int(number) + 1 for number, _ in starts()}) <= WORKERS",
-    ),
+    # It reads the running tasks from an internal table, in which prefetched tasks now have a lease too.
+    "67 celery/test_kills.py": ('{open_jobs}")', '{open_jobs} and j.had_slot")'),
     # It names an internal module, which has moved.
     "67 process/test_failed_starts.py": ("parent.workers.stuck_workers", "parent.workers.watchdogs.stuck_workers"),
     # The filter now offers every kind, so it must look among the links of the list.

@@ -85,7 +85,7 @@ UNLISTED = "tests/doctor/test_command.py::test_other[pg18]"
 
 
 def test_entries_that_the_source_does_not_confirm_are_reported():
-    wrong = Selection("0.5.0", sources={}, to_run=[], internal={}, not_run={}, fingerprints={}).wrong_entries()
+    wrong = Selection("0.6.0", sources={}, to_run=[], internal={}, not_run={}, fingerprints={}).wrong_entries()
     assert f"{LISTED} matches no test that is run" in wrong
     assert "tests/unit/test_circles.py does not contain 'grimp'" in wrong
     assert any(line.startswith("tests/db/test_schema_script.py does not contain") for line in wrong)
@@ -105,12 +105,12 @@ def test_entries_that_the_source_does_not_confirm_are_reported():
 )
 def test_an_edit_may_not_change_a_setting(monkeypatch, old, new, is_refused):
     monkeypatch.setattr("tests.released.selection.EDITS", {"5 test_a.py": (old, new)})
-    selection = Selection("0.5.0", {"tests/test_a.py": "service(processes=4).workers()"}, [], {}, {}, {})
+    selection = Selection("0.6.0", {"tests/test_a.py": "service(processes=4).workers()"}, [], {}, {}, {})
     assert any("changes a setting" in line for line in selection.wrong_entries()) == is_refused
 
 
 def results_of(directory, case, *, uses_db=False, **outcomes):
-    results = Results("0.5.0", directory)
+    results = Results("0.6.0", directory)
     for mode, history in outcomes.items():
         lines = (json.dumps({"id": case, "outcome": one, "upgraded": uses_db}) + "\n" for one in history)
         results.file(mode).write_text("".join(lines))

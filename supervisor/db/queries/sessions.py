@@ -8,6 +8,7 @@ from psycopg import AsyncConnection
 from supervisor.db.arrays import numbers, quoted, raw_numbers
 from supervisor.db.connections.service_connection import ServiceConnection, prepared
 from supervisor.db.fetch import execute, rows
+from supervisor.model.claims import Ack
 
 SESSION_CLOSED: Final = "QS001"
 """The SQLSTATE of a statement whose session is closed."""
@@ -26,12 +27,21 @@ async def declare_recorded_kinds(conn: AsyncConnection, schema: str, *, session:
 
 
 async def record_starts(
-    conn: ServiceConnection, schema: str, *, session: int, runs: Sequence[tuple[int, int]]
+    conn: ServiceConnection,
+    schema: str,
+    *,
+    session: int,
+    runs: Sequence[tuple[int, int]],
+    finished: Ack | None = None,
+    keep: int = 0,
 ) -> set[tuple[int, int]]:
-    """Note that *runs* (id, token) are about to start, and return those that may."""
+    """Note that *runs* (id, token) are about to start, and return those that may. Also acknowledge a *finished* job."""
     latest = dict(sorted(runs))  # of several runs of a job only the latest can have a lease
     parameters = {"session": session, "ids": raw_numbers([*latest]), "claims": raw_numbers([*latest.values()])}
-    return {(job_id, latest[job_id]) for (job_id,) in await conn.fetch(prepared("record_starts", schema), parameters)}
+    if finished is not None:
+        parameters |= {"id": finished.id, "token": finished.token, "took": finished.took_s, "keep": keep}
+    statement = prepared("record_starts" if finished is None else "finish_and_record_starts", schema)
+    return {(job_id, latest[job_id]) for (job_id,) in await conn.fetch(statement, parameters)}
 
 
 async def close_session(conn: AsyncConnection, schema: str, *, session: int) -> None:

@@ -50,6 +50,7 @@ from supervisor.worker.running.executor import Executor
 
 _PAUSE_S: Final = (0.05, 2.0)  # the shortest and the longest pause after a failure
 _NO_CLAIM: Final = ClaimPlan(0, 0, 0)
+_ONE_ACKNOWLEDGED: Final = WorkAnswer([], {}, acked=1, lost=[], short=False, next_s=None, now=0.0)
 
 log = get_logger("worker")
 
@@ -109,6 +110,7 @@ class ClaimLoop:
         self._claiming = True
         self._search_timer: asyncio.TimerHandle | None = None
         self._closing = False
+        self._wants_record = False
         self._check_session = False
         self._suspect_request: asyncio.Future[bool] | None = None
         self._repeats = LogThrottle()
@@ -144,6 +146,11 @@ class ClaimLoop:
             self.taken.publish()
         elif self._requests != self._served:
             self._follow_pacing()
+
+    def record_wanted(self) -> None:
+        """Record the pending starts in the next round."""
+        self._wants_record = True
+        self._event.set()
 
     def offer_changed(self, offer: Offer) -> None:
         """Request a claim if *offer* may let jobs start that the last claim had to leave."""
@@ -324,6 +331,7 @@ class ClaimLoop:
         return (
             self._recovery.must_move
             or self._check_session
+            or self._wants_record
             or self._results.has_doubtful
             or self._suspect_request is not None
             or (self.taken is not None and bool(self.taken.asked))
@@ -357,12 +365,37 @@ class ClaimLoop:
             await self._floods.put_back()
             self.room_made()
         done = await self._results.gather() if self._results.has_any else []
+        if self._wants_record and not self._results.has_special:
+            await self._record_starts(done)
+            done = []
         if self._suspect_request is not None:
             await self._claim_suspect(done)
         elif not await self._claim(done) and (done or self._check_session):
             await self._work(done, _NO_CLAIM, [], [])
             if self._frees_permit(done):
                 self._on_full()  # this worker may have no slot for the next job
+
+    async def _record_starts(self, done: list[Run]) -> None:
+        """Acknowledge *done* and record the pending starts. For a single job, one statement does both."""
+        recorder, runs = self.executor.recorder, None
+        assert recorder is not None
+        if len(done) == 1 and done[0].start_recorded:
+            try:
+                runs = await recorder.record(done[0].ack(), self._keep)
+            except DatabaseUnavailable as error:
+                self._results.mark_unsure(done if error.unsure else [])
+                raise
+            except DatabaseError as error:  # separate statements show which part the database refuses
+                log.debug("database.refused", reason=first_line(error))
+            else:
+                self._results.acknowledged(done, _ONE_ACKNOWLEDGED)
+        if runs is None:
+            if done:
+                await self._work(done, _NO_CLAIM, [], [])
+            runs = await recorder.record(None, self._keep)
+        self._wants_record = False
+        self._frees_permit(done)
+        self.executor.start_recorded(runs)
 
     async def _claim(self, done: list[Run]) -> bool:
         """Acknowledge *done* and claim, if there is a reason and room to. Return False if neither was done."""

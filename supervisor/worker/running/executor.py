@@ -72,6 +72,9 @@ class Sink(Protocol):
     def room_made(self) -> None:
         """Called when the executor can start jobs again."""
 
+    def record_wanted(self) -> None:
+        """Called when the recorder has pending starts."""
+
     def pace_changed(self) -> None:
         """Called when a claim that had to wait may have become possible."""
 
@@ -128,7 +131,7 @@ class Executor:
         self._sink = sink
         self._lease_until = lease_until
         self._needs = needs
-        self._recorder = recorder
+        self.recorder = recorder
         self._recorded_kinds = frozenset[str]() if recorder is None else recorder.kinds
         self._limits = limits
         self._needs_main = None if main_thread is None else needs_main
@@ -274,7 +277,7 @@ class Executor:
         if limited:
             self.jobs.backlog.extendleft(reversed([run for run in runs if run.job.queue in limited]))
             runs = [run for run in runs if run.job.queue not in limited]
-            if self._recorder is not None and (pending := self._recorder.pending):  # these have their slots already
+            if self.recorder is not None and (pending := self.recorder.pending):  # these have their slots already
                 self.jobs.backlog.extendleft(reversed(self.jobs.take_waiting(pending.__contains__)))
         self.jobs.backlog.extend(runs)
         if "drain" in self.jobs.pauses or "emptying" in self.jobs.pauses:  # the claim was sent just before
@@ -331,7 +334,7 @@ class Executor:
 
     def _record_starts(self) -> None:
         """Record the starts of the waiting jobs for which slots are free."""
-        if self._recorder is None or self._recorder.is_busy or self.jobs.pauses or self.jobs.in_main_thread is not None:
+        if self.recorder is None or self.recorder.pending or self.jobs.pauses or self.jobs.in_main_thread is not None:
             return
         runs = []
         for run in islice(self.jobs.backlog, max(0, self.jobs.concurrency - self.jobs.calls)):
@@ -341,10 +344,13 @@ class Executor:
             if handler is None or (self._needs_main is not None and self._needs_main(handler)):
                 break  # it may keep the next ones from starting
         if runs:
-            self._recorder.record(runs, self._start_recorded)
+            self.recorder.pending = runs
+            self._sink.record_wanted()
 
-    def _start_recorded(self, confirmed: list[Run], refused: list[Run]) -> None:
-        if refused:
+    def start_recorded(self, runs: list[Run]) -> None:
+        """Start those of *runs* whose records the database has confirmed, and release the others."""
+        confirmed = [run for run in runs if run.start_recorded]
+        if refused := [run for run in runs if not run.start_recorded]:
             self.release(self.jobs.take_waiting(refused.__contains__), "withdrawn")
         self.fill()
         if confirmed and not confirmed[-1].started:  # they must not wait, because they count as started now
@@ -486,8 +492,6 @@ class Executor:
         if self.jobs.pauses:
             self._slot_freed.set()
         self.calls.directory.runs_ended(finished, self.running.values())
-        if self._recorded_kinds and self.jobs.backlog:  # before the outcomes, which can be stored while those jobs run
-            self._record_starts()
         self._sink.returned(*finished)
         if self._limits is not None:
             for run in finished:

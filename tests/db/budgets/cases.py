@@ -170,6 +170,7 @@ CASES = [
     case("delete from gated where job_id = $gated", "select enqueue('k', ordering_key => 'o')", "work"),
     case("work", foreign="{k}"),
     case("declare_recorded_kinds", "record_starts"),
+    case("select finish_and_record_starts($session, $running, 1, 1, 2, array[$plain], '{1}')"),
     case("work", backlog=1, since=0, limit=1),
     case(_ACK, "bury_finished", payload="{}", headers="{}",
          job='{"id": $running, "kind": "k", "claims": 1, "last_error": "e"}',

@@ -31,6 +31,20 @@ begin
 end
 $fn$;
 
+-- finish_and_record_starts: acknowledge the job that has freed a slot, and do what record_starts does.
+--
+-- Params   those of finish_job, and then those of record_starts.
+-- Raises   QS004 if the finished job's lease was lost. Nothing is recorded then.
+create or replace function {schema}.finish_and_record_starts(
+    p_session bigint, p_id bigint, p_token bigint, p_took float8, p_keep integer, p_ids bigint[], p_claims bigint[]
+) returns setof bigint
+language plpgsql as $fn$
+begin
+    perform {schema}.finish_job(p_session, p_id, p_token, p_took, p_keep);
+    return query select {schema}.record_starts(p_session, p_ids, p_claims);
+end
+$fn$;
+
 -- is_unstarted: whether a job is claimed, and has certainly not started. Lock its row to keep it so. Internal.
 --
 -- A suspect never counts: it is claimed to run alone, and its start is not recorded.
