@@ -3,7 +3,7 @@
 Always true: a worker claims no job that its recycling limits would not let it start. Nothing here has an effect or
 reads a clock.
 
-Elsewhere: sending the claim (claim_loop.py); how large a backlog is useful (claim_size.py).
+Elsewhere: sending the claim (claimer.py); how large a backlog is useful (claim_size.py).
 """
 
 from dataclasses import dataclass

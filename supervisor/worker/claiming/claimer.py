@@ -1,0 +1,385 @@
+"""Makes a worker's claims, and passes the jobs to its executor. Each claim also acknowledges the pending successes.
+
+    a wake-up has named the only due job      claim it by its id
+    every kind can start                      claim from all lanes, in order
+    some kinds are held or lack room          read ahead, and claim what may pass them
+
+A claim that ends in the middle of a batch is followed by one for the rest of that batch.
+
+Always true: a request for a claim is served only by a claim that began after it, and took all jobs that could start.
+
+Elsewhere: when a round trip is made (claim_loop.py); how many jobs to claim (claim_plan.py), from which lanes
+(claim_order.py), and past which jobs (read_ahead.py).
+"""
+
+import asyncio
+import time
+from collections.abc import Callable, Collection, Set
+from typing import Final, Protocol
+
+from supervisor.db.connections.link import RETRYABLE, DatabaseError, Link, first_line
+from supervisor.db.queries import worker as worker_sql
+from supervisor.errors import DatabaseUnavailable
+from supervisor.model.claims import ClaimedJob, Lane, Mark, WorkAnswer, mark_at
+from supervisor.model.outcome import Outcome
+from supervisor.model.transitions import JobEvent
+from supervisor.settings import Settings
+from supervisor.wire.scoreboard import Scoreboard
+from supervisor.worker.claiming.claim_order import LaneMarks
+from supervisor.worker.claiming.claim_plan import ClaimPlan, plan_claim
+from supervisor.worker.claiming.claim_route import Route
+from supervisor.worker.claiming.read_ahead import ReadAhead
+from supervisor.worker.claiming.session import Session
+from supervisor.worker.claiming.session_recovery import SessionRecovery
+from supervisor.worker.results.result_writer import ResultWriter, acks_of
+from supervisor.worker.results.run_metrics import RunMetrics
+from supervisor.worker.run import Run
+from supervisor.worker.running.executor import Executor
+
+NO_CLAIM: Final = ClaimPlan(0, 0, 0)
+
+
+class ClaimOwner(Protocol):
+    """What a claimer needs of the claim loop."""
+
+    executor: Executor
+
+    def returned(self, *runs: Run) -> None: ...
+
+    def room_made(self) -> None: ...
+
+    def wake(self) -> None: ...
+
+
+class Claimer:
+    """The claims of one worker.
+
+    Args:
+        known: The kinds that this worker has handlers for. The collection may grow later.
+        on_short: Called when a claim returns fewer jobs than requested. Receives the seconds until the next job is due
+            (or None), whether any job was claimed, and whether due jobs are blocked by a queue limit.
+        on_full: Called when jobs may remain for other workers: the claim was full, or skipped jobs for lack of slots.
+        on_paced: Called when the worker has room only for some kinds. Receives whether it has just claimed a job.
+    """
+
+    def __init__(
+        self,
+        loop: ClaimOwner,
+        results: ResultWriter,
+        recovery: SessionRecovery,
+        *,
+        link: Link,
+        session: Session,
+        marks: LaneMarks,
+        settings: Settings,
+        board: Scoreboard,
+        counts: RunMetrics,
+        known: Collection[str],
+        on_short: Callable[[float | None, bool, bool], None],
+        on_full: Callable[[], None],
+        on_paced: Callable[[bool], None],
+    ) -> None:
+        self._loop = loop
+        self._results = results
+        self._recovery = recovery
+        self._link = link
+        self._session = session
+        self._board = board
+        self._counts = counts
+        self._schema = settings.schema_
+        self._keep = settings.keep_level
+        self._marks = marks
+        self._max_unacked = settings.max_unacked
+        self._on_short = on_short
+        self.on_full = on_full
+        self._on_paced = on_paced
+        self._known = known
+        keeps_order = settings.concurrency == settings.processes == 1
+        self.ahead = ReadAhead(link, settings.schema_, marks, keeps_order=keeps_order)
+        self.requests = 1  # counts the reasons to believe that jobs are due
+        self.served = 0  # that count when the last claim was sent that took all due jobs
+        self.is_on = True
+        self._search_timer: asyncio.TimerHandle | None = None
+        self.checks_session = False
+        self.limited: Set[str] = frozenset()  # queues with a limit, as of the last claim
+        self.sent_at = 0.0
+        self.named: int | None = None  # a job to claim by id; any other reason to claim is a request
+        self._last_named = 0  # the job of the last claim, if that was by id
+
+    def plan(self, *, only_named: bool = False, expiring: int = 0) -> ClaimPlan | None:
+        """The claim that the worker could make now. `plan_claim` describes the arguments."""
+        room = self._loop.executor.room() if self.is_on else None
+        if room is None or (self._results.has_any and self._results.waiting >= self._max_unacked):
+            return None
+        return plan_claim(room, only_named=only_named, expiring=expiring)
+
+    def wants_jobs(self) -> bool:
+        """Whether there is a reason and room to claim. Asking changes nothing."""
+        if self.named is not None:
+            return True
+        if self.requests == self.served or (plan := self.plan()) is None:
+            return False
+        return self.ahead.stalled is None or self.ahead.is_due(plan)
+
+    def follow_pacing(self) -> None:
+        """Have the pacer observe again soon, if a claim waits for that."""
+        if self.is_on and (room := self._loop.executor.room()) is not None:
+            self._loop.executor.pacer.follow(room.pacing)
+
+    async def claim(self, done: list[Run]) -> bool:
+        """Acknowledge *done* and claim, if there is a reason and room to. Return False if neither was done."""
+        named, self.named = self.named, None
+        offered = self._loop.executor.jobs.hand_overs.room
+        if named is not None:
+            is_all = self.requests == self.served and not (done or self.checks_session or self.limited)
+            lacks_room = bool(offered.offer.room and offered.left(self._loop.executor.jobs.backlog).full)
+            if (plan := self.plan(only_named=is_all and not lacks_room)) is None:
+                self.on_full()
+            elif plan.by_id and await self._claim_one(named, plan):
+                return True
+            self._loop.room_made()
+        # An acknowledgement may unblock jobs, unless it is that of a job that was claimed by id and so has no keys.
+        may_unblock = len(done) > 1 or (done and done[0].job.id != self._last_named)
+        if not (may_unblock or self.checks_session or self.requests != self.served):
+            return False
+        if self._loop.executor.paced_at > self.sent_at or (plan := self.plan()) is None:  # releases are stored first
+            return False
+        pacer, pacing = self._loop.executor.pacer, plan.pacing
+        if pacing is not None and (pacing.may_grow or pacer.was_holding):
+            pacer.follow(pacing)
+        if plan.held is None and not offered.offer.room:
+            return await self._claim_in_order(done, plan, self.requests, *self._marks.plan())
+        return await self._claim_past_held(done, plan)
+
+    async def claim_suspect(self, done: list[Run]) -> bool:
+        """Acknowledge *done* and claim one suspect. Return whether there was one."""
+        plan = ClaimPlan(1, free=int(self._loop.executor.lending.keeps_suspect), limited=1)
+        lanes, marks, lookback_s = self._marks.plan_suspects()
+        skipped = self._loop.executor.jobs.hand_overs.room.offer.suspects_wait
+        answer, sent = await self.work(done, plan if lanes else NO_CLAIM, lanes, marks, lookback_s, skipped)
+        for job in answer.jobs:
+            self._loop.executor.take_alone(job, sent)
+        return bool(answer.jobs)
+
+    def frees_permit(self, runs: list[Run]) -> bool:
+        """Request a claim if one of *runs*, whose outcomes are being stored, holds a permit of its queue."""
+        if frees := bool(self.limited) and any(run.job.queue in self.limited for run in runs):
+            self._loop.room_made()
+        return frees
+
+    def read_again(self, job: ClaimedJob) -> None:
+        """A released job keeps its position, which is now behind the mark."""
+        self._marks.set_back(Lane(job.queue, job.priority), mark_at(int(job.run_at * 1e6) - 1))
+
+    async def work(
+        self,
+        done: list[Run],
+        plan: ClaimPlan,
+        lanes: list[Lane],
+        marks: list[Mark],
+        lookback_s: float = 0.0,
+        skipped: Collection[str] | None = None,
+    ) -> tuple[WorkAnswer, float]:
+        """Acknowledge *done* and claim as planned. Return the reply, and the time at which it was requested."""
+        limit, running = plan.limit, None
+        if self.limited:
+            held = self._loop.executor.jobs.by_queue()
+            running = [held[lane.queue] for lane in lanes]
+        backlog = self._marks.backlog(lanes) if lanes and skipped is None else None
+        check, self.checks_session = self.checks_session, False
+        sent = time.monotonic()
+        try:
+            answer = await self._link.call(
+                lambda conn: worker_sql.work(
+                    conn,
+                    self._schema,
+                    session=self._session.id,
+                    acks=acks_of(done),
+                    keep=self._keep,
+                    lanes=lanes,
+                    marks=marks,
+                    limit=limit,
+                    lookback_s=lookback_s,
+                    hands=plan.limited,
+                    slots=plan.free,
+                    foreign=self._marks.foreign if skipped is None else (*self._marks.foreign, *skipped),
+                    running=running,
+                    backlog=backlog,
+                )
+            )
+        except DatabaseUnavailable as error:
+            self.checks_session |= check
+            if error.unsure:
+                self._recovery.must_move |= limit > 0
+                self._results.mark_unsure(done)
+            raise
+        except DatabaseError as error:
+            if error.sqlstate not in RETRYABLE:
+                self._results.refused(len(done), f"{error.sqlstate}: {first_line(error)}")
+            raise
+        self._counts.answered(answer.now, claimed=len(answer.jobs) if limit else None, acked=len(done), sent=sent)
+        if done:
+            self._results.acknowledged(done, answer)
+        return answer, sent
+
+    async def _claim_one(self, job_id: int, plan: ClaimPlan) -> bool:
+        """Claim the job from a wake-up by its id. Return False if that takes a claim that reads the lanes."""
+        sent = time.monotonic()
+        try:
+            found = await self._link.call(
+                lambda conn: worker_sql.claim_one(conn, self._schema, session=self._session.id, job_id=job_id)
+            )
+        except DatabaseUnavailable as error:
+            self._recovery.must_move |= error.unsure
+            raise
+        if found is None:
+            return False
+        self._counts.answered(found.now, claimed=len(found.jobs), acked=0, sent=sent)
+        if found.jobs:
+            self._take(found, sent, plan, took_all=True)
+            self._last_named = job_id
+            await asyncio.sleep(0)  # start the job before reporting to the parent, to reduce latency
+        else:
+            self._counts.found_nothing()
+        self._on_short(None, bool(found.jobs), False)
+        return True
+
+    async def _claim_in_order(
+        self,
+        done: list[Run],
+        plan: ClaimPlan,
+        requests: int,
+        lanes: list[Lane],
+        marks: list[Mark],
+        lookback_s: float,
+        skipped: Collection[str] | None = None,
+    ) -> bool:
+        """Claim from all lanes. If that takes all due jobs, it has served so many *requests*."""
+        was_counting = bool(self.limited)
+        if not lanes:
+            self.served = requests
+            self._on_short(None, False, False)
+            return False
+        answer, sent = await self.work(done, plan, lanes, marks, lookback_s, skipped)
+        took_all = answer.short and not answer.unloaded
+        if self._loop.executor.batch_kinds and (not took_all or answer.left):
+            await self._take_with_full_batches(answer, sent, plan, took_all=took_all)
+        else:
+            self._take(answer, sent, plan, took_all=took_all)
+        if answer.short and answer.jobs and not self._results.has_unsettled:
+            await asyncio.sleep(0)  # start the jobs before updating the marks, to reduce latency
+        self._marks.learn(lanes, answer, lookback_s, has_skipped=skipped is not None)
+        if took_all:
+            self._counts.found_nothing()
+            self._on_short(answer.next_s, bool(answer.jobs), answer.blocked)
+        if (
+            not took_all
+            and (jobs := self._loop.executor.jobs).slots_used < jobs.slots
+            and self._loop.executor.pacer.held_kinds()
+        ):
+            self._on_paced(True)
+        elif not took_all or answer.left:
+            self.on_full()
+        # A limited queue may yield more once a claim reports the jobs held per queue, or has room for more permits.
+        may_get_more = (answer.blocked and not was_counting) or (answer.left and 0 < len(answer.jobs) < plan.free)
+        self.served = requests if took_all and not may_get_more else 0
+        return True
+
+    async def _claim_past_held(self, done: list[Run], plan: ClaimPlan) -> bool:
+        """Claim while some kinds are paced, or may lack room in extra workers."""
+        self.frees_permit(done)
+        if not self.ahead.is_due(plan):
+            return False
+        requests, self.served = self.requests, 0
+        offered = self._loop.executor.jobs.hand_overs.room
+        route = await self.ahead.route(plan, offered, offered.left(self._loop.executor.jobs.backlog))
+        current = self.plan(expiring=route.limit if route and route.would_expire else 0)
+        if current is None or current.held != plan.held:
+            return False
+        if route is None:
+            self._on_paced(False)
+            return False
+        current.limit, current.limited = min(route.limit, current.limit), min(route.limited, current.limited)
+        if not route.is_complete:
+            await self._claim_from_lane(done, current, route)
+            return True
+        lanes, marks = list(route.lanes), list(route.lanes.values())
+        return await self._claim_in_order(
+            done, current, requests, lanes, marks, route.lookback_s, route.skipped or None
+        )
+
+    async def _claim_from_lane(self, done: list[Run], plan: ClaimPlan, route: Route) -> None:
+        [lane], was_counting = route.lanes, bool(self.limited)
+        answer, sent = await self._work_in_lane(done, plan, route)
+        await self._take_with_full_batches(answer, sent, plan, took_all=False)
+        if answer.jobs:
+            self._marks.turns.repay(lane.queue, len(answer.jobs))
+            self._marks.turns.passed(route.passes, lane.queue, len(answer.jobs))
+            self.on_full()
+        elif was_counting or not answer.blocked:  # otherwise the next claim reports what is held, and may succeed
+            self.ahead.found_nothing(lane)
+            if answer.next_s is not None and lane.queue in answer.limited:  # its rate limit allows more then
+                self._search_again_in(answer.next_s)
+
+    async def _work_in_lane(self, done: list[Run], plan: ClaimPlan, route: Route) -> tuple[WorkAnswer, float]:
+        [(lane, mark)] = route.lanes.items()
+        answer, sent = await self.work(done, plan, [lane], [mark], skipped=route.skipped)
+        # The reply speaks only of this lane's queue.
+        return answer._replace(limited=frozenset(self.limited - {lane.queue}) | answer.limited), sent
+
+    def _search_again_in(self, seconds: float) -> None:
+        if self._search_timer is not None:
+            self._search_timer.cancel()
+        self._search_timer = asyncio.get_running_loop().call_later(max(0.0, seconds), self._loop.wake)
+
+    async def _take_with_full_batches(
+        self, answer: WorkAnswer, sent: float, plan: ClaimPlan, *, took_all: bool
+    ) -> None:
+        """Take the jobs of *answer*. Before they start, claim the rest of their batches, which needs no more slots."""
+        executor = self._loop.executor
+        last_jobs = {job.kind: job for job in answer.jobs if job.kind in executor.batch_kinds}
+        with_slot = {job.kind for job in answer.jobs[: plan.free]}
+        executor.jobs.pauses.add("filling")
+        try:
+            self._take(answer, sent, plan, took_all=took_all)
+            for kind, last in last_jobs.items():
+                missing = 0 if answer.unloaded else executor.missing_from_batch(kind)
+                route = missing and await self.ahead.rest_of_batch(last, missing, frozenset(self._known) - {kind})
+                if route and self.is_on:
+                    rest = ClaimPlan(
+                        route.limit, route.limit if kind in with_slot else 0, route.limit, fills_batch=True
+                    )
+                    self._take(*await self._work_in_lane([], rest, route), rest, took_all=False)
+        finally:
+            executor.jobs.pauses.discard("filling")
+            executor.fill()
+
+    def _take(self, answer: WorkAnswer, sent: float, plan: ClaimPlan, *, took_all: bool) -> None:
+        self.limited, self._last_named = answer.limited, 0
+        self._loop.executor.pacer.claimed(len(answer.jobs), took_all=took_all)
+        if not self.is_on:
+            self._release_claimed(answer.jobs, "drain")
+        elif self._loop.executor.paced_at > self.sent_at:  # they would overtake the jobs that were released meanwhile
+            self._release_claimed(answer.jobs, "paced")
+        elif answer.jobs:
+            self._loop.executor.take(
+                answer.jobs,
+                answer.limited,
+                sent,
+                answer.bytes,
+                plan.admitted,
+                starts_recorded=answer.starts_recorded,
+                fills_batch=plan.fills_batch,
+            )
+        if answer.unloaded:
+            self._release_claimed(answer.unloaded, "size")
+            for job in answer.unloaded:
+                self.read_again(job)
+
+    def _release_claimed(self, claimed: Collection[ClaimedJob], reason: str) -> None:
+        """Release newly claimed jobs that the executor does not get."""
+        for job in claimed:
+            number = self._counts.queue_number(job.queue)
+            run = Run(job, self._board.claim(job.id, job.token, job.kind, suspect=job.suspect, queue=number))
+            run.outcome = Outcome(JobEvent.RELEASED, reason=reason)
+            self._loop.returned(run)
