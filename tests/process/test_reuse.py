@@ -112,6 +112,15 @@ def test_a_backlog_of_another_kind_leaves_a_handler_its_last_process(db, service
     assert running.events("extra_worker.evicted", kind="a.warm") == []
 
 
+def test_a_warning_says_that_idle_processes_keep_other_kinds_waiting(db, service, tmp_path):
+    running = start(service, isolated_workers=2)
+    wait_status(db, enqueue(db, "a.warm"), "done")
+
+    enqueue(db, "a.alone", {"how": "wait", "file": str(tmp_path / "end")}, count=2)
+
+    assert running.wait_event("isolated.processes_kept", 60)["idle"] == ["a.warm"]
+
+
 _ROOM_FOR_ONE = """
 import os
 from supervisor.runtime.platform import cgroup

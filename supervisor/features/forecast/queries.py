@@ -83,6 +83,8 @@ def of_job(schema: str, job_id: int) -> Operation[Forecast]:
                 held = f"queue {queue} is paused" if one.paused else None
                 most_running = one.max_running
                 rate = one.rate_limit / one.rate_period_s if one.rate_limit and one.rate_period_s else None
+    if supervisors and all(cause == "failed_starts" for *_, cause in supervisors):
+        held = "the processes for its kind fail to start"
     if suspect:
         held = "the job will run in isolation, when a worker is idle"
     return forecast(
@@ -105,8 +107,8 @@ def of_job(schema: str, job_id: int) -> Operation[Forecast]:
             load=found.load,
             runs_s=[] if typical is None else found.times[typical],
             runs=0 if typical is None else found.load[typical].runs,
-            capacities=_added_up([capacities or {} for capacities, _ in supervisors]),
-            is_paced=any(_PACED_BY.intersection(bottlenecks or ()) for _, bottlenecks in supervisors),
+            capacities=_added_up([capacities or {} for capacities, *_ in supervisors]),
+            is_paced=any(_PACED_BY.intersection(bottlenecks or ()) for _, bottlenecks, _ in supervisors),
             backlog_s=backlog_s,
         )
     )

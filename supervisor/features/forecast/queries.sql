@@ -31,8 +31,8 @@ select r.queue, r.priority, r.kind, count(*), sum(r.took_s),
 --
 -- Params   id.
 -- Returns  the time, status, queue, priority, kind, run_at, started_at, finished_at, what it waits for, whether it runs
---          alone next, how many jobs all services can run at a time, and as JSON their capacities and bottlenecks. Times
---          are seconds since 1970. No row: there is no such job.
+--          alone next, how many jobs all services can run at a time, and as JSON their capacities, bottlenecks and
+--          what its kind waits for. Times are seconds since 1970. No row: there is no such job.
 -- Locks    none.
 -- Index    job_pkey, dead_letter_pkey, history_id.
 select extract(epoch from clock_timestamp())::float8, v.status, v.queue, v.priority, v.kind,
@@ -43,7 +43,7 @@ select extract(epoch from clock_timestamp())::float8, v.status, v.queue, v.prior
                                       (p.detail ->> 'processes')::integer, jsonb_array_length(p.detail -> 'workers')) end), 0)::integer
           from {schema}.parent p
          where p.expires_at > clock_timestamp() and p.state not like 'drain%%'),
-       (select coalesce(jsonb_agg(jsonb_build_array(p.detail -> 'capacities', p.detail -> 'bottlenecks')), '[]')::text
+       (select coalesce(jsonb_agg(jsonb_build_array(p.detail -> 'capacities', p.detail -> 'bottlenecks', p.detail -> 'kinds_wait' -> v.kind)), '[]')::text
           from {schema}.parent p
          where p.expires_at > clock_timestamp() and p.state not like 'drain%%')
   from {schema}.jobs_of(array[%(id)s::bigint]) v

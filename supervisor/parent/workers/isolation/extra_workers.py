@@ -14,6 +14,7 @@ Elsewhere: choosing the worker (placement.py); its life
 import asyncio
 import time
 from collections import Counter
+from dataclasses import dataclass
 from typing import Final
 
 from supervisor.metrics import metrics
@@ -47,8 +48,17 @@ from supervisor.wire.messages import Ready
 from supervisor.wire.worker_config import Role
 
 _WAIT_S: Final = 0.5
+_URGENT_TURN_S: Final = 2.0  # for a more urgent job to take a free process, before the suspects go on
 
 log = get_logger("fleet")
+
+
+@dataclass(slots=True)
+class _LastSuspect:
+    """The last call of an isolated kind, if that was a suspect."""
+
+    priority: int
+    yields_until: float
 
 
 class ExtraWorkers:
@@ -75,6 +85,7 @@ class ExtraWorkers:
         self._waiting: list[Request] = []
         self._kept_apart: tuple[str, ...] = ()
         self._suspects_wait: tuple[str, ...] = ()
+        self._last_suspects: dict[str, _LastSuspect] = {}
         self._is_stale = False
         self._repeats = LogThrottle(600.0)
         self.quarantine.on_change.add(self._update)
@@ -120,9 +131,24 @@ class ExtraWorkers:
         self._update()
         if self.count(Role.SUSPECT):
             self.on_room()
+        self._warn_of_idle_processes()
         counts = Counter(self._fleet.extra_roles())
         for role in set(Role) - {Role.REGULAR}:
             metrics().extra_workers.labels(role).set(counts[role])
+
+    def _warn_of_idle_processes(self) -> None:
+        kinds = [kind for kind, cause in self.waits().items() if cause is Bottleneck.EXTRA_WORKERS]
+        extras = self.processes.of(Role.ISOLATED)
+        idle = [extra.handler for extra in extras if extra.reuses and extra.jobs and extra.is_open and not extra.calls]
+        if kinds and 2 * len(idle) >= len(extras) > 0:
+            self._repeats.tell(
+                log.warning,
+                "isolated.processes_kept",
+                kinds=kinds[:20],
+                idle=idle[:20],
+                reason='these kinds wait for a process, while handlers with isolated="reuse" each keep an idle one',
+                remedy="raise SUPERVISOR_ISOLATED_WORKERS by the number of those handlers",
+            )
 
     # ---- placing calls
 
@@ -151,7 +177,8 @@ class ExtraWorkers:
             paced=tuple(kind for kind, room in rooms.items() if room.is_paced),
             suspects_wait=self._suspects_wait,
         )
-        self._line.watch(offer.room if 0 in offer.room.values() and not self._fleet.stopping else ())
+        lacks_room = 0 in offer.room.values() or self._suspects_wait
+        self._line.watch(offer.room if lacks_room and not self._fleet.stopping else ())
         self._offers.tell(offer)
         for request in left.keys() - self._waiting:
             self._send_back(request)
@@ -168,18 +195,21 @@ class ExtraWorkers:
 
     def _kinds_whose_suspects_wait(self) -> tuple[str, ...]:
         """One suspect of an isolated kind may wait for a process. It takes turns with more urgent jobs of its kind."""
-        next_priorities = {waiting.kind: waiting.priority for waiting in self._line.kinds}
-        served = {request.asked.needs.kind for request in self._waiting if request.asked.suspect}
-        for extra in self.processes.of(Role.ISOLATED):
-            for asked in extra.calls.values():
-                if asked.suspect and next_priorities.get(asked.needs.kind, asked.priority) < asked.priority:
-                    served.add(asked.needs.kind)
-        return tuple(
+        offers, now = self.placement.offers, time.monotonic()
+        claimed = {request.asked.needs.kind for request in self._waiting if request.asked.suspect}
+        found = {
             kind
-            for kind, room in self.placement.offers.items()
+            for kind, room in offers.items()
             if kind in self.placement.isolated and not room.calls
-            if kind in served or room.decision is Decision.AWAIT_RETRY
-        )
+            if kind in claimed or room.decision is Decision.AWAIT_RETRY
+        }
+        for kind, *_, next_priority in self._line.kinds:
+            if kind in offers and (last := self._last_suspects.get(kind)) is not None and next_priority < last.priority:
+                if not offers[kind].calls:
+                    last.yields_until = now + _URGENT_TURN_S
+                if now < last.yields_until:
+                    found.add(kind)
+        return tuple(sorted(found))
 
     def _quarantined_with_turns(self) -> tuple[str, ...]:
         """The quarantined kinds, except those that cannot expect an extra worker."""
@@ -220,6 +250,10 @@ class ExtraWorkers:
             case HandOver(needs=needs):
                 if message.role is Role.ISOLATED:
                     self.placement.isolated[needs.kind] = needs  # the worker may have found the handler only now
+                    self._last_suspects.pop(needs.kind, None)
+                    if message.suspect:
+                        yields_until = time.monotonic() + _URGENT_TURN_S
+                        self._last_suspects[needs.kind] = _LastSuspect(message.priority, yields_until)
                 self.loans.begin(worker.number, message.call, suspect=message.suspect)
                 self._offers.used(worker, needs.kind)
                 self._line.claimed(needs.kind, len(message.call.runs))
