@@ -104,7 +104,7 @@ def test_entries_that_the_source_does_not_confirm_are_reported():
     ],
 )
 def test_an_edit_may_not_change_a_setting(monkeypatch, old, new, is_refused):
-    monkeypatch.setattr("tests.released.selection.EDITS", {"5 test_a.py": (old, new)})
+    monkeypatch.setattr("tests.released.selection.EDITS", {"6 test_a.py": (old, new)})
     selection = Selection("0.6.0", {"tests/test_a.py": "service(processes=4).workers()"}, [], {}, {}, {})
     assert any("changes a setting" in line for line in selection.wrong_entries()) == is_refused
 
