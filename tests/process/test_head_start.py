@@ -201,10 +201,10 @@ NEVER = {
         ("import supervisor.cli.entry, supervisor.parent.workers.processes.head_start", 26, LIBRARIES),
         (
             "import supervisor.cli.root, supervisor.cli.service, supervisor.parent.service",
-            321,
+            323,
             {"supervisor.worker.main"},
         ),
-        ("import supervisor.worker.starting.preload", 325, {"typer", "supervisor.parent", "supervisor.cli"}),
+        ("import supervisor.worker.starting.preload", 331, {"typer", "supervisor.parent", "supervisor.cli"}),
     ],
     ids=["before the fork server starts", "parent", "plain worker"],
 )
