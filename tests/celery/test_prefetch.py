@@ -58,3 +58,17 @@ def test_a_revoke_stops_a_prefetched_task_but_not_one_that_has_started(db):
     assert [result.state for result in results] == ["PENDING", "REVOKED"]
     record = "select supervisor.record_starts(%s, %s::bigint[], '{1,1}')"
     assert db.rows(record, [holder.session, [started, waiting]]) == [(started,)]
+
+
+def test_a_purge_takes_a_prefetched_task_but_not_one_that_has_started(db):
+    for _ in range(2):
+        tasks.pid.delay()
+    holder = Holder(db)
+    db.execute("update supervisor.job set queue = 'default', priority = 0")
+    db.execute("select supervisor.declare_recorded_kinds(%s, '{pid}')", [holder.session])
+    [started], _ = holder.claim(1, slots=1).ids, holder.claim(1, slots=0)
+
+    with tasks.app.connection() as broker:
+        assert broker.default_channel.queue_purge("default") == 1
+
+    assert db.rows("select id from supervisor.job") == [(started,)]

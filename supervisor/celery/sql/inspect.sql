@@ -164,8 +164,8 @@ $fn$;
 --
 -- Params   p_after: what the previous call has returned; null: start.
 -- Returns  the count, and where to continue; null at the end of the queue.
--- Locks    the jobs that it purges, in the order of cancel_job. It waits for a locked job, and skips it only if it has
---          been claimed. It can deadlock like cancel_job.
+-- Locks    the jobs that it purges, in the order of cancel_job. It waits for a locked job, and skips it only if it may
+--          have started. It can deadlock like cancel_job.
 -- Index    job_lane, job_pkey.
 create or replace function {schema}.celery_backlog(p_queue text, p_purge boolean, p_after jsonb, p_most integer,
                                                    out tasks integer, out after jsonb)
@@ -179,13 +179,13 @@ begin
     select array_agg(p.id) filter (where p.counts), (array_agg(jsonb_build_array(p.priority, p.run_at, p.id)))[p_most]
       into v_ids, after
       from (select j.id, j.priority, j.run_at,
-                   j.lease is null and {schema}.celery_is_task(j)
+                   (j.lease is null or {schema}.is_unstarted(j)) and {schema}.celery_is_task(j)
                    and (p_purge or coalesce(case when j.gated then {schema}.due_at_gate(j.id) end, j.run_at) <= clock_timestamp()) as counts
               from {schema}.job j
              where j.queue = p_queue and (j.priority, j.run_at, j.id + 0) > (v_priority, v_at, v_id)
              order by j.queue, j.priority, j.run_at, j.id + 0 limit p_most) p;
     if p_purge then
-        v_ids := array(select j.id from {schema}.job j where j.id = any (v_ids) and j.lease is null
+        v_ids := array(select j.id from {schema}.job j where j.id = any (v_ids) and (j.lease is null or {schema}.is_unstarted(j))
                         order by {schema}.key_of(j.id, j.unique_key) nulls first, j.id for update);
     end if;
     tasks := coalesce(cardinality(v_ids), 0);
