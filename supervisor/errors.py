@@ -429,7 +429,7 @@ class JobsFailed(SupervisorError):
         named = "; ".join(map(str, self.failed[: self._NAMED]))
         more = f"; and {len(self.failed) - self._NAMED} more" if len(self.failed) > self._NAMED else ""
         remedy = "Retry them, and then this job"
-        if any(one.status == "gone" for one in self.failed):
+        if any(child.status == "gone" for child in self.failed):
             word = self.step.replace("'", "'\\''")
             remedy = f"To run all of them again, with new keys, preview a retry with --dry-run --from '{word}'"
         return f"{len(self.failed)} of {self.total} jobs of step {self.step!r} failed: {named}{more}. {remedy}"

@@ -195,9 +195,9 @@ def _remove_variables(event: Event) -> None:
     except SettingsInvalid:  # keys are meant, and this may be the event that reports it
         everywhere = True
     parts: Any = event
-    stacks = [one for name in ("exception", "threads") for one in parts.get(name, {}).get("values", ())]
-    for one in (parts, *stacks):
-        for frame in (one.get("stacktrace") or {}).get("frames", ()):
+    stacks = [stack for name in ("exception", "threads") for stack in parts.get(name, {}).get("values", ())]
+    for holder in (parts, *stacks):
+        for frame in (holder.get("stacktrace") or {}).get("frames", ()):
             if everywhere or str(frame.get("module")).partition(".")[0] == __package__:
                 frame.pop("vars", None)
 
@@ -205,6 +205,10 @@ def _remove_variables(event: Event) -> None:
 def _unhandled(event: Event, hint: Hint) -> Event:
     """Mark the exceptions of *event* as not handled by the application."""
     exceptions: Any = event.get("exception", {})
-    for one in exceptions.get("values", ()):
-        one["mechanism"] = {**one.get("mechanism", {}), "type": SupervisorIntegration.identifier, "handled": False}
+    for exception in exceptions.get("values", ()):
+        exception["mechanism"] = {
+            **exception.get("mechanism", {}),
+            "type": SupervisorIntegration.identifier,
+            "handled": False,
+        }
     return event

@@ -80,7 +80,9 @@ def differs(wrapper: Any, other: str) -> DatabaseDifference | None:
     if not (settings["NAME"] or settings["OPTIONS"].get("service")):
         return None  # Django reports that at the first query
     addresses = (other, address(wrapper))
-    theirs, ours = ([conninfo_to_dict(one).get(key) or "" for key in ("host", "port", "dbname")] for one in addresses)
+    theirs, ours = (
+        [conninfo_to_dict(address).get(key) or "" for key in ("host", "port", "dbname")] for address in addresses
+    )
     if theirs == ours or settings["NAME"] in (f"test_{theirs[2]}", settings["TEST"].get("NAME")):
         return None
     names = " and ".join(
@@ -88,7 +90,7 @@ def differs(wrapper: Any, other: str) -> DatabaseDifference | None:
     )
     if theirs[:2] != ours[:2] or not (theirs[2] and ours[2]):
         try:
-            if len({_identity(one) for one in addresses}) == 1:
+            if len({_identity(address) for address in addresses}) == 1:
                 return None
         except OperationalError:
             text = f"may name different databases, {names}, and one of them does not answer"
@@ -150,7 +152,7 @@ def connected_like(conn: Any) -> Any:
 def _connected_like(conn: Any) -> Any:
     wanted = conn.execute(_IDENTITY).fetchone()
     # Try the likeliest match first, because another database may be down.
-    for wrapper in sorted(connections.all(), key=lambda one: one.settings_dict["NAME"] != wanted[0]):
+    for wrapper in sorted(connections.all(), key=lambda connection: connection.settings_dict["NAME"] != wanted[0]):
         if wrapper.vendor == "postgresql":
             with suppress(DatabaseError), wrapper.wrap_database_errors:
                 wrapper.ensure_connection()  # Django's own cursor warns if the apps are not loaded yet
@@ -183,8 +185,8 @@ class OtherThreads:
         self._late: set[threading.Thread] | None = None
         connection_created.connect(self._connected, weak=False)
         if len(self._before) > 1:  # these threads may have connected already, and Django does not list them
-            for one in connections_beside(self._wrapper):
-                self._connected(one)
+            for connection in connections_beside(self._wrapper):
+                self._connected(connection)
         if hasattr(os, "register_at_fork"):
             os.register_at_fork(after_in_child=self._forked)
 

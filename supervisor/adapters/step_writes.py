@@ -71,8 +71,8 @@ class StepWrites:
         self._refuse = refuse
         self._wrote = False
         self._of_django = list(of_django)
-        drivers = {conn, *(one.connection for one in self._of_django)}
-        self._meters = [_Meter(one, self._has_written) for one in drivers if adapt(one) is not None]
+        drivers = {conn, *(connection.connection for connection in self._of_django)}
+        self._meters = [_Meter(driver, self._has_written) for driver in drivers if adapt(driver) is not None]
         self._open = ExitStack()
 
     def __enter__(self) -> None:

@@ -33,8 +33,10 @@ class ReadableArguments(NamedTuple):
         try:
             args, kwargs = json.loads(encode({"both": [args, kwargs]}))["both"]
         except InvalidJob:
-            args, kwargs = [ascii(one) for one in args], {ascii(name): ascii(kwargs[name]) for name in kwargs}
-        return cls(args, kwargs, ([_digest(one) for one in args], {name: _digest(kwargs[name]) for name in kwargs}))
+            args, kwargs = [ascii(argument) for argument in args], {ascii(name): ascii(kwargs[name]) for name in kwargs}
+        return cls(
+            args, kwargs, ([_digest(argument) for argument in args], {name: _digest(kwargs[name]) for name in kwargs})
+        )
 
     def applied_to(self, args: Any, kwargs: dict[str, Any]) -> tuple[list[Any], dict[str, Any]]:
         """The exact *args* and *kwargs*, with all that was changed, added or removed here."""
@@ -42,15 +44,17 @@ class ReadableArguments(NamedTuple):
             raise InvalidJob("arguments", "are encrypted or very large, so they cannot be edited: send the task again")
         of_args, of_kwargs = self.digests
         by_place = [
-            args[at] if at < len(args) and _digest(one) == of_args[at] else _typed(one)
-            for at, one in enumerate(self.args)
+            args[at] if at < len(args) and _digest(argument) == of_args[at] else _typed(argument)
+            for at, argument in enumerate(self.args)
         ]
         by_name = {}
         for name, exact in kwargs.items():
             if (shown := name if name in of_kwargs else ascii(name)) in self.kwargs:
                 one = self.kwargs[shown]
                 by_name[name] = exact if _digest(one) == of_kwargs[shown] else _typed(one)
-        return by_place, by_name | {name: _typed(one) for name, one in self.kwargs.items() if name not in of_kwargs}
+        return by_place, by_name | {
+            name: _typed(argument) for name, argument in self.kwargs.items() if name not in of_kwargs
+        }
 
 
 def _digest(value: object) -> str:
@@ -68,7 +72,7 @@ def is_kept(value: object, depth: int = 0) -> bool:
     if isinstance(value, dict):
         return is_kept([*value, *value.values()], depth) and [*value] == sorted(value, key=_place_in_jsonb)
     if isinstance(value, list):
-        return depth < 50 and all(is_kept(one, depth + 1) for one in value)
+        return depth < 50 and all(is_kept(member, depth + 1) for member in value)
     if isinstance(value, str):
         return "\0" not in value and (value.isascii() or value.encode(errors="ignore").decode() == value)
     if isinstance(value, float):

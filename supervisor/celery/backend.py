@@ -144,7 +144,7 @@ class Backend(KeyValueStoreBackend):
 
     def _read(self, ids: list[str]) -> Iterable[tuple[str, Any]]:
         try:
-            return zip(ids, self.mget([self.get_key_for_task(one) for one in ids]), strict=True)
+            return zip(ids, self.mget([self.get_key_for_task(task_id) for task_id in ids]), strict=True)
         except DatabaseUnavailable as error:
             if error.unsure or is_outage(error):  # the caller waits on
                 return ()
@@ -155,7 +155,7 @@ class Backend(KeyValueStoreBackend):
     def apply_chord(self, header_result_args: Any, body: Any, **_: Any) -> None:
         """Keep the shape of a header that has groups in it. A generator is left unread."""
         members = header_result_args[1]
-        if type(members) in (list, tuple) and any(isinstance(one, GroupResult) for one in members):
+        if type(members) in (list, tuple) and any(isinstance(member, GroupResult) for member in members):
             with database.for_caller():
                 self.app.GroupResult(*header_result_args).save(backend=self)
 
@@ -197,7 +197,7 @@ class Backend(KeyValueStoreBackend):
 
     def _end_chord(self, group_id: str, body: Any) -> None:
         key = self._chord(group_id)["key"]
-        members = sorted((self.decode(value) for _, value in store.read([key])), key=lambda one: one[:2])
+        members = sorted((self.decode(value) for _, value in store.read([key])), key=lambda part: part[:2])
         header = self.restore_group(group_id, cache=False)
         try:
             for *_, task_id, state, value in members:

@@ -139,9 +139,11 @@ def _of_transport(app: Any) -> Iterator[FeatureUse]:
         'It sends its tasks to its old broker. Set `broker_transport = "supervisor.celery:Transport"`, and use a '
         "`broker_url` that has no `+` in its scheme."
     )
-    for one in internals.applications():
-        if (one is app or one.main != "default") and not beat.has_moved(one):
-            yield FeatureUse(unsupported(remedy, PROBLEM if one is app else WARNING), f"the application {one.main!r}")
+    for application in internals.applications():
+        if (application is app or application.main != "default") and not beat.has_moved(application):
+            yield FeatureUse(
+                unsupported(remedy, PROBLEM if application is app else WARNING), f"the application {application.main!r}"
+            )
     if memory.is_placeholder(app) and beat.has_moved(app):
         entry = different(
             "With this URL, tasks stay in the memory of the caller, unless the database keeps the behaviour of release "
@@ -219,7 +221,8 @@ def _of_schedules(app: Any) -> Iterator[tuple[str, str]]:
 def _priority_order(app: Any) -> str:
     with app.connection_for_write(transport="supervisor.celery:Transport") as conn:
         ranked = any(
-            one.max_priority or "x-max-priority" in (one.queue_arguments or {}) for one in app.amqp.queues.values()
+            queue.max_priority or "x-max-priority" in (queue.queue_arguments or {})
+            for queue in app.amqp.queues.values()
         )
         larger = larger_runs_first(conn.hostname, ranked)
     order, broker = ("larger", "RabbitMQ") if larger else ("smaller", "Redis")

@@ -33,9 +33,12 @@ def of_scheduler(app: Any) -> Iterator[tuple[str, str]]:
     remedy = _SET_SCHEDULER.format(setting=setting, stored=beat.STORED)
     if beat.scheduler_of(app) == beat.OF_DJANGO:
         # It drops an entry of any other class, and stores a subclass as its base class, without its `is_due`.
-        storable = [one[0] for one in import_module("django_celery_beat.schedulers").ModelEntry.model_schedules]
+        storable = [
+            model_schedule[0]
+            for model_schedule in import_module("django_celery_beat.schedulers").ModelEntry.model_schedules
+        ]
         entries = app.conf.beat_schedule.items()
-        if lost := [name for name, one in entries if type(maybe_schedule(one.get("schedule"))) not in storable]:
+        if lost := [name for name, entry in entries if type(maybe_schedule(entry.get("schedule"))) not in storable]:
             cause = "Supervisors assume django-celery-beat's scheduler, which cannot store the schedule of"
             yield _GUESS, f"beat_scheduler: {cause} {_listed(lost)}. {remedy}"
     if unused := [name for name in _OF_OTHER_SCHEDULERS if app.conf.get(name)]:

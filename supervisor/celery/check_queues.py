@@ -85,7 +85,7 @@ def _of_exchanges(queue: Any) -> Iterator[FeatureUse]:
 
 def _bindings_of(queue: Any) -> list[Any]:
     """Each has an `exchange` and a `routing_key`."""
-    return [one for one in (queue, *queue.bindings) if one.exchange]
+    return [binding for binding in (queue, *queue.bindings) if binding.exchange]
 
 
 def _of_options(queue: Any, maybe_rabbitmq: bool) -> Iterator[FeatureUse]:
@@ -115,8 +115,14 @@ def _is_bound(app: Any, options: dict[str, Any]) -> bool:
     if exchange is None and own and queue is not None:
         exchange, key = own, key or queue.routing_key
     name = getattr(exchange, "name", exchange)
-    declared = [one for one in (*app.amqp.queues.values(), queue) if one is not None and not one.no_declare]
-    bindings = [binding for one in declared for binding in _bindings_of(one) if binding.exchange.name == name]
+    declared = [
+        candidate
+        for candidate in (*app.amqp.queues.values(), queue)
+        if candidate is not None and not candidate.no_declare
+    ]
+    bindings = [
+        binding for candidate in declared for binding in _bindings_of(candidate) if binding.exchange.name == name
+    ]
     return not name or any(_matches(binding, key or "") for binding in bindings)
 
 
@@ -130,7 +136,9 @@ def _of_skipped(app: Any, routed: set[str]) -> Iterator[FeatureUse]:
     """Report the queues that `celery worker` without `-Q` would not have worked on."""
     declared = set(app.amqp.Queues(app.conf.task_queues))  # `app.amqp.queues` also has those that routing has added
     of_handlers = {
-        one.queue for kind, one in registry().items() if kind not in app.tasks and not kind.startswith("celery.")
+        handler.queue
+        for kind, handler in registry().items()
+        if kind not in app.tasks and not kind.startswith("celery.")
     }
     entry = different(
         "`celery worker` without `-Q` skips queues that are not in `task_queues`, but a supervisor works on all "

@@ -32,7 +32,7 @@ def obey(method: str, arguments: Mapping[str, Any]) -> list[dict[str, Any]]:
     """Carry out a command, and return the replies. Raises NotImplementedError for all other commands."""
     if method == "revoke":
         terminate = _signal_name(arguments.get("signal") or "SIGTERM") if arguments.get("terminate") else ""
-        _revoke([str(one) for one in _listed(arguments["task_id"])], terminate)
+        _revoke([str(task_id) for task_id in _listed(arguments["task_id"])], terminate)
     elif method != "revoke_by_stamped_headers":
         raise NotImplementedError(
             f"pg-supervisor does not support the remote control command {method!r}: see `supervisor status`, "
@@ -78,32 +78,32 @@ def _has_revokes(prefix: str, sent_at: datetime | None) -> bool:
 def _signal_name(given: str | int) -> str:
     """Celery takes a number, or a name with or without SIG."""
     if isinstance(given, int):
-        return next((one.name for one in signal.Signals if one == given), "SIGTERM")
+        return next((member.name for member in signal.Signals if member == given), "SIGTERM")
     return "SIG" + given.upper().removeprefix("SIG")
 
 
 def _not_held(task_ids: Sequence[str], statement: str, **arguments: Any) -> list[str]:
     held = {label for [label] in store.ask(statement, keys=array(map(label_of, task_ids)), **arguments)}
-    return [one for one in task_ids if label_of(one) not in held]
+    return [task_id for task_id in task_ids if label_of(task_id) not in held]
 
 
 def _revoke(task_ids: Sequence[str], terminate: str) -> None:
     """Revoke these tasks. Running ones get the signal that *terminate* names, or finish if it is empty."""
-    for one in task_ids:
-        store.put(f"revoked:{one}", terminate, _REVOKED_FOR_S)
-        store.put(f"revoked step:{one}", "", _STEPS_FOR_S)
+    for task_id in task_ids:
+        store.put(f"revoked:{task_id}", terminate, _REVOKED_FOR_S)
+        store.put(f"revoked step:{task_id}", "", _STEPS_FOR_S)
     kill_after_s = 0 if terminate == "SIGKILL" else _CLEAN_UP_S
     idle = _not_held(task_ids, "celery_revoke", kill=bool(terminate), kill_after_s=kill_after_s)
-    for one in idle if terminate else ():  # they were not terminated
-        store.put(f"revoked:{one}", "", _REVOKED_FOR_S)
+    for task_id in idle if terminate else ():  # they were not terminated
+        store.put(f"revoked:{task_id}", "", _REVOKED_FOR_S)
     if isinstance(backend := internals.applications()[0].backend, Backend):  # others learn of it from the follow-up
-        for one in idle:
-            if backend.get_state(one) in (states.PENDING, states.RETRY):
-                backend.mark_as_revoked(one, "revoked")
+        for task_id in idle:
+            if backend.get_state(task_id) in (states.PENDING, states.RETRY):
+                backend.mark_as_revoked(task_id, "revoked")
 
 
 def _keys_of(stamps: Mapping[str, Any]) -> list[str]:
-    return [f"revoked stamp:{label_of((name, one))}" for name, values in stamps.items() for one in _listed(values)]
+    return [f"revoked stamp:{label_of((name, value))}" for name, values in stamps.items() for value in _listed(values)]
 
 
 def _listed(value: Any) -> list[Any]:

@@ -120,12 +120,18 @@ def _stats(node: Node) -> dict[str, Any]:
 
 
 def _registered(question: Question) -> Callable[[Node], Any]:
-    attributes = [one for one in question.arguments.get("taskinfoitems") or _TASK_INFO if not one.startswith("_")]
+    attributes = [
+        attribute
+        for attribute in question.arguments.get("taskinfoitems") or _TASK_INFO
+        if not attribute.startswith("_")
+    ]
     tasks = internals.declared_tasks()
 
     def described(name: str) -> str:
         task = tasks.get(name)
-        info = [f"{one}={value}" for one in attributes if (value := getattr(task, one, None)) is not None]
+        info = [
+            f"{attribute}={value}" for attribute in attributes if (value := getattr(task, attribute, None)) is not None
+        ]
         return f"{name} [{' '.join(info)}]" if info else name
 
     builtins = question.arguments.get("builtins")
@@ -148,11 +154,13 @@ def _active_queues(question: Question) -> Callable[[Node], Any]:
 
 
 def _as_json(value: Any) -> Any:
-    return json.loads(json.dumps(value, default=lambda one: list(one) if isinstance(one, set) else repr(one)))
+    return json.loads(
+        json.dumps(value, default=lambda unknown: list(unknown) if isinstance(unknown, set) else repr(unknown))
+    )
 
 
 def _revoked(_: Question) -> Callable[[Node], Any]:
-    ids = [one for [one] in store.ask("celery_revoked", most=_MOST_REVOKED)]
+    ids = [task_id for [task_id] in store.ask("celery_revoked", most=_MOST_REVOKED)]
     return lambda _: list(ids)
 
 
@@ -235,7 +243,7 @@ def _content(row: Mapping[str, Any]) -> tuple[TaskMessage, Any, Any]:
 def _held(state: str) -> Callable[[Question], Callable[[Node], Any]]:
     def read(question: Question) -> Callable[[Node], Any]:
         found = _requests(question, "held")
-        return lambda node: [one.info for one in found[node.name] if one.state == state]
+        return lambda node: [task.info for task in found[node.name] if task.state == state]
 
     return read
 
@@ -243,16 +251,18 @@ def _held(state: str) -> Callable[[Question], Callable[[Node], Any]]:
 def _scheduled(question: Question) -> Callable[[Node], Any]:
     found = _requests(question, "scheduled")
     return lambda node: [
-        {"eta": datetime.fromtimestamp(one.at, UTC).isoformat(), "priority": _TIMER_PRIORITY, "request": one.info}
-        for one in sorted(found[node.name], key=lambda one: one.at)
+        {"eta": datetime.fromtimestamp(task.at, UTC).isoformat(), "priority": _TIMER_PRIORITY, "request": task.info}
+        for task in sorted(found[node.name], key=lambda task: task.at)
     ]
 
 
 def _query_task(question: Question) -> Callable[[Node], Any]:
     given = question.arguments["ids"]
-    ids = [given] if isinstance(given, str) else [str(one) for one in given]
+    ids = [given] if isinstance(given, str) else [str(task_id) for task_id in given]
     found = _requests(question, "named", ids)
-    return lambda node: {one.info["id"]: [one.state, one.info] for one in found[node.name] if one.info["id"] in ids}
+    return lambda node: {
+        task.info["id"]: [task.state, task.info] for task in found[node.name] if task.info["id"] in ids
+    }
 
 
 _ANSWERS: Final[dict[str, Callable[[Question], Callable[[Node], Any]]]] = {

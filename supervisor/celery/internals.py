@@ -106,7 +106,7 @@ def old_name(name: str) -> str:
 def name_as_written(app: Any, name: str) -> str:
     """The name under which *app* has the setting *name*: with Django's namespace, in the old style, or as it is."""
     names = (f"{app.conf.prefix or ''}{name}".upper(), old_name(name))
-    return next((one for one in names if any(one in given for given in app.conf.maps[1:-1])), name)
+    return next((spelling for spelling in names if any(spelling in given for given in app.conf.maps[1:-1])), name)
 
 
 def connected_signals() -> list[str]:
@@ -116,13 +116,17 @@ def connected_signals() -> list[str]:
         receiver = receiver() if isinstance(receiver, weakref.ReferenceType) else receiver
         return receiver is not None and not str(getattr(receiver, "__module__", "")).startswith("celery.")
 
-    found = {name: one for name, one in vars(signals).items() if isinstance(one, signals.Signal)}
-    return [name for name, one in found.items() if any(is_foreign(receiver) for _, receiver in one.receivers)]
+    found = {name: member for name, member in vars(signals).items() if isinstance(member, signals.Signal)}
+    return [name for name, signal in found.items() if any(is_foreign(receiver) for _, receiver in signal.receivers)]
 
 
 def task_options() -> set[str]:
     """The attributes of Celery's `Task` that hold an option."""
-    values = {name: one for name, one in vars(Task).items() if not (callable(one) or hasattr(one, "__get__"))}
+    values = {
+        name: attribute
+        for name, attribute in vars(Task).items()
+        if not (callable(attribute) or hasattr(attribute, "__get__"))
+    }
     return {name for name in values if not name.startswith("_")} - {"from_config", "request_stack"}
 
 
@@ -140,7 +144,10 @@ def static_routes(app: Any) -> list[tuple[str, dict[str, Any]]]:
     """Each task name or pattern in `task_routes`, with its options. Routers that are functions are left out."""
     maps = [router for router in app.amqp.routes if type(router) is MapRoute]
     found = [pair for router in maps for pair in (*router.map.items(), *router.patterns.items())]
-    return [(getattr(name, "pattern", name), one if isinstance(one, dict) else {"queue": one}) for name, one in found]
+    return [
+        (getattr(name, "pattern", name), route if isinstance(route, dict) else {"queue": route})
+        for name, route in found
+    ]
 
 
 def usual_queue(task: Any) -> str:

@@ -34,7 +34,7 @@ def stays_in_memory(client: Any) -> bool:
     if (client.hostname or "").rstrip("/") not in _URLS or this_worker.facts or this_worker.imports_handlers:
         return False
     settings = [app.conf for app in internals.applications() if app.configured]
-    of_tests = [one for one in settings if one.broker_write_url == client.hostname and _are_for_tests(one)]
+    of_tests = [conf for conf in settings if conf.broker_write_url == client.hostname and _are_for_tests(conf)]
     if client.transport_options.get("queues") is not None and not of_tests:  # the URL names the old broker
         return False
     chosen = compatibility.chosen()
@@ -42,7 +42,7 @@ def stays_in_memory(client: Any) -> bool:
         _warn(f"tasks become jobs, as in release 0.4, while {compatibility.VARIABLE} is {chosen}")
         return False
     if of_tests or _is_in_test_runner():
-        if not chosen and not any(one.task_always_eager for one in of_tests):
+        if not chosen and not any(conf.task_always_eager for conf in of_tests):
             warn(_IN_TESTS)
         return True
     if not chosen and POINT in compatibility.kept_by(_expected_release()):

@@ -93,7 +93,7 @@ class TaskMessage:
             if parts is not None and self.content_type == _JSON:
                 data = bodies.compact(parts)
             bodies.check_size(self.headers["task"], data, self._content())
-        headers = {name: one for name, one in self.headers.items() if name not in _USUAL or one != _USUAL[name]}
+        headers = {name: value for name, value in self.headers.items() if name not in _USUAL or value != _USUAL[name]}
         if parts is None or self.content_type not in bodies.PLAIN_TYPES:  # Celery writes these before it serializes
             headers |= {"argsrepr": "(...)", "kwargsrepr": "{...}"}
         rest: dict[str, Any] = {"headers": headers, "properties": self.properties}
@@ -155,8 +155,8 @@ def as_stored(payload: dict[str, Any]) -> str:
 
 def _ids_in(signatures: Any) -> Iterator[str]:
     if isinstance(signatures, list | tuple):
-        for one in signatures:
-            yield from _ids_in(one)
+        for signature in signatures:
+            yield from _ids_in(signature)
     elif isinstance(signatures, dict):
         options = signatures.get("options") or {}
         if options.get("task_id"):

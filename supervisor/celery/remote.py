@@ -100,7 +100,7 @@ def _patience(client: Any) -> Callable[[], None]:
 
 def _reply_queue(name: str, exchange: str, routing_key: str) -> Queue:
     declared = reply_queues.get(name, {})
-    flags = {one: declared[one] for one in ("durable", "exclusive", "auto_delete") if one in declared}
+    flags = {option: declared[option] for option in ("durable", "exclusive", "auto_delete") if option in declared}
     replies = Exchange(exchange, "direct", durable=False, delivery_mode="transient")
     return Queue(name, replies, routing_key, queue_arguments=declared.get("arguments"), **flags)
 

@@ -25,7 +25,7 @@ def is_old_logging_kept() -> bool:
 def remember() -> None:
     """Note which handlers get the lines of each logger. Call this before Celery sets logging up."""
     for logger in map(logging.getLogger, _LOGGERS):
-        _before.extend((logger, one) for one in _reached_from(logger) if _has_own_destination(one))
+        _before.extend((logger, handler) for handler in _reached_from(logger) if _has_own_destination(handler))
 
 
 def restore_if_expected() -> None:

@@ -113,7 +113,7 @@ class TaskRun:
         """Take a task that is sent during this run."""
         headers, own = task.message.headers, self._request
         is_retry = (headers["id"], headers["task"], headers["retries"]) == (own["id"], own["task"], own["retries"] + 1)
-        name = next((one for one in (headers["id"], headers["task"]) if one in self._next), None)
+        name = next((identifier for identifier in (headers["id"], headers["task"]) if identifier in self._next), None)
         if is_retry and self._retry is None:
             self._retry = task
         elif database.of_caller() is not None and self._is_awaited(task.message):
@@ -142,8 +142,8 @@ class TaskRun:
         eta = new.time("eta")
         wait_s = 0.0 if eta is None else max(0.0, (eta - datetime.now(UTC)).total_seconds())
         was, will = (
-            (one.properties.get("priority") or 0, one.headers["timelimit"][0] or hard_limit(self._task))
-            for one in (old, new)
+            (message.properties.get("priority") or 0, message.headers["timelimit"][0] or hard_limit(self._task))
+            for message in (old, new)
         )
         if raised is None or retry.queue != job.queue or was != will or wait_s > MAX_DELAY_S:
             sending.add_once(retry, f"{job.id} retry", _SENT_FOR_S)
@@ -238,8 +238,8 @@ def _read_body(task: Any, message: TaskMessage, request: dict[str, Any]) -> Any:
 def _names(signatures: Any) -> Iterator[str]:
     """The id of each task in *signatures*, or its name if it has no id yet."""
     if isinstance(signatures, list | tuple):
-        for one in signatures:
-            yield from _names(one)
+        for signature in signatures:
+            yield from _names(signature)
     elif signatures and signatures.get("subtask_type") in ("chain", "group", "chord"):
         yield from _names([signatures["kwargs"].get(part) for part in ("tasks", "header", "body")])
     elif signatures:

@@ -63,7 +63,7 @@ class JobChannel(virtual.Channel):
         """The queues that get such a message. With a broker, the workers would have declared them."""
         for app in internals.applications():
             for queue in list(app.amqp.queues.values()) if app.configured else ():
-                if any(one.exchange and one.exchange.name == exchange for one in (queue, *queue.bindings)):
+                if any(binding.exchange and binding.exchange.name == exchange for binding in (queue, *queue.bindings)):
                     if queue.auto_delete and queue.alias:
                         raise InvalidJob("queue", f"{queue.alias!r} is a Broadcast, but a job runs in one worker")
                     queue(self).declare()

@@ -46,8 +46,8 @@ _last: Final = _LastSendings()
 def remember(message: TaskMessage, conn: object) -> None:
     """Note that *message* was sent in the transaction of *conn*, or at once if that is None."""
     transaction = None if conn is None or database.named.get() is None else transactions.id_of(conn)
-    for one in message.task_ids():
-        _last.by_task[one] = _Sending(message.headers["id"], transaction, message.headers["task"])
+    for task_id in message.task_ids():
+        _last.by_task[task_id] = _Sending(message.headers["id"], transaction, message.headers["task"])
     while len(_last.by_task) > _REMEMBERED:
         _last.by_task.popitem(last=False)
 
@@ -59,7 +59,7 @@ def refuse_wait(result: Any) -> None:
         if (one := left.pop()) is not None and id(one) not in found:
             found[id(one)] = str(getattr(one, "id", None))
             left += [one.parent, *getattr(one, "results", ())]
-    if _is_any_open([_last.by_task.get(one) or _Sending(one, None) for one in found.values()]):
+    if _is_any_open([_last.by_task.get(task_id) or _Sending(task_id, None) for task_id in found.values()]):
         raise RuntimeError(_ADVICE)
 
 
@@ -73,7 +73,7 @@ def count_look(task_id: str) -> None:
 
 def warn_of_unknown(task_ids: Iterable[str]) -> None:
     """Warn if supervisors run, but none has one of these tasks. It is no error: a deploy may bring the task."""
-    if not (kinds := {sent.kind for one in task_ids if (sent := _last.by_task.get(one)) and sent.kind}):
+    if not (kinds := {sent.kind for task_id in task_ids if (sent := _last.by_task.get(task_id)) and sent.kind}):
         return
     if (known := _answer("select {schema}.running_kinds()")) and (unknown := kinds.difference(known)):
         text = f"no running supervisor has the task {', '.join(sorted(unknown))}: check its name, or deploy it"
@@ -90,11 +90,11 @@ def _answer(question: str, *args: str) -> Any:
 
 
 def _is_any_open(sendings: list[_Sending]) -> bool:
-    ids = {one.transaction for one in sendings if one.transaction}
+    ids = {sending.transaction for sending in sendings if sending.transaction}
     if ids and _answer(_ANY_IS_OPEN, array(ids)):
         return True
     if (conn := database.of_caller()) is None:
         return False
     return bool(
-        store.ask_on(conn, "celery_uncommitted", keys=array(label_of(one.first_task) for one in sendings))[0][0]
+        store.ask_on(conn, "celery_uncommitted", keys=array(label_of(sending.first_task) for sending in sendings))[0][0]
     )

@@ -170,7 +170,7 @@ def check(
             output.print_json(found[0].document())
         else:
             _show(found[0])
-    levels = [group.level for one in found for group in one.groups if RULES[group.rule].can_fail]
+    levels = [group.level for report in found for group in report.groups if RULES[group.rule].can_fail]
     worst = min(levels, key=LEVELS.index, default=None)
     if worst is not None and fail_on is not FailOn.NEVER and LEVELS.index(worst) <= LEVELS.index(fail_on.value):
         raise typer.Exit(exit_codes.PROBLEMS if worst == "problem" else exit_codes.WARNINGS)

@@ -56,7 +56,7 @@ def debezium(
         raise wrong_use("--sql", "and --json cannot be used together")
     if name is not None and not NAME.fullmatch(name):
         raise wrong_use("--name", "must be 1 to 63 of a-z, 0-9 and _, not starting with a digit or pg_")
-    if any(one == ROUTER_HEADER or not HEADER_NAME.fullmatch(one) for one in header or ()):
+    if any(header_name == ROUTER_HEADER or not HEADER_NAME.fullmatch(header_name) for header_name in header or ()):
         raise wrong_use("--header", f"must be {HEADER_NAME_RULE}, and not {ROUTER_HEADER}, which Debezium uses")
     settings = load(database_url=database_url, schema=schema)
     with connection(settings) as conn:

@@ -134,5 +134,5 @@ def _first_member(error: BaseException) -> BaseException:
 def _prune(shown: traceback.TracebackException) -> bool:
     """Remove the frames of the machinery, also from causes and members. Returns whether any frame is left."""
     shown.stack[:] = [frame for frame in shown.stack if not frame.filename.startswith(_MACHINERY)]
-    others = [_prune(one) for one in (shown.__cause__, shown.__context__, *(shown.exceptions or ())) if one]
+    others = [_prune(cause) for cause in (shown.__cause__, shown.__context__, *(shown.exceptions or ())) if cause]
     return bool(shown.stack) or any(others)

@@ -168,6 +168,6 @@ class EachDatabase(Generic[T]):
             return
         with self._called:
             self._called.wait_for(lambda: len(self._answered) == len(self.names), _ROLL_CALL_S)
-            same = [other for other, one in self._answered.items() if one and one.place == found.place]
+            same = [other for other, answer in self._answered.items() if answer and answer.place == found.place]
         if len(same) > 1:
             raise SettingsInvalid([f"{' and '.join(sorted(same))} point to the same database: list each database once"])

@@ -23,7 +23,11 @@ signalled: list[dict[str, Any]] = []
 
 def candidates(run_dir: Path, pid: int | None, database: str | None) -> list[dict[str, Any]]:
     """Return the run files of the running supervisors that match *pid* and *database*."""
-    return [one for one in living(run_dir) if pid in (None, one["pid"]) and database in (None, one.get("database"))]
+    return [
+        run_file
+        for run_file in living(run_dir)
+        if pid in (None, run_file["pid"]) and database in (None, run_file.get("database"))
+    ]
 
 
 def begin(words: Sequence[str]) -> None:

@@ -48,7 +48,9 @@ _IN_A_SHELL: Final[dict[str, tuple[Any, str | None, Callable[[str], Any] | None]
 }
 #: The options of a job, by the names of their parameters. Assistants see these names (mcp_tools.py).
 _PARAMETERS: Final = {
-    "at" if name == "run_at" else one.keyword or name: one for name, one in OPTIONS.items() if Where.JOB in one.where
+    "at" if name == "run_at" else option.keyword or name: option
+    for name, option in OPTIONS.items()
+    if Where.JOB in option.where
 }
 
 
@@ -79,7 +81,7 @@ def _with_options(command: Callable[..., None]) -> Callable[..., None]:
     kind, payload, *common, _ = signature.parameters.values()
     own = [kind, payload, *(_parameter(name, option) for name, option in _PARAMETERS.items()), *common]
     vars(command)["__signature__"] = signature.replace(parameters=own)
-    command.__annotations__ = {one.name: one.annotation for one in own}
+    command.__annotations__ = {parameter.name: parameter.annotation for parameter in own}
     return command
 
 
@@ -119,8 +121,8 @@ def enqueue(
 
     on_conflict = given.pop("on_conflict")
     options = {
-        one.keyword or one.name: _value(one, given[name])
-        for name, one in _PARAMETERS.items()
+        option.keyword or option.name: _value(option, given[name])
+        for name, option in _PARAMETERS.items()
         if given.get(name) not in (None, [])
     }
     if lines is not None and payload != "{}":

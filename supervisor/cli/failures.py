@@ -34,7 +34,7 @@ def failures(
     with db.connect() as conn:
         found = failures_sql.failures(conn, db.schema, limit=limit)
     if as_json:
-        output.print_json({"failures": [one.document() for one in found], "counted": failures_sql.MOST_COUNTED})
+        output.print_json({"failures": [failure.document() for failure in found], "counted": failures_sql.MOST_COUNTED})
         return
     out = output.console()
     if not found:
@@ -42,21 +42,21 @@ def failures(
         return
     columns = ("failure", "dead", "retried", "last hour", "last", "first", "kind", "error")
     table = output.table("", columns, right=("dead", "retried", "last hour"), fold=("error",))
-    for one in found:
-        text = one.text + ("…" if len(one.message) >= _STORED_CHARS else "")
-        trend = "" if one.last_hour == 1 and not one.hour_before else f" {one.trend}"  # one job is no trend
+    for failure in found:
+        text = failure.text + ("…" if len(failure.message) >= _STORED_CHARS else "")
+        trend = "" if failure.last_hour == 1 and not failure.hour_before else f" {failure.trend}"  # one job is no trend
         table.add_row(
-            one.id,
-            output.cell(failures_sql.counted(one.dead), "bold red" if one.dead else ""),
-            failures_sql.counted(one.retried),
-            failures_sql.counted(one.last_hour) + trend,
-            output.ago(one.last_at),
-            output.ago(one.first_at),
-            output.cell(one.kind),
-            output.cell(f"{text} in {one.place}" if one.place else text),
+            failure.id,
+            output.cell(failures_sql.counted(failure.dead), "bold red" if failure.dead else ""),
+            failures_sql.counted(failure.retried),
+            failures_sql.counted(failure.last_hour) + trend,
+            output.ago(failure.last_at),
+            output.ago(failure.first_at),
+            output.cell(failure.kind),
+            output.cell(f"{text} in {failure.place}" if failure.place else text),
         )
     out.print(table)
     if found[0].failures > len(found):
         out.print(f"{found[0].failures - len(found)} more: raise --limit to see them", style="dim")
-    if any(one.dead for one in found):
+    if any(failure.dead for failure in found):
         out.print("retry the dead jobs of a failure: supervisor jobs retry --failure FAILURE", style="dim")

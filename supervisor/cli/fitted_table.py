@@ -30,11 +30,11 @@ class FittedTable(Table):
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
         columns = [
-            [console.render_str(one) if isinstance(one, str) else one for one in (column.header, *column.cells)]
+            [console.render_str(cell) if isinstance(cell, str) else cell for cell in (column.header, *column.cells)]
             for column in self.columns
         ]
-        texts = [[one for one in column if isinstance(one, Text)] for column in columns]
-        widths = [max(cell_len(line) for one in column for line in one.plain.split("\n")) for column in texts]
+        texts = [[cell for cell in column if isinstance(cell, Text)] for column in columns]
+        widths = [max(cell_len(line) for cell in column for line in cell.plain.split("\n")) for column in texts]
         least = [
             width if column.no_wrap else min(width, _LEAST_FOLDED)
             for column, width in zip(self.columns, widths, strict=True)

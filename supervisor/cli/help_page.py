@@ -58,28 +58,28 @@ EXAMPLES: Final = {
 
 def arrange(ctx: Any, parameters: Sequence[Any]) -> None:
     """Give the *parameters* of a command their placeholders and groups. Only the help reads these attributes."""
-    options = [one for one in parameters if one.param_type_name == "option"]
+    options = [parameter for parameter in parameters if parameter.param_type_name == "option"]
     groups = dict(_GROUPS.get(_words(ctx), {}))
-    if CONDITIONS.keys() <= {one.name for one in options}:
+    if CONDITIONS.keys() <= {listed.name for listed in options}:
         groups |= _FILTERS
     if len(options) > _MOST_UNGROUPED:
         groups |= _CONNECTION
     titles = {option: title for title, members in groups.items() for option in members.split()}
-    for one in options:
-        one.rich_help_panel = titles.get(one.opts[0])
-        if one.is_flag:
-            one.metavar = ""  # typer would show <bool>, although a flag takes no value
-        elif one.metavar is None and _range(one):
-            one.metavar = "NUMBER"
-        elif one.metavar is None and one.multiple:
-            one.metavar = "TEXT"
-    for one in parameters:
-        if allowed := _range(one):  # in words, and not as [1<=x<=10]. The parser has its own copy of the limits
-            one.help, one.min, one.max = f"{one.help or ''} {allowed}".strip(), None, None
-        if one.param_type_name == "argument":
-            one.display_type_rich = lambda ctx: None  # its name and help say more than <list[int]>
-            if one.get_usage_pieces(ctx)[0].startswith("[["):  # only newer releases of typer add the brackets
-                one.metavar = one.metavar.strip("[].")
+    for listed in options:
+        listed.rich_help_panel = titles.get(listed.opts[0])
+        if listed.is_flag:
+            listed.metavar = ""  # typer would show <bool>, although a flag takes no value
+        elif listed.metavar is None and _range(listed):
+            listed.metavar = "NUMBER"
+        elif listed.metavar is None and listed.multiple:
+            listed.metavar = "TEXT"
+    for parameter in parameters:
+        if allowed := _range(parameter):  # in words, and not as [1<=x<=10]. The parser has its own copy of the limits
+            parameter.help, parameter.min, parameter.max = f"{parameter.help or ''} {allowed}".strip(), None, None
+        if parameter.param_type_name == "argument":
+            parameter.display_type_rich = lambda ctx: None  # its name and help say more than <list[int]>
+            if parameter.get_usage_pieces(ctx)[0].startswith("[["):  # only newer releases of typer add the brackets
+                parameter.metavar = parameter.metavar.strip("[].")
 
 
 def _range(parameter: Any) -> str:
@@ -93,7 +93,9 @@ def _range(parameter: Any) -> str:
 def print_examples(ctx: Any) -> None:
     """Print the examples of a command. Their lines are not wrapped, so they can be copied."""
     if examples := EXAMPLES.get(_words(ctx)):
-        typer.echo("\n".join(["", " Examples:", *(f"   {ctx.command_path} {one}".rstrip() for one in examples), ""]))
+        typer.echo(
+            "\n".join(["", " Examples:", *(f"   {ctx.command_path} {example}".rstrip() for example in examples), ""])
+        )
 
 
 def _words(ctx: Any) -> str:

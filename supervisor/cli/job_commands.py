@@ -179,9 +179,11 @@ class _RetryForm(CommandForm):
                 try:
                     run, few = PsycopgAdapter(conn).run, jobs if len(jobs) <= _MOST_LISTED else []
                     self.refused = run(retry_preview.committed(settings.schema_, jobs))
-                    self._steps = {one: run(self._preview(settings.schema_, one)) for one in few}
-                    self._compensating = any(retry_preview.is_compensating(conn, settings.schema_, one) for one in few)
-                    self._obstacles = {one: retry_preview.obstacles(conn, settings.schema_, one) for one in few}
+                    self._steps = {entry: run(self._preview(settings.schema_, entry)) for entry in few}
+                    self._compensating = any(
+                        retry_preview.is_compensating(conn, settings.schema_, entry) for entry in few
+                    )
+                    self._obstacles = {entry: retry_preview.obstacles(conn, settings.schema_, entry) for entry in few}
                 except Exception as error:
                     if sqlstate(error) != NOT_PERMITTED:  # `announce` tells the user
                         raise
@@ -196,10 +198,19 @@ class _RetryForm(CommandForm):
             return found.lines  # it begins with them
         if not self._steps or any(len(steps) > _MOST_LISTED for steps in self._steps.values()):
             return found.lines
-        others = found._replace(found=[one for one in found.found if one.effect not in _LISTED_BY_STEP])
-        told = {(one.first, one.step) for one in others.found if one.effect == "compensated_and_repeated"}
+        others = found._replace(
+            found=[consequence for consequence in found.found if consequence.effect not in _LISTED_BY_STEP]
+        )
+        told = {
+            (consequence.first, consequence.step)
+            for consequence in others.found
+            if consequence.effect == "compensated_and_repeated"
+        }
         steps = [(job_id, step) for job_id, steps in self._steps.items() for step in steps]
-        return [*(f"job {one}: {step.text}" for one, step in steps if (one, step.step) not in told), *others.lines]
+        return [
+            *(f"job {job_id}: {step.text}" for job_id, step in steps if (job_id, step.step) not in told),
+            *others.lines,
+        ]
 
     def instead(self, settings: Settings, jobs: Selection | list[int], *, as_json: bool) -> bool:
         """Rehearse the retry, or retry a few jobs at first."""
@@ -244,7 +255,7 @@ class _RetryForm(CommandForm):
         compensated = (
             not self._steps
             or self._compensating
-            or any(one.blocked_by for one in self._obstacles.values())
+            or any(obstacle.blocked_by for obstacle in self._obstacles.values())
             or any(step.new_key and step.kind != "jobs" for step in steps)
         )
         return (

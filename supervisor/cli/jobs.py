@@ -123,8 +123,11 @@ def show(db: DatabaseOptions, job_id: JobId, decrypt: Decrypt = False, as_json: 
         _decrypt(row, steps, mailbox)
     if as_json:
         outlook: dict[str, Any] = {"gate": gate and gate._asdict(), "forecast": will_run and will_run._asdict()}
-        outlook["set_aside"] = [one._asdict() for one in aside]
-        messages = {"messages": [_document(one._asdict()) for one in mailbox.first], "messages_all": mailbox.total}
+        outlook["set_aside"] = [item._asdict() for item in aside]
+        messages = {
+            "messages": [_document(message._asdict()) for message in mailbox.first],
+            "messages_all": mailbox.total,
+        }
         output.print_json({**row, **outlook, "steps": [_document(step) for step in steps], **messages})
         return
     _show(output.console(), row, gate, steps_of({**row, "steps": steps}), will_run, aside, job.follower)
@@ -143,7 +146,7 @@ def _decrypt(row: dict[str, Any], steps: list[dict[str, Any]], mailbox: Mailbox)
             row[name] = json.loads(open_(json.dumps(row[name])))
     for step in steps:
         step["value"] = None if step["value"] is None else open_(step["value"])
-    mailbox.first[:] = [one._replace(value=open_(one.value)) for one in mailbox.first]
+    mailbox.first[:] = [message._replace(value=open_(message.value)) for message in mailbox.first]
 
 
 def _document(step: dict[str, Any]) -> dict[str, Any]:
@@ -152,7 +155,7 @@ def _document(step: dict[str, Any]) -> dict[str, Any]:
 
     left_out = ("cut", "jobs_all", "failed", "steps_all")
     value = None if step["value"] is None else read_json(step["value"])
-    return {name: one for name, one in step.items() if name not in left_out} | {"value": value}
+    return {name: value for name, value in step.items() if name not in left_out} | {"value": value}
 
 
 def _local(at: datetime) -> str:
@@ -185,8 +188,8 @@ def _messages(mailbox: Mailbox) -> Table:
     some = f"the first {len(mailbox.first)} of " if mailbox.total > len(mailbox.first) else ""
     title = f"Messages not received: {some}{output.count(mailbox.total)}"
     table = output.table(title, ("sent", "topic", "value"), fold=("value",))
-    for one in mailbox.first:
-        table.add_row(_local(one.sent_at), output.cell(one.topic), output.cell(one.line))
+    for message in mailbox.first:
+        table.add_row(_local(message.sent_at), output.cell(message.topic), output.cell(message.line))
     return table
 
 
@@ -269,9 +272,9 @@ def _show(
     for step in steps:
         if step.waits:
             grid.add_row("waits for", output.cell(step.text))
-    for one in aside:
+    for item in aside:
         why = "maintenance has failed on it, and the log event upkeep.set_aside has the error"
-        grid.add_row("set aside", output.cell(f"{one.words}: {why}", "yellow"))
+        grid.add_row("set aside", output.cell(f"{item.words}: {why}", "yellow"))
     if gate is not None and gate.holds:
         behind = f"{output.count(gate.behind or 0)} {'job waits' if gate.behind == 1 else 'jobs wait'} behind it"
         held = f"held by this dead job, {behind}: supervisor jobs retry or release-order {row['id']}"

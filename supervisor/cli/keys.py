@@ -89,12 +89,12 @@ def reencrypt(db: DatabaseOptions, as_json: Json = False) -> None:
     with db.connect() as conn:
         _check_services(keys_sql.of_services(conn, db.schema), first)
         for walk in range(_MOST_WALKS + 1):
-            left = [one for one in keys_sql.usage(conn, db.schema) if one.key_id not in (None, first)]
-            readable = [one for one in left if one.key_id in ring]
+            left = [key_usage for key_usage in keys_sql.usage(conn, db.schema) if key_usage.key_id not in (None, first)]
+            readable = [key_usage for key_usage in left if key_usage.key_id in ring]
             if not readable or walk == _MOST_WALKS:
                 break
-            old = {str(one.key_id) for one in readable}
-            for store in sorted({one.store for one in readable}):
+            old = {str(key_usage.key_id) for key_usage in readable}
+            for store in sorted({key_usage.store for key_usage in readable}):
                 changed[store] += keys_sql.encrypt_anew(conn, db.schema, store, ring, old)
     done = f"{output.count(changed.total())} rows were re-encrypted with key {first}"
     if left:
@@ -132,8 +132,8 @@ def _why_left(left: Iterable[Usage], ring: Keyring) -> str:
 
 def _by_key(usage: Iterable[Usage]) -> dict[str | None, dict[str, int]]:
     found: dict[str | None, dict[str, int]] = {}
-    for one in usage:
-        found.setdefault(one.key_id, {})[one.store] = one.rows
+    for key_usage in usage:
+        found.setdefault(key_usage.key_id, {})[key_usage.store] = key_usage.rows
     return found
 
 

@@ -73,7 +73,7 @@ def _answer(modules: Sequence[str]) -> None:
     job = sys.stdin.read()
     try:
         import_handlers(modules)
-        document: dict[str, object] = {"kinds": {kind: one.queue for kind, one in registry().items()}}
+        document: dict[str, object] = {"kinds": {kind: handler.queue for kind, handler in registry().items()}}
         if job:
             document["written"] = check_with_handler(*json.loads(job))
     except InvalidJob as error:

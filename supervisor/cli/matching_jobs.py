@@ -108,7 +108,7 @@ def look(
         adapter.run(command.check(schema, wanted))
         if command.spares_running and "running" in wanted.statuses:
             spared = adapter.run(paging.count(schema, replace(wanted, statuses=("running",)), kept=None)).ids
-            wanted = replace(wanted, statuses=tuple(one for one in wanted.statuses if one != "running"))
+            wanted = replace(wanted, statuses=tuple(status for status in wanted.statuses if status != "running"))
         found = adapter.run(paging.count(schema, wanted, most=most, kept=kept))
         _tell_skipped(adapter, schema, wanted, found)
     if plan_file is not None:

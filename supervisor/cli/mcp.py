@@ -185,10 +185,10 @@ class ToolRunner:
 
         given = arguments.get("confirm") if tool.changes else None
         try:
-            words = tool.words({key: one for key, one in arguments.items() if key != "confirm" or not tool.changes})
+            words = tool.words({key: value for key, value in arguments.items() if key != "confirm" or not tool.changes})
         except ValidationError as error:
             return ToolAnswer(
-                "; ".join(f"{_place(one['loc'])}: {one['msg']}" for one in error.errors())[:2000], failed=True
+                "; ".join(f"{_place(detail['loc'])}: {detail['msg']}" for detail in error.errors())[:2000], failed=True
             )
         except ValueError as error:
             return ToolAnswer(str(error), failed=True)

@@ -42,9 +42,9 @@ def _folded(value: Any, name: str = "") -> Any:
     if isinstance(value, str) and name in ("error", "last_error"):
         return shorten_traceback(value)
     if isinstance(value, list):
-        return [_folded(one) for one in value]
+        return [_folded(member) for member in value]
     if isinstance(value, Mapping):
-        return {key: one if key in _APPLICATION_DATA else _folded(one, key) for key, one in value.items()}
+        return {key: member if key in _APPLICATION_DATA else _folded(member, key) for key, member in value.items()}
     return value
 
 
@@ -60,10 +60,10 @@ def _shortened(value: Any, chars: int, items: int, path: str, left_out: dict[str
     if isinstance(value, list):
         if len(value) > items:
             left_out[path] = len(value) - items
-        return [_shortened(one, chars, items, f"{path}[{at}]", left_out) for at, one in enumerate(value[:items])]
+        return [_shortened(member, chars, items, f"{path}[{at}]", left_out) for at, member in enumerate(value[:items])]
     if isinstance(value, dict):
         return {
-            name: _shortened(one, chars, items, f"{path}.{name}" if path else name, left_out)
-            for name, one in value.items()
+            name: _shortened(member, chars, items, f"{path}.{name}" if path else name, left_out)
+            for name, member in value.items()
         }
     return value

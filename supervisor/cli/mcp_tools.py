@@ -31,7 +31,7 @@ READS: Final = (
     "queues list", "schedules list", "needs list", "outbox status", "outbox list",
 )  # fmt: skip
 CHANGES: Final = (
-    *(f"jobs {one.name}" for one in COMMANDS),
+    *(f"jobs {command.name}" for command in COMMANDS),
     "queues pause", "queues resume", "queues set", "queues unset",
     "schedules pause", "schedules resume", "schedules run", "schedules set", "schedules unset",
     "needs close", "needs open", "outbox replay", "outbox drop",
@@ -77,7 +77,7 @@ class CommandTool:
 
     def words(self, arguments: Mapping[str, Any]) -> list[str]:
         """The words of the command line for a call. Raises ValueError for arguments that do not fit."""
-        given = self.arguments.model_validate({name: one for name, one in arguments.items() if one is not None})
+        given = self.arguments.model_validate({name: value for name, value in arguments.items() if value is not None})
         made, positional = self.command.split(), list[str]()
         for name, option in self.options.items():
             if name not in given.model_fields_set:
@@ -89,7 +89,7 @@ class CommandTool:
             elif isinstance(value, bool):
                 made += [option] if value else []
             else:
-                made += [f"{option}={one}" for one in (value if isinstance(value, list) else [value])]
+                made += [f"{option}={member}" for member in (value if isinstance(value, list) else [value])]
         return [*made, "--json", "--", *positional]
 
 
@@ -159,9 +159,9 @@ def _of_condition(one: Condition) -> Any:
 def _plain(kind: Any) -> Any:
     """The type of an argument, without None, and with the values of an enumeration instead of its members."""
     if get_origin(kind) in (Union, UnionType):
-        [kind] = (one for one in get_args(kind) if one is not type(None))
+        [kind] = (member for member in get_args(kind) if member is not type(None))
     if isinstance(kind, type) and issubclass(kind, Enum):
-        return Literal[tuple(str(one.value) for one in kind)]
+        return Literal[tuple(str(member.value) for member in kind)]
     return Annotated[kind, Field(min_length=1)] if get_origin(kind) is list else kind
 
 

@@ -23,20 +23,20 @@ def list_(db: DatabaseOptions, as_json: Json = False) -> None:
     with db.connect() as conn:
         found = needs(conn, schema=db.schema)
     if as_json:
-        output.print_json({"needs": [one._asdict() for one in found]})
+        output.print_json({"needs": [need._asdict() for need in found]})
         return
     out = output.console()
     if not found:
         out.print("no dependency is unavailable", style="dim")
         return
     table = output.table("", ("needs", "state", "since", "jobs wait", "why"), right=("jobs wait",), fold=("why",))
-    for one in found:
-        closed = f"closed by {one.closed_by}" if one.closed_by else one.error
+    for need in found:
+        closed = f"closed by {need.closed_by}" if need.closed_by else need.error
         table.add_row(
-            output.cell(one.name, "bold"),
-            output.cell(one.state, "red" if one.state == "closed" else "yellow"),
-            output.ago(one.since),
-            output.count(one.waiting),
+            output.cell(need.name, "bold"),
+            output.cell(need.state, "red" if need.state == "closed" else "yellow"),
+            output.ago(need.since),
+            output.count(need.waiting),
             output.cell(closed),
         )
     out.print(table)

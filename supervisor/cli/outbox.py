@@ -169,7 +169,7 @@ def _change(
     planned = None if plan_file is None or dry_run else plan.read(plan_file)
 
     def allowed(some: list[int]) -> list[int]:
-        return [one for one in some if planned is None or one in planned]
+        return [event_id for event_id in some if planned is None or event_id in planned]
 
     touched: list[int] = []
     missing: list[int] = []

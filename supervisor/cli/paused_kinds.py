@@ -21,9 +21,9 @@ def paused(db: DatabaseOptions, as_json: Json = False) -> None:
     with db.connect() as conn:
         found = paused_kinds(conn, schema=db.schema)
     if as_json:
-        output.print_json({"paused_kinds": [one._asdict() for one in found]})
+        output.print_json({"paused_kinds": [paused_kind._asdict() for paused_kind in found]})
         return
-    for line in [one.words for one in found] or ["no kind is paused"]:
+    for line in [paused_kind.words for paused_kind in found] or ["no kind is paused"]:
         output.console().print(output.clean(line), markup=False)
 
 

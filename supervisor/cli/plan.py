@@ -11,7 +11,7 @@ def write(path: str, ids: Iterable[int]) -> None:
     """Write *ids*. The file appears whole or not at all."""
     draft = Path(f"{path}.new")
     try:
-        draft.write_text("".join(f"{one}\n" for one in ids), encoding="ascii")
+        draft.write_text("".join(f"{job_id}\n" for job_id in ids), encoding="ascii")
         draft.replace(path)
     except OSError as error:
         raise wrong_use("--plan", f"{path} cannot be written: {error.strerror}") from None

@@ -47,7 +47,7 @@ def list_(db: DatabaseOptions, as_json: Json = False) -> None:
     from supervisor.features.queue_limits import queries as queues_sql
 
     with db.connect() as conn:
-        stored = {one.name: one for one in queues_sql.settings(conn, db.schema)}
+        stored = {queue.name: queue for queue in queues_sql.settings(conn, db.schema)}
         names = sorted({*stored, *queues_sql.names(conn, db.schema)})
     lines = [_shown(name, stored.get(name)) for name in names]
     if as_json:
@@ -199,7 +199,7 @@ def _send(
 
     with db.connect(dry_run=dry_run) as conn:
         changed = bool(command(conn, db.schema))
-        now = next((one for one in queues_sql.settings(conn, db.schema) if one.name == queue), None)
+        now = next((stored for stored in queues_sql.settings(conn, db.schema) if stored.name == queue), None)
         known = queue in queues_sql.names(conn, db.schema)
     if as_json:
         output.print_json({**asdict(_shown(queue, now)), "changed": changed})
@@ -216,9 +216,9 @@ def _count(conn: SyncConn, schema: str, queue: str) -> None:
     from supervisor.features.queue_limits import queries as queues_sql
 
     until = time.monotonic() + _COUNT_S
-    for one in queues_sql.settings(conn, schema):
-        if one.name == queue and one.max_running is not None and not one.counted:
-            counting = queues_sql.Counting(one)
+    for stored in queues_sql.settings(conn, schema):
+        if stored.name == queue and stored.max_running is not None and not stored.counted:
+            counting = queues_sql.Counting(stored)
             while counting.try_step(conn, schema) is None:
                 if time.monotonic() > until:
                     say("the running jobs are not counted yet: claims begin when a supervisor has counted them")

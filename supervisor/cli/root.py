@@ -41,7 +41,7 @@ class _CommandLine(GroupWithEnvFile):
         """Find the command. If the user has left out its group, as in `supervisor retry`, suggest the full name."""
         name = args[0]
         if name not in self.commands and not ctx.resilient_parsing:
-            groups = [group for group, one in self.commands.items() if name in getattr(one, "commands", ())]
+            groups = [group for group, command in self.commands.items() if name in getattr(command, "commands", ())]
             if groups:
                 meant = " or ".join(f"'{group} {name}'" for group in groups)
                 ctx.fail(f"No such command {name!r}. Did you mean {meant}?")
@@ -89,16 +89,16 @@ def _help_of(function: Callable[..., Any] | None) -> str:
 def complete(app: typer.Typer) -> None:
     """Give each command its help, its section of the list of commands, and the option --env-file."""
     section = {name: title for title, names in _SECTIONS.items() for name in names}
-    for one in app.registered_commands:
-        assert one.callback is not None
-        one.rich_help_panel = section[one.name or one.callback.__name__]
-        one.cls, one.help = CommandWithEnvFile, _help_of(one.callback)
+    for command in app.registered_commands:
+        assert command.callback is not None
+        command.rich_help_panel = section[command.name or command.callback.__name__]
+        command.cls, command.help = CommandWithEnvFile, _help_of(command.callback)
     for group in app.registered_groups:
         assert group.typer_instance is not None
         group.rich_help_panel = section[str(group.typer_instance.info.name)]
         group.cls = GroupWithEnvFile
-        for one in group.typer_instance.registered_commands:
-            one.cls, one.help = CommandWithEnvFile, _help_of(one.callback)
+        for command in group.typer_instance.registered_commands:
+            command.cls, command.help = CommandWithEnvFile, _help_of(command.callback)
 
 
 def main(app: typer.Typer, words: Sequence[str] | None = None, program: str = "supervisor") -> None:

@@ -65,7 +65,7 @@ def list_(
     with db.connect() as conn:
         found = schedules_sql.listed(conn, db.schema, prefix=prefix)
     if as_json:
-        output.print_json({"schedules": [_document(one, runs) for one in found]})
+        output.print_json({"schedules": [_document(schedule, runs) for schedule in found]})
         return
     out = output.console()
     if not found:
@@ -73,21 +73,21 @@ def list_(
         return
     columns = ("name", "cron", "time zone", "missed", "state", "next", "last", "fired", "skipped")
     table = output.table("", columns, right=("fired", "skipped"), fold=("next",))
-    for one in found:
+    for schedule in found:
         table.add_row(
-            output.cell(one.name, "bold"),
+            output.cell(schedule.name, "bold"),
             output.cell(
-                one.cron
-                + (f", jitter {length(one.jitter_s)}" if one.jitter_s else "")
-                + (" (set)" if one.set_at else "")
+                schedule.cron
+                + (f", jitter {length(schedule.jitter_s)}" if schedule.jitter_s else "")
+                + (" (set)" if schedule.set_at else "")
             ),
-            output.cell(one.tz),
-            output.cell(_missed(one.missed)),
-            output.cell(_state(one), _STYLES[one.state]),
-            output.cell(_next(one, runs)),
-            output.cell(output.ago(one.last_tick) if one.last_tick else None),
-            output.cell(output.count(one.fired)),
-            output.cell(output.count(one.skipped)),
+            output.cell(schedule.tz),
+            output.cell(_missed(schedule.missed)),
+            output.cell(_state(schedule), _STYLES[schedule.state]),
+            output.cell(_next(schedule, runs)),
+            output.cell(output.ago(schedule.last_tick) if schedule.last_tick else None),
+            output.cell(output.count(schedule.fired)),
+            output.cell(output.count(schedule.skipped)),
         )
     out.print(table)
 
@@ -244,7 +244,7 @@ def set_(
     """
     from supervisor.features.cron.api import check_command, read_missed, set_schedule
 
-    if all(one is None for one in (cron, every, jitter, tz, missed)):
+    if all(option is None for option in (cron, every, jitter, tz, missed)):
         raise wrong_use("nothing to set:", "give --cron, --tz or --missed, or --every or --jitter")
     most = None if missed is None else read_missed(missed)
     policy = "skip" if most == 0 else most
@@ -294,7 +294,7 @@ def _send(
         with warnings.catch_warnings(record=True, action="always", category=RuntimeWarning) as caught:
             changed = command(conn, db.schema) is not False
         now = _read(conn, db.schema, name)
-    for warning in dict.fromkeys(str(one.message) for one in caught):
+    for warning in dict.fromkeys(str(warning.message) for warning in caught):
         say(warning)
     if now and now.problem is None:  # the command may have set only the interval or only the time zone
         warn_of_schedule(name, None, now.cron, now.tz)
@@ -321,7 +321,10 @@ def _read(conn: SyncConn, schema: str, name: str) -> Schedule | None:
 
     try:
         with refusals(schema), conn.transaction():
-            return next((one for one in schedules_sql.listed(conn, schema, prefix=name) if one.name == name), None)
+            return next(
+                (schedule for schedule in schedules_sql.listed(conn, schema, prefix=name) if schedule.name == name),
+                None,
+            )
     except StatementRefused as error:
         if error.sqlstate != "42501":
             raise

@@ -27,12 +27,12 @@ def option_of(name: str) -> str:
 
 def filter_options(statuses: tuple[str, ...]) -> Iterator[Parameter]:
     """A parameter for each condition, for a command that reaches jobs with these *statuses*."""
-    for name, one in CONDITIONS.items():
-        words, text = [option_of(name)], one.help + (" Repeatable." if one.many else "")
+    for name, condition in CONDITIONS.items():
+        words, text = [option_of(name)], condition.help + (" Repeatable." if condition.many else "")
         if name == "status":
             words, text = [*words, "-s"], f"{', '.join(status_words(statuses))}; repeatable."
-        option = typer.Option(*words, metavar=one.metavar, help=text, show_default=False)
-        kind = Annotated[list[str] | None, option, one]  # always a list, so that a repeated option is noticed
+        option = typer.Option(*words, metavar=condition.metavar, help=text, show_default=False)
+        kind = Annotated[list[str] | None, option, condition]  # always a list, so that a repeated option is noticed
         yield Parameter(name, Parameter.POSITIONAL_OR_KEYWORD, default=None, annotation=kind)
 
 
@@ -48,11 +48,11 @@ def chosen(
 ) -> Selection:
     """What *select* makes of those *options* that are conditions. *strict* refuses what could be read as "either"."""
     texts: dict[str, Any] = {}
-    for name, one in CONDITIONS.items():
+    for name, condition in CONDITIONS.items():
         if not (values := options[name]):
             continue
-        texts[name] = values if one.many else values[-1]
-        if not one.many and len(set(values)) > 1:
+        texts[name] = values if condition.many else values[-1]
+        if not condition.many and len(set(values)) > 1:
             problem = f"is given {len(values)} times, but takes one value"
             if strict:
                 raise wrong_use(option_of(name), f"{problem}: run the command once for each")

@@ -44,14 +44,18 @@ def slots(
             status_sql.set_slots(conn, db.schema, count, name)
         until = time.monotonic() + _PATIENCE_S
         while True:
-            found = [one for one in status_sql.parents(conn, db.schema) if one.alive and name in (None, one.name)]
-            late = [one.name for one in found if changed and one.detail.get("slots_set", "") != one.slots_set]
+            found = [
+                parent for parent in status_sql.parents(conn, db.schema) if parent.alive and name in (None, parent.name)
+            ]
+            late = [
+                parent.name for parent in found if changed and parent.detail.get("slots_set", "") != parent.slots_set
+            ]
             if not late or time.monotonic() > until:
                 break
             time.sleep(_LOOK_EVERY_S)
     if not found:
         raise CommandFailed("no supervisor runs" + (f" with the name {output.clean(name)!r}" if name else ""))
-    lines = [(one.name, one.detail.get("slots"), len(one.detail.get("workers", []))) for one in found]
+    lines = [(parent.name, parent.detail.get("slots"), len(parent.detail.get("workers", []))) for parent in found]
     if as_json:
         output.print_json({"services": [dict(zip(("name", "slots", "workers"), line, strict=True)) for line in lines]})
     else:

@@ -54,7 +54,7 @@ def status(
         else:
             _show(found)
         return
-    each = EachDatabase(settings, lambda one: _read(one, dead, fresh), limit_s=patience_s(settings))
+    each = EachDatabase(settings, lambda database: _read(database, dead, fresh), limit_s=patience_s(settings))
     each.run(None if as_json else _show)
     if as_json:
         output.print_json({**each.document(_document), "sum": _sum(each.results.values())})
@@ -87,7 +87,7 @@ def _read(settings: Settings, dead: int, fresh: bool) -> DatabaseStatus:
             status_sql.depths(conn, settings.schema_, fresh=fresh),
             status_sql.ended(conn, settings.schema_),
             status_sql.parents(conn, settings.schema_),
-            [one for one in needs_sql.needs(conn, settings.schema_) if one.away],
+            [need for need in needs_sql.needs(conn, settings.schema_) if need.away],
             status_sql.recent_dead(conn, settings.schema_, limit=dead),
             paused_sql.paused(conn, settings.schema_),
         )
@@ -96,8 +96,8 @@ def _read(settings: Settings, dead: int, fresh: bool) -> DatabaseStatus:
 def _document(found: DatabaseStatus) -> dict[str, Any]:
     made = document(found.schema, found.queues, found.ended, found.parents, found.latest)
     if found.paused:
-        made["paused_kinds"] = [one._asdict() for one in found.paused]
-    return {**made, "needs": [one._asdict() for one in found.lacking]}
+        made["paused_kinds"] = [paused_kind._asdict() for paused_kind in found.paused]
+    return {**made, "needs": [unserved._asdict() for unserved in found.lacking]}
 
 
 def _show(found: DatabaseStatus) -> None:
@@ -105,21 +105,21 @@ def _show(found: DatabaseStatus) -> None:
 
     out = output.console()
     _show_queues(out, found.queues, found.ended)
-    for one in (*found.paused, *found.lacking):
-        out.print(output.clean(one.words), style="yellow", markup=False)
+    for notice in (*found.paused, *found.lacking):
+        out.print(output.clean(notice.words), style="yellow", markup=False)
     _show_parents(out, found.parents)
     _show_dead(out, found.latest)
 
 
 def _sum(databases: Collection[DatabaseStatus]) -> dict[str, Any]:
     """The jobs of all queues of these databases. `at_least` names the sums that are lower bounds."""
-    queues = [queue for one in databases for queue in one.queues]
+    queues = [queue for database in databases for queue in database.queues]
     return {
         **{name: sum(getattr(queue, name) or 0 for queue in queues) for name in _SUMMED},
-        "oldest_due_s": max((one.oldest_due_s for one in queues if one.oldest_due_s is not None), default=None),
-        "supervisors": sum(parent.alive for one in databases for parent in one.parents),
+        "oldest_due_s": max((queue.oldest_due_s for queue in queues if queue.oldest_due_s is not None), default=None),
+        "supervisors": sum(parent.alive for database in databases for parent in database.parents),
         "at_least": [
-            name for name in _SUMMED if any(name in one.at_least or getattr(one, name) is None for one in queues)
+            name for name in _SUMMED if any(name in queue.at_least or getattr(queue, name) is None for queue in queues)
         ],
     }
 
@@ -132,7 +132,7 @@ def _show_sum(each: EachDatabase[DatabaseStatus]) -> None:
     table = output.table("Databases", ("database", "state", *numbers), right=numbers)
 
     def add(name: str, state: Text, databases: Collection[DatabaseStatus]) -> None:
-        total, due = _sum(databases), _due([queue for one in databases for queue in one.queues])
+        total, due = _sum(databases), _due([queue for database in databases for queue in database.queues])
         counts = (due if key == "due" else output.count(total[key], key in total["at_least"]) for key in _SUMMED)
         oldest = output.length(total["oldest_due_s"])
         table.add_row(output.cell(name, "bold"), state, *counts, oldest, str(total["supervisors"]))

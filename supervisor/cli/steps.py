@@ -84,11 +84,11 @@ def unreceived(
     with db.connect() as conn:
         found = messages_sql.unreceived(conn, db.schema, limit)
     if as_json:
-        output.print_json({"unreceived": [one._asdict() for one in found]})
+        output.print_json({"unreceived": [signal._asdict() for signal in found]})
         return
     table = output.table("Unreceived messages", messages_sql.Unreceived._fields, right=("id", "messages"))
-    for one in found:
-        table.add_row(*(output.cell(str(field)) for field in one))
+    for signal in found:
+        table.add_row(*(output.cell(str(field)) for field in signal))
     output.console().print(table if found else "no finished job has unreceived messages")
 
 

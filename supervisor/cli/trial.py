@@ -63,16 +63,16 @@ def rehearse(settings: Settings, jobs: Selection | list[int], count: int, *, as_
         )
     alike = rehearsal.grouped(found)
     traces = rehearsal.traces(found)
-    good = all(one.end in rehearsal.GOOD for one in alike)
+    good = all(result.end in rehearsal.GOOD for result in alike)
     if as_json:
-        ends = [one.document() for one in alike]
+        ends = [result.document() for result in alike]
         output.print_json({"jobs": len(every), "rehearsed": len(found), "ends": ends, "traces": traces})
     else:
         out = output.console()
         head = f"{output.count(len(found))} of {output.count(len(every))} jobs rehearsed; {traces}"
         out.print(output.clean(head), markup=False, highlight=False)
-        for one in alike:
-            out.print(output.clean(one.text), style=_STYLES.get(one.end, "red"), markup=False, highlight=False)
+        for result in alike:
+            out.print(output.clean(result.text), style=_STYLES.get(result.end, "red"), markup=False, highlight=False)
         out.print(rehearsal.BLIND_SPOT, style="dim")
     if not good:
         raise typer.Exit(exit_codes.FAILED)

@@ -96,8 +96,8 @@ def try_(
 
     payload = NewJob(kind, payload_text(payload)).payload_json
     settings = load(database_url=database_url, schema=schema, handlers=handlers)
-    given = dict(_named("--signal", one) for one in signals or ())
-    sent = [_named("--message", one) for one in messages or ()]
+    given = dict(_named("--signal", text) for text in signals or ())
+    sent = [_named("--message", text) for text in messages or ()]
     with _stdout_to_stderr() if as_json else nullcontext():
         handler = _handler(kind, settings)
         _tell(f"running {kind} here; its transactions {'commit if it succeeds' if commit else 'will be rolled back'}")

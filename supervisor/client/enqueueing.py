@@ -329,7 +329,7 @@ def _in_parts(
         for position, answer in zip(positions, added, strict=True):
             answers[position] = answer
     options = (*declared.values(), *(job.more for job in variants(jobs)))
-    if plan.reservation is not None and (known is None or any("fair_key" in one for one in options)):
+    if plan.reservation is not None and (known is None or any("fair_key" in job_options for job_options in options)):
         yield from enqueue_sql.order_turns(schema, plan.reservation)
     return answers
 

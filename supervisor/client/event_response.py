@@ -112,4 +112,6 @@ def _waits(seconds: float) -> Iterator[float]:
 
 
 def _as_text(events: list[StreamEvent]) -> list[str]:
-    return streams.as_text(events, lambda one: _END if isinstance(one, StreamEnd) else f"{one.offset}-{checksum(one)}")
+    return streams.as_text(
+        events, lambda event: _END if isinstance(event, StreamEnd) else f"{event.offset}-{checksum(event)}"
+    )

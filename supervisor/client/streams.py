@@ -165,9 +165,11 @@ def quiet_s(most_s: float = math.inf) -> float:
     return min(most_s, _KEEP_ALIVE_S)
 
 
-def as_text(events: list[StreamEvent], event_id: Callable[[StreamEvent], object] = lambda one: one.offset) -> list[str]:
+def as_text(
+    events: list[StreamEvent], event_id: Callable[[StreamEvent], object] = lambda event: event.offset
+) -> list[str]:
     """*events* as server-sent events, or a comment if there are none."""
-    return ["".join(_event(event_id(one), _NAMES[type(one)], asdict(one)) for one in events) or ":\n\n"]
+    return ["".join(_event(event_id(event), _NAMES[type(event)], asdict(event)) for event in events) or ":\n\n"]
 
 
 def missing_text(reader: StreamReader, error: Exception, event_id: object) -> str:
@@ -212,18 +214,18 @@ def read(
             yield from missing(error)
 
     async def awaited() -> AsyncGenerator[T, None]:
-        for one in first:
-            yield one
+        for item in first:
+            yield item
         async with AsyncExitStack() as stack:
             of = await stack.enter_async_context(Results(source, schema=reader.schema)) if is_address else source
             try:
                 for seconds in waits:
                     await fill(of, reader, seconds)
-                    for one in shape(reader.take()):
-                        yield one
+                    for item in shape(reader.take()):
+                        yield item
             except (JobUnknown, StreamGone, InvalidJob) as error:
-                for one in missing(error):
-                    yield one
+                for item in missing(error):
+                    yield item
 
     fill: Callable[[Any, StreamReader, float], Any]
     is_address = isinstance(source, str)

@@ -116,7 +116,9 @@ class JobCommand(ABC):
 
     def listed(self, wanted: Selection, ids: Iterable[int]) -> Selection:
         """Select those of *ids* that still need the command. They matched *wanted* when it began."""
-        statuses = dict.fromkeys("queued" if one in ("scheduled", "waiting") else one for one in wanted.statuses)
+        statuses = dict.fromkeys(
+            "queued" if status in ("scheduled", "waiting") else status for status in wanted.statuses
+        )
         return Selection(tuple(statuses), among=tuple(sorted(set(ids))), with_held=wanted.with_held)
 
     def narrowed(self, schema: str, wanted: Selection) -> Operation[Selection]:
@@ -141,7 +143,7 @@ class JobCommand(ABC):
         if isinstance(jobs, Selection):
             yield from self.check(schema, jobs)
             parts = yield from self.parts(schema, jobs, start, listing=self.spreads_as is not None)
-            unmet.update(one for part in parts for one in part.among or ())
+            unmet.update(job_id for part in parts for job_id in part.among or ())
             parts = parts or [jobs]
         else:
             parts = [(yield from self.in_order(schema, jobs))]
@@ -217,4 +219,4 @@ def _waiting_for_jobs(schema: str, wanted: Selection, start: paging.Place | None
     for gate in GATES:
         at_gates += reversed((yield from those(waits_for=gate)))
     later = {*gathering, *(yield from those(is_gathered=True))}
-    return list(dict.fromkeys((*(one for one in at_gates if one not in later), *gathering, *at_gates)))
+    return list(dict.fromkeys((*(job_id for job_id in at_gates if job_id not in later), *gathering, *at_gates)))

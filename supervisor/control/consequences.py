@@ -95,7 +95,7 @@ class Preview(NamedTuple):
     @property
     def lines(self) -> list[str]:
         """The preview for people. It is empty if there is nothing to warn about."""
-        lines = [one.text for one in self.found[:_MOST_LINES]]
+        lines = [consequence.text for consequence in self.found[:_MOST_LINES]]
         if (more := len(self.found) - _MOST_LINES) > 0:
             lines.append(f"and {more:,} more, which the preview as JSON lists")
         if self.read is not None:
@@ -105,16 +105,16 @@ class Preview(NamedTuple):
     @property
     def undecided(self) -> int:
         """How many of the jobs stay dead, because the retry does not say what to do with their dependent work."""
-        return sum(one.jobs for one in self.found if one.effect == "undecided")
+        return sum(consequence.jobs for consequence in self.found if consequence.effect == "undecided")
 
     @property
     def has_choice(self) -> bool:
         """Whether the retry concerns dependent work, which an operator can keep or repeat."""
-        return any(one.effect.endswith(("undecided", "kept")) for one in self.found)
+        return any(consequence.effect.endswith(("undecided", "kept")) for consequence in self.found)
 
     def document(self) -> dict[str, Any]:
         """The keys to add to a command's answer for programs."""
-        return {"consequences": [one._asdict() for one in self.found]} if self.found else {}
+        return {"consequences": [consequence._asdict() for consequence in self.found]} if self.found else {}
 
 
 def preview(schema: str, command: JobCommand, ids: list[int], *, more: bool = False) -> Operation[Preview]:

@@ -127,9 +127,10 @@ def check_with_handler(kind: str, kept: Mapping[str, Any], new: Mapping[str, Any
     if handler.written is not handler.fn and {"args", "kwargs"} <= values.keys():  # a task
         task = inspect.signature(handler.written)
         own = [
-            one
-            for one in task.parameters.values()
-            if one.name in handler.arguments or one.kind in (one.VAR_POSITIONAL, one.VAR_KEYWORD)
+            parameter
+            for parameter in task.parameters.values()
+            if parameter.name in handler.arguments
+            or parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
         ]
         try:
             task.replace(parameters=own).bind(*values["args"], **values["kwargs"])
@@ -235,7 +236,7 @@ def _texts(values: Mapping[str, Any]) -> set[tuple[str, str]]:
 def _disclosed(values: Mapping[str, Any], named: Arguments) -> dict[str, Any]:
     """What the database may see of encrypted *values*: the *named* ones, and the types of the others."""
     shown = {name: value if name in named else _empty(value) for name, value in values.items()}
-    if positions := {one["position"] for one in named.values() if "position" in one}:  # of a task
+    if positions := {argument["position"] for argument in named.values() if "position" in argument}:  # of a task
         if isinstance(args := values.get("args"), list):
             shown["args"] = [value if index in positions else None for index, value in enumerate(args)]
         if isinstance(kwargs := values.get("kwargs"), dict):

@@ -69,5 +69,5 @@ def describe(
         return None
     steps = operator_sql.job_steps(conn, schema, job_id, most=max_steps, chars=max_chars)
     found = {} if row["follow_up"] is None else operator_sql.job_names(conn, schema, [row["follow_up"]])
-    kind = next((one["kind"] for one in found.values()), None)
+    kind = next((related["kind"] for related in found.values()), None)
     return JobDescription(row, steps, messages_sql.waiting(conn, schema, job_id, chars=max_chars), kind)

@@ -252,7 +252,7 @@ def reschedule_jobs(
     command = RescheduleJobs(run_at, None if in_ is None else check_seconds("in_", in_, MAX_DELAY_S, zero=True))
 
     def result(answer: Answer) -> Rescheduled:
-        return Rescheduled(answer.done, sum(one.waits_on for one in answer.moved.values()))
+        return Rescheduled(answer.done, sum(moved_job.waits_on for moved_job in answer.moved.values()))
 
     return _give(conn, schema, command, jobs, filters, dry_run, result)
 
@@ -423,7 +423,7 @@ def _give(
             answer = yield from command.carry_out(where, wanted)
         else:
             yield from command.check(where, wanted)
-            others = tuple(one for one in wanted.statuses if one != "running")
+            others = tuple(status for status in wanted.statuses if status != "running")
             changed = replace((yield from command.narrowed(where, wanted)), statuses=others)
             answer.done = (yield from paging.count(where, replace(changed, with_held=False))).total
             if wanted.with_held:
@@ -438,8 +438,8 @@ def _give(
 def ids_of(jobs: JobsOrIds) -> list[int]:
     """The ids of *jobs*. Raises InvalidJob."""
     listed: list[Any] = [jobs] if isinstance(jobs, int | Enqueued) else list(jobs)
-    ids = [one.id if isinstance(one, Enqueued) else one for one in listed]
-    for one in ids:
-        if isinstance(one, bool) or not isinstance(one, int) or not 0 < one < 2**63:
+    ids = [job.id if isinstance(job, Enqueued) else job for job in listed]
+    for job_id in ids:
+        if isinstance(job_id, bool) or not isinstance(job_id, int) or not 0 < job_id < 2**63:
             raise InvalidJob("jobs", "must be job ids or values returned by enqueue")
     return ids

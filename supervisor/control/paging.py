@@ -177,7 +177,7 @@ def next_batch(
     window, among = window or _largest_look(wanted), wanted.among
     if among is not None:
         window, start = BATCH, bisect_right(among, place.after)
-        among = tuple(one for one in among[start : start + window] if one <= place.upto)
+        among = tuple(job_id for job_id in among[start : start + window] if job_id <= place.upto)
     look = yield from finding.find(
         schema, document, after=place.after, upto=place.upto, among=among, window=window, most=most
     )

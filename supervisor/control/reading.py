@@ -265,9 +265,9 @@ def _job(row: Mapping[str, Any]) -> JobInfo:
     entries = row["errors"] if isinstance(row["errors"], list) else []
     own: dict[str, Any] = {
         "errors": tuple(
-            ErrorInfo(moment(one.get("at")), one.get("event", ""), one.get("attempt"), one["error"])
-            for one in entries
-            if isinstance(one, dict) and one.get("error")  # the others are commands of operators
+            ErrorInfo(moment(entry.get("at")), entry.get("event", ""), entry.get("attempt"), entry["error"])
+            for entry in entries
+            if isinstance(entry, dict) and entry.get("error")  # the others are commands of operators
         ),
         "steps": tuple(
             StepInfo(
@@ -289,4 +289,4 @@ def _job(row: Mapping[str, Any]) -> JobInfo:
         "tags": tuple(row["tags"] or ()),
         "_stored": (row["payload"], row["headers"], row["result"]),
     }
-    return JobInfo(**{one.name: row[one.name] for one in fields(JobInfo) if one.name not in own}, **own)
+    return JobInfo(**{field.name: row[field.name] for field in fields(JobInfo) if field.name not in own}, **own)

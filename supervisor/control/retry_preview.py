@@ -53,7 +53,10 @@ def is_compensating(conn: SyncConn, schema: str, job_id: int) -> bool:
     row = operator_sql.show_job(conn, schema, job_id, most=0)
     if row is None or row["follow_up"] is None:
         return False
-    return any(one["finished_at"] is None for one in operator_sql.job_names(conn, schema, [row["follow_up"]]).values())
+    return any(
+        follow_up["finished_at"] is None
+        for follow_up in operator_sql.job_names(conn, schema, [row["follow_up"]]).values()
+    )
 
 
 class Obstacles(NamedTuple):
@@ -75,8 +78,8 @@ def obstacles(conn: SyncConn, schema: str, job_id: int) -> Obstacles:
     handler = row["follow_up"]
     found = {} if handler is None else operator_sql.job_names(conn, schema, [handler])
     steps = operator_sql.job_steps(conn, schema, job_id, chars=1)
-    lost = steps_of({**row, "steps": [one for one in steps if one["needs_answer"] and one["state"] == "begun"]})
-    blocks = any(one["status"] in ("dead", "cancelled") for one in found.values()) and any(
+    lost = steps_of({**row, "steps": [step for step in steps if step["needs_answer"] and step["state"] == "begun"]})
+    blocks = any(job["status"] in ("dead", "cancelled") for job in found.values()) and any(
         step["kind"] in ("step", "transaction", "jobs") for step in steps
     )
     return Obstacles(row["reason"] == "handled", handler if blocks else None, lost[0].name if lost else None)

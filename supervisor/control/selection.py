@@ -195,7 +195,9 @@ class JobFilter(TypedDict, total=False):
     ]
 
 
-CONDITIONS: Final[Mapping[str, Condition]] = {name: get_args(one)[1] for name, one in JobFilter.__annotations__.items()}
+CONDITIONS: Final[Mapping[str, Condition]] = {
+    name: get_args(annotation)[1] for name, annotation in JobFilter.__annotations__.items()
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -227,7 +229,7 @@ class Selection:
     @property
     def slow(self) -> bool:
         """Whether testing a job takes long."""
-        return any(one.slow for name, one in CONDITIONS.items() if name in self.conditions)
+        return any(condition.slow for name, condition in CONDITIONS.items() if name in self.conditions)
 
     def unreadable(self) -> "Selection":
         """The jobs that meet the other conditions, but whose payloads cannot be searched because they are encrypted."""
@@ -298,6 +300,6 @@ def with_filter(function: F) -> F:
     *own, _ = signature.parameters.values()
     keywords = [inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=None) for name in CONDITIONS]
     vars(function)["__signature__"] = signature.replace(parameters=[*own, *keywords])
-    lines = [f"    {name}: {one.help}" for name, one in CONDITIONS.items()]
+    lines = [f"    {name}: {condition.help}" for name, condition in CONDITIONS.items()]
     function.__doc__ = "\n".join([inspect.getdoc(function) or "", "", "Filters:", *lines])
     return function

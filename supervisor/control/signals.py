@@ -74,7 +74,9 @@ def send_message(conn: SyncConn, schema: str, job_id: int, topic: str, value: ob
 
 def _check_key(conn: SyncConn, schema: str, row: Mapping[str, Any], value: object, command: str) -> None:
     """Raise InvalidJob for the field *command* unless this process encrypts as the workers of the job in *row* do."""
-    in_use = {key for one in status_sql.parents(conn, schema) if one.alive for key in one.detail.get("keys") or ()}
+    in_use = {
+        key for parent in status_sql.parents(conn, schema) if parent.alive for key in parent.detail.get("keys") or ()
+    }
     if (own := encryption.key_of(row["payload"])) is not None:
         in_use = in_use or {own}
     ring = encryption.keyring()

@@ -160,20 +160,30 @@ def tell(row: Mapping[str, Any], now: datetime) -> Story:
     steps = [
         *_beginning(row, entries),
         *of_runs,
-        *(event for one in of_handler for event in _of_step(one, until)),
+        *(event for step in of_handler for event in _of_step(step, until)),
         *(
-            Step(one.sent_at, "message", f"a message was sent on the topic {one.topic!r}: not received", value=one.line)
-            for one in row.get("messages", ())
+            Step(
+                message.sent_at,
+                "message",
+                f"a message was sent on the topic {message.topic!r}: not received",
+                value=message.line,
+            )
+            for message in row.get("messages", ())
         ),
         *_end(row),
         *_follow_up(row, past),
     ]
     runs = [
-        KeptRun(one.run, one.period.began if one.period else None, one.period.ended if one.period else one.at, one.what)
-        for one in of_runs
-        if one.run and one.at and (one.period or one.what in _RUNS)
+        KeptRun(
+            step.run,
+            step.period.began if step.period else None,
+            step.period.ended if step.period else step.at,
+            step.what,
+        )
+        for step in of_runs
+        if step.run and step.at and (step.period or step.what in _RUNS)
     ]
-    known = [*(one.period for one in steps if one.period), *time_spent.between_runs(row, runs, of_handler, until)]
+    known = [*(step.period for step in steps if step.period), *time_spent.between_runs(row, runs, of_handler, until)]
     dated = sorted((step for step in steps if step.at is not None), key=lambda step: step.at or now)
     ordered = [step for step in steps if step.at is None] + dated
     ordered = [replace(step, to_come=step.at is not None and step.at > now) for step in ordered]
@@ -208,7 +218,7 @@ def _of_step(one: HandlerStep, until: datetime) -> Iterator[Step]:
 def _follow_up(row: Mapping[str, Any], past: list[Step]) -> Iterator[Step]:
     """The event for the failure handler, which was enqueued when the job last died or was cancelled."""
     if row.get("follow_up") is not None:
-        earlier = (one.period.began if one.period else one.at for one in reversed(past) if one.what == "retried")
+        earlier = (step.period.began if step.period else step.at for step in reversed(past) if step.what == "retried")
         at = row["finished_at"] if row["status"] in ("dead", "cancelled") else next(earlier, None)
         yield Step(
             at, "follow_up", f"its {follower(row)} was enqueued: job {row['follow_up']}", jobs=(row["follow_up"],)
@@ -314,12 +324,12 @@ def _now(row: Mapping[str, Any], until: datetime, past: list[Step], steps: list[
     who = f" by worker {row['locked_by']}" if row["locked_by"] else ""
     began, number = row["started_at"], row["claims"]
     if row["status"] == "done":  # its start is derived from its end, so it can appear later than its first steps
-        waits = [one.began_at for one in steps if one.kind in _OVER or one.failures]
-        earlier = [at for at in (row["run_at"], *waits, *(one.at for one in past)) if at and at <= began]
+        waits = [step.began_at for step in steps if step.kind in _OVER or step.failures]
+        earlier = [at for at in (row["run_at"], *waits, *(step.at for step in past)) if at and at <= began]
         floor = max(earlier, default=began)
-        began = min([began, *(one.began_at for one in steps if one.began_at and one.began_at > floor)])
+        began = min([began, *(step.began_at for step in steps if step.began_at and step.began_at > floor)])
     word = "claimed" if row["status"] == "running" else "started"
-    if number > 1 and steps and all(one.run != number - 1 for one in past):  # the run before has left no entry
+    if number > 1 and steps and all(step.run != number - 1 for step in past):  # the run before has left no entry
         word = "resumed"
     suspect = ", in isolation" if row["suspect"] else ""
     text = f"attempt {row['attempts']} of {row['max_attempts']} {word}{who}{suspect}"

@@ -106,9 +106,9 @@ def between_runs(
 def divided(known: Iterable[Period], began: datetime, ended: datetime) -> tuple[Period, ...]:
     """Divide the time from *began* to *ended* into consecutive periods, using the overlapping periods in *known*."""
     changes: list[tuple[datetime, str, int]] = []
-    for one in (Period("unknown", began, ended), *known):
-        if (start := max(one.began, began)) < (end := min(one.ended, ended)):
-            changes += [(start, one.activity, 1), (end, one.activity, -1)]
+    for period in (Period("unknown", began, ended), *known):
+        if (start := max(period.began, began)) < (end := min(period.ended, ended)):
+            changes += [(start, period.activity, 1), (end, period.activity, -1)]
     periods: list[Period] = []
     active: Counter[str] = Counter()
     for at, changed, by in sorted(changes):
@@ -125,8 +125,8 @@ def divided(known: Iterable[Period], began: datetime, ended: datetime) -> tuple[
 def summary(periods: Sequence[Period]) -> dict[str, str]:
     """The formatted total of each activity, longest first. Totals below both 50 ms and 1% are omitted."""
     seconds: dict[str, float] = {}
-    for one in periods:
-        seconds[one.activity] = seconds.get(one.activity, 0.0) + one.seconds
+    for period in periods:
+        seconds[period.activity] = seconds.get(period.activity, 0.0) + period.seconds
     least = min(0.05, sum(seconds.values()) / 100)
     longest = sorted(seconds.items(), key=lambda pair: -pair[1])
     return {name: f"{fine_length(total)} {ACTIVITIES[name]}" for name, total in longest if total >= least}

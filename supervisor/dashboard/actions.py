@@ -35,7 +35,7 @@ from supervisor.outbox.queries import operator as outbox_sql
 from supervisor.runtime.durations import SECONDS
 from supervisor.runtime.log import get_logger
 
-JOB_COMMANDS: Final = {one.name.partition("-")[0]: one for one in job_commands.COMMANDS}
+JOB_COMMANDS: Final = {command.name.partition("-")[0]: command for command in job_commands.COMMANDS}
 COMMANDS: Final = (*JOB_COMMANDS, "force", "answer", "signal", "send", "correct")
 _COUNTS: Final = ("done", "asked", "taken", "missing", "waiting", "recorded", "orphans")
 FORCE_S: Final = 5.0
@@ -218,7 +218,7 @@ async def carry_out(answers: SharedAnswers, command: str, ids: list[int], fields
     else:
         given = job_command(command, fields)
         answer = await answers.send(lambda schema: given.carry_out(schema, ids))
-        waiting = sum(one.waits_on for one in answer.moved.values())
+        waiting = sum(moved_job.waits_on for moved_job in answer.moved.values())
         done = Done(command, answer.done, answer.asked, len(answer.left), len(answer.missing), waiting)
         done = replace(done, recorded=answer.recorded, orphans=answer.orphans)
     answers.forget()

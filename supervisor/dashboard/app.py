@@ -59,9 +59,9 @@ class Dashboard:
         if database_url is not None:
             self._views[None] = DatabaseView(settings, database_url)
         else:
-            for one in map(settings.of, settings.database_names):
-                assert one.database_url is not None
-                self._views[one.database_name] = DatabaseView(one, one.database_url.get_secret_value())
+            for database in map(settings.of, settings.database_names):
+                assert database.database_url is not None
+                self._views[database.database_name] = DatabaseView(database, database.database_url.get_secret_value())
         addresses = database_url or (settings.databases.get_secret_value() if settings.databases else "")
         self.guard: AccessGuard = AccessGuard(settings, addresses, guarded_elsewhere=guarded_elsewhere)
         self._repeats = LogThrottle()

@@ -39,10 +39,10 @@ def _rounded(number: float) -> int:
 def described(depths: Sequence[QueueDepth], name: str, history: Sequence[BacklogSample], points: int) -> dict[str, Any]:
     """The backlog of *depths* together, which has this *name* in a *history* of minutes."""
     size = BacklogSize.of(*depths)
-    age_s = max((one.counted_s_ago or 0.0 for one in depths), default=0.0)
-    waited_s = max((one.oldest_due_s or 0.0 for one in depths), default=0.0)
+    age_s = max((depth.counted_s_ago or 0.0 for depth in depths), default=0.0)
+    waited_s = max((depth.oldest_due_s or 0.0 for depth in depths), default=0.0)
     trend = _trend(size, age_s, name, history) if waited_s >= _KEEPING_UP_S else None
-    paused = [one.paused for one in depths if one.due]
+    paused = [depth.paused for depth in depths if depth.due]
     if paused and all(paused) and trend and trend.per_s <= 0:  # that was before the pause
         trend = None
     empty_in_s = size.jobs / -trend.per_s if trend and trend.per_s < 0 and not any(paused) else None
@@ -56,7 +56,7 @@ def described(depths: Sequence[QueueDepth], name: str, history: Sequence[Backlog
         "per_minute": trend and 60 * trend.per_s,
         "empty_in_s": empty_in_s,
         "trend": ", ".join(words),
-        "line": [one.jobs if one else 0 for one in over_time(name, history, points)[:-1]] + [size.jobs],
+        "line": [size.jobs if size else 0 for size in over_time(name, history, points)[:-1]] + [size.jobs],
     }
 
 

@@ -44,7 +44,7 @@ _OF_WORKERS: Final = {
         "connections", "database connections", "raise SUPERVISOR_POOL_MAX, or the limit of the pooler or the server"
     ),
     Bottleneck.MAIN_THREAD: Cause("slots", "one job at a time in each worker", "raise SUPERVISOR_PROCESSES"),
-    **{one: Cause(one.name.lower(), *texts) for one, texts in WAITS_FOR_PROCESS.items()},
+    **{bottleneck: Cause(bottleneck.name.lower(), *texts) for bottleneck, texts in WAITS_FOR_PROCESS.items()},
 }
 _BY_NAME: Final = {bottleneck.name.lower(): cause for bottleneck, cause in _OF_WORKERS.items()}
 
@@ -58,13 +58,17 @@ def cause_of(
         supervisors: As `worker_reports.fleet` returns them.
         ended_in_minute: How many of the queue's runs ended in the last complete minute.
     """
-    living = [one for one in supervisors if one["alive"]]
+    living = [supervisor for supervisor in supervisors if supervisor["alive"]]
     if not living or depth.paused or (depth.oldest_due_s or 0.0) < _BEHIND_S:
         return None
-    serving = [one for one in living if one["queues"] is None or {ALL_QUEUES, depth.queue} & set(one["queues"])]
+    serving = [
+        supervisor
+        for supervisor in living
+        if supervisor["queues"] is None or {ALL_QUEUES, depth.queue} & set(supervisor["queues"])
+    ]
     if not serving:
         return _UNSERVED
-    reports = [name for one in serving for name in one["bottlenecks"]]
+    reports = [name for supervisor in serving for name in supervisor["bottlenecks"]]
     limits = {} if settings is None else _limits(settings, depth.running or 0, len(reports), ended_in_minute)
     if reached := [cause for cause, is_reached in limits.items() if is_reached]:
         return reached[0]

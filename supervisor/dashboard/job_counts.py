@@ -39,7 +39,10 @@ async def of_matches(
     """The number of jobs with each of *statuses* that meet the conditions of *wanted*, whose page is *listed*."""
     counts: dict[str, paging.Counted] = {}
     # The history is counted separately, so that the other counts are there even if it is slow or locked.
-    for group in ([one for one in statuses if one != "done"], [one for one in statuses if one == "done"]):
+    for group in (
+        [status for status in statuses if status != "done"],
+        [status for status in statuses if status == "done"],
+    ):
         counts |= await _counted(answers, wanted, group, patience_s / 2)
     return {status: _text(status, counted, wanted, listed) for status, counted in counts.items()}
 
@@ -47,7 +50,7 @@ async def of_matches(
 async def may_match(answers: SharedAnswers, wanted: Selection) -> bool:
     """False if one short search per status is enough to tell that no job matches *wanted*."""
     counts = await _counted(answers, wanted, list(wanted.statuses), patience_s=0)
-    return any(one.total or one.more for one in counts.values())
+    return any(count.total or count.more for count in counts.values())
 
 
 async def _counted(
@@ -86,13 +89,15 @@ async def of_queues(answers: SharedAnswers, filters: Mapping[str, str | None]) -
     queue = filters["queue"]
     await answers.report_viewer()
     queues = await answers.shared("counts", _COUNTS_EVERY_S, lambda: known(answers))
-    depths = [one for one in queues.depths if queue in (None, one.queue)]
+    depths = [depth for depth in queues.depths if queue in (None, depth.queue)]
     counts = {"queued": f"{backlog.size_words(BacklogSize.of(*depths))} due"}
     for status in ("scheduled", "waiting", "running", "dead"):
-        at_least = any(status in one.at_least or getattr(one, status) is None for one in depths)
-        counts[status] = count(sum(getattr(one, status) or 0 for one in depths), at_least)
+        at_least = any(status in depth.at_least or getattr(depth, status) is None for depth in depths)
+        counts[status] = count(sum(getattr(depth, status) or 0 for depth in depths), at_least)
     if queue is None:
-        counts["running"] = count(sum(worker["running"] for one in queues.supervisors for worker in one["workers"]))
+        counts["running"] = count(
+            sum(worker["running"] for supervisor in queues.supervisors for worker in supervisor["workers"])
+        )
         if ended := await answers.soon("ended", _ENDED_EVERY_S, partial(answers.pool.look, status_sql.ended), _WAIT_S):
             counts |= {name: count(getattr(ended, name), name in ended.at_least) for name in ("done", "cancelled")}
     return counts

@@ -57,25 +57,25 @@ def ticks(first: int, seconds: int) -> list[tuple[float, int, str]]:
 
 def of_ends(periods: Sequence[Stats], ends: Sequence[str]) -> Plot:
     """Stacked bars: how many runs of each period had each of *ends*."""
-    counts = [{end: one.ends.get(end, 0) for end in ends} for one in periods]
-    readings = [", ".join(f"{n:,} {end}" for end, n in one.items() if n) or "none" for one in counts]
+    counts = [{end: period.ends.get(end, 0) for end in ends} for period in periods]
+    readings = [", ".join(f"{n:,} {end}" for end, n in by_outcome.items() if n) or "none" for by_outcome in counts]
     return _bars(counts, ends, readings)
 
 
 def of_backlog(sizes: Sequence[BacklogSize | None]) -> Plot:
     """Bars: how many jobs were due in each period."""
-    readings = [f"{size_words(one)} due" if one else "none recorded" for one in sizes]
-    return _bars([{"due": one.jobs if one else 0} for one in sizes], ("due",), readings)
+    readings = [f"{size_words(size)} due" if size else "none recorded" for size in sizes]
+    return _bars([{"due": size.jobs if size else 0} for size in sizes], ("due",), readings)
 
 
 def _bars(counts: Sequence[dict[str, int]], parts: Sequence[str], readings: list[str]) -> Plot:
-    half = max(1, ceil(max(sum(one.values()) for one in counts) / 2))
+    half = max(1, ceil(max(sum(by_outcome.values()) for by_outcome in counts) / 2))
     unit = 10 ** floor(log10(half))
     top = 2 * ceil(half / unit) * unit
     paths = dict.fromkeys(parts, "")
-    for x, one in enumerate(counts):
+    for x, by_outcome in enumerate(counts):
         y = 100.0
-        for end, count in one.items():
+        for end, count in by_outcome.items():
             if count:
                 height = max(0.8, 100 * count / top)  # a single run among thousands must be seen
                 paths[end] += f"M{x}.1 {y:.1f}v-{height:.1f}h.8v{height:.1f}z"
@@ -90,9 +90,9 @@ def _short(count: int) -> str:
 def of_times(periods: Sequence[Times]) -> Plot:
     """The mean as a line, in front of an area up to the 95th percentile. The scale is logarithmic."""
     values = {
-        x: (mean, _last_bound(one) if bound == inf else bound)
-        for x, one in enumerate(periods)
-        if (mean := one.mean_s) is not None and (bound := one.within_s(95)) is not None
+        x: (mean, _last_bound(period) if bound == inf else bound)
+        for x, period in enumerate(periods)
+        if (mean := period.mean_s) is not None and (bound := period.within_s(95)) is not None
     }
     shown = [seconds for pair in values.values() for seconds in pair] or [1]
     low = max((level for level in _LEVELS_S if level < min(shown)), default=_LEVELS_S[0])
@@ -106,8 +106,8 @@ def of_times(periods: Sequence[Times]) -> Plot:
         "mean": "".join(f"{'L' if x - 1 in values else 'M'}{x}.4 {y(mean)}h.2" for x, (mean, _) in values.items()),
     }
     readings = [
-        f"mean {duration(one.mean_s)}, 95% {within(one, 95)}" if x in values else "none"
-        for x, one in enumerate(periods)
+        f"mean {duration(period.mean_s)}, 95% {within(period, 95)}" if x in values else "none"
+        for x, period in enumerate(periods)
     ]
     levels = [(y(level), duration(level)) for level in reversed(_LEVELS_S) if low <= level <= high]
     return Plot(paths, levels[:: ceil(len(levels) / _MOST_LEVELS)], readings)

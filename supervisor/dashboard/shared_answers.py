@@ -65,7 +65,9 @@ class SharedAnswers:
     def _drop_old(self) -> None:
         """Drop old results. Their names contain what users search for, so their number has no other limit."""
         now = time.monotonic()
-        self._answers = {name: one for name, one in self._answers.items() if now < one[0] or not one[1].done()}
+        self._answers = {
+            name: answer for name, answer in self._answers.items() if now < answer[0] or not answer[1].done()
+        }
 
     async def soon(self, name: str, lasts_s: float, ask: Callable[[], Awaitable[T]], wait_s: float) -> T | None:
         """Like `shared`, for a slow query: None if there is no result within *wait_s* seconds. The query goes on."""

@@ -78,14 +78,14 @@ def _of_steps(steps: Sequence[HandlerStep], now: datetime) -> list[ChartRow]:
     def overlap(one: Period | None, other: Period | None) -> bool:
         return one is not None and other is not None and one.began < other.ended and other.began < one.ended
 
-    parallel = {id(row) for row in timed if any(overlap(row.period, one.period) for one in timed if one is not row)}
+    parallel = {id(row) for row in timed if any(overlap(row.period, step.period) for step in timed if step is not row)}
     return [replace(row, is_parallel=id(row) in parallel) for row in rows]
 
 
 def _with_compensations(
     rows: list[ChartRow], follow_up: int | None, reversals: Sequence[HandlerStep], now: datetime
 ) -> Iterator[ChartRow]:
-    unused = {one.name: one for one in reversals}
+    unused = {reversal.name: reversal for reversal in reversals}
     for row in rows:
         yield row
         step, found = row.step, unused.get(f"undo {row.step.name}")
@@ -103,10 +103,10 @@ def _with_compensations(
 
 def _axis(periods: list[Period]) -> tuple[dict[datetime, float], list[tuple[float, float]]]:
     """The position of each time in *periods* in percent, and the stretches that are shortened."""
-    times = sorted({at for one in periods for at in (one.began, one.ended)})
-    work = [one for one in periods if one.activity in _WORK]
+    times = sorted({at for period in periods for at in (period.began, period.ended)})
+    work = [period for period in periods if period.activity in _WORK]
     stretches = [
-        ((end - start).total_seconds(), any(one.began <= start and end <= one.ended for one in work))
+        ((end - start).total_seconds(), any(period.began <= start and end <= period.ended for period in work))
         for start, end in pairwise(times)
     ]
     short = _WAIT_SHARE * sum(seconds for seconds, is_work in stretches if is_work)

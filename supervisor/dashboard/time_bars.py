@@ -20,10 +20,12 @@ def bars(life: Sequence[Period], *periods: Period) -> Markup:
         return Markup()
     began, ended = life[0].began, life[-1].ended
     drawn = []
-    for one in periods:
-        start, end = (100 * ((at - began) / (ended - began)) for at in (max(one.began, began), min(one.ended, ended)))
-        if start <= end and one.activity != "unknown":
+    for period in periods:
+        start, end = (
+            100 * ((at - began) / (ended - began)) for at in (max(period.began, began), min(period.ended, ended))
+        )
+        if start <= end and period.activity != "unknown":
             width = max(end - start, _LEAST_PERCENT if len(periods) == 1 else 0)
-            words = fine_length(one.seconds), ACTIVITIES[one.activity]
-            drawn.append(_RECT.format(one.activity, min(start, 100 - width), width, *words))
+            words = fine_length(period.seconds), ACTIVITIES[period.activity]
+            drawn.append(_RECT.format(period.activity, min(start, 100 - width), width, *words))
     return Markup('<svg class="time" aria-hidden="true">{}</svg>').format(Markup().join(drawn)) if drawn else Markup()

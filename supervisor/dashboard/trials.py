@@ -53,8 +53,8 @@ class Trials:
     def texts(self) -> dict[str, dict[str, Any]]:
         """What people see of each trial, by failure."""
         return {
-            failure: {"what": one.what, "text": one.text, "running": one.running, "good": one.good}
-            for failure, one in self._found.items()
+            failure: {"what": trial.what, "text": trial.text, "running": trial.running, "good": trial.good}
+            for failure, trial in self._found.items()
         }
 
     def start(self, failure: str, what: str) -> None:
@@ -64,7 +64,7 @@ class Trials:
             self._found[failure] = earlier
             name = "dry run" if earlier.what == "rehearsal" else earlier.what
             raise RequestRefused(409, f"A {name} is already in progress for this failure.")
-        for old in [name for name, one in self._found.items() if not one.running][: -_MOST_KEPT or None]:
+        for old in [name for name, trial in self._found.items() if not trial.running][: -_MOST_KEPT or None]:
             del self._found[old]
         trial = self._found[failure] = Trial(what, "Starting")
         work = self._rehearse(failure, trial) if what == "rehearsal" else self._retry(failure, trial)
@@ -115,8 +115,8 @@ class Trials:
             statement_timeout_s=self._settings.statement_timeout_s,
         )
         alike = rehearsal.grouped(found)
-        trial.good = all(one.end in rehearsal.GOOD for one in alike)
-        trial.text = "; ".join(one.text for one in alike) or "None of these jobs is still dead"
+        trial.good = all(result.end in rehearsal.GOOD for result in alike)
+        trial.text = "; ".join(result.text for result in alike) or "None of these jobs is still dead"
 
     async def _retry(self, failure: str, trial: Trial) -> None:
         canary = Canary(await self._ids(failure), _SHARE)

@@ -29,23 +29,23 @@ def fleet(conn: Conn, schema: str) -> list[dict[str, Any]]:
         workers.setdefault(row.parent, []).append(_worker(row, doing, names))
     found = [
         {
-            "id": str(one.id),
-            "name": one.name,
-            "host": one.host,
-            "pid": one.pid,
-            "version": one.version,
-            "state": one.state if one.alive else "lost",
-            "alive": one.alive,
-            "gone": not one.alive and one.expires_in_s < -_GONE_S,
-            "started_at": one.started_at,
-            "listening": _listens(one.detail),
-            "beat_problem": one.beat_problem and one.beat_problem[0],
-            "quarantined": one.quarantined,
-            "queues": _names(one.detail, "queues"),
-            "bottlenecks": _names(one.detail, "bottlenecks") or [],
-            "workers": workers.pop(one.id, []),
+            "id": str(parent.id),
+            "name": parent.name,
+            "host": parent.host,
+            "pid": parent.pid,
+            "version": parent.version,
+            "state": parent.state if parent.alive else "lost",
+            "alive": parent.alive,
+            "gone": not parent.alive and parent.expires_in_s < -_GONE_S,
+            "started_at": parent.started_at,
+            "listening": _listens(parent.detail),
+            "beat_problem": parent.beat_problem and parent.beat_problem[0],
+            "quarantined": parent.quarantined,
+            "queues": _names(parent.detail, "queues"),
+            "bottlenecks": _names(parent.detail, "bottlenecks") or [],
+            "workers": workers.pop(parent.id, []),
         }
-        for one in status_sql.parents(conn, schema)
+        for parent in status_sql.parents(conn, schema)
     ]
     if orphans := [worker for left in workers.values() for worker in left]:
         found.append(

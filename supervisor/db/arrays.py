@@ -46,19 +46,19 @@ def raw_quoted(values: Iterable[str | None]) -> bytes | str:
             return b"{%b}" % text[1:-1]
     except PydanticSerializationError:  # a lone surrogate, which the caller's driver reports
         pass
-    escaped = ["null" if one is None else '"' + one.replace("\\", "\\\\").replace('"', '\\"') + '"' for one in items]
+    escaped = ["null" if item is None else '"' + item.replace("\\", "\\\\").replace('"', '\\"') + '"' for item in items]
     return "{" + ",".join(escaped) + "}"
 
 
 def raw_documents(values: Iterable[object]) -> bytes:
     """An array literal of *values* as JSON texts, in UTF-8. None is null."""
     # JSON text has no control characters, so JSON quotes it as an array does.
-    return b"{%b}" % to_json([None if one is None else to_json(one) for one in values])[1:-1]
+    return b"{%b}" % to_json([None if value is None else to_json(value) for value in values])[1:-1]
 
 
 def as_texts(parameters: Mapping[str, object]) -> dict[str, object]:
     """*parameters* with their raw literals decoded."""
-    return {name: one.decode() if type(one) is bytes else one for name, one in parameters.items()}
+    return {name: value.decode() if type(value) is bytes else value for name, value in parameters.items()}
 
 
 def row_places(tids: Sequence[str]) -> str:

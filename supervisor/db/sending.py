@@ -35,13 +35,13 @@ _NAMED: Final = re.compile(r"%\((\w+)\)s")
 def ask(schema: str, name: str, /, **arguments: Any) -> Operation[Rows]:
     """Send the statement or call the function *name*, and return its rows. Arrays are passed as texts: `{1,2}`."""
     text, names = positional(name, schema)
-    return _sent(schema, Statement(text, tuple([arguments[one] for one in names])))
+    return _sent(schema, Statement(text, tuple([arguments[parameter] for parameter in names])))
 
 
 def ask_often(schema: str, name: str, /, **arguments: Any) -> Operation[Rows]:
     """Do what `ask` does, with a statement that is worth preparing."""
     text, names = positional(name, schema)
-    return _sent(schema, Statement(text, tuple([arguments[one] for one in names]), often=True))
+    return _sent(schema, Statement(text, tuple([arguments[parameter] for parameter in names]), often=True))
 
 
 def send(schema: str, text: str, /, *args: Any, often: bool = False) -> Operation[Rows]:

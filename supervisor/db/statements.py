@@ -155,6 +155,8 @@ def scripts(folder: str) -> list[tuple[str, str]]:
         return function_files.in_order()
     if folder == "queries":
         return [
-            (f"{one}/{name}", text) for one in _STATEMENT_FOLDERS for name, text in function_files.read(one).items()
+            (f"{subfolder}/{name}", text)
+            for subfolder in _STATEMENT_FOLDERS
+            for name, text in function_files.read(subfolder).items()
         ]
     return list(function_files.read(f"db/{folder}").items())

@@ -112,16 +112,16 @@ class QueueAdminBase(Base):
     ) -> None:
         """Apply a command to each of *objects*, and report how many it changed. *did* is the verb for that."""
         changed = unchanged = 0
-        for one in objects:
+        for instance in objects:
             try:
-                if do(one) is False:
+                if do(instance) is False:
                     unchanged += 1
                     continue
             except SupervisorError as error:
-                self.message_user(request, f"{one}: {clean(error)}", messages.ERROR)
+                self.message_user(request, f"{instance}: {clean(error)}", messages.ERROR)
                 continue
             changed += 1
-            self.log_change(request, one, f"{did}.")
+            self.log_change(request, instance, f"{did}.")
         if changed:
             self.message_user(request, f"{did}: {changed}", messages.SUCCESS)
         if unchanged:
@@ -155,12 +155,12 @@ class JobListFilter(admin.ListFilter):
         adapter, schema = adapters.of(queue_connection()), queue_schema(None)
         status.register_lanes(adapter.driver, schema)
         known: Any = adapter.run(filter_choices.choices(schema))
-        for name, one in CONDITIONS.items():
+        for name, condition in CONDITIONS.items():
             text, values = self.texts[name], known.get(name, [])
             yield {
                 "name": name,
                 "label": name.replace("_", " "),
-                "help": one.help,
+                "help": condition.help,
                 "text": text,
                 "known": [(value, clean(value)) for value in dict.fromkeys([*values, text]) if value and values],
                 "is_list": 0 < len(values) < filter_choices.MOST_NAMES,
@@ -459,7 +459,7 @@ class ScheduleAdmin(QueueAdminBase):
         self.command(
             request,
             queryset,
-            lambda one: schedule_commands.pause_schedule(queue_connection(), one.pk, by=by),
+            lambda instance: schedule_commands.pause_schedule(queue_connection(), instance.pk, by=by),
             "Paused",
             "Already paused",
         )
@@ -470,7 +470,7 @@ class ScheduleAdmin(QueueAdminBase):
         self.command(
             request,
             queryset,
-            lambda one: schedule_commands.resume_schedule(queue_connection(), one.pk),
+            lambda instance: schedule_commands.resume_schedule(queue_connection(), instance.pk),
             "Resumed",
             "Not paused",
         )
@@ -482,7 +482,7 @@ class ScheduleAdmin(QueueAdminBase):
         self.command(
             request,
             queryset,
-            lambda one: schedule_commands.run_schedule(queue_connection(), one.pk, by=by).created,
+            lambda instance: schedule_commands.run_schedule(queue_connection(), instance.pk, by=by).created,
             "Enqueued a job",
             "Another job has its unique key",
         )
@@ -506,7 +506,7 @@ class QueueAdmin(QueueAdminBase):
             return self._changed(request)
         conn = adapters.of(queue_connection()).driver
         found = status.depths(conn, queue_schema(None), most=MOST_COUNTED)
-        ages = [one.counted_s_ago for one in found if one.counted_s_ago is not None]
+        ages = [depth.counted_s_ago for depth in found if depth.counted_s_ago is not None]
         return TemplateResponse(
             request,
             "admin/supervisor/queue/change_list.html",
@@ -519,14 +519,14 @@ class QueueAdmin(QueueAdminBase):
                 "counted_ago": length(max(ages)) if ages else "",
                 "queues": [
                     {
-                        "name": one.queue,
-                        "shown": clean(one.queue),
-                        "paused": one.paused,
-                        "numbers": [_count(one, name) for name in ("due", "running", "scheduled", "waiting", "dead")],
-                        "oldest": length(one.oldest_due_s) if one.oldest_due_s else "",
-                        "limits": _limits(one),
+                        "name": depth.queue,
+                        "shown": clean(depth.queue),
+                        "paused": depth.paused,
+                        "numbers": [_count(depth, name) for name in ("due", "running", "scheduled", "waiting", "dead")],
+                        "oldest": length(depth.oldest_due_s) if depth.oldest_due_s else "",
+                        "limits": _limits(depth),
                     }
-                    for one in found
+                    for depth in found
                 ],
             },
         )
@@ -541,7 +541,13 @@ class QueueAdmin(QueueAdminBase):
             if name in request.POST:
                 by = {"by": _user(request)} if name == "_pause" else {}
                 queue = Queue(name=request.POST[name])
-                self.command(request, [queue], lambda one: do(queue_connection(), one.pk, **by), did, not_done)  # noqa: B023
+                self.command(
+                    request,
+                    [queue],
+                    lambda instance: do(queue_connection(), instance.pk, **by),  # noqa: B023
+                    did,
+                    not_done,
+                )
         return HttpResponseRedirect(request.path)
 
 

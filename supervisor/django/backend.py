@@ -159,7 +159,9 @@ class Backend(BaseTaskBackend):
         """The options of a job for *task*."""
         chosen = {name: value for name, value in options_of(task).items() if name in FOR_JOBS and value is not None}
         if "after" in chosen:
-            chosen["after"] = [_number(one) if isinstance(one, TaskResult) else one for one in chosen["after"]]
+            chosen["after"] = [
+                _number(parent) if isinstance(parent, TaskResult) else parent for parent in chosen["after"]
+            ]
         run_at = task.run_after
         if run_at is not None and not settings.USE_TZ and timezone.is_naive(run_at):
             run_at = timezone.make_aware(run_at)
@@ -172,9 +174,9 @@ def _number(result: TaskResult[..., Any]) -> int:
 
 def _check_parents(task: AnyTask[..., Any], database: str) -> None:
     """Raise InvalidJob if *task* is to run after one of another database."""
-    for one in options_of(task).get("after") or ():
-        if isinstance(one, TaskResult) and one.id != result_id(database, _number(one)):
-            raise InvalidJob("after", f"refers to the task {one.id}, which is not in the database {database!r}")
+    for parent in options_of(task).get("after") or ():
+        if isinstance(parent, TaskResult) and parent.id != result_id(database, _number(parent)):
+            raise InvalidJob("after", f"refers to the task {parent.id}, which is not in the database {database!r}")
 
 
 @cache

@@ -84,7 +84,7 @@ def _check_database() -> list[CheckMessage]:
 def _check_driver() -> list[CheckMessage]:
     """Django prefers psycopg 3, so the installation of this package changes the driver of a psycopg2 project."""
     installed = [name for name in ("psycopg2", "psycopg2-binary") if any(metadata.distributions(name=name))]
-    if not installed or not any(one.vendor == "postgresql" for one in connections.all()):
+    if not installed or not any(connection.vendor == "postgresql" for connection in connections.all()):
         return []
     return [
         Warning(
@@ -129,8 +129,8 @@ def _check_tasks() -> list[CheckMessage]:
         return [Error(str(error), hint="Change the options of the task.", id="supervisor.E003")]
     hint = "Workers skip this module, unless Celery imports it. Fix the import if it has tasks that you need."
     return [
-        Warning(f"{one.module} cannot be imported: {one.__cause__!r}", hint=hint, id="supervisor.W008")
-        for one in skipped
+        Warning(f"{failure.module} cannot be imported: {failure.__cause__!r}", hint=hint, id="supervisor.W008")
+        for failure in skipped
     ]
 
 

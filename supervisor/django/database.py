@@ -51,12 +51,12 @@ def worker_database() -> str | None:
     alias = drained_alias.get() or os.environ.get(NAME_VARIABLE)
     if not alias or alias in connections:
         return alias or None
-    return next((one for one in connections if database_name(one) == alias), None)
+    return next((candidate for candidate in connections if database_name(candidate) == alias), None)
 
 
 def has_tenant_databases() -> bool:
     """Whether the project has several queues, and its router follows `worker_database`."""
-    alias = next((one for one in connections if one != DEFAULT_DB_ALIAS and belongs(one)), None)
+    alias = next((alias for alias in connections if alias != DEFAULT_DB_ALIAS and belongs(alias)), None)
     if alias is None or not router.routers:
         return False
     answers = _routed_for_workers(alias)
@@ -65,7 +65,9 @@ def has_tenant_databases() -> bool:
 
 def is_always(alias: str) -> bool:
     """Whether *alias* is the usual database for every worker, and without a tenant."""
-    return {one or DEFAULT_DB_ALIAS for one in _routed_for_workers(alias)} == {alias} and not has_tenant_databases()
+    return {routed_alias or DEFAULT_DB_ALIAS for routed_alias in _routed_for_workers(alias)} == {
+        alias
+    } and not has_tenant_databases()
 
 
 def _routed_for_workers(alias: str) -> list[str | None]:
@@ -79,8 +81,8 @@ def _routed_for_workers(alias: str) -> list[str | None]:
 def _ask_routers(alias: str) -> list[str | None]:
     answers = []
     try:
-        for one in (alias, DEFAULT_DB_ALIAS):
-            drained_alias.set(one)
+        for candidate in (alias, DEFAULT_DB_ALIAS):
+            drained_alias.set(candidate)
             answers.append(routed())
     except Exception:  # this router demands a tenant, so the worker's database is not enough for it
         return []
@@ -98,8 +100,8 @@ def routed() -> str | None:
     """The alias that the routers name for the queue now; None if they have no opinion."""
     if apps.is_installed("supervisor.django"):
         model = apps.get_model(LABEL, "Job")
-        for one in router.routers:  # `router.db_for_write` would not say whether any of them has an opinion
-            if hasattr(one, "db_for_write") and (alias := one.db_for_write(model)):
+        for candidate in router.routers:  # `router.db_for_write` would not say whether any of them has an opinion
+            if hasattr(candidate, "db_for_write") and (alias := candidate.db_for_write(model)):
                 return str(alias)
     return None
 

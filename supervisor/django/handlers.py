@@ -16,7 +16,7 @@ if not apps.ready:
 _skipped = import_tasks()
 for _error in _skipped:
     log_skipped(_error)
-advisers.append(lambda _: [("module", f"{one.module}: {one.__cause__!r}") for one in _skipped])
+advisers.append(lambda _: [("module", f"{failure.module}: {failure.__cause__!r}") for failure in _skipped])
 with gevent_check.declined():
     import_urls()
 declare_tasks()

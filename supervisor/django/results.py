@@ -114,8 +114,8 @@ def read(job: Mapping[str, Any], task: Task[..., Any], backend: str, database: s
 def _changed(task: Task[..., Any], **changes: Any) -> Task[..., Any]:
     """A copy of *task* with other settings. They are not checked: those of old jobs may no longer be allowed."""
     made = object.__new__(type(task))
-    for one in fields(task):
-        object.__setattr__(made, one.name, changes.get(one.name, getattr(task, one.name)))
+    for field in fields(task):
+        object.__setattr__(made, field.name, changes.get(field.name, getattr(task, field.name)))
     return made
 
 

@@ -105,12 +105,12 @@ def _open_transactions(committed: str | None) -> tuple[list[str], list[str]]:
     """The aliases in a transaction that the application has begun, and those only in that of ATOMIC_REQUESTS."""
     own, of_request = [], []
     in_request = getattr(_thread, "in_request", not apps.is_installed("supervisor.django"))
-    for one in connections.all(initialized_only=True):
-        blocks = sum(not is_of_test(block) for block in one.atomic_blocks)
-        if blocks == 1 and in_request and one.settings_dict["ATOMIC_REQUESTS"] and one.alias != committed:
-            of_request.append(one.alias)
+    for connection in connections.all(initialized_only=True):
+        blocks = sum(not is_of_test(block) for block in connection.atomic_blocks)
+        if blocks == 1 and in_request and connection.settings_dict["ATOMIC_REQUESTS"] and connection.alias != committed:
+            of_request.append(connection.alias)
         elif blocks:
-            own.append(one.alias)
+            own.append(connection.alias)
     return own, of_request
 
 

@@ -212,7 +212,7 @@ class Runs:
     def declare_follow_ups(self) -> Actions[None]:
         """Tell the database the failure handler of each kind, as a service does when it starts."""
         with compatibility.expecting(self.release):
-            follow_ups = {kind: follow_up_rules.declaration(one) for kind, one in registry().items()}
+            follow_ups = {kind: follow_up_rules.declaration(handler) for kind, handler in registry().items()}
         if any(follow_ups.values()):
             yield follow_ups_sql.declare(self.schema, follow_ups)
 
@@ -281,7 +281,7 @@ class Runs:
         if left:
             raise AssertionError(
                 f"drain made {len(ran)} runs and more jobs are due in queue {left[0].queue!r}: do jobs enqueue "
-                f"each other? The last were {', '.join(repr(one.kind) for one in ran[-3:])}; limit=... allows more"
+                f"each other? The last were {', '.join(repr(run.kind) for run in ran[-3:])}; limit=... allows more"
             )
 
 

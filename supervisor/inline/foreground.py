@@ -201,8 +201,8 @@ class Foreground(Runs):
                 yield streams_sql.fill(self.adapter, reader, 0)
                 if not (events := reader.take()):
                     break
-                values += [one.value for one in events if isinstance(one, Chunk)]
-            shown = "".join(one if isinstance(one, str) else json.dumps(one) + "\n" for one in values)
+                values += [event.value for event in events if isinstance(event, Chunk)]
+            shown = "".join(value if isinstance(value, str) else json.dumps(value) + "\n" for value in values)
             self._tell(f"stream {name}: {shown}")
 
     def _follow(self, job_id: int) -> Actions[Tried]:

@@ -131,7 +131,7 @@ class OneRun(InTest):
     async def wait(self, run: HostedRun, waits: Sequence[Wait]) -> list[WaitAnswer]:
         """Let the run wait, unless the time has come."""
         answers = [self._answer(wait) for wait in waits]
-        left = min((one.left_s for one in answers if one.left_s is not None), default=None)
+        left = min((answer.left_s for answer in answers if answer.left_s is not None), default=None)
         self.due_in_s = None if left is None else math.ceil(left * 10) / 10
         return answers
 

@@ -29,10 +29,10 @@ _RANDOM: Final = (uuid.uuid1, uuid.uuid4, random.random, random.randint, random.
 @cache
 def mistakes_in(handler: Handler[...]) -> list[str]:
     """The mistakes of *handler*, if it is a workflow, each with its remedy."""
-    sources = [_Source(*one) for one in sources_of(handler.written)] if handler.is_workflow else []
+    sources = [_Source(*source) for source in sources_of(handler.written)] if handler.is_workflow else []
     if not sources:
         return []
-    read = {one.module for one in sources}
+    read = {source.module for source in sources}
     names = {name for source in sources for name in source.step_names(read)}
     keys = [("job.step_key", name) for source in sources for name in source.key_names()]
     known = f"The steps are: {', '.join(sorted(names))}. " if names else ""
@@ -42,9 +42,9 @@ def mistakes_in(handler: Handler[...]) -> list[str]:
         for user, name in (*(("compensate", name) for name in handler.compensations), *keys)
         if not any(fnmatchcase(name, pattern) for pattern in names)
     ]
-    compensations = [one.function for one in handler.compensations.values()]
+    compensations = [compensation.function for compensation in handler.compensations.values()]
     places = [(sources[0], sources[0].outside_of_steps())]
-    places += [(one, chain(one.in_loops(), one.in_calls(compensations))) for one in sources]
+    places += [(source, chain(source.in_loops(), source.in_calls(compensations))) for source in sources]
     return found + [f"{source.path}:{line}: {advice}" for source, each in places for line, advice in each]
 
 
@@ -62,11 +62,11 @@ class _Source:
         self.path, self.module = function.__code__.co_filename, function.__module__
         self._function, self._nodes = function, list(ast.walk(tree))
         self._calls = [node for node in self._nodes if isinstance(node, ast.Call)]
-        typed = [one for one in self._nodes if isinstance(one, ast.arg) and name_of(one.annotation) in JOB_TYPES]
-        self._jobs = {"job", *(one.arg for one in typed)}
+        typed = [node for node in self._nodes if isinstance(node, ast.arg) and name_of(node.annotation) in JOB_TYPES]
+        self._jobs = {"job", *(parameter.arg for parameter in typed)}
 
     def _has_job(self, nodes: Iterable[ast.AST]) -> bool:
-        return any(name_of(one) in self._jobs for node in nodes for one in ast.walk(node))
+        return any(name_of(child) in self._jobs for node in nodes for child in ast.walk(node))
 
     def _global(self, node: ast.AST) -> object:
         return named_by(node, self._function)
@@ -75,7 +75,7 @@ class _Source:
         """The present and former names of its steps, as patterns. *read* are the modules whose steps are known."""
         local = {node.name for node in self._nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)}
         for call in self._calls:
-            callee, args, given = call.func, call.args, {one.arg: one.value for one in call.keywords}
+            callee, args, given = call.func, call.args, {keyword.arg: keyword.value for keyword in call.keywords}
             if name_of(callee) == "spawn" and len(args) > 1:
                 callee, args = args[1], args[2:]
             if name_of(callee) in _STEPS or (name_of(callee) == "gather" and self._has_job([callee])):
@@ -83,7 +83,7 @@ class _Source:
                 yield from map(self._pattern, (args[0] if args else given.get("name"), *formers))
             elif getattr(callee, "id", None) not in local and not _is_known(self._global(callee), read):
                 # A library's function, or the method of an object, may have any steps if it gets the Job.
-                yield from ("*" for one in (*args, *given.values()) if name_of(one) in self._jobs)
+                yield from ("*" for argument in (*args, *given.values()) if name_of(argument) in self._jobs)
 
     def _pattern(self, node: ast.AST | None) -> str:
         if isinstance(node, ast.JoinedStr):
@@ -93,21 +93,21 @@ class _Source:
 
     def key_names(self) -> list[str]:
         """The names that it gives to `step_key`."""
-        given = (one for call in self._calls if name_of(call.func) == "step_key" for one in call.args)
-        return [str(one.value) for one in given if isinstance(one, ast.Constant) and one.value]
+        given = (argument for call in self._calls if name_of(call.func) == "step_key" for argument in call.args)
+        return [str(argument.value) for argument in given if isinstance(argument, ast.Constant) and argument.value]
 
     def _own_calls(self) -> list[ast.Call]:
         """The calls that are not in a nested function, which may be a step."""
         functions = [node for node in self._nodes if isinstance(node, _FUNCTIONS)]
-        inner = {one for function in functions[1:] for one in ast.walk(function)}
-        return [one for one in self._calls if one not in inner]
+        inner = {node for function in functions[1:] for node in ast.walk(function)}
+        return [call for call in self._calls if call not in inner]
 
     def clocks_of_django(self) -> Iterator[tuple[int, str]]:
         """Where the workflow's own function asks Django for the current time."""
         for call in self._own_calls():
             called = self._global(call.func)
             is_clock = isinstance(called, FunctionType) and f"{called.__module__}.{called.__name__}" in _OF_DJANGO
-            if is_clock and not call.args and all(one.arg != "value" for one in call.keywords):
+            if is_clock and not call.args and all(keyword.arg != "value" for keyword in call.keywords):
                 remedy = "use job.now(), or timezone.localtime(job.now()) for the local time"
                 yield call.lineno, f"{ast.unparse(call.func)}() differs in each replay: {remedy}"
 
@@ -131,23 +131,25 @@ class _Source:
         """Whether *call* is in a `with steps_of(job)` block. One step for a whole agent would repeat its calls."""
         blocks = (node for node in self._nodes if isinstance(node, ast.With) and call in ast.walk(node))
         entered = (item.context_expr for block in blocks for item in block.items)
-        return any(isinstance(one, ast.Call) and name_of(one.func) == "steps_of" for one in entered)
+        return any(
+            isinstance(expression, ast.Call) and name_of(expression.func) == "steps_of" for expression in entered
+        )
 
     def in_loops(self) -> Iterator[tuple[int, str]]:
         """The waits that would get the same signal in each turn of a loop. A timeout or an item may be the reason."""
         for loop in (node for node in self._nodes if isinstance(node, ast.For | ast.While | ast.ListComp)):
             parts = list(ast.walk(loop))
-            changing = {one.id for one in parts if isinstance(one, ast.Name) and isinstance(one.ctx, ast.Store)}
-            for call in (one for one in self._calls if one in parts and name_of(one.func) == "wait_for"):
-                named = [one for arg in call.args for one in ast.walk(arg)]
-                varies = any(isinstance(one, ast.Call) or name_of(one) in changing for one in named)
+            changing = {part.id for part in parts if isinstance(part, ast.Name) and isinstance(part.ctx, ast.Store)}
+            for call in (call for call in self._calls if call in parts and name_of(call.func) == "wait_for"):
+                named = [child for arg in call.args for child in ast.walk(arg)]
+                varies = any(isinstance(node, ast.Call) or name_of(node) in changing for node in named)
                 if self._has_job([call.func]) and len(call.args) == 1 and not call.keywords and not varies:
                     yield call.lineno, "only the first signal of a name counts: use a new name, or job.receive"
 
     def in_calls(self, compensations: Sequence[object]) -> Iterator[tuple[int, str]]:
         """What is wrong with the functions that it gives to `step` and `spawn`."""
         tries = [node for node in self._nodes if isinstance(node, ast.Try)]
-        on_error = {one for node in tries for part in (*node.handlers, *node.finalbody) for one in ast.walk(part)}
+        on_error = {child for node in tries for part in (*node.handlers, *node.finalbody) for child in ast.walk(part)}
         for call in self._calls:
             function = self._global(call.args[1]) if len(call.args) > 1 and self._has_job([call.func]) else None
             if not isinstance(function, FunctionType):
@@ -159,11 +161,11 @@ class _Source:
                 continue
             if call in on_error and function in compensations:
                 yield call.lineno, f"{name} is in `compensate` too, so it could run twice: remove this step"
-            for option in sorted({str(one.arg) for one in call.keywords} & {*parameters[len(args) :]}):
+            for option in sorted({str(keyword.arg) for keyword in call.keywords} & {*parameters[len(args) :]}):
                 advice = f"To pass it to your function, write `functools.partial({name}, {option}=...)`"
                 yield call.lineno, f"`{option}=` is for the step itself, so {name}() does not receive it. {advice}"
-            used = {name_of(one) for one in self._nodes if getattr(one, "lineno", 0) > (call.end_lineno or 0)}
-            own = {one.id for one in self._nodes if isinstance(one, ast.Name) and isinstance(one.ctx, ast.Store)}
+            used = {name_of(node) for node in self._nodes if getattr(node, "lineno", 0) > (call.end_lineno or 0)}
+            own = {node.id for node in self._nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)}
             for arg, parameter in zip(args, parameters, strict=False):
                 if getattr(arg, "id", None) in used & own and parameter in _changed_by(function):
                     yield call.lineno, f"a replay would miss how {name} changes {parameter!r}: return the new value"
@@ -188,10 +190,10 @@ def _mentions_job(function: object) -> bool:
 
 def _changed_by(function: FunctionType) -> set[str]:
     """The variables whose attributes or items *function* assigns, or to which it appends."""
-    parts = [one for _, tree in list(sources_of(function))[:1] for one in ast.walk(tree)]
+    parts = [node for _, tree in list(sources_of(function))[:1] for node in ast.walk(tree)]
     return {
-        getattr(one.value, "id", "")
-        for one in parts
-        if isinstance(one, ast.Attribute | ast.Subscript)
-        and (isinstance(one.ctx, ast.Store) or name_of(one) == "append")
+        getattr(part.value, "id", "")
+        for part in parts
+        if isinstance(part, ast.Attribute | ast.Subscript)
+        and (isinstance(part.ctx, ast.Store) or name_of(part) == "append")
     }

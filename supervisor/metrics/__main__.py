@@ -67,8 +67,8 @@ def document() -> str:
 def _table(title: str, metrics: Iterable[Described]) -> list[str]:
     lines = [f"## {title}", "", "| Metric | Type | Labels | Meaning |", "|---|---|---|---|"]
     lines += [
-        f"| `{one.name}` | {one.type} | {', '.join(f'`{label}`' for label in one.labels)} | {one.help} |"
-        for one in sorted(metrics)
+        f"| `{metric.name}` | {metric.type} | {', '.join(f'`{label}`' for label in metric.labels)} | {metric.help} |"
+        for metric in sorted(metrics)
     ]
     return [*lines, ""]
 

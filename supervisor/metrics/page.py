@@ -113,7 +113,7 @@ class _OfDatabase(Collector):
 
     def collect(self) -> Iterator[Metric]:
         for metric in map(copy.copy, self._inner.collect()):
-            metric.samples = [one._replace(labels=self._label | one.labels) for one in metric.samples]
+            metric.samples = [sample._replace(labels=self._label | sample.labels) for sample in metric.samples]
             yield metric
 
 

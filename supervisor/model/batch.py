@@ -176,7 +176,9 @@ def signature_of(kind: str, fn: Callable[..., object], batch: object) -> Signatu
     try:
         return read(kind, fn)
     except InvalidHandler:
-        if any(typing.get_origin(one) is Batch for one in annotations_of(kind, fn, provided_to(fn)).values()):
+        if any(
+            typing.get_origin(annotation) is Batch for annotation in annotations_of(kind, fn, provided_to(fn)).values()
+        ):
             raise InvalidHandler(kind, "takes a Batch: say how many jobs it may have, as in batch=100") from None
         raise
 
@@ -199,7 +201,7 @@ def _read_batch(kind: str, fn: Callable[..., object], size: object) -> BatchSign
     if isinstance(size, bool) or not isinstance(size, int) or not 1 <= size <= MAX_BATCH:
         raise InvalidHandler(kind, f"batch must be a number from 1 to {MAX_BATCH:,}")
     provided = provided_to(fn)
-    own = [one for one in inspected(fn).parameters if one not in provided]
+    own = [name for name in inspected(fn).parameters if name not in provided]
     annotations = annotations_of(kind, fn, provided)
     if len(own) != 1 or typing.get_origin(annotations.get(own[0])) is not Batch:
         raise InvalidHandler(

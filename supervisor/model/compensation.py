@@ -49,14 +49,14 @@ class Compensation:
             if not inspect.isroutine(inspect.unwrap(function)) or function.__name__ == "<lambda>":
                 raise Unstorable("it must be a function, not a lambda, a partial or another object")
             read, _ = signature.read(workflow.kind, function), Returned(function)
-            self.result_name = next((one for one in read.positional[:1] if one != "item"), None)
+            self.result_name = next((parameter for parameter in read.positional[:1] if parameter != "item"), None)
             if unknown := sorted(read.required - {self.result_name, "item", *arguments}):
                 raise Unstorable(f"{unknown[0]!r} is not an argument of the workflow")
         except (InvalidHandler, Unstorable) as error:
             reason = getattr(error, "reason", error)
             raise InvalidHandler(workflow.kind, f"compensate[{name!r}]: {reason}. {_FORM}") from None
         self.signature = replace(read, read_json=partial(read.read_json, by_alias=True, by_name=True))
-        wanted = {field for one, field in arguments.items() if one in read.fields}
+        wanted = {field for parameter, field in arguments.items() if parameter in read.fields}
         self._defaults = workflow.model.model_construct().model_dump(mode="json", by_alias=True, include=wanted)
         result_type = self.result_name and read.model.model_fields[read.fields[self.result_name]].annotation
         self.takes_none = NoneType in get_args(result_type)
@@ -89,7 +89,9 @@ def declare_compensations(workflow: Handler[...], functions: Mapping[str, Callab
     """Declare the handler that calls *functions*, and make it the `when_dead` of *workflow*."""
     if not (isinstance(given := cast(object, functions), Mapping) and all(isinstance(name, str) for name in given)):
         raise InvalidHandler(workflow.kind, 'compensate must map the names of steps to functions: {"charge": refund}')
-    by_name = workflow.compensations = {name: Compensation(workflow, name, one) for name, one in functions.items()}
+    by_name = workflow.compensations = {
+        name: Compensation(workflow, name, function) for name, function in functions.items()
+    }
 
     def plain(job: Job, ended: Ended, **made: Any) -> None:
         calls, answer = _Rollback(by_name, job, ended, made).calls(), None
@@ -106,7 +108,7 @@ def declare_compensations(workflow: Handler[...], functions: Mapping[str, Callab
     function.__signature__ = inspect.Signature([*inspected(function).parameters.values()][:2])
     kind, *aliases = (name + COMPENSATION_SUFFIX for name in (workflow.kind, *workflow.aliases))
     made = handler(kind, aliases=aliases, queue=workflow.queue, priority=workflow.priority, replay="strict")(function)
-    hooks = {hook.name: hook for one in by_name.values() for hook in one.signature.provided.values()}
+    hooks = {hook.name: hook for compensation in by_name.values() for hook in compensation.signature.provided.values()}
     made.signature, made.keep_payload = replace(made.signature, provided=hooks), workflow.keep_payload
     workflow._follow_with(made)
 

@@ -62,10 +62,10 @@ def _fetched(value: Any, depth: int) -> Any:
     if kind in _SCALARS or depth > MAX_DEPTH:
         return value
     if kind in (list, tuple):
-        return value if _SCALARS.issuperset(map(type, value)) else kind(_fetched(one, depth + 1) for one in value)
+        return value if _SCALARS.issuperset(map(type, value)) else kind(_fetched(member, depth + 1) for member in value)
     if kind is dict:
         is_flat = _SCALARS.issuperset(map(type, value.values()))
-        return value if is_flat else {key: _fetched(one, depth + 1) for key, one in value.items()}
+        return value if is_flat else {key: _fetched(member, depth + 1) for key, member in value.items()}
     match _plain_form(kind):
         case "rows":
             return _fetched([list(row) if isinstance(row, tuple) else row for row in value], depth + 1)
@@ -82,12 +82,14 @@ def is_equal(value: Any, other: Any) -> bool:
     """Return whether *other* has all the data of *value*, although perhaps in other classes."""
     if isinstance(value, BaseModel) or dataclasses.is_dataclass(value):
         names = type(value).model_fields if isinstance(value, BaseModel) else value.__dataclass_fields__
-        return type(other) is type(value) and all(is_equal(getattr(value, one), getattr(other, one)) for one in names)
+        return type(other) is type(value) and all(
+            is_equal(getattr(value, name), getattr(other, name)) for name in names
+        )
     if isinstance(value, Mapping):
         same_keys = isinstance(other, Mapping) and value.keys() == other.keys()
-        return same_keys and all(is_equal(one, other[key]) for key, one in value.items())
+        return same_keys and all(is_equal(member, other[key]) for key, member in value.items())
     if isinstance(value, list | tuple | deque | Set | ValuesView | range):
         if isinstance(other, str | bytes | Mapping) or not isinstance(other, Collection) or len(value) != len(other):
             return False
-        return all(one in other for one in value) if isinstance(other, Set) else all(map(is_equal, value, other))
+        return all(member in other for member in value) if isinstance(other, Set) else all(map(is_equal, value, other))
     return bool(value == other) and isinstance(value, bool) == isinstance(other, bool)

@@ -263,10 +263,10 @@ class Handler(BoundHandler[P]):
             warn(f"handler {self.kind!r}: queue={self.queue!r} is one name. A job belongs to one queue")
         if isinstance(needs, str) and "," in needs:
             warn(f"handler {self.kind!r}: needs={needs!r} is one name. For several, give a list")
-        for entry, one in zip(self.entries, self.cron, strict=True):
-            warn_of_schedule(entry.name, one._typed, one.expression, one.tz)
-            if one._year:
-                warn(f"schedule {entry.name!r}: cron {one._typed!r} {one._year}")
+        for entry, schedule in zip(self.entries, self.cron, strict=True):
+            warn_of_schedule(entry.name, schedule._typed, schedule.expression, schedule.tz)
+            if schedule._year:
+                warn(f"schedule {entry.name!r}: cron {schedule._typed!r} {schedule._year}")
 
     def _follow_with(self, when_dead: Handler[...] | None) -> None:
         self.when_dead = when_dead
@@ -277,25 +277,27 @@ class Handler(BoundHandler[P]):
         if len(cron) > _MAX_ENTRIES:
             raise InvalidHandler(self.kind, f"cron: has {len(cron)} schedules, the limit is {_MAX_ENTRIES}")
         made: dict[str, CronEntry] = {}
-        for one in cron:
+        for schedule in cron:
             try:
-                if one.name is None and len(cron) > 1:
+                if schedule.name is None and len(cron) > 1:
                     raise InvalidSchedule("name", "is required if a handler has several schedules: Cron(..., name=...)")
-                name = self.kind if one.name is None else f"{self.kind}:{check_name('name', one.name, 100)}"
+                name = self.kind if schedule.name is None else f"{self.kind}:{check_name('name', schedule.name, 100)}"
                 if name in made:
-                    raise InvalidSchedule("name", f"two schedules are named {one.name!r}")
-                payload = self.signature.encode(one.payload or {})
+                    raise InvalidSchedule("name", f"two schedules are named {schedule.name!r}")
+                payload = self.signature.encode(schedule.payload or {})
                 check_text("payload", payload, max_bytes=_MAX_ENTRY_BYTES)
                 keys = filled(self._keys, payload, self.arguments)
             except InvalidSchedule as error:
                 raise InvalidHandler(self.kind, f"{error.field}: {error.reason}") from None
             except InvalidJob as error:
-                raise InvalidHandler(self.kind, f"schedule {one.expression!r}: {error.field}: {error.reason}") from None
+                raise InvalidHandler(
+                    self.kind, f"schedule {schedule.expression!r}: {error.field}: {error.reason}"
+                ) from None
             unique_key = keys.pop("unique_key", self.unique_key)
             made[name] = CronEntry(
-                name, self.kind, one.expression, one.tz, check_missed(one.missed), payload,
+                name, self.kind, schedule.expression, schedule.tz, check_missed(schedule.missed), payload,
                 self.queue, self.priority, self.max_attempts, self.max_crashes, unique_key,
-                json.dumps({**options, **keys}), check_jitter(one.jitter),
+                json.dumps({**options, **keys}), check_jitter(schedule.jitter),
             )  # fmt: skip
         return tuple(made.values())
 
@@ -329,7 +331,9 @@ class Handler(BoundHandler[P]):
         ends |= {} if self.follow_up is None else {"when_dead": self.follow_up}
         timeouts = [seconds for seconds in (self.timeout, self.progress_timeout) if seconds is not None]
         # The stored expression no longer has the `?` that identifies the AWS cron format.
-        years = {entry.name: why for entry, one in zip(self.entries, self.cron, strict=True) if (why := one._year)}
+        years = {
+            entry.name: why for entry, schedule in zip(self.entries, self.cron, strict=True) if (why := schedule._year)
+        }
         diagnostics = ({"timeout_s": min(timeouts)} if timeouts else {}) | ({"schedules": years} if years else {})
         diagnostics |= {} if self.batch is None else {"batch": self.batch}
         ends |= {"diagnostics": diagnostics} if diagnostics else {}
@@ -360,7 +364,11 @@ class Handler(BoundHandler[P]):
 
         You must pass any arguments that a worker would supply from start hooks.
         """
-        jobs = [one for one in (*args, *kwargs.values()) if isinstance(one, Job)] if self.compensations else []
+        jobs = (
+            [argument for argument in (*args, *kwargs.values()) if isinstance(argument, Job)]
+            if self.compensations
+            else []
+        )
         if any(job.services is not None and job.kind not in (self.kind, *self.aliases) for job in jobs):
             line = f'job.gather("name", [{self.fn.__name__}.new_job(...)])'
             raise InvalidStep(jobs[0].kind, self.kind, f"a direct call would ignore its `compensate`: write {line}")

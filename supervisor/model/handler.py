@@ -330,7 +330,7 @@ def _cron(kind: str, cron: object, options: Mapping[str, Any]) -> tuple[Cron, ..
         if given:
             where = "cron is missing" if cron is None else "give them in each Cron(...)"
             raise InvalidHandler(kind, f"{', '.join(given)}: {where}")
-        if not isinstance(found, Sequence) or not all(isinstance(one, Cron) for one in found):
+        if not isinstance(found, Sequence) or not all(isinstance(schedule, Cron) for schedule in found):
             raise InvalidHandler(kind, "cron: must be an expression, a Cron, or a list of them")
         return tuple(found)
     try:

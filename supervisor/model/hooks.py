@@ -95,15 +95,20 @@ class Hook:
         self.name = f"{getattr(fn, '__module__', '?')}.{getattr(fn, '__qualname__', repr(fn))}"
         self.takes = provided_to(fn)
         parameters = inspected(fn).parameters.values()
-        by_position = [one for one in parameters if one.kind in (one.POSITIONAL_ONLY, one.POSITIONAL_OR_KEYWORD)]
-        if len(by_position) < given and not any(one.kind is one.VAR_POSITIONAL for one in parameters):
+        by_position = [
+            parameter
+            for parameter in parameters
+            if parameter.kind in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD)
+        ]
+        if len(by_position) < given and not any(parameter.kind is parameter.VAR_POSITIONAL for parameter in parameters):
             raise InvalidHook(self.name, f"must take {given} arguments, but takes {len(by_position)}")
-        for one in parameters:
-            if one in by_position[:given] or one.kind in (one.VAR_POSITIONAL, one.VAR_KEYWORD):
+        for parameter in parameters:
+            if parameter in by_position[:given] or parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
                 continue
-            if one.default is one.empty:
+            if parameter.default is parameter.empty:
                 raise InvalidHook(
-                    self.name, f"nothing provides {one.name!r}: a default such as some_start_hook.provided is missing"
+                    self.name,
+                    f"nothing provides {parameter.name!r}: a default such as some_start_hook.provided is missing",
                 )
 
     @property
@@ -347,7 +352,9 @@ def on_enqueue(fn: EnqueueFunction) -> EnqueueFunction:
 def provided_to(fn: Callable[..., Any]) -> Mapping[str, StartHook[Any]]:
     """Return the start hooks whose values *fn* takes, by parameter."""
     parameters = inspected(fn).parameters.values()
-    return {one.name: one.default.hook for one in parameters if isinstance(one.default, Provided)}
+    return {
+        parameter.name: parameter.default.hook for parameter in parameters if isinstance(parameter.default, Provided)
+    }
 
 
 def _add(hooks: list[Hook], new: Hook) -> None:

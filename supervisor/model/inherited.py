@@ -70,7 +70,7 @@ def handed_on_by_all(headers: Sequence[str], batch_by: Sequence[str] | None) -> 
     """
     if batch_by is None:
         return headers[0]
-    each = [json.loads(one) for one in dict.fromkeys(headers)]
+    each = [json.loads(text) for text in dict.fromkeys(headers)]
     try:
         listed = {*batch_by, *(name for own in each for name in inherited_names(own))}
     except InvalidJob:  # all jobs of this batch have identical headers, and an enqueue in it raises the error

@@ -48,6 +48,6 @@ def _plain(item: object) -> int | str:
     if isinstance(item, str | UUID | date | Decimal | PurePath):
         return str(item)
     if isinstance(item, tuple | list):  # a tuple comes back from a step as a list
-        return json.dumps([None if one is None else str(_plain(one)) for one in item], ensure_ascii=False)
+        return json.dumps([None if part is None else str(_plain(part)) for part in item], ensure_ascii=False)
     allowed = "a string, an integer, a UUID, a date, a path, an enum or a tuple of these"
     raise InvalidJob("item", f"must be {allowed}, not {type(item).__name__}: give its id")

@@ -76,8 +76,8 @@ def parents(value: object, most: int | None = MAX_PARENTS) -> list[int]:
     if isinstance(value, str | Enqueued) or not isinstance(value, Iterable):
         raise InvalidJob("after", f"must be several jobs, as in after=[job], not {type(value).__name__}")
     ids: dict[int, None] = {}
-    for one in value:
-        ids[check_int("after", one.id if isinstance(one, Enqueued) else one, 1, _MAX_ID)] = None
+    for parent in value:
+        ids[check_int("after", parent.id if isinstance(parent, Enqueued) else parent, 1, _MAX_ID)] = None
     if most is not None and len(ids) > most:
         raise InvalidJob("after", f"has {len(ids)} jobs, the limit is {most}: use enqueue_batch")
     return list(ids)

@@ -56,11 +56,11 @@ def secret_in(value: object, depth: int = 32) -> tuple[str, str] | None:
     if (fields := _fields(value)) is not None:
         parts = [(f".{name}", getattr(value, name, None)) for name in fields]
     elif isinstance(value, Mapping):
-        parts = [(f".{key}", one) for key, one in value.items()]
+        parts = [(f".{key}", member) for key, member in value.items()]
     elif isinstance(value, _LISTS):
-        parts = [(f"[{index}]", one) for index, one in enumerate(value)]
-    for path, one in parts if depth else ():
-        if (found := secret_in(one, depth - 1)) is not None:
+        parts = [(f"[{index}]", member) for index, member in enumerate(value)]
+    for path, member in parts if depth else ():
+        if (found := secret_in(member, depth - 1)) is not None:
             return path + found[0], found[1]
     return None
 
@@ -75,8 +75,8 @@ def _change(sent: object, read: object, untyped: bool) -> tuple[str, str] | None
     if isinstance(sent, set | frozenset) and isinstance(read, set | frozenset):
         return None if sent == read else ("", "would arrive with other members")
     if isinstance(sent, _LISTS) and isinstance(read, _LISTS) and len(sent) == len(read):
-        for index, (one, other) in enumerate(zip(sent, read, strict=True)):
-            found = _change(one, other, untyped)
+        for index, (member, other) in enumerate(zip(sent, read, strict=True)):
+            found = _change(member, other, untyped)
             if found is not None:
                 return f"[{index}]{found[0]}", found[1]
         return None

@@ -78,7 +78,7 @@ def filled_many(keys: Mapping[str, str], payloads: Sequence[str], arguments: Arg
         if len(lists) == len(keys):
             return lists
     each = [filled(keys, payload, arguments) for payload in payloads] if keys else []
-    return {option: [one[option] for one in each] for option in keys}
+    return {option: [options[option] for options in each] for option in keys}
 
 
 def _by_column(key: str, payloads: Columns, arguments: Arguments) -> list[str] | None:
@@ -145,10 +145,13 @@ def arguments_of(fn: Callable[..., Any], defaults: Mapping[str, Any], required: 
 def arguments_of_call(target: Callable[..., Any], skipped: int) -> Arguments:
     """Describe the parameters of *target*, except the first *skipped*, for a payload of `args` and `kwargs`."""
     found: dict[str, Mapping[str, Any]] = {}
-    for position, one in enumerate([*inspect.signature(target).parameters.values()][skipped:]):
-        if one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD):
-            default = {} if one.default is one.empty else _default(one.default)
-            found[one.name] = {"position": None if one.kind is one.KEYWORD_ONLY else position, **default}
+    for position, parameter in enumerate([*inspect.signature(target).parameters.values()][skipped:]):
+        if parameter.kind not in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
+            default = {} if parameter.default is parameter.empty else _default(parameter.default)
+            found[parameter.name] = {
+                "position": None if parameter.kind is parameter.KEYWORD_ONLY else position,
+                **default,
+            }
     return found
 
 

@@ -26,13 +26,17 @@ def taking_large_floats(validate_json: Callable[..., Any]) -> Callable[..., Any]
         try:
             return validate_json(text, **options)
         except ValidationError as error:
-            refused = [one for one in error.errors(include_url=False) if one["type"] == "float_type"]
-            numbers = [one for one in refused if type(one["input"]) is int and abs(one["input"]) <= sys.float_info.max]
+            refused = [detail for detail in error.errors(include_url=False) if detail["type"] == "float_type"]
+            numbers = [
+                detail
+                for detail in refused
+                if type(detail["input"]) is int and abs(detail["input"]) <= sys.float_info.max
+            ]
             if not numbers:
                 raise
         document = json.loads(text)
-        for one in numbers:
-            document = _with_float(document, one["loc"], one["input"])
+        for detail in numbers:
+            document = _with_float(document, detail["loc"], detail["input"])
         return validate_json(json.dumps(document), **options)
 
     return validate

@@ -81,13 +81,13 @@ def _losses(value: Any, read: Any, path: str) -> Iterator[str]:
     elif (fields := _fields(value)) is not None:
         yield from _in_fields(value, fields, read, path)
     elif isinstance(value, list | tuple) and isinstance(read, list | tuple):
-        for index, (one, other) in enumerate(zip(value, read, strict=False)):
-            if type(one) not in _SCALARS:
-                yield from _losses(one, other, f"{path}[{index}]")
+        for index, (member, other) in enumerate(zip(value, read, strict=False)):
+            if type(member) not in _SCALARS:
+                yield from _losses(member, other, f"{path}[{index}]")
     elif isinstance(value, Mapping) and isinstance(read, Mapping):
-        for one, other in zip(value.values(), read.values(), strict=False):
-            if type(one) not in _SCALARS:
-                yield from _losses(one, other, f"{path}[...]")
+        for member, other in zip(value.values(), read.values(), strict=False):
+            if type(member) not in _SCALARS:
+                yield from _losses(member, other, f"{path}[...]")
 
 
 def _in_fields(value: Any, fields: list[str], read: Any, path: str) -> Iterator[str]:
@@ -122,7 +122,7 @@ def _in_fields(value: Any, fields: list[str], read: Any, path: str) -> Iterator[
 def _fields(value: object) -> list[str] | None:
     if isinstance(value, BaseModel):
         return list(type(value).model_fields)
-    return [one.name for one in dataclasses.fields(value)] if dataclasses.is_dataclass(value) else None
+    return [field.name for field in dataclasses.fields(value)] if dataclasses.is_dataclass(value) else None
 
 
 def _is_left_out(value: Any, name: str) -> bool:

@@ -267,7 +267,7 @@ class SimilarJobs(Sequence[NewJob]):
     def __getitem__(self, index: slice) -> Sequence[NewJob]: ...
     def __getitem__(self, index: int | slice) -> NewJob | Sequence[NewJob]:
         if isinstance(index, slice):
-            return [self[one] for one in range(len(self))[index]]
+            return [self[position] for position in range(len(self))[index]]
         job = self.first.with_payload(self.payloads[index])
         return job.with_keys({name: keys[index] for name, keys in self.keys.items()}) if self.keys else job
 

@@ -267,16 +267,16 @@ def decisive(error: BaseException) -> BaseException:
         return error
     members = errors_in(error)
     for kind in _PRECEDENCE:
-        if found := [one for one in members if isinstance(one, kind)]:
+        if found := [member for member in members if isinstance(member, kind)]:
             return max(found, key=_asked_s)
-    if members and all(isinstance(one, Snooze) for one in members):
+    if members and all(isinstance(member, Snooze) for member in members):
         return max(members, key=_asked_s)
     return error
 
 
 def errors_in(error: BaseException) -> list[BaseException]:
     """Flatten *error* into a list, omitting the exceptions of cancelled and suspended tasks."""
-    return [one for one in leaves(error) if not isinstance(one, CancelledError | Waiting)]
+    return [leaf for leaf in leaves(error) if not isinstance(leaf, CancelledError | Waiting)]
 
 
 def _asked_s(error: BaseException) -> float:
@@ -396,7 +396,7 @@ class Outcome:
         try:
             if (member := decisive(exc)) is not exc:
                 outcome = cls.from_exception(member)
-                others = _members("beside", [one for one in errors_in(exc) if one is not member])
+                others = _members("beside", [error for error in errors_in(exc) if error is not member])
                 return replace(outcome, error=outcome.error and _fit("\n".join([outcome.error, *others])))
             if isinstance(exc, Retry):
                 delay = None if exc.after is None else _seconds(exc.after)
@@ -512,7 +512,7 @@ def _origin(exc: BaseException) -> str:
     places = [(frame.f_code, line) for frame, line in traceback.walk_tb(exc.__traceback__)]
     if not places:
         return ""
-    code, line = next((one for one in reversed(places) if is_application_file(one[0].co_filename)), places[-1])
+    code, line = next((place for place in reversed(places) if is_application_file(place[0].co_filename)), places[-1])
     source = mask(linecache.getline(code.co_filename, line or 0).strip())[:_MAX_MEMBER_CHARS]
     return f'\n    File "{code.co_filename}", line {line}, in {code.co_name}' + (source and f"\n      {source}")
 

@@ -32,5 +32,5 @@ def parameters_of(signature: Signature) -> dict[str, dict[str, Any]]:
 
 def _types(annotation: object) -> list[str] | None:
     members = get_args(annotation) if get_origin(annotation) in (Union, UnionType) else (annotation,)
-    words = [word for one in members for known, word in _JSON_TYPES if (get_origin(one) or one) is known]
+    words = [word for member in members for known, word in _JSON_TYPES if (get_origin(member) or member) is known]
     return words if len(words) == len(members) else None

@@ -102,7 +102,7 @@ def _size(column: Sequence[Any], types: Collection[type]) -> int | None:
         return None
     size = len("false")
     if str in found:
-        texts = column if len(found) == 1 else [one for one in column if type(one) is str]
+        texts = column if len(found) == 1 else [value for value in column if type(value) is str]
         if any("\x00" in text for text in texts):
             return None
         if not all(map(str.isascii, texts)):
@@ -113,7 +113,7 @@ def _size(column: Sequence[Any], types: Collection[type]) -> int | None:
                 return None
         size = _MOST_BYTES * max(map(len, texts)) + len('""')
     if int in found:
-        numbers = column if len(found) == 1 else [one for one in column if type(one) is int]
+        numbers = column if len(found) == 1 else [value for value in column if type(value) is int]
         if max(numbers) > _LARGEST or min(numbers) < -_LARGEST:
             return None
         size = max(size, len(str(-_LARGEST)))

@@ -277,7 +277,7 @@ def annotations_of(kind: str, fn: Callable[..., object], provided: Container[str
 def _is_job(annotation: object) -> bool:
     if typing.get_origin(annotation) is Annotated:
         annotation = typing.get_args(annotation)[0]
-    return any(annotation is one for one in (Job, AsyncJob, SyncJob))
+    return any(annotation is job_type for job_type in (Job, AsyncJob, SyncJob))
 
 
 def _can_be_field(name: str) -> bool:
@@ -348,7 +348,7 @@ def _first_problem(error: ValidationError) -> tuple[str, str]:
     reason = reasons.get(problem["type"], f"does not fit ({problem['type']})")
     if expected := _EXPECTED_BY_TYPE.get(problem["type"]):
         reason += f": it must be {expected}"
-    elif problem["type"] == "missing" and (unknown := [one for one in others if one["type"] in _UNKNOWN]):
+    elif problem["type"] == "missing" and (unknown := [detail for detail in others if detail["type"] in _UNKNOWN]):
         reason += f", and {_in_words(unknown[0])}"  # probably a misspelling of the missing name
     return f"payload.{path}" if path else "payload", reason
 

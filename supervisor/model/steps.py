@@ -152,7 +152,7 @@ class Afresh(Waiting):
 
 def is_wait(error: BaseException) -> bool:
     """Whether *error* is `Waiting`, or an exception group that contains nothing else."""
-    return all(isinstance(one, Waiting) for one in leaves(error))
+    return all(isinstance(leaf, Waiting) for leaf in leaves(error))
 
 
 class StepName(NamedTuple):

@@ -213,8 +213,8 @@ class Consumer:
             await self._commit(jobs, parked, stop)
         except DatabaseError as error:
             self._repeats.tell(log.warning, "batch.refused", reason=first_line(error), did="storing one by one")
-            for one in parked:
-                await self._commit([], [one], stop)
+            for event in parked:
+                await self._commit([], [event], stop)
             for delivery, job in jobs:
                 try:
                     await self._commit([(delivery, job)], [], stop)
@@ -238,8 +238,10 @@ class Consumer:
         for outcome, count in (("received", fresh), ("duplicate", len(events) - fresh), ("parked", len(parked))):
             self.counts[outcome] += count
             metrics().consumed_events.labels(outcome).inc(count)
-        for one in parked:
-            self._repeats.tell(log.error, "event.parked", topic=one.topic, event_id=one.event_id, reason=one.reason)
+        for event in parked:
+            self._repeats.tell(
+                log.error, "event.parked", topic=event.topic, event_id=event.event_id, reason=event.reason
+            )
 
     async def _persist(self, send: Callable[[ServiceConnection], Awaitable[T]], stop: asyncio.Event) -> T:
         """Call *send* until the database answers."""

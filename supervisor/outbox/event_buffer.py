@@ -177,7 +177,7 @@ class EventBuffer:
             self._ready.append((part, event))
             return
         line = part.lines.setdefault(key, [])
-        insort(line, event, key=lambda one: one.id)
+        insort(line, event, key=lambda buffered: buffered.id)
         if len(line) == 1:
             self._ready.append((part, event))
 

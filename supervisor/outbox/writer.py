@@ -31,7 +31,7 @@ from supervisor.runtime.secrets import mask
 from supervisor.settings import Settings
 
 _MOST_AT_ONCE: Final = 1000
-_MOST_ERROR: Final = 500
+_MAX_ERROR_LENGTH: Final = 500
 _RETRY_S: Final = 0.2
 
 log = get_logger("relay")
@@ -88,7 +88,7 @@ class Writer:
 
     def refused(self, event: Event, reason: str) -> None:
         """Store that the broker has refused *event*."""
-        self._refused.append((event, mask(reason)[:_MOST_ERROR].replace("\x00", "?")))
+        self._refused.append((event, mask(reason)[:_MAX_ERROR_LENGTH].replace("\x00", "?")))
         self._take(event)
 
     def _take(self, event: Event) -> None:

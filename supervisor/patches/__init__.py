@@ -124,7 +124,7 @@ class Patch:
 
 def declared() -> dict[str, str]:
     """The modules of all patches, by the names of the patches. None of them is imported."""
-    here = [one.name for one in pkgutil.iter_modules(__path__, f"{__name__}.")]
+    here = [module.name for module in pkgutil.iter_modules(__path__, f"{__name__}.")]
     return dict(sorted((Patch(module).name, module) for module in (*here, *_OF_ENGINE)))
 
 

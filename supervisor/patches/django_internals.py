@@ -26,7 +26,11 @@ patch = Patch(__name__)
 
 def connections_beside(own: object) -> list[Any]:
     """The other connections with the backend of *own*, in all threads."""
-    return [one for one in gc.get_objects() if type(one) is type(own) and one is not own] if patch.on else []
+    return (
+        [candidate for candidate in gc.get_objects() if type(candidate) is type(own) and candidate is not own]
+        if patch.on
+        else []
+    )
 
 
 @contextmanager
@@ -62,4 +66,4 @@ def _knows_the_attributes() -> bool:
     from django.db.transaction import atomic
 
     tasks = filter(None, map(sys.modules.get, ("django.tasks.base", "django_tasks.base")))
-    return hasattr(atomic(), "_from_testcase") and all(hasattr(one.TaskResult, "_return_value") for one in tasks)
+    return hasattr(atomic(), "_from_testcase") and all(hasattr(module.TaskResult, "_return_value") for module in tasks)

@@ -60,8 +60,8 @@ def noting_unseeded() -> Iterator[None]:
         noting = False
         patch.unwrap()
     if drawn and (numpy := sys.modules.get("numpy.random")):
-        made = [one for one in gc.get_objects() if issubclass(type(one), numpy.BitGenerator)]
-        _unseeded_of_numpy.extend(one for one in made if _begins_with(one, drawn))
+        made = [candidate for candidate in gc.get_objects() if issubclass(type(candidate), numpy.BitGenerator)]
+        _unseeded_of_numpy.extend(generator for generator in made if _begins_with(generator, drawn))
 
 
 def renew(*, even_if_given: bool = False) -> bool:

@@ -75,7 +75,7 @@ class Thread:
         """The id of the run whose context it was given."""
         self.work = 0
         """The id of the future that a pool completes with its result."""
-        self.awaits = {one for frame, _ in walked[-_OUTER_FRAMES:] for one in _waited_for_in(frame)}
+        self.awaits = {awaited for frame, _ in walked[-_OUTER_FRAMES:] for awaited in _waited_for_in(frame)}
         for frame, _ in walked[:_OUTER_FRAMES]:
             if frame.f_globals.get("__name__") in _POOLS and frame.f_code.co_name == "run":
                 local = variables_of(frame)
@@ -94,7 +94,7 @@ class Census:
 
     def __init__(self, loop: asyncio.AbstractEventLoop | None) -> None:
         self.loop = loop
-        self.threads = [Thread(*one) for one in current_frames().items()]
+        self.threads = [Thread(*thread_frame) for thread_frame in current_frames().items()]
         self.tasks: dict[int, list[weakref.ref[asyncio.Task[Any]]]] = {}
         for task in asyncio.all_tasks(loop) if loop is not None else ():
             if (context := _context_of(task)) is not None:
@@ -121,9 +121,11 @@ def of_task(task: asyncio.Task[Any], driven: object) -> list[tuple[str, int, str
     if getattr(task.get_coro(), "cr_running", False):
         for innermost in current_frames().values():
             walked = stack_of(innermost)
-            if (start := next((at for at, (one, _) in enumerate(walked) if one in frames[:1]), None)) is not None:
-                return [_position(*one) for one in walked[start:]]
-    frames += [one for one in coroutine_frames(driven) if one not in frames]  # by hand, so nothing names it as awaited
+            if (start := next((at for at, (frame, _) in enumerate(walked) if frame in frames[:1]), None)) is not None:
+                return [_position(*position) for position in walked[start:]]
+    frames += [
+        frame for frame in coroutine_frames(driven) if frame not in frames
+    ]  # by hand, so nothing names it as awaited
     return [_position(frame, frame.f_lineno) for frame in frames]
 
 
@@ -218,7 +220,7 @@ def awaited_chain(link: Any) -> Iterator[Any]:
     """A suspended coroutine, the one that it awaits, and so on."""
     while link is not None:
         if type(link).__name__ in ("async_generator_asend", "async_generator_athrow", "coroutine_wrapper"):
-            link = next((one for one in gc.get_referents(link) if frame_of(one) is not None), None)
+            link = next((referent for referent in gc.get_referents(link) if frame_of(referent) is not None), None)
             continue
         yield link
         if isinstance(link, AsyncGeneratorType):

@@ -39,7 +39,7 @@ def speaks_of_disconnect(error: str) -> bool:
 
 def _shut_down_sockets(keep: Collection[int]) -> int:
     """The descriptors stay open, or a client could write to a file that gets the same number later."""
-    sockets = {fd: one.st_ino for fd, one in this_process.descriptors().items() if stat.S_ISSOCK(one.st_mode)}
+    sockets = {fd: status.st_ino for fd, status in this_process.descriptors().items() if stat.S_ISSOCK(status.st_mode)}
     kept, count = {sockets.get(fd) for fd in (2, *keep)}, 0  # stderr may be a socket of the journal
     for fd in (fd for fd, inode in sockets.items() if inode not in kept):
         # Linux also shuts down a socket that is not connected, although it reports an error.

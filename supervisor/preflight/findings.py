@@ -208,7 +208,13 @@ class Findings:
         """The drain timeout first. Then the worst, and among these the largest."""
         return sorted(
             self._groups.values(),
-            key=lambda one: (not one.is_drain_timeout, LEVELS.index(one.level), -one.count, one.kind, one.detail),
+            key=lambda group: (
+                not group.is_drain_timeout,
+                LEVELS.index(group.level),
+                -group.count,
+                group.kind,
+                group.detail,
+            ),
         )
 
     def document(self) -> dict[str, Any]:
@@ -221,5 +227,11 @@ class Findings:
         self.jobs += document["jobs"]
         self.replayed += document["replayed"]
         self.schedules += document["schedules"]
-        for one in document["findings"]:
-            self.add(one["of"], one["kind"], Misfit(one["check"], one["detail"]), one["examples"], one["count"])
+        for finding in document["findings"]:
+            self.add(
+                finding["of"],
+                finding["kind"],
+                Misfit(finding["check"], finding["detail"]),
+                finding["examples"],
+                finding["count"],
+            )

@@ -27,7 +27,7 @@ def shared_name(function: Callable[..., Any]) -> Misfit | None:
     oldest: dict[str, str] = {}
     for call in (node for _, tree in sources_of(function) for node in ast.walk(tree)):
         if isinstance(call, ast.Call) and isinstance(call.func, ast.Attribute) and call.func.attr in _NAMING:
-            given = {one.arg: one.value for one in call.keywords}
+            given = {keyword.arg: keyword.value for keyword in call.keywords}
             for name in _texts(call.args[0] if call.args else given.get("name")):
                 formers = _texts(given.get("formerly"))
                 if formers:
@@ -42,4 +42,4 @@ def shared_name(function: Callable[..., Any]) -> Misfit | None:
 
 def _texts(node: ast.expr | None) -> list[str]:
     items = node.elts if isinstance(node, ast.List | ast.Tuple) else [node]
-    return [one.value for one in items if isinstance(one, ast.Constant) and isinstance(one.value, str)]
+    return [item.value for item in items if isinstance(item, ast.Constant) and isinstance(item.value, str)]

@@ -182,7 +182,7 @@ def _of_jobs(page: Sequence[StoredJob], runner: asyncio.Runner | None) -> Findin
         if found is not None:
             findings.add("jobs", job.kind, found, [job.id])
     findings.replayed = len(replays)
-    ends = [_alone(one) for one in replays] if runner is None else runner.run(_side_by_side(replays))
+    ends = [_alone(replay) for replay in replays] if runner is None else runner.run(_side_by_side(replays))
     for replay, found in zip(replays, ends, strict=True):
         if found is not None:
             findings.add("jobs", replay.run.job.kind, found, [replay.run.job.id])
@@ -201,9 +201,9 @@ async def _side_by_side(replays: Sequence[Replay]) -> list[Misfit | None]:
     ends: list[Misfit | None] = []
     for start in range(0, len(replays), _AT_ONCE):
         some = replays[start : start + _AT_ONCE]
-        for one in some:
-            one.store.loop = asyncio.get_running_loop()
-        tasks = [asyncio.create_task(one.perform_async()) for one in some]
+        for pending in some:
+            pending.store.loop = asyncio.get_running_loop()
+        tasks = [asyncio.create_task(pending.perform_async()) for pending in some]
         await asyncio.wait(tasks, timeout=MOST_S + 1)  # a thread cannot be stopped
         for replay, task in zip(some, tasks, strict=True):
             error = task.exception() if task.done() else None

@@ -113,7 +113,7 @@ class Replay(Performance):
         """The stored steps that have happened, may have, or wait, and that this run has not come to."""
         conductor = self._conductor
         taken = conductor.journal.taken if conductor is not None and conductor.loaded else ()
-        return [one for one in self._steps if _counts(one) and (one.name, one.number) not in taken]
+        return [step for step in self._steps if _counts(step) and (step.name, step.number) not in taken]
 
     def _look(self) -> None:
         """Note a call that is about to begin as a new step, although its branch has not caught up."""
@@ -121,7 +121,7 @@ class Replay(Performance):
         assert conductor is not None
         new = [call for call in conductor.pending.loose if call.is_action and call.step is None]
         for call in new if self._instead is None else ():
-            if (stored := next((one for one in self._left_out() if _comes_after(one, call)), None)) is not None:
+            if (stored := next((step for step in self._left_out() if _comes_after(step, call)), None)) is not None:
                 caller = "the agent" if call.of_agent else "the code"
                 self._instead = Misfit("order", f"{caller} calls {call.name!r}, but {stored.name!r} was recorded")
                 if call.in_series and stored.origin is None:  # the first step of an agent's run is newer than 0.2.0
@@ -168,11 +168,11 @@ class Replay(Performance):
         """The finding for an *error* of the application's code."""
         text = self._general(f"{type(error).__name__}: {error}")
         refused = any(
-            isinstance(one, OSError)
-            or speaks_of_refusal(str(one))
-            or speaks_of_disconnect(str(one))
-            or "read-only transaction" in str(one)
-            for one in with_causes(error, lambda one: one.__cause__ or one.__context__, members=True)
+            isinstance(link, OSError)
+            or speaks_of_refusal(str(link))
+            or speaks_of_disconnect(str(link))
+            or "read-only transaction" in str(link)
+            for link in with_causes(error, lambda link: link.__cause__ or link.__context__, members=True)
         )
         return (
             Misfit("unknown", f"the check blocks network calls and writes ({text})")

@@ -47,7 +47,7 @@ class _Steps:
 
     def __init__(self, nodes: list[ast.AST]) -> None:
         self._jobs = {"job", "_job"} | {
-            one.arg for one in nodes if isinstance(one, ast.arg) and name_of(one.annotation) in JOB_TYPES
+            node.arg for node in nodes if isinstance(node, ast.arg) and name_of(node.annotation) in JOB_TYPES
         }
         self._names: set[str] = set()
         while more := {name for node in nodes for name in self._defined(node)} - self._names - {""}:
@@ -59,7 +59,7 @@ class _Steps:
             case ast.FunctionDef() | ast.AsyncFunctionDef() if self.are_in(node.body):
                 return [node.name]
             case ast.Assign([target], value) | ast.Call(ast.Attribute(target, "append"), [value]):
-                has_run = any(isinstance(one, ast.Await) for one in ast.walk(value))
+                has_run = any(isinstance(child, ast.Await) for child in ast.walk(value))
                 is_value = isinstance(node, ast.Assign) and isinstance(value, ast.Call)
                 return [name_of(target)] if self.are_in([value]) and not has_run and not is_value else []
         return []
@@ -68,20 +68,20 @@ class _Steps:
         return isinstance(node, ast.Attribute) and name_of(node.value) in self._jobs
 
     def is_block(self, call: ast.Call) -> bool:
-        has_function = len(call.args) > 1 or any(one.arg == "function" for one in call.keywords)
+        has_function = len(call.args) > 1 or any(keyword.arg == "function" for keyword in call.keywords)
         return name_of(call.func) == "step_transaction" and not has_function
 
     def are_in(self, trees: Iterable[ast.AST]) -> bool:
         nodes = (node for tree in trees for node in ast.walk(tree))
-        return any(name_of(one) in (_CALLS if self.is_of_job(one) else self._names) for one in nodes)
+        return any(name_of(node) in (_CALLS if self.is_of_job(node) else self._names) for node in nodes)
 
 
 def _has_lambda(call: ast.Call) -> bool:
-    return any(isinstance(one, ast.Lambda) for one in call.args[1:2])
+    return any(isinstance(argument, ast.Lambda) for argument in call.args[1:2])
 
 
 def _findings(tree: ast.AST, function: FunctionType, steps: _Steps, is_workflow: bool) -> Iterator[tuple[int, str]]:
-    blocks = [one for one in ast.walk(tree) if isinstance(one, ast.With | ast.AsyncWith)]
+    blocks = [node for node in ast.walk(tree) if isinstance(node, ast.With | ast.AsyncWith)]
     bodies = {item.context_expr: block.body for block in blocks for item in block.items}
     agents = sys.modules.get("supervisor.pydantic_ai")
     for call in ast.walk(tree):

@@ -60,7 +60,7 @@ _CHUNK_CHARS: Final = MAX_CHUNK_BYTES // 8
 _FROM_ANSWERS: Final = (UnexpectedModelBehavior, UsageLimitExceeded, FallbackExceptionGroup)
 """What Pydantic AI raises when it gives up on the answers of a model."""
 _PRIVATE_SPEC: Final[dict[str, Any]] = {
-    one.name: True for one in fields(DurabilityEngineSpec) if one.name == "_suspends_by_ending_run"
+    field.name: True for field in fields(DurabilityEngineSpec) if field.name == "_suspends_by_ending_run"
 }
 """Tasks do not outlive a wait. Pydantic AI has only a private field for that, which a later version may drop."""
 
@@ -108,7 +108,7 @@ class _Steps(JournalCallableOperationBackend[None]):
         cache_key: tuple[object, ...],
         config: None,
     ) -> object:
-        ctx = next((one for one in cache_key if isinstance(one, RunContext)), None)
+        ctx = next((part for part in cache_key if isinstance(part, RunContext)), None)
         run = agent_run.get(None) if ctx is None else await _current().run_of(self._agent, ctx)
         run = run or _current().without_run(self._agent)
         executed = False
@@ -258,7 +258,7 @@ class JobDurability(BaseDurabilityCapability[AgentDepsT]):
     async def prepare_tools(self, ctx: RunContext[AgentDepsT], tool_defs: list[ToolDefinition]) -> list[ToolDefinition]:
         """Run tools with `durable=False` one at a time, because their waits and agents are matched by their order."""
         if self.in_durable_context:
-            tool_defs = [replace(one, sequential=True) if one.durable is False else one for one in tool_defs]
+            tool_defs = [replace(tool, sequential=True) if tool.durable is False else tool for tool in tool_defs]
         return await super().prepare_tools(ctx, tool_defs)
 
     @property

@@ -145,7 +145,9 @@ class _Running(Recorder[_AgentRun]):
 
 def _said(messages: Sequence[ModelMessage]) -> list[object]:
     """What the user and the model have said. The rest of a message has times that differ between runs of the job."""
-    return [part.content for one in messages for part in one.parts if isinstance(part, UserPromptPart | TextPart)]
+    return [
+        part.content for message in messages for part in message.parts if isinstance(part, UserPromptPart | TextPart)
+    ]
 
 
 def _with_fields(error: ModelAPIError) -> ModelAPIError:

@@ -131,7 +131,7 @@ class WorkflowRecorder(Recorder["_Run"]):
             with replay_scope(), with_clock(self._now):
                 return await run
         except Exception as error:
-            waits = [model_error_retry_after(one, maximum=_LONGEST_RETRY_AFTER_S) for one in leaves(error)]
+            waits = [model_error_retry_after(leaf, maximum=_LONGEST_RETRY_AFTER_S) for leaf in leaves(error)]
             if seconds := min(filter(None, waits), default=None):
                 self.steps.verdicts += ((error, Retry(seconds, f"{type(error).__name__}: {error}")),)
             elif any(cause in self.unanswerable for cause in leaves(error)):
@@ -163,7 +163,7 @@ class WorkflowRecorder(Recorder["_Run"]):
 
     def check_toolset(self, leaf: AbstractToolset[Any]) -> None:
         """Refuse a toolset whose calls Pydantic AI would make outside of steps."""
-        bases = [one for one in type(leaf).__mro__ if one.__module__.startswith("pydantic_ai.")]
+        bases = [base for base in type(leaf).__mro__ if base.__module__.startswith("pydantic_ai.")]
         if bases[0] is AbstractToolset:
             self.bridge.refuse(
                 f"the calls of the custom toolset {type(leaf).__name__} cannot be recorded. Give it to the agent as "

@@ -140,11 +140,16 @@ def grouped(found: Iterable[Rehearsed]) -> list[Alike]:
     """Group dry run results by outcome and failure. Within each outcome, the largest groups come first."""
     counts: Counter[tuple[str, str]] = Counter()
     examples: dict[tuple[str, str], Rehearsed] = {}
-    for one in found:
-        failure = None if one.end == "lacks" else one.failure  # such a run leaves the job's earlier failure in place
-        key = one.end, (failure or one.why) if one.end not in (*GOOD, "files", "partly", "unknown") else ""
+    for rehearsal in found:
+        failure = (
+            None if rehearsal.end == "lacks" else rehearsal.failure
+        )  # such a run leaves the job's earlier failure in place
+        key = (
+            rehearsal.end,
+            (failure or rehearsal.why) if rehearsal.end not in (*GOOD, "files", "partly", "unknown") else "",
+        )
         counts[key] += 1
-        examples.setdefault(key, one)
+        examples.setdefault(key, rehearsal)
     order = list(ENDS)
     return [
         Alike(key[0], count, examples[key])
@@ -154,15 +159,15 @@ def grouped(found: Iterable[Rehearsed]) -> list[Alike]:
 
 def traces(found: Sequence[Rehearsed]) -> str:
     """Describe the side effects that the dry runs in *found* had, or may have had."""
-    written = sorted({path for one in found for path in one.written})
+    written = sorted({path for rehearsal in found for path in rehearsal.written})
     doubts = {
-        "their subprocesses": any(one.programs for one in found),
-        "their C libraries": not all(one.files_guarded for one in found),
-        "handlers with rehearse=True": any(one.may_call for one in found),
-        "runs that did not finish": any(one.end in ("killed", "stuck") for one in found),
+        "their subprocesses": any(rehearsal.programs for rehearsal in found),
+        "their C libraries": not all(rehearsal.files_guarded for rehearsal in found),
+        "handlers with rehearse=True": any(rehearsal.may_call for rehearsal in found),
+        "runs that did not finish": any(rehearsal.end in ("killed", "stuck") for rehearsal in found),
     }
     said = [f"they wrote to files that were already open: {', '.join(written[:5])}"] if written else []
-    if changed := sorted({path for one in found for path in one.changed}):
+    if changed := sorted({path for rehearsal in found for path in rehearsal.changed}):
         said.append(f"files were changed: {', '.join(changed[:5])}")
     if unknown := [who for who, applies in doubts.items() if applies]:
         said.append(f"it is unknown what {' and '.join(unknown)} have changed")

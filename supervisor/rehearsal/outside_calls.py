@@ -52,6 +52,8 @@ def _note(event: str, arguments: tuple[Any, ...]) -> None:
         host, port = arguments[1][:2] if isinstance(arguments[1], tuple) else (arguments[1], None)
     else:
         return
-    text = ":".join(one.decode(errors="replace") if isinstance(one, bytes) else str(one) for one in (host, port) if one)
+    text = ":".join(
+        part.decode(errors="replace") if isinstance(part, bytes) else str(part) for part in (host, port) if part
+    )
     if text not in outside_calls:
         outside_calls.append(text)

@@ -62,7 +62,7 @@ class Watch:
         if self.refusals or isinstance(error, GeneratorExit | StopIteration | LookupError | AttributeError):
             return
         # Not str(error): that may run the user's code.
-        text = " ".join(one for one in error.args if type(one) is str)
+        text = " ".join(argument for argument in error.args if type(argument) is str)
         if self._is_refusal(text) and not caught_errors.importing():
             self.refusals.append(f"{type(error).__name__}: {' '.join(text.split())[:200]}")
 

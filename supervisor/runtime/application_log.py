@@ -53,7 +53,9 @@ def adopt_structlog(write: Write) -> None:
     config = structlog.get_config()
     factory, processors = config["logger_factory"], config["processors"]
     if type(factory) in _PRINTING and all(file is None or _is_terminal(file) for file in vars(factory).values()):
-        kept = [one for one in processors if type(one) not in _LAYOUTS or one is not processors[-1]]
+        kept = [
+            processor for processor in processors if type(processor) not in _LAYOUTS or processor is not processors[-1]
+        ]
         structlog.configure(processors=kept, logger_factory=partial(LineLogger, write))
 
 
@@ -74,10 +76,12 @@ def adopt_root_logger(write: Write, least: int) -> None:
 def _drop_djangos_console() -> None:
     """Remove the console handler of Django's default logging, whose records also reach the root logger."""
     if (django_log := sys.modules.get("django.utils.log")) and (logger := logging.getLogger("django")).propagate:
-        for one in logger.handlers[:]:
-            is_plain = type(one) is logging.StreamHandler and one.formatter is None and _is_terminal(one.stream)
-            if is_plain and [type(each) for each in one.filters] == [django_log.RequireDebugTrue]:
-                logger.removeHandler(one)
+        for handler in logger.handlers[:]:
+            is_plain = (
+                type(handler) is logging.StreamHandler and handler.formatter is None and _is_terminal(handler.stream)
+            )
+            if is_plain and [type(each) for each in handler.filters] == [django_log.RequireDebugTrue]:
+                logger.removeHandler(handler)
 
 
 def stricter_setting(least: int) -> str | None:
@@ -85,7 +89,9 @@ def stricter_setting(least: int) -> str | None:
     terminals = _root_terminals()
     if terminals and all(map(_debug_only_filters, terminals)):
         return "has the filter RequireDebugTrue on its console handler, and DEBUG is off"
-    if (level := max(logging.root.level, min((one.level for one in terminals), default=logging.NOTSET))) > least:
+    if (
+        level := max(logging.root.level, min((terminal.level for terminal in terminals), default=logging.NOTSET))
+    ) > least:
         return f"has set the root logger or its console handler to {logging.getLevelName(level)}"
     if (level := _structlog_level()) > least:
         return f"has set the level of structlog to {logging.getLevelName(level)}"
@@ -97,8 +103,8 @@ def lower_levels(least: int) -> None:
     logging.root.setLevel(min(logging.root.level, least))
     terminals = _root_terminals()
     if terminals and all(map(_debug_only_filters, terminals)):
-        for one in _debug_only_filters(terminals[0]):
-            terminals[0].removeFilter(one)
+        for log_filter in _debug_only_filters(terminals[0]):
+            terminals[0].removeFilter(log_filter)
     for handler in terminals:
         handler.setLevel(min(handler.level, least))
     if _structlog_level() > least:
@@ -110,17 +116,21 @@ def _debug_only_filters(handler: logging.Handler) -> list[Any]:
     if (django_log := sys.modules.get("django.utils.log")) is None:
         return []
     filters: list[Any] = handler.filters
-    return [one for one in filters if isinstance(one, django_log.RequireDebugTrue) and not one.filter(None)]
+    return [
+        log_filter
+        for log_filter in filters
+        if isinstance(log_filter, django_log.RequireDebugTrue) and not log_filter.filter(None)
+    ]
 
 
 def _structlog_level() -> int:
     wrapper = structlog.get_config()["wrapper_class"]
     levels = (logging.INFO, logging.WARNING, logging.ERROR, logging.CRITICAL)
-    return next((one for one in levels if wrapper is structlog.make_filtering_bound_logger(one)), logging.NOTSET)
+    return next((level for level in levels if wrapper is structlog.make_filtering_bound_logger(level)), logging.NOTSET)
 
 
 def _root_terminals() -> list[logging.Handler]:
-    return [own for one in logging.root.handlers if isinstance(one, _Records) for own in one.terminals]
+    return [own for handler in logging.root.handlers if isinstance(handler, _Records) for own in handler.terminals]
 
 
 def adopt_too(logger: logging.Logger) -> None:
@@ -129,8 +139,8 @@ def adopt_too(logger: logging.Logger) -> None:
 
 
 def _take_terminals(logger: logging.Logger, write: Write) -> "_Records":
-    ours = next((one for one in logger.handlers if isinstance(one, _Records)), None) or _Records(write)
-    for handler in [one for one in logger.handlers if _is_terminal(getattr(one, "stream", None))]:
+    ours = next((handler for handler in logger.handlers if isinstance(handler, _Records)), None) or _Records(write)
+    for handler in [handler for handler in logger.handlers if _is_terminal(getattr(handler, "stream", None))]:
         logger.removeHandler(handler)
         ours.terminals.append(handler)
     return ours
@@ -138,15 +148,17 @@ def _take_terminals(logger: logging.Logger, write: Write) -> "_Records":
 
 def _install(logger: logging.Logger, ours: "_Records", least: int) -> None:
     ours.setLevel(least)
-    others = [one for one in logger.handlers if one is not ours]
+    others = [handler for handler in logger.handlers if handler is not ours]
     # A filter may change the record, so it has to come first.
-    logger.handlers[:] = sorted([ours, *others], key=lambda one: one is ours or not one.filters)
+    logger.handlers[:] = sorted([ours, *others], key=lambda handler: handler is ours or not handler.filters)
 
 
 def leave_root_logger() -> None:
     """Call this before the application is imported, so that `logging.basicConfig` works as in a plain program."""
     root = logging.getLogger()
-    root.handlers[:] = [own for one in root.handlers for own in (one.terminals if isinstance(one, _Records) else [one])]
+    root.handlers[:] = [
+        own for handler in root.handlers for own in (handler.terminals if isinstance(handler, _Records) else [handler])
+    ]
     if root.level == logging.WARNING and not root.handlers:
         root.setLevel(_NOT_CHOSEN)
 
@@ -183,8 +195,8 @@ class _Records(logging.Handler):
         if behind := others and _behind_queues(others):  # their filters see only a copy, in another thread
             record = copy.copy(record)
             record.msg, record.args = record.getMessage(), None
-            for one in behind:
-                answer: object = one.filter(record)
+            for displaced in behind:
+                answer: object = displaced.filter(record)
                 record = answer if isinstance(answer, logging.LogRecord) else record
         for handler in [self, terminal] if terminal else [self, *filter(_has_output, others), *behind]:
             if handler.formatter is not None and type(handler.formatter) is not logging.Formatter:  # it may redact

@@ -67,7 +67,9 @@ def leaves(error: BaseException) -> list[BaseException]:
     """The errors in the group *error* and in its groups, or *error* itself if it is no group."""
     if not isinstance(error, BaseExceptionGroup):
         return [error]
-    return [one for one in with_causes(error, depth=1, members=True) if not isinstance(one, BaseExceptionGroup)]
+    return [
+        member for member in with_causes(error, depth=1, members=True) if not isinstance(member, BaseExceptionGroup)
+    ]
 
 
 def drop_tracebacks(error: BaseException) -> None:
@@ -85,6 +87,6 @@ def is_debugger_quit(error: BaseException | None) -> bool:
     """Whether *error* comes from `quit` or the end of input at a breakpoint. Python 3.14 calls sys.exit for that."""
     if isinstance(error, SystemExit):
         return any(
-            one.filename.endswith(("/pdb.py", "\\pdb.py")) for one in traceback.extract_tb(error.__traceback__, -1)
+            frame.filename.endswith(("/pdb.py", "\\pdb.py")) for frame in traceback.extract_tb(error.__traceback__, -1)
         )
     return (type(error).__module__, type(error).__name__) == ("bdb", "BdbQuit")

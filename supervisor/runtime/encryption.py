@@ -106,7 +106,9 @@ class Keyring:
             CannotDecrypt: One of those values is damaged.
         """
         return _SEALED.sub(
-            lambda one: self.seal(self.open_(one[1], one[2])) if one[1] != self.ids[0] and one[1] in self else one[0],
+            lambda match: (
+                self.seal(self.open_(match[1], match[2])) if match[1] != self.ids[0] and match[1] in self else match[0]
+            ),
             text,
         )
 

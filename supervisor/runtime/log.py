@@ -318,7 +318,7 @@ def _harmless(fields: Mapping[str, Any]) -> bool:
 def _texts_among(names: tuple[object, ...], types: tuple[type, ...]) -> tuple[bool, ...] | None:
     """Return which of these fields are strings, or None if a name or a type already requires `_clean`."""
     if _SCALARS.issuperset(types) and SECRET_KEYWORDS.isdisjoint(names) and "".join(map(str, names)).isidentifier():
-        return tuple(one is str for one in types)
+        return tuple(value_type is str for value_type in types)
     return None
 
 

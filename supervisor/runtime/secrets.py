@@ -179,8 +179,8 @@ def _options(query: str) -> dict[str, list[str]]:
     hosts = found.get("host", [])
     if len(hosts) > 1 and "port" not in found:
         split = [re.fullmatch(r"(.*?)(?::(\d+))?", host) for host in hosts]
-        found["host"] = [one[1] for one in split if one]
-        found["port"] = [",".join(one[2] or "" for one in split if one)]
+        found["host"] = [pair[1] for pair in split if pair]
+        found["port"] = [",".join(pair[2] or "" for pair in split if pair)]
     return found
 
 

@@ -40,17 +40,17 @@ def shorten_traceback(text: str, most_chars: int | None = None) -> str:
     """
     parts = _parse(text)
     for is_internal, group in groupby(parts, key=_is_internal):
-        frames = [one for one in group if isinstance(one, _Frame)] if is_internal else []
-        if any(is_own_file(one.file) for one in frames):
-            for one in frames:
-                one.omitted = "of pg-supervisor"
+        frames = [part for part in group if isinstance(part, _Frame)] if is_internal else []
+        if any(is_own_file(frame.file) for frame in frames):
+            for frame in frames:
+                frame.omitted = "of pg-supervisor"
     if most_chars is None:
         return _render(parts)
-    optional = [one for one in parts if isinstance(one, _Frame) and not one.raised and not one.omitted]
-    for one in sorted(optional, key=lambda one: is_application_file(one.file)):
+    optional = [part for part in parts if isinstance(part, _Frame) and not part.raised and not part.omitted]
+    for frame in sorted(optional, key=lambda frame: is_application_file(frame.file)):
         if len(_render(parts)) <= most_chars:
             break
-        one.omitted = "of the application" if is_application_file(one.file) else "of libraries"
+        frame.omitted = "of the application" if is_application_file(frame.file) else "of libraries"
     return cut_middle(_render(parts), most_chars)
 
 
@@ -129,13 +129,13 @@ def _is_internal(part: str | _Frame) -> bool:
 
 def _render(parts: Sequence[str | _Frame]) -> str:
     pieces = []
-    for whose, group in groupby(parts, key=lambda one: "" if isinstance(one, str) else one.omitted):
+    for whose, group in groupby(parts, key=lambda part: "" if isinstance(part, str) else part.omitted):
         members = list(group)
         if isinstance(first := members[0], _Frame) and whose:
             frames = "1 frame" if len(members) == 1 else f"{len(members)} frames"
             pieces.append(f"{first.indent}[... {frames} {whose} ...]\n")
         else:
-            pieces += [one if isinstance(one, str) else one.text for one in members]
+            pieces += [member if isinstance(member, str) else member.text for member in members]
     return "".join(pieces)[:-1]
 
 

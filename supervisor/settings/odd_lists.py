@@ -58,7 +58,7 @@ def odd_lists(settings: Fields, texts: Mapping[str, Any]) -> Iterator[str]:
 
 def _names(settings: Fields) -> Iterator[tuple[str, str, str]]:
     """The field, the sort and the text of each name in a list."""
-    yield from (("queues", "queue", one.name) for one in settings.queues if one.name != ALL_QUEUES)
+    yield from (("queues", "queue", queue.name) for queue in settings.queues if queue.name != ALL_QUEUES)
     for field in ("keep_history_by", "keep_dead_by"):
         yield from ((field, "rule", jobs.partition(":")[2]) for jobs, _ in getattr(settings, field))
     for topic, kind in settings.consume:

@@ -74,7 +74,7 @@ def _listed(text: str, joint: str) -> list[str] | None:
         found = list(found.items())
     if not isinstance(found, (list, tuple)):
         raise ValueError("is not a list: write a,b")
-    return [_item(one, joint) for one in found]
+    return [_item(item, joint) for item in found]
 
 
 def _item(one: object, joint: str) -> str:

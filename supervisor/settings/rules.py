@@ -77,7 +77,7 @@ class Settings(Fields):
             raise SettingsInvalid(problems) from None  # the cause would contain the values, secrets included
         settings._files = files
         texts = {name.upper(): text for name, text in os.environ.items()}
-        settings._odd_lists = tuple(odd_lists(settings, texts | {variable(key): one for key, one in given.items()}))
+        settings._odd_lists = tuple(odd_lists(settings, texts | {variable(key): value for key, value in given.items()}))
         settings._remember()
         return settings.of(settings.database_name) if settings.databases and settings.database_name else settings
 

@@ -282,8 +282,8 @@ def _any_began(session: Session, transaction: object, connection: Connection) ->
 
 def _unsent(session: Session) -> dict[tuple[object, str], object]:
     """What the next flush would write: the objects that are added or deleted, and the values that are set."""
-    found: dict[tuple[object, str], object] = {(inspect(one), "+"): None for one in session.new}
-    found |= {(inspect(one), "-"): None for one in session.deleted}
+    found: dict[tuple[object, str], object] = {(inspect(instance), "+"): None for instance in session.new}
+    found |= {(inspect(instance), "-"): None for instance in session.deleted}
     for state in map(inspect, (*session.new, *session.dirty)):
         found |= {(state, name): state.dict.get(name) for name in state.committed_state}
     return found

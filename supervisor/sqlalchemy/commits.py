@@ -88,7 +88,7 @@ class Commits(AbstractContextManager["Commits"]):
         """
         session = self._session
         if self._held and self._listeners:  # they cannot load what an earlier commit has expired
-            for state in [inspect(one) for one in session]:
+            for state in [inspect(instance) for instance in session]:
                 if state.expired and state.identity is not None:
                     session.get(state.mapper, state.identity, identity_token=state.identity_token)
         self._commit, self._later = commit, later

@@ -143,7 +143,9 @@ class _Wanted:
     def _fits(self, job: EnqueuedJob) -> bool:
         return (
             job.kind == self.target.kind
-            and (not self.payloads or any(_holds(self.target.by_name(job.payload), one) for one in self.payloads))
+            and (
+                not self.payloads or any(_holds(self.target.by_name(job.payload), payload) for payload in self.payloads)
+            )
             and self.queue in (None, job.queue)
             and self.unique_key in (None, job.unique_key)
         )
@@ -202,7 +204,7 @@ def _holds(value: Any, part: Any) -> bool:
         return (
             isinstance(value, list)
             and len(value) == len(part)
-            and all(_holds(one, other) for one, other in zip(value, part, strict=True))
+            and all(_holds(member, other) for member, other in zip(value, part, strict=True))
         )
     return bool(type(value) is type(part) and value == part) or (_number(value) and _number(part) and value == part)
 

@@ -123,7 +123,7 @@ def survives(
         raise TypeError(
             f"survives() got {', '.join(arguments)}, but the job already has its arguments: pass the handler"
         )
-    if any(isinstance(one, str) for one in cast("Sequence[object]", messages)):
+    if any(isinstance(message, str) for message in cast("Sequence[object]", messages)):
         raise TypeError("messages must be a list of pairs: messages=[(topic, value)]")
     where, adapter = queue_schema(schema), adapters.of(conn)
     trials = _Trials(conn, adapter, where, job, state or _nothing, reset or _nothing, dict(signals or {}), messages)
@@ -148,9 +148,9 @@ class _End:
     def differences(self, other: _End, label: str) -> list[str]:
         """A line for each field that differs, except the error. *label* introduces the value of *other*."""
         return [
-            f"  {one.name}: {getattr(self, one.name)!r}, {label}: {getattr(other, one.name)!r}"
-            for one in fields(self)
-            if one.name != "error" and getattr(self, one.name) != getattr(other, one.name)
+            f"  {field.name}: {getattr(self, field.name)!r}, {label}: {getattr(other, field.name)!r}"
+            for field in fields(self)
+            if field.name != "error" and getattr(self, field.name) != getattr(other, field.name)
         ]
 
 

@@ -24,10 +24,10 @@ class Target(NamedTuple):
     def by_name(self, payload: Mapping[str, Any]) -> dict[str, Any]:
         """Return *payload* and, if it is that of a task, also its `args` and `kwargs` under their parameters' names."""
         args, kwargs = payload.get("args", []), payload.get("kwargs", {})
-        is_of_handler = any("position" not in one for one in self.arguments.values())
+        is_of_handler = any("position" not in argument for argument in self.arguments.values())
         if is_of_handler or not (isinstance(args, list) and isinstance(kwargs, dict)):
             return dict(payload)
-        names = [name for name, one in self.arguments.items() if one["position"] is not None]
+        names = [name for name, argument in self.arguments.items() if argument["position"] is not None]
         return {**dict(zip(names, args, strict=False)), **kwargs, **payload}
 
 
@@ -48,5 +48,5 @@ def target_of(given: Any) -> Target:
 
 def _of_task(kind: str, function: Any, skipped: int) -> Target:
     arguments = arguments_of_call(function, skipped)
-    takes_any = any(one.kind is one.VAR_KEYWORD for one in inspected(function).parameters.values())
+    takes_any = any(parameter.kind is parameter.VAR_KEYWORD for parameter in inspected(function).parameters.values())
     return Target(kind, arguments, None if takes_any else frozenset({"args", "kwargs", *arguments}))

@@ -102,7 +102,7 @@ async def wait_until_ready(shared_dir: str, send: Callable[[Message], object], d
     ready, until = Path(shared_dir, READY_NAME), time.monotonic() + READY_S
     if this_worker.integration is None or draining.is_set():
         return
-    send(CompanionWanted(tuple(kind for kind, one in registry().items() if one.task_rules is not None)))
+    send(CompanionWanted(tuple(kind for kind, handler in registry().items() if handler.task_rules is not None)))
     while not ready.exists() and not draining.is_set():  # noqa: ASYNC240 - no job runs yet
         if time.monotonic() >= until:
             ready.touch()  # noqa: ASYNC240 - later workers do not wait again

@@ -57,7 +57,7 @@ class AsyncConnections:
     def note_error(self, error: BaseException) -> None:
         """Note that a handler has raised *error*: after a database error, connections may be broken."""
         self.maybe_broken = self.maybe_broken or any(
-            type(one).__module__.startswith("django.db") for one in with_causes(error, members=True)
+            type(cause).__module__.startswith("django.db") for cause in with_causes(error, members=True)
         )
 
     async def close_broken(self) -> None:

@@ -34,14 +34,14 @@ def import_handlers(modules: Iterable[str]) -> None:
 def failed_imports(name: str) -> Iterator[HandlersFailed]:
     """Import the module *name* as `import_handlers` does, but yield each failure and go on with the next submodule."""
     names = [name]
-    for one in names:
+    for module_name in names:
         try:
-            with _importing(one):
-                module = importlib.import_module(one)
+            with _importing(module_name):
+                module = importlib.import_module(module_name)
         except HandlersFailed as error:
             yield error
         else:
-            names += _submodules(name, module) if one == name else ()
+            names += _submodules(name, module) if module_name == name else ()
 
 
 @contextmanager
@@ -66,13 +66,13 @@ def _import(name: str) -> None:
     if name.startswith("celery:"):
         importlib.import_module("supervisor.celery.handlers").declare(name.removeprefix("celery:"))
         return
-    for one in _submodules(name, importlib.import_module(name)):
-        importlib.import_module(one)
+    for submodule in _submodules(name, importlib.import_module(name)):
+        importlib.import_module(submodule)
 
 
 def _submodules(name: str, module: object) -> list[str]:
     found = pkgutil.iter_modules(getattr(module, "__path__", ()))
-    return [f"{name}.{one.name}" for one in found if not one.name.startswith("_")]
+    return [f"{name}.{submodule.name}" for submodule in found if not submodule.name.startswith("_")]
 
 
 def _adopt_django_settings() -> None:

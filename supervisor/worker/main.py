@@ -283,16 +283,16 @@ class Worker:
     def _ready(self) -> Ready:
         rss = self._limits.birth_rss = resident_bytes()
         queues = metrics.known_labels("queue")
-        on_loop = tuple(kind for kind, one in self._handlers.items() if one.is_async)
+        on_loop = tuple(kind for kind, handler in self._handlers.items() if handler.is_async)
         if self._is_extra:  # the regular workers have described the handlers
             return Ready(os.getpid(), self._session.id, (), rss, queues, async_kinds=on_loop)
         kinds = tuple(sorted(self._handlers))
         entries = tuple(entry for kind in kinds for entry in self._handlers[kind].entries if entry.kind == kind)
         declared = {
-            kind: json.dumps(one.for_service(self._settings.kill_after_s) | declarations(one))
-            for kind, one in sorted(self._handlers.items())
+            kind: json.dumps(handler.for_service(self._settings.kill_after_s) | declarations(handler))
+            for kind, handler in sorted(self._handlers.items())
         }
-        isolated = tuple(needs_of(kind, one) for kind, one in self._handlers.items() if one.isolated)
+        isolated = tuple(needs_of(kind, handler) for kind, handler in self._handlers.items() if handler.isolated)
         in_main = tuple(kind for kind, handler in self._handlers.items() if needs_main_thread(self._settings, handler))
         batches = {kind: handler.batch for kind, handler in self._handlers.items() if handler.batch}
         return Ready(

@@ -44,7 +44,7 @@ class WorkerLimits:
         self.birth_rss = 0
         self._max_growth = settings.max_rss_mb and settings.max_rss_mb * 2**20
         self._jobs_left = settings.max_jobs or _UNLIMITED
-        self._tasks_left = min((one.max_per_worker or _UNLIMITED for one in rules), default=_UNLIMITED)
+        self._tasks_left = min((task_rules.max_per_worker or _UNLIMITED for task_rules in rules), default=_UNLIMITED)
         self._stop_claiming = stop_claiming
         self._recycle = recycle
         self.reached: str | None = None

@@ -437,7 +437,7 @@ class Run:
         """Whether all jobs in the batch must stop."""
         if self.together is None:
             return self.stop_reason is not None
-        return all(one.stop_reason is not None or one.outcome is not None for one in self.together)
+        return all(member.stop_reason is not None or member.outcome is not None for member in self.together)
 
     def wait_for(self, task: asyncio.Task[Any] | None) -> None:
         """Record the task that a synchronous handler's thread is waiting for. Called on the event loop."""

@@ -113,4 +113,4 @@ class SharedServices:
         """Whether a test has a transaction on this database, but on another thread's Django connection."""
         if not self.outer_blocks or self.rehearsal:
             return False
-        return any(one.alias == connection.alias and one is not connection for one, _ in self.outer_blocks)
+        return any(outer.alias == connection.alias and outer is not connection for outer, _ in self.outer_blocks)

@@ -59,7 +59,10 @@ _loaded = False
 def is_needed(handlers: Mapping[str, Handler[...]]) -> bool:
     """Whether a worker with these *handlers*, and with the hooks declared so far, may create a `Job`."""
     return bool(
-        any(one.signature.job_parameter or one.batch is not None or one.expects_steps for one in handlers.values())
+        any(
+            handler.signature.job_parameter or handler.batch is not None or handler.expects_steps
+            for handler in handlers.values()
+        )
         or hooks().around
         or hooks().errors
         or hooks().life  # a start hook may declare a middleware, long after the files were last known to be unchanged

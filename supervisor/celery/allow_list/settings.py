@@ -41,7 +41,8 @@ def has_pickle(serializers: list[str]) -> bool:
 
 def _has_logging_signal() -> bool:
     return any(
-        one.receivers for one in (signals.setup_logging, signals.after_setup_logger, signals.after_setup_task_logger)
+        signal.receivers
+        for signal in (signals.setup_logging, signals.after_setup_logger, signals.after_setup_task_logger)
     )
 
 

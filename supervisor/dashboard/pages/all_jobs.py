@@ -74,7 +74,7 @@ async def go_on(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
         if not (after or round_) or given.disturbs(wanted):
             parts = await answers.read_long(partial(given.parts, wanted=wanted, start=place))
         if parts:  # after an error the place is the same, so the next request lists the jobs that are left
-            unmet = {one for part in parts for one in part.among or ()}
+            unmet = {job_id for part in parts for job_id in part.among or ()}
             for part in parts:
                 async for ids, _ in answers.batches(part, place, paging.BATCH):
                     if ids:

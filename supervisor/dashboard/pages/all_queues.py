@@ -25,8 +25,8 @@ async def ask(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
     if command is None:
         raise RequestRefused(400, "order must be one of pause, resume")
     depths, settings, *_ = await known(answers)
-    paused = {name for name, one in settings.items() if one.paused_at}
-    names = {one.queue for one in matching(depths, text)}
+    paused = {name for name, queue in settings.items() if queue.paused_at}
+    names = {depth.queue for depth in matching(depths, text)}
     data = {"order": command, "q": text, "queues": sorted(names - paused if command == "pause" else names & paused)}
     return Page("all_queues.html", f"{command.capitalize()} all that match", data)
 

@@ -59,7 +59,7 @@ async def _gather(answers: SharedAnswers, asked: Mapping[str, Any]) -> Page:
     due = None
     if not asked["kind"]:  # backlogs are counted by queue only
         queues = await known(answers)
-        depths = [one for one in queues.depths if asked["queue"] in (None, one.queue)]
+        depths = [depth for depth in queues.depths if asked["queue"] in (None, depth.queue)]
         due = backlog.described(depths, asked["queue"] or ALL_QUEUES, queues.history, 0)
     return await answers.pool.look(_read, asked, due)
 
@@ -70,7 +70,7 @@ def _backlogs(conn: Conn, schema: str, asked: Mapping[str, Any], now: BacklogSiz
     history = backlog_sql.samples(conn, schema, span.period_s, span.points)
     sizes = backlog.over_time(asked["queue"] or ALL_QUEUES, history, span.points)
     # The history does not say which sizes were estimated, but those above the limit of a count may be.
-    *earlier, last = (one._replace(margin=1) if one and one.jobs > MOST_COUNTED else one for one in sizes)
+    *earlier, last = (size._replace(margin=1) if size and size.jobs > MOST_COUNTED else size for size in sizes)
     return [*earlier, max(last, now) if last and span.period_s > MINUTE_S else now]
 
 
@@ -87,10 +87,10 @@ def _read(conn: Conn, schema: str, asked: Mapping[str, Any], due: Mapping[str, A
     sizes = _backlogs(conn, schema, asked, BacklogSize(due["jobs"], due["margin"], due["at_least"])) if due else []
     data = {
         "filter": asked,
-        "backlog": due and {**due, "line": [one and one.jobs for one in sizes]},
+        "backlog": due and {**due, "line": [size and size.jobs for size in sizes]},
         "period_s": span.period_s,
         "totals": _document(whole),
-        "periods": [{"at": at, **_document(one)} for at, one in zip(starts, periods, strict=True)],
+        "periods": [{"at": at, **_document(period)} for at, period in zip(starts, periods, strict=True)],
         "rows": [
             {"name": name, **_document(named[name]), "done_line": done, "bad_line": bad}
             for name, (done, bad) in lines.items()
@@ -111,8 +111,8 @@ def _read(conn: Conn, schema: str, asked: Mapping[str, Any], due: Mapping[str, A
             "backlog": plots.of_backlog(sizes) if sizes else None,
             "done": plots.of_ends(periods, ("done",)),
             "bad": plots.of_ends(periods, _BAD),
-            "run": plots.of_times([one.run for one in periods]),
-            "wait": plots.of_times([one.wait for one in periods]),
+            "run": plots.of_times([period.run for period in periods]),
+            "wait": plots.of_times([period.wait for period in periods]),
         },
     }
     return Page("charts.html", "Charts", data, hints, refresh_s=5.0 if span.period_s == MINUTE_S else 30.0)

@@ -71,7 +71,7 @@ class DatabaseLine:
             state = "down" if is_outage(error) else "refused"
             self._last = {"state": state, "reason": problem(error).data["reason"]}
         else:
-            workers = sum(len(one["workers"]) for one in data["supervisors"] if one["alive"])
+            workers = sum(len(supervisor["workers"]) for supervisor in data["supervisors"] if supervisor["alive"])
             self._last = {"state": "up", "totals": data["totals"], "workers": workers, "remarks": data["remarks"]}
         self._ended_at = time.monotonic()
 
@@ -79,18 +79,20 @@ class DatabaseLine:
 async def page(lines: Mapping[str, DatabaseLine]) -> Page:
     """The page for the databases of these names."""
     states = await asyncio.gather(*(line.now() for line in lines.values()))
-    databases = [{"name": name, "path": database_path(name), **one} for name, one in zip(lines, states, strict=True)]
-    counted = [one["totals"] for one in databases if one["state"] == "up"]
-    ages = [one["oldest_due_s"] for one in counted if one["oldest_due_s"] is not None]
+    databases = [
+        {"name": name, "path": database_path(name), **state} for name, state in zip(lines, states, strict=True)
+    ]
+    counted = [database["totals"] for database in databases if database["state"] == "up"]
+    ages = [queue_totals["oldest_due_s"] for queue_totals in counted if queue_totals["oldest_due_s"] is not None]
     data = {
         "asked_at": datetime.now(UTC),
         "minutes": MINUTES,
-        "missing": [one["name"] for one in databases if one["state"] != "up"],
+        "missing": [database["name"] for database in databases if database["state"] != "up"],
         "totals": {
-            **{key: sum(one[key] for one in counted) for key in _SUMMED},
-            **{f"{key}_at_least": any(one[f"{key}_at_least"] for one in counted) for key in _CAPPED},
+            **{key: sum(queue_totals[key] for queue_totals in counted) for key in _SUMMED},
+            **{f"{key}_at_least": any(queue_totals[f"{key}_at_least"] for queue_totals in counted) for key in _CAPPED},
             "backlog": {
-                key: combine(one["backlog"][key] for one in counted)
+                key: combine(queue_totals["backlog"][key] for queue_totals in counted)
                 for key, combine in (("jobs", sum), ("margin", sum), ("at_least", any))
             },
             "oldest_due_s": max(ages, default=None),

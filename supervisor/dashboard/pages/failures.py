@@ -23,19 +23,19 @@ async def page(answers: SharedAnswers, trials: Trials, params: Mapping[str, str]
     text, span = parameters.text(params, "q"), parameters.choice(params, "range", RANGES)
     data = await answers.shared(f"failures {text!r} {span}", 2.0, lambda: _gather(answers, text, span))
     texts = trials.texts()
-    busy = any(one["running"] for one in texts.values())
+    busy = any(trial["running"] for trial in texts.values())
     return Page("failures.html", "Failures", {**data, "trials": texts}, refresh_s=1.0 if busy else 5.0)
 
 
 async def _gather(answers: SharedAnswers, text: str | None, span: str | None) -> dict[str, Any]:
     within_s = RANGES[span].seconds if span else None
     found = await answers.pool.look(failures_sql.failures, limit=MOST_SHOWN, text=text, within_s=within_s)
-    last = [one.job_id for one in found if one.dead]
+    last = [failure.job_id for failure in found if failure.dead]
     jobs = await answers.pool.look(operator_sql.job_names, last) if last else {}
     return {
         "no_plain_retry": [job_id for job_id, job in jobs.items() if job["reason"] in NO_PLAIN_RETRY],
         "filter": {"q": text, "range": span},
-        "failures": [one.document() for one in found],
+        "failures": [failure.document() for failure in found],
         "left_out": found[0].failures - len(found) if found else 0,
         "counted": failures_sql.MOST_COUNTED,
     }

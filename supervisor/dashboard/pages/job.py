@@ -80,11 +80,11 @@ def _describe(conn: Conn, schema: str, job_id: int) -> JobDescription | None:
     if job is None:
         return None
     found = job.steps
-    if cut := sum(one["cut"] for one in found):
+    if cut := sum(field["cut"] for field in found):
         found = operator_sql.job_steps(conn, schema, job_id, most=retry.MOST_STEPS, chars=share(cut))
-    failed = [one for one in found if one["last_error"]]
-    for one in failed:
-        one["last_error"] = shorten_traceback(one["last_error"], share(len(failed)))
+    failed = [field for field in found if field["last_error"]]
+    for attempt in failed:
+        attempt["last_error"] = shorten_traceback(attempt["last_error"], share(len(failed)))
     return job._replace(steps=found)
 
 
@@ -93,7 +93,7 @@ def _steps_of(conn: Conn, schema: str, follow_up: int) -> list[HandlerStep]:
     job = describe(conn, schema, follow_up, max_bytes=0, max_steps=2 * retry.MOST_STEPS, max_chars=_MOST_OF_VALUE)
     if job is None:
         return []
-    return [replace(one, text=one.line) for one in steps_of({**job.row, "steps": job.steps})]
+    return [replace(step, text=step.line) for step in steps_of({**job.row, "steps": job.steps})]
 
 
 def _failing(chart: StepChart, follow_up: Mapping[str, Any] | None) -> str | None:
@@ -108,8 +108,8 @@ def _failing(chart: StepChart, follow_up: Mapping[str, Any] | None) -> str | Non
 
 def _skipped(row: Mapping[str, Any], steps: list[dict[str, Any]]) -> str | None:
     """What the worker has noted if the last replay ended before its recorded steps."""
-    notes = (one["last_error"] or "" for one in steps if row["finished_at"] is not None)
-    return next((one.removeprefix(SKIPPED_PREFIX).strip() for one in notes if one.startswith(SKIPPED_PREFIX)), None)
+    notes = (step["last_error"] or "" for step in steps if row["finished_at"] is not None)
+    return next((note.removeprefix(SKIPPED_PREFIX).strip() for note in notes if note.startswith(SKIPPED_PREFIX)), None)
 
 
 def _caught_timeouts(row: Mapping[str, Any], steps: list[HandlerStep]) -> list[HandlerStep]:
@@ -154,8 +154,8 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
     of_runs = [event for event in story.steps if event.what not in ("step", "waiting", "undone")]
     ends = [event.text for event in of_runs if event.what in ("dead", "cancelled")]
     errors = [event for event in of_runs if event.error]
-    linked = [one for step in steps for one in step.jobs][-_MOST_NAMED:]
-    linked += [one for one, *_ in (gate and gate.parents) or ()]
+    linked = [child_id for step in steps for child_id in step.jobs][-_MOST_NAMED:]
+    linked += [parent_id for parent_id, *_ in (gate and gate.parents) or ()]
     linked += [row[name] for name in ("parent", "follows", "follow_up") if row[name] is not None]
     tree = await answers.read(partial(family.tree, job_id=job_id)) if steps else None
     descendants = [] if tree is None else list(tree.descendants())
@@ -166,7 +166,11 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
     headers = row["headers"] or {}
     living = job.is_unfinished
     will_run = await answers.pool.look(forecast_sql.forecast_of, job_id) if job.can_run else None
-    stuck = [one for one in await answers.stuck_jobs() if one.id == job_id] if row["status"] == "running" else []
+    stuck = (
+        [stuck_job for stuck_job in await answers.stuck_jobs() if stuck_job.id == job_id]
+        if row["status"] == "running"
+        else []
+    )
     sleeps = any(
         step.waits and step.kind in ("step", "sleep") and step.name.partition("#")[0] != TIMER_STEP for step in steps
     )
@@ -194,10 +198,12 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "story": story.document(),
             "steps": [asdict(step) for step in steps],
             "signals": awaited(row, found, datetime.now(UTC)),
-            "topics": list(dict.fromkeys(one["name"] for one in found if one["kind"] == "message"))
+            "topics": list(dict.fromkeys(entry["name"] for entry in found if entry["kind"] == "message"))
             if living or row["compensation_held"]
             else [],
-            "messages": [{"topic": one.topic, "sent_at": one.sent_at, "text": one.line} for one in mailbox.first],
+            "messages": [
+                {"topic": message.topic, "sent_at": message.sent_at, "text": message.line} for message in mailbox.first
+            ],
             "repeats": await retry.repeats(answers, job_id) if can_retry and steps else None,
             "family": asdict(tree) if tree and descendants else None,
             "workflow_fate": await answers.read(partial(family.fate, row=row)) if row["parent"] else None,
@@ -223,9 +229,9 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "life": story.periods,
             "spent": summary(story.periods),
             "last_runs": {
-                one["id"]: Period("run", one["started_at"], one["finished_at"] or datetime.now(UTC))
-                for one in names.values()
-                if one["started_at"] and one["status"] in ("running", "done")
+                related["id"]: Period("run", related["started_at"], related["finished_at"] or datetime.now(UTC))
+                for related in names.values()
+                if related["started_at"] and related["status"] in ("running", "done")
             },
             "bars": bars,
             "fine_length": fine_length,

@@ -29,7 +29,7 @@ _MOST_REREAD: Final = 20_000  # a search that reads more jobs is not repeated by
 _MOST_CHARS: Final = 300
 _CHOICES_EVERY_S: Final = 30.0
 _NO_TIME_HELPS: Final = ("signal", "message", "jobs")
-FILTERS: Final = {one.address or name: name for name, one in CONDITIONS.items()}
+FILTERS: Final = {condition.address or name: name for name, condition in CONDITIONS.items()}
 """The name of each condition, by its name in addresses."""
 
 
@@ -97,7 +97,7 @@ async def page(answers: SharedAnswers, params: Mapping[str, str], *, data_only: 
     hints = {
         "needs": await answers.pool.look(needs_sql.of_jobs, held) if held else {},
         "payloads": await answers.pool.look(dashboard_sql.payload_starts, ids, _MOST_CHARS + 1) if ids else {},
-        "stuck": {one.id for one in await answers.stuck_jobs()} if running else (),
+        "stuck": {stuck_job.id for stuck_job in await answers.stuck_jobs()} if running else (),
         "renewed": await answers.pool.look(dashboard_sql.with_new_keys, ended) if ended else (),
         "totals": totals,
         "suggested": await _suggested(answers, found),
@@ -166,4 +166,4 @@ async def _without_key(answers: SharedAnswers, dead: list[int]) -> list[int]:
         return []
     holding = Selection(("dead",), {"holds_order": True}, among=tuple(sorted(dead)))
     ids, _ = await answers.read(partial(paging.next_batch, wanted=holding, place=paging.Place(max(dead))))
-    return [one for one in dead if one not in ids]
+    return [job_id for job_id in dead if job_id not in ids]

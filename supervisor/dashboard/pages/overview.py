@@ -39,35 +39,39 @@ async def figures(answers: SharedAnswers) -> dict[str, Any]:
 async def _gather(answers: SharedAnswers) -> dict[str, Any]:
     depths, settings, supervisors, history = await known(answers)
     shown = depths[:_SHOWN]
-    lines, whole, away, paused, dead = await answers.pool.look(_read, [one.queue for one in shown])
-    running = sum(worker["running"] for one in supervisors for worker in one["workers"])
+    lines, whole, away, paused, dead = await answers.pool.look(_read, [depth.queue for depth in shown])
+    running = sum(worker["running"] for supervisor in supervisors for worker in supervisor["workers"])
     stuck = await answers.stuck_jobs() if running else []
-    held = await answers.read(held_sql.held) if any(one.dead for one in depths) else []
+    held = await answers.read(held_sql.held) if any(depth.dead for depth in depths) else []
     stranded = await answers.shared("stranded", _STRANDED_S, lambda: answers.read(held_sql.stranded))
     data = {
-        "stranded": [one._asdict() | {"words": one.words} for one in stranded[:_DEAD_SHOWN]],
-        "held_compensations": [one._asdict() | {"words": one.words} for one in held[:_DEAD_SHOWN]],
-        "stuck": [one._asdict() | {"words": one.words} for one in stuck[:_SHOWN]],
+        "stranded": [workflow._asdict() | {"words": workflow.words} for workflow in stranded[:_DEAD_SHOWN]],
+        "held_compensations": [
+            compensation._asdict() | {"words": compensation.words} for compensation in held[:_DEAD_SHOWN]
+        ],
+        "stuck": [stuck_job._asdict() | {"words": stuck_job.words} for stuck_job in stuck[:_SHOWN]],
         "stuck_all": len(stuck),
-        "needs": [one._asdict() | {"words": one.words} for one in away[:_DEAD_SHOWN]],
-        "paused_kinds": [one._asdict() | {"words": one.words} for one in paused[:_DEAD_SHOWN]],
+        "needs": [need._asdict() | {"words": need.words} for need in away[:_DEAD_SHOWN]],
+        "paused_kinds": [paused_kind._asdict() | {"words": paused_kind.words} for paused_kind in paused[:_DEAD_SHOWN]],
         "asked_at": datetime.now(UTC),
         "minutes": MINUTES,
         "totals": {
-            "due": sum(one.due for one in depths),
-            "due_at_least": any("due" in one.at_least for one in depths),
+            "due": sum(depth.due for depth in depths),
+            "due_at_least": any("due" in depth.at_least for depth in depths),
             "backlog": backlog.described(depths, ALL_QUEUES, history, MINUTES),
-            "scheduled": sum(one.scheduled for one in depths),
-            "scheduled_at_least": any("scheduled" in one.at_least for one in depths),
-            "waiting": sum(one.waiting or 0 for one in depths),
-            "waiting_at_least": any(one.waiting is None or "waiting" in one.at_least for one in depths),
+            "scheduled": sum(depth.scheduled for depth in depths),
+            "scheduled_at_least": any("scheduled" in depth.at_least for depth in depths),
+            "waiting": sum(depth.waiting or 0 for depth in depths),
+            "waiting_at_least": any(depth.waiting is None or "waiting" in depth.at_least for depth in depths),
             "running": running,
-            "dead": sum(one.dead for one in depths),
-            "dead_at_least": any("dead" in one.at_least for one in depths),
-            "oldest_due_s": max((one.oldest_due_s for one in depths if one.oldest_due_s is not None), default=None),
+            "dead": sum(depth.dead for depth in depths),
+            "dead_at_least": any("dead" in depth.at_least for depth in depths),
+            "oldest_due_s": max(
+                (depth.oldest_due_s for depth in depths if depth.oldest_due_s is not None), default=None
+            ),
             **hour(whole.get("", {})),
         },
-        "queues": [described(one, lines, settings.get(one.queue), history, supervisors) for one in shown],
+        "queues": [described(depth, lines, settings.get(depth.queue), history, supervisors) for depth in shown],
         "left_out": len(depths) - len(shown),
         "supervisors": supervisors,
         "recent_dead": dead,
@@ -82,7 +86,7 @@ def _read(
     return (
         as_lines(dashboard_sql.lines(conn, schema, minutes=MINUTES, queues=queues)),
         as_lines(dashboard_sql.lines(conn, schema, minutes=MINUTES)),
-        [one for one in needs_sql.needs(conn, schema) if one.away],
+        [need for need in needs_sql.needs(conn, schema) if need.away],
         paused_sql.paused(conn, schema),
         status_sql.recent_dead(conn, schema, limit=_DEAD_SHOWN),
     )
@@ -95,54 +99,67 @@ def _jobs(size: dict[str, Any]) -> str:
 
 def _remarks(data: dict[str, Any]) -> Iterator[dict[str, str]]:
     """The problems that an operator should see first. There are none if all is well."""
-    living = [one for one in data["supervisors"] if one["alive"]]
+    living = [supervisor for supervisor in data["supervisors"] if supervisor["alive"]]
     totals = data["totals"]
     if not living:
         waits = f", and the backlog is {_jobs(totals['backlog'])}" if totals["due"] else ""
         yield {"level": "bad", "text": f"No supervisor is running{waits}: start one with supervisor run.", "path": ""}
-    for one in data["supervisors"]:
-        if not one["alive"] and not one["gone"]:
-            text = f"Supervisor {one['name']} on {one['host']} (pid {one['pid']}) has missed its heartbeat."
+    for supervisor in data["supervisors"]:
+        if not supervisor["alive"] and not supervisor["gone"]:
+            text = (
+                f"Supervisor {supervisor['name']} on {supervisor['host']} (pid {supervisor['pid']}) "
+                "has missed its heartbeat."
+            )
             yield {"level": "bad", "text": text, "path": ""}
-    for one in living:
-        if one["beat_problem"]:
-            text = f"Celery's beat in supervisor {one['name']} does not work: {one['beat_problem']}."
+    for supervisor in living:
+        if supervisor["beat_problem"]:
+            text = f"Celery's beat in supervisor {supervisor['name']} does not work: {supervisor['beat_problem']}."
             yield {"level": "bad", "text": text, "path": "/health"}
-        if not one["listening"]:
-            text = f"Supervisor {one['name']} finds jobs by polling: notifications do not reach it."
+        if not supervisor["listening"]:
+            text = f"Supervisor {supervisor['name']} finds jobs by polling: notifications do not reach it."
             yield {"level": "warn", "text": text, "path": "/health"}
-    for kind, cause in sorted({kind: cause for one in living for kind, cause in one["quarantined"].items()}.items()):
+    for kind, cause in sorted(
+        {kind: cause for supervisor in living for kind, cause in supervisor["quarantined"].items()}.items()
+    ):
         did = "was charged with a worker's crash" if cause == "crash" else "ignored its timeout, so a worker was killed"
         text = f"Kind {kind} is in quarantine: one of its jobs {did}. Its jobs now run apart from other kinds."
         yield {"level": "warn", "text": text, "path": f"/jobs?{urlencode({'kind': kind})}"}
-    for one in data["held_compensations"]:
-        path = f"/jobs?{urlencode({'status': 'dead', 'compensation': 'held', 'kind': one['kind']})}"
-        yield {"level": "bad", "text": f"{one['words']}. Retry with the right code, or compensate.", "path": path}
-    for one in data["stranded"]:
-        yield {"level": "bad", "text": f"{one['words']}. Deploy that version again.", "path": f"/jobs/{one['first']}"}
-    for one in data["stuck"][:_STUCK_SHOWN]:
-        text = f"Job {one['id']} ({one['kind']}) may be stuck: it {one['words']}. See its stack."
-        yield {"level": "bad", "text": text, "path": f"/jobs/{one['id']}#where"}
+    for compensation in data["held_compensations"]:
+        path = f"/jobs?{urlencode({'status': 'dead', 'compensation': 'held', 'kind': compensation['kind']})}"
+        yield {
+            "level": "bad",
+            "text": f"{compensation['words']}. Retry with the right code, or compensate.",
+            "path": path,
+        }
+    for workflow in data["stranded"]:
+        yield {
+            "level": "bad",
+            "text": f"{workflow['words']}. Deploy that version again.",
+            "path": f"/jobs/{workflow['first']}",
+        }
+    for stuck_job in data["stuck"][:_STUCK_SHOWN]:
+        text = f"Job {stuck_job['id']} ({stuck_job['kind']}) may be stuck: it {stuck_job['words']}. See its stack."
+        yield {"level": "bad", "text": text, "path": f"/jobs/{stuck_job['id']}#where"}
     if (more := data["stuck_all"] - _STUCK_SHOWN) > 0:
         text = f"{count(more)} more {'job' if more == 1 else 'jobs'} may be stuck."
         yield {"level": "bad", "text": text, "path": "/jobs?status=running"}
-    for one in [one for one in data["queues"] if one["paused_at"] and one["due"]][:3]:
-        text = f"Queue {one['queue']} is paused, with a backlog of {_jobs(one['backlog'])}."
+    for queue in [queue for queue in data["queues"] if queue["paused_at"] and queue["due"]][:3]:
+        text = f"Queue {queue['queue']} is paused, with a backlog of {_jobs(queue['backlog'])}."
         yield {"level": "warn", "text": text, "path": "/queues"}
-    for one in data["paused_kinds"]:
-        yield {"level": "warn", "text": one["words"], "path": "/queues#kinds"}
-    for one in data["needs"]:
+    for paused_kind in data["paused_kinds"]:
+        yield {"level": "warn", "text": paused_kind["words"], "path": "/queues#kinds"}
+    for need in data["needs"]:
         yield {
             "level": "warn",
-            "text": one["words"],
-            "path": f"/jobs?{urlencode({'status': 'waiting', 'need': one['name']})}",
+            "text": need["words"],
+            "path": f"/jobs?{urlencode({'status': 'waiting', 'need': need['name']})}",
         }
-    late = [one for one in data["queues"] if (one["oldest_due_s"] or 0) >= _LATE_S and not one["paused_at"]]
-    for one in late[:3]:
-        text = f"In queue {one['queue']} a job has waited for {length(one['oldest_due_s'])}."
-        size = f" Its backlog is {backlog.size_words(one['backlog'])}"
-        text += f"{size}, {trend}." if (trend := one["backlog"]["trend"]) else f"{size}."
-        if cause := one["limited_by"]:
+    late = [queue for queue in data["queues"] if (queue["oldest_due_s"] or 0) >= _LATE_S and not queue["paused_at"]]
+    for queue in late[:3]:
+        text = f"In queue {queue['queue']} a job has waited for {length(queue['oldest_due_s'])}."
+        size = f" Its backlog is {backlog.size_words(queue['backlog'])}"
+        text += f"{size}, {trend}." if (trend := queue["backlog"]["trend"]) else f"{size}."
+        if cause := queue["limited_by"]:
             text += f" It is limited by {cause['words']}: {cause['remedy']}."
         yield {"level": "warn", "text": text, "path": "/queues"}
     if len(late) > 3:

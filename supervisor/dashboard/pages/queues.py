@@ -59,14 +59,16 @@ async def queues(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
 
 def matching(depths: Iterable[QueueDepth], text: str | None) -> list[QueueDepth]:
     """The queues with *text* in their name, in any case."""
-    return [one for one in depths if (text or "").casefold() in one.queue.casefold()]
+    return [depth for depth in depths if (text or "").casefold() in depth.queue.casefold()]
 
 
 async def _gather(answers: SharedAnswers, text: str | None) -> dict[str, Any]:
     depths, settings, supervisors, history = await known(answers)
     depths = matching(depths, text)
     shown = depths[:MOST_SHOWN]
-    lines = as_lines(await answers.pool.look(dashboard_sql.lines, minutes=MINUTES, queues=[one.queue for one in shown]))
+    lines = as_lines(
+        await answers.pool.look(dashboard_sql.lines, minutes=MINUTES, queues=[depth.queue for depth in shown])
+    )
     waiting, gates_age_s = await answers.shared("gates", _GATES_EVERY_S, lambda: answers.pool.look(_waiting))
     needs = await answers.pool.look(needs_sql.needs)
     paused = await answers.pool.look(paused_sql.paused)
@@ -74,12 +76,12 @@ async def _gather(answers: SharedAnswers, text: str | None) -> dict[str, Any]:
         "q": text,
         "gates": None if waiting is None else _dicts(waiting.by_gate),
         "steps": None if waiting is None else _dicts(waiting.by_step),
-        "needs": [one._asdict() | {"words": one.words, "away": one.away} for one in needs[:MOST_SHOWN]],
-        "paused_kinds": [one._asdict() | {"words": one.words} for one in paused[:MOST_SHOWN]],
+        "needs": [need._asdict() | {"words": need.words, "away": need.away} for need in needs[:MOST_SHOWN]],
+        "paused_kinds": [paused_kind._asdict() | {"words": paused_kind.words} for paused_kind in paused[:MOST_SHOWN]],
         "gates_counted_s_ago": gates_age_s,
         "gates_limit": gates_sql.MOST_COUNTED,
         "minutes": MINUTES,
-        "queues": [described(one, lines, settings.get(one.queue), history, supervisors) for one in shown],
+        "queues": [described(depth, lines, settings.get(depth.queue), history, supervisors) for depth in shown],
         "left_out": len(depths) - len(shown),
     }
 
@@ -89,7 +91,7 @@ def _waiting(conn: Conn, schema: str) -> tuple[gates_sql.Gates | None, float | N
 
 
 def _dicts(found: Mapping[str, gates_sql.Gate]) -> dict[str, dict[str, Any]]:
-    return {name: one._asdict() for name, one in found.items()}
+    return {name: record._asdict() for name, record in found.items()}
 
 
 async def known(answers: SharedAnswers) -> QueueOverview:
@@ -99,17 +101,23 @@ async def known(answers: SharedAnswers) -> QueueOverview:
     """
     await answers.shared("lanes", _REGISTER_EVERY_S, lambda: answers.pool.command(status_sql.register_lanes))
     counted, history = await answers.shared("depths", _COSTLY_EVERY_S, lambda: answers.pool.look(_counted))
-    read = sum(one.due + one.scheduled + (one.waiting or 0) + one.dead for one in counted if one.counted_s_ago is None)
+    read = sum(
+        depth.due + depth.scheduled + (depth.waiting or 0) + depth.dead
+        for depth in counted
+        if depth.counted_s_ago is None
+    )
     if read < figures.COSTLY_ROWS:
         answers.forget("depths")  # a small database shows each change at once
-    depths = [replace(one) for one in counted]
+    depths = [replace(depth) for depth in counted]
     listed, supervisors = await answers.pool.look(
         lambda conn, schema: (queues_sql.settings(conn, schema), fleet(conn, schema))
     )
-    settings = {one.name: one for one in listed}
-    idle = sorted(settings.keys() - {one.queue for one in depths})
+    settings = {queue.name: queue for queue in listed}
+    idle = sorted(settings.keys() - {depth.queue for depth in depths})
     depths += [QueueDepth(name) for name in idle]
-    running = Counter(job["queue"] for one in supervisors for worker in one["workers"] for job in worker["jobs"])
+    running = Counter(
+        job["queue"] for supervisor in supervisors for worker in supervisor["workers"] for job in worker["jobs"]
+    )
     for depth in depths:
         depth.running = running[depth.queue]
         depth.paused = depth.queue in settings and settings[depth.queue].paused_at is not None  # counts may be older
@@ -121,7 +129,7 @@ def _counted(conn: Conn, schema: str) -> tuple[list[QueueDepth], list[BacklogSam
     """Every queue in use, without its running jobs, and the history of the backlogs."""
     history = backlog_sql.samples(conn, schema, MINUTE_S, MINUTES)
     depths = status_sql.depths(conn, schema, in_all=_COUNTED_IN_ALL, running=False)
-    return sorted(depths, key=lambda one: (-(one.oldest_due_s or 0.0), one.queue)), history
+    return sorted(depths, key=lambda depth: (-(depth.oldest_due_s or 0.0), depth.queue)), history
 
 
 def described(

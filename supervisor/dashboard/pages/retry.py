@@ -32,9 +32,9 @@ async def repeats(answers: SharedAnswers, job_id: int, from_step: str | None = N
     """The first steps that a retry runs again, how many there are, and how many of them get new keys."""
     found = await answers.read(lambda schema: retry_preview.preview(schema, job_id, from_step, **how))
     return {
-        "steps": [one._asdict() | {"text": one.text} for one in found[:MOST_STEPS]],
+        "steps": [step._asdict() | {"text": step.text} for step in found[:MOST_STEPS]],
         "all": len(found),
-        "new_keys": sum(one.new_key for one in found),
+        "new_keys": sum(step.new_key for step in found),
         "caveat": retry_preview.caveat(compensating=await answers.pool.look(retry_preview.is_compensating, job_id)),
     }
 
@@ -64,5 +64,7 @@ async def page(answers: SharedAnswers, job_id: int, params: Mapping[str, str]) -
     }
     command = RetryJobs(from_step, from_step is None, new_keys=new_keys)
     shown = await answers.read(lambda schema: consequences.preview(schema, command, [job_id]))
-    asks = shown.has_choice or any(one.first != job_id or one.effect in _NOT_ON_THE_PAGE for one in shown.found)
+    asks = shown.has_choice or any(
+        consequence.first != job_id or consequence.effect in _NOT_ON_THE_PAGE for consequence in shown.found
+    )
     return Page("retry.html", f"Retry job {job_id}", data, {"asks": asks})

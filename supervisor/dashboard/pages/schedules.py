@@ -26,7 +26,7 @@ async def _gather(answers: SharedAnswers) -> dict[str, Any]:
     left_out = 0
     if len(found) > MOST_SHOWN:
         left_out = sum((await answers.pool.look(schedules_sql.counts_sync, late_s=0.0))[:4]) - MOST_SHOWN
-    return {"schedules": [_described(one) for one in found[:MOST_SHOWN]], "left_out": left_out}
+    return {"schedules": [_described(schedule) for schedule in found[:MOST_SHOWN]], "left_out": left_out}
 
 
 def _described(one: Schedule) -> dict[str, Any]:

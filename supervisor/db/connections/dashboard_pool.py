@@ -184,11 +184,11 @@ class DashboardPool:
         """Close connections that have not been used for a while."""
         self._tidying = None
         now = time.monotonic()
-        for one in self._idle[:]:
-            if now - one[0] >= _IDLE_S:
+        for entry in self._idle[:]:
+            if now - entry[0] >= _IDLE_S:
                 with suppress(ValueError):  # a thread has just taken it
-                    self._idle.remove(one)
-                    one[1].close()
+                    self._idle.remove(entry)
+                    entry[1].close()
         if self._idle:
             self._tidying = asyncio.get_running_loop().call_later(_IDLE_S, self._tidy)
 

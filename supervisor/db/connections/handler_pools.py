@@ -120,8 +120,8 @@ class HandlerPools:
         self._async = AsyncPool(self._connect, size, connect_timeout_s)
         self._sync = ThreadPool(self._connect_sync, size)
         self._sizer: PoolSizer | None = None
-        for one in (connection_twin, sql_text, statement_hook):
-            one.patch.apply()
+        for module in (connection_twin, sql_text, statement_hook):
+            module.patch.apply()
 
     def size_automatically(
         self,

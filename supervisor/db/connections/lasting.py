@@ -73,4 +73,4 @@ def explain_failure(run: Borrower, error: BaseException) -> None:
 
 def going_on(left: dict[Borrower, LeftByRun]) -> dict[Borrower, LeftByRun]:
     """Return the entries of *left* whose runs may still open another block."""
-    return {run: one for run, one in left.items() if not (run.ended or run.finishing or run.finished)}
+    return {run: run_state for run, run_state in left.items() if not (run.ended or run.finishing or run.finished)}

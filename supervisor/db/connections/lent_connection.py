@@ -210,7 +210,9 @@ class _Loans:
         change = () if run is self._last_for and run in left else session_state.reset(wanted, self._custom)
         asked = (session_state.settings(self._custom | last.custom), session_state.LEFTOVERS, session_state.UNLOCKS)
         _, settings, objects, locks, *rest = yield from self._asking("begin", *asked, *change, "commit", _BEGIN)
-        last.settings = {name: one for name, one in self._settings(settings).items() if one or name not in last.custom}
+        last.settings = {
+            name: value for name, value in self._settings(settings).items() if value or name not in last.custom
+        }
         if run in left and (left[run].settings != self._found or objects.ntuples or locks.ntuples):
             lasting.has_lasted(run)
         return rest
@@ -225,7 +227,7 @@ class _Loans:
     def _closed_by(self, results: _Results) -> None:
         """Check the results of the `_closing` statements. If one failed, close the connection to clean up instead."""
         self._holds = False
-        if not results or _FAILED in [one.status for one in results]:
+        if not results or _FAILED in [result.status for result in results]:
             _warn_if_not_permitted(results)
             self.pgconn.finish()
         elif not self._is_pooled and results[0].get_value(0, 0) == b"t":
@@ -462,12 +464,12 @@ class LentConnection(_Loans, ServerConnection):
 
 def _warn_if_not_permitted(results: _Results) -> None:
     """Explain a failed reset that will repeat, since a new connection for each job is slow."""
-    for one in results:
-        if one.error_field(pq.DiagnosticField.SQLSTATE) == _NOT_PERMITTED:
+    for result in results:
+        if result.error_field(pq.DiagnosticField.SQLSTATE) == _NOT_PERMITTED:
             _repeats.tell(
                 get_logger("worker").warning,
                 "pool.reset_failed",
-                reason=(one.error_field(pq.DiagnosticField.MESSAGE_PRIMARY) or b"").decode(errors="replace"),
+                reason=(result.error_field(pq.DiagnosticField.MESSAGE_PRIMARY) or b"").decode(errors="replace"),
                 did="committed the job's transaction, and replaced its connection",
                 remedy="use SET LOCAL ROLE instead of SET ROLE in handlers, or let the role execute reset_session()",
             )

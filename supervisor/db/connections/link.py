@@ -220,7 +220,7 @@ def is_outage(error: Exception) -> bool:
     """
     if not isinstance(error, DatabaseUnavailable):
         return False
-    return not any(_REFUSAL.search(one) and not _NOT_NOW.search(one) for one in error.reason.split("; "))
+    return not any(_REFUSAL.search(part) and not _NOT_NOW.search(part) for part in error.reason.split("; "))
 
 
 async def set_up(conn: AsyncConnection, statement_timeout: str) -> None:

@@ -80,7 +80,10 @@ async def listening(conn: AsyncConnection, name: str, patience_s: float) -> Asyn
 
 async def leads_elsewhere(conn: AsyncConnection, of_queue: AsyncConnection, schema: str) -> str | None:
     """Describe where *conn* points if that is not the database of *of_queue*. Otherwise return None."""
-    found, wanted = [await answered(one, identity_async(one, schema), PING_TIMEOUT_S) for one in (conn, of_queue)]
+    found, wanted = [
+        await answered(connection, identity_async(connection, schema), PING_TIMEOUT_S)
+        for connection in (conn, of_queue)
+    ]
     return found.instead_of(wanted)
 
 

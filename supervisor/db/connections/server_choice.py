@@ -177,7 +177,7 @@ def _place(attempt: Mapping[str, Any]) -> _Place:
 def _in_order(attempts: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
     """Return *attempts* in their order, but with those that failed in the last minute at the end."""
     since = time.monotonic() - _PUT_OFF_S
-    return sorted(attempts, key=lambda one: max(since, _failed_at.get(_place(one), since)))
+    return sorted(attempts, key=lambda attempt: max(since, _failed_at.get(_place(attempt), since)))
 
 
 def _noted(attempt: Mapping[str, Any], error: psycopg.Error) -> psycopg.Error:

@@ -36,7 +36,7 @@ T = TypeVar("T")
 _WAKES_S: Final = 3600.0
 _PLACEHOLDER: Final = re.compile(rb"%\((\w+)\)s")
 # Invalid statement name: the server does not know it. Feature not supported: its plan no longer fits the tables.
-_TO_PREPARE_ANEW: Final = frozenset({"26000", "0A000"})
+_STALE_STATEMENT_ERRORS: Final = frozenset({"26000", "0A000"})
 _TEXTS: Final = ("text", "varchar", "name", "bpchar")
 
 
@@ -130,7 +130,7 @@ class ServiceConnection(AsyncServerConnection):
                 raise
             result = await self._any_bytes(statement, values)
         except psycopg.Error as error:
-            if error.sqlstate in _TO_PREPARE_ANEW:
+            if error.sqlstate in _STALE_STATEMENT_ERRORS:
                 self._names.pop(statement.name, None)
             raise
         self._transformer.set_pgresult(result, format=pq.Format.BINARY)

@@ -64,7 +64,7 @@ class SharedLinks:
         """
         until = time.monotonic() + _SOON_S  # not a number of looks: on a busy event loop, each one takes much longer
         while time.monotonic() < until:
-            if (link := self.free()) is not None or not any(one.open for one in self._links):
+            if (link := self.free()) is not None or not any(link.open for link in self._links):
                 return link
             await asyncio.sleep(_LOOK_S)
         return self.free()
@@ -76,7 +76,7 @@ class SharedLinks:
             return await link.call(work)
         except DatabaseUnavailable as error:
             # The server accepts no further connection, so calls share the open ones.
-            other = min((one for one in self._links if one.open), key=lambda one: one.callers, default=None)
+            other = min((link for link in self._links if link.open), key=lambda link: link.callers, default=None)
             if error.unsure or link.open or other is None:
                 raise
             return await other.call(work)

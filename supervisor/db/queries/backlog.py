@@ -47,9 +47,9 @@ class BacklogSize(NamedTuple):
     def of(cls, *queues: CountedQueue) -> "BacklogSize":
         """The backlog of *queues* together."""
         return cls(
-            sum(one.due_estimate or one.due for one in queues),
-            round(sum(one.due_margin**2 for one in queues) ** 0.5),
-            any("due" in one.at_least and one.due_estimate is None for one in queues),
+            sum(depth.due_estimate or depth.due for depth in queues),
+            round(sum(depth.due_margin**2 for depth in queues) ** 0.5),
+            any("due" in depth.at_least and depth.due_estimate is None for depth in queues),
         )
 
 
@@ -70,8 +70,8 @@ class BacklogSample(NamedTuple):
 
 async def record(conn: AsyncConnection, schema: str, queues: Iterable[CountedQueue], age_s: float) -> None:
     """Add the backlogs of *queues*, which were counted *age_s* seconds ago, to the history."""
-    due = sorted((one for one in queues if one.due), key=lambda one: -BacklogSize.of(one).jobs)
-    sizes = {ALL_QUEUES: BacklogSize.of(*due)} | {one.queue: BacklogSize.of(one) for one in due[:MOST_QUEUES]}
+    due = sorted((depth for depth in queues if depth.due), key=lambda depth: -BacklogSize.of(depth).jobs)
+    sizes = {ALL_QUEUES: BacklogSize.of(*due)} | {depth.queue: BacklogSize.of(depth) for depth in due[:MOST_QUEUES]}
     stored = json.dumps({queue: -size.jobs if size.at_least else size.jobs for queue, size in sizes.items()})
     rings = {"periods_s": [*_SLOTS], "slots": [*_SLOTS.values()], "most": MOST_QUEUES + 1}
     await execute(conn, schema, "record_backlog", sizes=stored, age_s=age_s, **rings)

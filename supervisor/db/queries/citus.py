@@ -75,4 +75,4 @@ def placements(table: str, tenant: str | None) -> Operation[list[Placement] | No
     if not row[0]:
         return None
     found = yield from ask(DEFAULT_SCHEMA, "node_of", table=table, tenant=tenant)
-    return [Placement(*one) for one in found]
+    return [Placement(*row) for row in found]

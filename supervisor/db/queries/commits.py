@@ -125,14 +125,14 @@ def unlock(before: BeforeBlock) -> Operation[None]:
     if lasts_for_run():
         return
     if not keeps_prepared():
-        for one in (yield from _listed(DEALLOCATIONS)) - before.prepared:
-            yield Statement(one)
+        for statement in (yield from _listed(DEALLOCATIONS)) - before.prepared:
+            yield Statement(statement)
     kept = set(before.unlocks)
     while left := (yield from _listed(UNLOCKS)) - kept:  # a lock may be held several times
-        for one in left:
-            [(was_held,)] = yield Statement(one)
+        for statement in left:
+            [(was_held,)] = yield Statement(statement)
             if not was_held:  # a transaction-level lock, which cannot be released
-                kept.add(one)
+                kept.add(statement)
 
 
 def _reset(before: BeforeBlock, *, local: bool) -> Operation[None]:

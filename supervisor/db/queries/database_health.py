@@ -143,7 +143,9 @@ class TableHealth:
     def oldest(self) -> SnapshotHolder | None:
         """The holder that has held back vacuum for the longest time, among those whose age is known."""
         return max(
-            (one for one in self.holders if one.age_s is not None), key=lambda one: one.age_s or 0.0, default=None
+            (holder for holder in self.holders if holder.age_s is not None),
+            key=lambda holder: holder.age_s or 0.0,
+            default=None,
         )
 
 

@@ -473,7 +473,9 @@ async def hears(conninfo: str, schema: str, *, queue_at: str, connect_timeout_s:
         DatabaseUnavailable: One of the connections cannot be opened, or does not answer.
     """
     nonce = self_test_payload()
-    made, sender = (service_conninfo(one, "pg-supervisor doctor", connect_timeout_s) for one in (conninfo, queue_at))
+    made, sender = (
+        service_conninfo(address, "pg-supervisor doctor", connect_timeout_s) for address in (conninfo, queue_at)
+    )
     opening = {"statement_timeout_s": HEAR_S, "connect_timeout_s": connect_timeout_s}
     try:
         async with await connect(made, **opening) as conn, await connect(sender, **opening) as other:

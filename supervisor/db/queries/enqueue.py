@@ -48,7 +48,7 @@ _ONE: Final = "select id, created from {{schema}}.enqueue(%s::text, %s::jsonb{op
 #: The options of a job, as arguments of the function `enqueue`.
 _SECONDS: Final = "make_interval(secs => %s::float8)"
 _OPTIONS: Final = {
-    name: _SECONDS if one.type.sql == "interval" else f"%s::{one.type.sql}" for name, one in OPTIONS.items()
+    name: _SECONDS if option.type.sql == "interval" else f"%s::{option.type.sql}" for name, option in OPTIONS.items()
 }
 #: The function has no parameter for a batch window, so the statement rounds the due time as `window_end` does.
 _WINDOW_END: Final = f"run_at => (select date_bin(w, clock_timestamp(), 'epoch') + w from {_SECONDS} w)"
@@ -240,7 +240,7 @@ class _Reserved:
         if any(name not in USUAL for options in declared.values() for name in options):
             return None
         first = int(row[0])
-        ids = range(first, first + count) if row[1] is None else [int(one) for one in row[1].strip("{}").split(",")]
+        ids = range(first, first + count) if row[1] is None else [int(text) for text in row[1].strip("{}").split(",")]
         return cls(ids, int(row[2]), declared)
 
     def rows(self, jobs: Sequence[NewJob]) -> tuple[str, Iterator[str]]:
@@ -252,9 +252,11 @@ class _Reserved:
         keys = [self._row_key(job) for job in variants(jobs)]
         made = dict(zip(keys, variants(jobs), strict=True))
         options = {key: self._options(job) for key, job in made.items()}
-        names = [name for name, usual in _USUAL_ROW.items() if any(one[name] != usual for one in options.values())]
+        names = [
+            name for name, usual in _USUAL_ROW.items() if any(values[name] != usual for values in options.values())
+        ]
         now = _at(self.now_us)
-        tails = {key: "".join(f"\t{one[name] or now}" for name in names) for key, one in options.items()}
+        tails = {key: "".join(f"\t{values[name] or now}" for name in names) for key, values in options.items()}
         rows: Iterable[str]
         if isinstance(jobs, SimilarJobs):
             kind, tail = _escaped(jobs.first.kind), tails[keys[0]]

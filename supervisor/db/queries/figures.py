@@ -71,19 +71,21 @@ class SharedFigure(Generic[T]):
 
 def _cost_of_depths(found: depths.Depths) -> int:
     return _ROWS_OF_A_LANE * found.lanes + sum(
-        COSTLY_ROWS if one.waiting is None or one.running is None else one.due + one.scheduled + one.waiting + one.dead
-        for one in found.queues
+        COSTLY_ROWS
+        if depth.waiting is None or depth.running is None
+        else depth.due + depth.scheduled + depth.waiting + depth.dead
+        for depth in found.queues
     )
 
 
 def _cost_of_gates(found: gates.Gates | None) -> int:
-    return COSTLY_ROWS if found is None else sum(one.jobs for one in (found.by_gate | found.by_step).values())
+    return COSTLY_ROWS if found is None else sum(gate.jobs for gate in (found.by_gate | found.by_step).values())
 
 
 async def _count_failures(conn: AsyncConnection, schema: str) -> list[failures.Failure]:
     """Return the failures without their texts, which must not stay in the database after their jobs are deleted."""
     found = await failures.failures_async(conn, schema, limit=_MOST_FAILURES)
-    return [one._replace(message="", place="") for one in found]
+    return [failure._replace(message="", place="") for failure in found]
 
 
 DEPTHS: Final = SharedFigure("depths", depths.Depths, depths.depths, _cost_of_depths)
@@ -92,5 +94,8 @@ OUTBOX: Final = SharedFigure(
     "outbox", outbox_sql.OutboxState, outbox_sql.state_async, lambda found: found.pending + found.parked
 )
 FAILURES: Final = SharedFigure(
-    "failures", list[failures.Failure], _count_failures, lambda found: sum(one.dead + one.retried for one in found)
+    "failures",
+    list[failures.Failure],
+    _count_failures,
+    lambda found: sum(failure.dead + failure.retried for failure in found),
 )

@@ -94,13 +94,13 @@ def find(
         most=most,
         whole=whole,
     )
-    return Look(list(ids), edge, looked, [_row(one) for one in json.loads(rows or "[]")])
+    return Look(list(ids), edge, looked, [_row(row) for row in json.loads(rows or "[]")])
 
 
 def _row(values: dict[str, Any]) -> JobRow:
     values |= {name: moment(value) for name, value in values.items() if name.endswith("_at")}
     values["tags"] = values["tags"] or []
-    return JobRow(**{one.name: values[one.name] for one in fields(JobRow)})
+    return JobRow(**{field.name: values[field.name] for field in fields(JobRow)})
 
 
 def last_id(schema: str) -> Operation[tuple[int, int]]:

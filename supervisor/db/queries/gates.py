@@ -92,10 +92,10 @@ class JobGate(NamedTuple):
     def whom(self) -> str | None:
         """The jobs that block this job, as text. None if none is known."""
         if self.parents:
-            named = ", ".join(f"job {one} ({status})" for one, status, _ in self.parents)
+            named = ", ".join(f"job {parent_id} ({status})" for parent_id, status, _ in self.parents)
             more = (self.parents_all or 0) - len(self.parents)
             return f"{named} and {_count(more)} more" if more > 0 else named
-        held = ", ".join(f"job {one}" for one in self.holders)
+        held = ", ".join(f"job {holder_id}" for holder_id in self.holders)
         return f"{held} {'has' if len(self.holders) == 1 else 'have'} the key" if held else None
 
 

@@ -41,4 +41,6 @@ def permitted(schema: str, text: str) -> Operation[str]:
 def look_up(schema: str, name: str, /, **arguments: Any) -> Operation[Rows]:
     """Like `ask`, for a statement whose only function calls are lookups."""
     text, names = positional(name, schema)
-    return (yield from send(schema, (yield from permitted(schema, text)), *[arguments[one] for one in names]))
+    return (
+        yield from send(schema, (yield from permitted(schema, text)), *[arguments[parameter] for parameter in names])
+    )

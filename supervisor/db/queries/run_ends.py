@@ -79,7 +79,7 @@ async def finish_with_results(
     Raises:
         psycopg.Error QS001: The session is closed. Nothing was acknowledged.
     """
-    kept = list({one[0].id: one for one in sorted(kept, key=lambda one: one[0])}.values())
+    kept = list({result[0].id: result for result in sorted(kept, key=lambda result: result[0])}.values())
     found = await conn.fetch(prepared("finish_with_results", schema), with_results(session, kept, keep))
     return {row[0] for row in found}
 

@@ -64,7 +64,7 @@ async def items(conn: AsyncConnection, schema: str) -> list[ItemAside]:
 
 def of_job(conn: Connection, schema: str, job: Mapping[str, Any], signals: Iterable[str]) -> list[ItemAside]:
     """The items that hold back *job*, a row of the view `jobs`, which waits for *signals*."""
-    names = {f"job {job['id']}", f"need {job['need']}", *(f"signal {one}" for one in signals)}
+    names = {f"job {job['id']}", f"need {job['need']}", *(f"signal {signal}" for signal in signals)}
     if (gate := job["waits_for"]) in _KEY_COLUMNS:
         names.add(f"{gate} {job[_KEY_COLUMNS[gate]]}")
-    return [one for one in among(rows_sync(conn, schema, "items_set_aside")) if one.name in names]
+    return [item for item in among(rows_sync(conn, schema, "items_set_aside")) if item.name in names]

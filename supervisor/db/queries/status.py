@@ -131,14 +131,14 @@ def depths(
     if shared is None:
         register_lanes(conn, schema)
         counted = depths_sync(conn, schema, most=most, in_all=sys.maxsize if fresh else in_all, running=running)
-        found = {one.queue: _shown(one, None) for one in counted.queues}
+        found = {depth.queue: _shown(depth, None) for depth in counted.queues}
     else:
-        found = {one.queue: _shown(one, shared[1]) for one in shared[0].queues}
-    for one in queues_sql.settings(conn, schema):
-        depth = found.setdefault(one.name, QueueDepth(one.name))
-        depth.paused = one.paused
-        depth.max_running = one.max_running
-        depth.rate_limit, depth.rate_period_s = one.rate_limit, one.rate_period_s
+        found = {depth.queue: _shown(depth, shared[1]) for depth in shared[0].queues}
+    for stored in queues_sql.settings(conn, schema):
+        depth = found.setdefault(stored.name, QueueDepth(stored.name))
+        depth.paused = stored.paused
+        depth.max_running = stored.max_running
+        depth.rate_limit, depth.rate_period_s = stored.rate_limit, stored.rate_period_s
     return [found[queue] for queue in sorted(found)]
 
 

@@ -59,7 +59,7 @@ def write_streams(
     schema: str, session: int, job_id: int, token: int, changes: Sequence[StreamChange]
 ) -> Operation[bool | None]:
     """Store *changes* of a run. None if it has lost its job."""
-    groups = [list(group) for _, group in groupby(changes, lambda one: one[:5])]
+    groups = [list(group) for _, group in groupby(changes, lambda change: change[:5])]
     whats, nths, streams, names, uses, befores, _ = zip(*(group[0] for group in groups), strict=True)
     [(holds,)] = yield from ask(
         schema,
@@ -74,7 +74,7 @@ def write_streams(
         numbers=numbers(uses),
         befores=numbers(befores),
         counts=numbers(map(len, groups)),
-        vals=array(seal(one.value) for one in changes if one.value is not None),
+        vals=array(seal(change.value) for change in changes if change.value is not None),
     )
     return True if holds else None
 
@@ -181,9 +181,9 @@ class StreamReader:
 def _parameters(waiter: str | None, readers: Sequence[StreamReader]) -> dict[str, Any]:
     return {
         "waiter": waiter,
-        "ids": numbers(one.job_id for one in readers),
-        "streams": array(one.stream for one in readers),
-        "afters": numbers(one.asks_after for one in readers),
+        "ids": numbers(reader.job_id for reader in readers),
+        "streams": array(reader.stream for reader in readers),
+        "afters": numbers(reader.asks_after for reader in readers),
         "most": _MOST_EVENTS,
     }
 
@@ -241,16 +241,20 @@ class StreamHub(Listening):
     async def _serve(self, conn: AsyncConnection) -> None:
         while True:
             now, wanted, self._wanted = time.monotonic(), self._wanted, set()
-            due = [one for one, reader in self._readers.items() if self._due[one] <= now or reader.job_id in wanted]
+            due = [
+                waiter
+                for waiter, reader in self._readers.items()
+                if self._due[waiter] <= now or reader.job_id in wanted
+            ]
             for start in range(0, len(due), _MOST_READERS):
                 await self._read(conn, due[start : start + _MOST_READERS])
-            next_at = min((at for one, at in self._due.items() if not one.done()), default=now + PATIENCE_S)
+            next_at = min((at for waiter, at in self._due.items() if not waiter.done()), default=now + PATIENCE_S)
             await self._listen(conn, 0.0 if self._wanted else next_at - time.monotonic())
 
     async def _read(self, conn: AsyncConnection, due: list[asyncio.Future[None]]) -> None:
-        if not (due := [one for one in due if one in self._readers and not one.done()]):
+        if not (due := [waiter for waiter in due if waiter in self._readers and not waiter.done()]):
             return
-        parameters = _parameters(self._waiter, [self._readers[one] for one in due])
+        parameters = _parameters(self._waiter, [self._readers[waiter] for waiter in due])
         found = await answered(conn, rows(conn, self._schema, "read_streams", **parameters), PATIENCE_S)
         for nth, of_one in groupby(found, lambda row: row[0]):
             filled = due[nth - 1]

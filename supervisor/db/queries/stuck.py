@@ -99,8 +99,10 @@ class _Period(NamedTuple):
 def _usual_s(periods: list[_Period], has_steps: bool) -> float | None:
     """An upper bound of the times of successful runs. The slowest 1% are left out, because they may have hung too."""
     # A workflow that waits has at least one run in `others` for each run that is done.
-    waits = has_steps and sum(one.others for one in periods) >= sum(one.done for one in periods) > 0
-    buckets = [sum(bucket) for bucket in zip(*(one.successful(with_others=waits) for one in periods), strict=True)]
+    waits = has_steps and sum(period.others for period in periods) >= sum(period.done for period in periods) > 0
+    buckets = [
+        sum(bucket) for bucket in zip(*(period.successful(with_others=waits) for period in periods), strict=True)
+    ]
     if not (runs := sum(buckets)):
         return None
     ordinary = runs - (max(1, runs // 100) if runs >= 10 else 0)
@@ -108,4 +110,4 @@ def _usual_s(periods: list[_Period], has_steps: bool) -> float | None:
         if within >= ordinary:
             return bound
     # The last bucket has no upper bound. This is at least the mean of its runs.
-    return sum(one.seconds for one in periods) / sum(one.buckets[-1] for one in periods)
+    return sum(period.seconds for period in periods) / sum(period.buckets[-1] for period in periods)

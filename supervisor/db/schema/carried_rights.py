@@ -151,8 +151,8 @@ def note() -> str:
 def carry() -> str:
     """Return PL/pgSQL that grants privileges on objects created since `note`, with unfilled placeholders."""
     ours = _array([*TABLES, *SEQUENCES, *FUNCTIONS])
-    invokers = (one for one in call_graph.parse(function_files.in_order()) if not one.security_definer)
-    calls = sorted({f"{one.name} {called}" for one in invokers for called in one.calls})
+    invokers = (function for function in call_graph.parse(function_files.in_order()) if not function.security_definer)
+    calls = sorted({f"{function.name} {called}" for function in invokers for called in function.calls})
     calls += [f"{name} {called}" for name, functions in _CLIENT_CALLS.items() for called in functions]
     of_worker = [
         *(f"table {name} {right.upper()}" for name, access in TABLES.items() for right in access.of("worker")),

@@ -136,7 +136,7 @@ def _shortened(error: str) -> str:
 PLACEHOLDERS: Final = {
     "encrypted_start": """'[{]"key_id": "([0-9a-f]{8})", "encrypted": "gAAAAA'""",
     "encrypted_values": " union all ".join(
-        f"select '{name}', {one.column}::text from {{schema}}.{one.table}" for name, one in ENCRYPTED.items()
+        f"select '{name}', {store.column}::text from {{schema}}.{store.table}" for name, store in ENCRYPTED.items()
     ),
     "id_range": str(id_ranges.SIZE),
     "parked_at": f"'{PARKED_AT}'::timestamptz",
@@ -165,8 +165,10 @@ PLACEHOLDERS: Final = {
     "read_jobs_values": ", ".join(READ_JOBS_VALUES),
     **{name: f"${position}" for position, name in enumerate(READ_JOBS_VALUES, 1)},
     "jitter": f"({1 - JITTER:g} + {2 * JITTER:g} * random())",
-    "keep_sql_limits": f"array{[one for one in compatibility.RELEASES if 'sql_limits' in compatibility.kept_by(one)]}",
-    "keep_follow_ups": f"array{[one for one in compatibility.RELEASES if FOLLOW_UPS in compatibility.kept_by(one)]}",
+    "keep_sql_limits": "array"
+    + str([release for release in compatibility.RELEASES if "sql_limits" in compatibility.kept_by(release)]),
+    "keep_follow_ups": "array"
+    + str([release for release in compatibility.RELEASES if FOLLOW_UPS in compatibility.kept_by(release)]),
     "exact_release": f"'{EXACT_RELEASE}'",
     "default_queue": f"'{options.DEFAULT_QUEUE}'",
     "default_priority": str(options.DEFAULT_PRIORITY),

@@ -38,6 +38,9 @@ def blocking_objects(conn: Connection, schema: str) -> list[tuple[str, str]]:
 def _is_outdated(schema: str, function: str, names: list[str]) -> bool:
     """Whether this release replaces the form of *function* with these *names* of parameters and result columns."""
     heads = [render(head.replace("{schema}.", ""), schema) for head in function_heads().get(function, ())]
-    forms = [sorted([*one.parameters, *one.columns]) for one in (signatures.parse(function, head) for head in heads)]
+    forms = [
+        sorted([*signature.parameters, *signature.columns])
+        for signature in (signatures.parse(function, head) for head in heads)
+    ]
     # A form with more names than any of ours is of a later release, whose functions `migrate` leaves alone.
     return sorted(names) not in forms and any(len(form) >= len(names) for form in forms)

@@ -63,7 +63,7 @@ def in_transaction(migration: str) -> str:
 
 def wanted() -> list[LateIndex]:
     """All such indexes."""
-    return [LateIndex(*one) for _, text in statements.scripts("schema/migrations") for one in _LATE.findall(text)]
+    return [LateIndex(*match) for _, text in statements.scripts("schema/migrations") for match in _LATE.findall(text)]
 
 
 def missing(conn: psycopg.Connection, schema: str) -> list[LateIndex]:

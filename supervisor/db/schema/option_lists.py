@@ -33,7 +33,7 @@ _GROUPS: Final = {
 def placeholder(name: str, row: str | None) -> str | None:
     """The SQL text for the list *name*, of the row *row* if it is given. None if there is no such list."""
     group, _, form = name.partition("_")
-    items = [_item(OPTIONS[one], form, f"{row}.{one}" if row else one) for one in _GROUPS.get(group, ())]
+    items = [_item(OPTIONS[option], form, f"{row}.{option}" if row else option) for option in _GROUPS.get(group, ())]
     return ", ".join(filter(None, items)) or None
 
 

@@ -15,11 +15,13 @@ async def held(context: Context) -> Iterable[Verdict]:
     """Finds dead workflows whose compensation waits for a decision."""
     return [
         warning(
-            one.words[0].lower() + one.words[1:],
-            f"deploy the right code, then `supervisor jobs retry --compensation held --kind {quoted(one.kind)}`. "
-            f"To reverse a workflow instead, preview that with `supervisor jobs compensate {one.first} --dry-run`",
+            compensation.words[0].lower() + compensation.words[1:],
+            f"deploy the right code, then "
+            f"`supervisor jobs retry --compensation held --kind {quoted(compensation.kind)}`. "
+            f"To reverse a workflow instead, preview that with "
+            f"`supervisor jobs compensate {compensation.first} --dry-run`",
         )
-        for one in await context.db.held_compensations()
+        for compensation in await context.db.held_compensations()
     ] or [ok("no compensation waits for a decision")]
 
 
@@ -27,10 +29,10 @@ async def stranded(context: Context) -> Iterable[Verdict]:
     """Finds workflows that started under a version which has been rolled back."""
     return [
         warning(
-            one.words[0].lower() + one.words[1:],
-            f"deploy the workflow with version={one.version} or higher. The jobs then resume by themselves",
+            workflow.words[0].lower() + workflow.words[1:],
+            f"deploy the workflow with version={workflow.version} or higher. The jobs then resume by themselves",
         )
-        for one in await context.db.stranded_workflows()
+        for workflow in await context.db.stranded_workflows()
     ] or [ok("no workflow waits for a newer version")]
 
 
@@ -41,13 +43,15 @@ async def blocking(context: Context) -> Iterable[Verdict]:
     """
     found = await context.db.blocking_follow_ups(older_s=context.limits.late_s, limit=context.limits.gates)
     verdicts = [
-        (warning if one.is_failing else note)(
-            f"job {one.id} ({one.kind}), a failure handler or compensation that was enqueued {length(one.age_s)} ago, "
-            f"{'keeps failing' if one.is_failing else 'has not finished'} and blocks job {one.blocked}",
-            f"`supervisor jobs show {one.id}` says why. Let a compensation finish. If it is a when_dead handler that "
+        (warning if follow_up.is_failing else note)(
+            f"job {follow_up.id} ({follow_up.kind}), a failure handler or compensation "
+            f"that was enqueued {length(follow_up.age_s)} ago, "
+            f"{'keeps failing' if follow_up.is_failing else 'has not finished'} and blocks job {follow_up.blocked}",
+            f"`supervisor jobs show {follow_up.id}` says why. Let a compensation finish. "
+            "If it is a when_dead handler that "
             "only sends a notification, cancel it, and declare it with on_failure= instead, so that it blocks nothing",
         )
-        for one in found[:_NAMED]
+        for follow_up in found[:_NAMED]
     ]
     if len(found) > _NAMED:
         verdicts.append(note(f"{count(len(found) - _NAMED)} more failure handlers or compensations block other jobs"))

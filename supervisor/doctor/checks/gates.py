@@ -21,25 +21,25 @@ async def queues(context: Context) -> Iterable[Verdict]:
     running when the limit was set have not been counted yet.
     """
     found, facts = [], await context.db.queues()
-    late = [one for one in facts if one.paused_s is not None and one.paused_s > context.limits.paused_s]
+    late = [queue for queue in facts if queue.paused_s is not None and queue.paused_s > context.limits.paused_s]
     due = await context.db.due() if late else {}
-    for one in late:
-        by = f" by {one.paused_by}" if one.paused_by else ""
-        what = f"queue {one.name} was paused {length(one.paused_s)} ago{by}"
-        remedy = f"`supervisor queues resume {shlex.quote(one.name)}`, unless the queue should stay paused"
-        if one.name in due:
-            found.append(warning(f"{what}, and jobs in it have been due for {length(due[one.name])}", remedy))
+    for queue in late:
+        by = f" by {queue.paused_by}" if queue.paused_by else ""
+        what = f"queue {queue.name} was paused {length(queue.paused_s)} ago{by}"
+        remedy = f"`supervisor queues resume {shlex.quote(queue.name)}`, unless the queue should stay paused"
+        if queue.name in due:
+            found.append(warning(f"{what}, and jobs in it have been due for {length(due[queue.name])}", remedy))
         else:
             found.append(note(f"{what}; no job in it is due", remedy))
     found += [
         problem(
-            f"nothing is claimed from queue {one.name}: its limit of {one.max_running} was set "
-            f"{length(one.uncounted_s)} ago, and the jobs that were running at that time have not been counted",
+            f"nothing is claimed from queue {queue.name}: its limit of {queue.max_running} was set "
+            f"{length(queue.uncounted_s)} ago, and the jobs that were running at that time have not been counted",
             "run a supervisor, which counts them, or "
-            f"`supervisor queues set {shlex.quote(one.name)} --max-running {one.max_running}`",
+            f"`supervisor queues set {shlex.quote(queue.name)} --max-running {queue.max_running}`",
         )
-        for one in facts
-        if one.uncounted_s is not None and one.uncounted_s > context.limits.late_s
+        for queue in facts
+        if queue.uncounted_s is not None and queue.uncounted_s > context.limits.late_s
     ]
     return found or [ok("no queue has been paused for long, and no limit blocks a queue")]
 
@@ -47,7 +47,7 @@ async def queues(context: Context) -> Iterable[Verdict]:
 async def keys(context: Context) -> Iterable[Verdict]:
     """Finds ordering keys that dead jobs hold. Later jobs of such a key wait until an operator acts."""
     held = await context.db.held_keys(limit=context.limits.gates)
-    blocking = [one for one in held if one.behind]
+    blocking = [held_key for held_key in held if held_key.behind]
     if not held:
         return [ok("no dead job holds an ordering key")]
     if not blocking:
@@ -57,9 +57,12 @@ async def keys(context: Context) -> Iterable[Verdict]:
                 "no other job is blocked"
             )
         ]
-    named = ", ".join(f"{_key(one.key)} (job {one.job_id}, {count(one.behind)} behind it)" for one in blocking[:_NAMES])
+    named = ", ".join(
+        f"{_key(held_key.key)} (job {held_key.job_id}, {count(held_key.behind)} behind it)"
+        for held_key in blocking[:_NAMES]
+    )
     more = f" and {count(len(blocking) - _NAMES)} more" if len(blocking) > _NAMES else ""
-    ids = _ids([one.job_id for one in blocking])
+    ids = _ids([held_key.job_id for held_key in blocking])
     return [
         warning(
             f"dead jobs hold {counted(len(blocking), 'ordering key', 'ordering keys')} that jobs wait for: "
@@ -75,9 +78,9 @@ async def parents(context: Context) -> Iterable[Verdict]:
     links = await context.db.dead_parents(limit=context.limits.gates)
     if not links:
         return [ok("no job waits for a dead or cancelled one")]
-    children = sorted({one.child for one in links})
-    dead = {one.parent: one.status for one in links}
-    named = ", ".join(f"{one} ({status})" for one, status in list(dead.items())[:_NAMES])
+    children = sorted({link.child for link in links})
+    dead = {link.parent: link.status for link in links}
+    named = ", ".join(f"{parent_id} ({status})" for parent_id, status in list(dead.items())[:_NAMES])
     more = f" and {count(len(dead) - _NAMES)} more" if len(dead) > _NAMES else ""
     return [
         warning(
@@ -123,12 +126,12 @@ async def odd(context: Context) -> Iterable[Verdict]:
 
 async def set_aside(context: Context) -> Iterable[Verdict]:
     """Finds jobs and keys that maintenance has failed on, and skips for up to 15 minutes."""
-    found = [one for one in await context.db.items_set_aside() if one.left_s]
+    found = [item for item in await context.db.items_set_aside() if item.left_s]
     if not found:
         return [ok("maintenance has set no job or key aside")]
-    named = ", ".join(one._replace(name=_key(one.name)).words for one in found[:_NAMES])
+    named = ", ".join(item._replace(name=_key(item.name)).words for item in found[:_NAMES])
     more = f" and {count(len(found) - _NAMES)} more" if len(found) > _NAMES else ""
-    effect = "Their jobs do not start meanwhile" if any(one.blocks for one in found) else "They are not deleted yet"
+    effect = "Their jobs do not start meanwhile" if any(item.blocks for item in found) else "They are not deleted yet"
     return [
         warning(
             f"maintenance has failed on these jobs or keys, and has set them aside: {named}{more}. {effect}",

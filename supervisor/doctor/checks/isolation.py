@@ -11,9 +11,11 @@ from supervisor.model.bottleneck import WAITS_FOR_PROCESS
 
 async def isolation(context: Context) -> Iterable[Verdict]:
     """Finds quarantined kinds, extra workers that cannot start, and jobs that wait for one."""
-    living = [one for one in await context.db.supervisors() if one.alive]
-    found = [verdict for one in living for verdict in _of_supervisor(one)]
-    for kind, cause in sorted({kind: cause for one in living for kind, cause in one.quarantined.items()}.items()):
+    living = [supervisor for supervisor in await context.db.supervisors() if supervisor.alive]
+    found = [verdict for supervisor in living for verdict in _of_supervisor(supervisor)]
+    for kind, cause in sorted(
+        {kind: cause for supervisor in living for kind, cause in supervisor.quarantined.items()}.items()
+    ):
         did = "has crashed a worker" if cause == "crash" else "has ignored its timeout, so a worker was killed"
         remedy = "fix the handler, or declare it as isolated"
         if any(_isolates(parent, kind) for parent in living):

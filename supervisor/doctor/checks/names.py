@@ -36,7 +36,7 @@ async def names(context: Context) -> Iterable[Verdict]:
 
 def _named(settings: Settings) -> Iterator[tuple[str, str, str]]:
     """For each name in the settings: its field, "queue" or "kind", and the name."""
-    yield from (("queues", "queue", one.name) for one in settings.queues if one.name != ALL_QUEUES)
+    yield from (("queues", "queue", queue.name) for queue in settings.queues if queue.name != ALL_QUEUES)
     for field in ("keep_history_by", "keep_dead_by"):
         for jobs, _ in getattr(settings, field):
             sort, _, name = jobs.partition(":")

@@ -17,46 +17,46 @@ _BEAT_FAILING_S = 30.0  # a single failure is reported for less
 async def schedules(context: Context) -> Iterable[Verdict]:
     """Finds entries that are overdue, that have no next time, or that no running supervisor defines."""
     entries = await context.db.schedules()
-    live = [one for one in entries if one.retired_at is None]
+    live = [entry for entry in entries if entry.retired_at is None]
     found = await _of_celery_beat(context)
-    late = [one for one in live if one.overdue_s > context.limits.waited_s and one.state == "open"]
+    late = [entry for entry in live if entry.overdue_s > context.limits.waited_s and entry.state == "open"]
     if late:
-        longest = max(one.overdue_s for one in late)
+        longest = max(entry.overdue_s for entry in late)
         found.append(
             problem(
-                f"{_named(one.name for one in late)} should have fired; the oldest was due {length(longest)} ago",
+                f"{_named(entry.name for entry in late)} should have fired; the oldest was due {length(longest)} ago",
                 "start a supervisor: `supervisor run`; if one runs, its log says why it cannot reach the database",
             )
         )
     misleading: dict[str, list[str]] = {}
     doubtful: dict[str, list[str]] = {}
     with_year = await context.db.schedules_with_year()
-    for one in live:
-        if one.problem is not None:
+    for entry in live:
+        if entry.problem is not None:
             found.append(
                 problem(
-                    f"{one.name} is never due: {one.problem}",
+                    f"{entry.name} is never due: {entry.problem}",
                     f"see `supervisor schedules list`; correct it with "
-                    f"`supervisor schedules set {shlex.quote(one.name)}`, or go "
-                    f"back to its handler's definition with `supervisor schedules unset {shlex.quote(one.name)}`",
+                    f"`supervisor schedules set {shlex.quote(entry.name)}`, or go "
+                    f"back to its handler's definition with `supervisor schedules unset {shlex.quote(entry.name)}`",
                 )
             )
             continue
         try:
-            Timetable(one.cron, one.tz)
+            Timetable(entry.cron, entry.tz)
         except InvalidSchedule as error:
             found.append(
                 warning(
-                    f"this machine cannot compute when {one.name} is due: {error.field}: {error.reason}",
+                    f"this machine cannot compute when {entry.name} is due: {error.field}: {error.reason}",
                     "install time zone data here: `pip install --upgrade tzdata`",
                 )
             )
         else:
-            year = with_year.get(one.name) if one.cron.split()[5:] == ["*"] else None  # else an operator has set it
-            if (reason := year or misleading_step(one.cron)) is not None:
-                misleading.setdefault(reason, []).append(one.name)
-            for pitfall in pitfalls(None, one.cron, one.tz):
-                doubtful.setdefault(pitfall, []).append(one.name)
+            year = with_year.get(entry.name) if entry.cron.split()[5:] == ["*"] else None  # else an operator has set it
+            if (reason := year or misleading_step(entry.cron)) is not None:
+                misleading.setdefault(reason, []).append(entry.name)
+            for pitfall in pitfalls(None, entry.cron, entry.tz):
+                doubtful.setdefault(pitfall, []).append(entry.name)
     found += [
         warning(
             f"the expression of {_named(names)} {reason}",
@@ -68,7 +68,7 @@ async def schedules(context: Context) -> Iterable[Verdict]:
         note(f"{_named(names)}: {pitfall}", "`supervisor schedules list --runs 3` shows when it fires")
         for pitfall, names in doubtful.items()
     ]
-    retired = [one.name for one in entries if one.retired_at is not None]
+    retired = [entry.name for entry in entries if entry.retired_at is not None]
     if retired:
         found.append(
             note(
@@ -84,12 +84,13 @@ async def schedules(context: Context) -> Iterable[Verdict]:
 async def _of_celery_beat(context: Context) -> list[Verdict]:
     """Celery's schedules are no cron entries. Each supervisor reports whether its beat works."""
     found = []
-    for one in await context.db.supervisors():
-        if one.beat_problem is not None:
-            why, seconds = one.beat_problem
+    for supervisor in await context.db.supervisors():
+        if supervisor.beat_problem is not None:
+            why, seconds = supervisor.beat_problem
             found.append(
                 (problem if seconds > _BEAT_FAILING_S else warning)(
-                    f"Celery's beat in supervisor {one.name} on {one.host} has not worked for {length(seconds)}: {why}",
+                    f"Celery's beat in supervisor {supervisor.name} on {supervisor.host} "
+                    f"has not worked for {length(seconds)}: {why}",
                     "see the events celery.beat_* and companion.exited in the log of that supervisor",
                 )
             )

@@ -18,11 +18,11 @@ async def stuck(context: Context) -> Iterable[Verdict]:
     tasks = await context.db.celery_kinds() if found else set()
     verdicts = [
         warning(
-            f"job {one.id} ({one.kind}) may be stuck: it {one.words}",
-            f"see which line it is at: `supervisor jobs stack {one.id}`. If it hangs, cancel it and "
-            + (_FOR_TASK if one.kind in tasks else _FOR_HANDLER),
+            f"job {stuck_job.id} ({stuck_job.kind}) may be stuck: it {stuck_job.words}",
+            f"see which line it is at: `supervisor jobs stack {stuck_job.id}`. If it hangs, cancel it and "
+            + (_FOR_TASK if stuck_job.kind in tasks else _FOR_HANDLER),
         )
-        for one in found[:_NAMED]
+        for stuck_job in found[:_NAMED]
     ]
     if len(found) > _NAMED:
         more = f"more jobs may be stuck: {count(len(found) - _NAMED)}"

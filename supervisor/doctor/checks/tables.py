@@ -146,35 +146,37 @@ async def indexes(context: Context) -> Iterable[Verdict]:
     valid = {index.name for index in present if index.valid}
     wanted, tables = shipped().indexes, {*await context.db.options(), *{index.table for index in present}}
     for name, index in wanted.items():
-        if index.table in tables and name not in {one.name for one in present}:
+        if index.table in tables and name not in {existing.name for existing in present}:
             found.append(
                 problem(
                     f"index {name} is missing: statements that need it read the whole table",
                     f"`{index.made_by.format(schema=where)}`",
                 )
             )
-    for one in present:
-        named = f"{where}.{identifier(one.name)}"
-        if not one.valid and one.building:
+    for existing in present:
+        named = f"{where}.{identifier(existing.name)}"
+        if not existing.valid and existing.building:
             found.append(
                 note(
-                    f"index {one.name} of table {one.table} is being built, or will be dropped after a rebuild",
+                    f"index {existing.name} of table {existing.table} is being built, "
+                    "or will be dropped after a rebuild",
                     "check again when the build has ended; if a supervisor is rebuilding it, wait for rebuild.done in "
                     "its log",
                 )
             )
-        elif not one.valid:
-            known = one.name in wanted
+        elif not existing.valid:
+            known = existing.name in wanted
             found.append(
                 problem(
-                    f"index {one.name} of table {one.table} cannot be used: its build failed",
+                    f"index {existing.name} of table {existing.table} cannot be used: its build failed",
                     f"`reindex index concurrently {named}`" if known else f"`drop index concurrently {named}`",
                 )
             )
-        if one.claimed:
+        if existing.claimed:
             found.append(
                 warning(
-                    f"index {one.name} of table {one.table} covers a column that every claim changes: each claim then "
+                    f"index {existing.name} of table {existing.table} covers a column that every claim changes: "
+                    "each claim then "
                     "writes to all indexes of the table and leaves a dead entry in each",
                     f"`drop index concurrently {named}`",
                 )

@@ -46,12 +46,20 @@ class Unwinding:
     def cancel_all(self, why: BaseException) -> None:
         """Terminate the branches. *why* is the exception that ends the run."""
         tree, first = self._tree, not self.begun
-        chosen = [tree.root, *list(tree.others)] if first else [one for late in self._late for one in upwards(late)]
+        chosen = (
+            [tree.root, *list(tree.others)]
+            if first
+            else [ancestor for late in self._late for ancestor in upwards(late)]
+        )
         self.begun, self._late = True, []
         stopped = self._run.stop_reason is not None
         # A stopped run's task is already cancelled. Cancelling it again would interrupt its cleanup.
-        spared = {one for one in chosen if first and stopped and one.task and one.task.cancelling() and not one.call}
-        self.let_pass(one for one in chosen if not one.belongs)
+        spared = {
+            branch
+            for branch in chosen
+            if first and stopped and branch.task and branch.task.cancelling() and not branch.call
+        }
+        self.let_pass(branch for branch in chosen if not branch.belongs)
         self.free_threads()  # first, so that none of them sees the end of another one
         for branch in dict.fromkeys(chosen):
             if branch.ended or branch in spared or not (branch.belongs or branch is tree.root):

@@ -120,8 +120,8 @@ class Conductor:
         """Create the journal from the *rows* that the store has loaded."""
         steps: list[StoredStep] = []
         past: list[StoredStep] = []
-        for one in rows:
-            (past if one.kind == PAST else steps).append(one)
+        for row in rows:
+            (past if row.kind == PAST else steps).append(row)
         journal = self.journal = self._journal_of(steps)
         journal.kind, journal.begun_by_0_2 = self.run.job.kind, self.keys.by_number
         if past and past[-1].state == "0.2":
@@ -131,7 +131,7 @@ class Conductor:
         if rows:
             self.keys.learn(steps, past)
             journal.past = past
-            journal.count = max([journal.count, *(one.place for one in past)])
+            journal.count = max([journal.count, *(step.place for step in past)])
         self.loaded = True
         self.calls.replayed = bool(steps)
         assert self.run.handler is not None
@@ -408,7 +408,7 @@ class Conductor:
                 self.halt(InvalidStep(self.run.job.kind, call.name, _AFTER_THE_END))
             else:
                 self.deliver(call)
-        self.unwinding.let_pass(one for one in self.tree.others if not one.is_spawned)
+        self.unwinding.let_pass(branch for branch in self.tree.others if not branch.is_spawned)
         if self.closing:
             self.halt(Closed())
         elif self.loaded and self.waits.open and self.rest.all_rest():  # the handler waits for such a branch

@@ -127,7 +127,8 @@ async def _until_still(conductor: Conductor) -> None:
             since = time.monotonic()
         hurry = time.monotonic() - since > _OTHERS_S
         left = any(
-            one.durable or (one.pool and not one.background) or (one.belongs and not hurry) for one in list(tree.others)
+            branch.durable or (branch.pool and not branch.background) or (branch.belongs and not hurry)
+            for branch in list(tree.others)
         )
         if conductor.task is None and not (left or conductor.running or conductor.outliving or tree.has_cut_threads):
             return
@@ -144,7 +145,9 @@ async def _until_still(conductor: Conductor) -> None:
 
 def _slow(conductor: Conductor) -> bool:
     """Return whether the remaining work needs more than one iteration of the event loop."""
-    return not any(one.task and (one.awaits is None or one.awaits.done()) for one in list(conductor.tree.others))
+    return not any(
+        branch.task and (branch.awaits is None or branch.awaits.done()) for branch in list(conductor.tree.others)
+    )
 
 
 async def _restart(steps: WorkerSteps) -> BaseException:
@@ -191,9 +194,9 @@ def _unhandled(conductor: Conductor, error: BaseException) -> dict[Call, str]:
     """Return the retry marks for calls that the handler has not acted on. Makes the job dead if a retry cannot help."""
     chain = list(with_causes(error, _context_or_cause, members=True))
     failed = [call for call in conductor.failed if call.cancelled_at is None]
-    raised = [call for call in failed if any(one is call.error for one in chain)]
+    raised = [call for call in failed if any(link is call.error for link in chain)]
     timers = [call for call in failed if isinstance(call, Timer)]
-    if timers and any(type(one) is TimeoutError and all(one is not call.error for call in raised) for one in chain):
+    if timers and any(type(link) is TimeoutError and all(link is not call.error for call in raised) for link in chain):
         raised.append(timers[-1])
     # If the handler raised an error of its own, any step error that it received may be the cause.
     joins = {join for call in raised for branch in upwards(call.receiver) for join in branch.joins}
@@ -235,7 +238,7 @@ def _is_caught(call: Call, joins: set[object]) -> bool:
 
 def follows_from(error: BaseException, cause: BaseException | None) -> bool:
     """Whether *cause* has led to *error*."""
-    return any(one is cause for one in with_causes(error, _context_or_cause, members=True))
+    return any(link is cause for link in with_causes(error, _context_or_cause, members=True))
 
 
 def _context_or_cause(error: BaseException) -> BaseException | None:
@@ -263,4 +266,7 @@ def _has_waited(conductor: Conductor, call: Call) -> bool:
     """Return whether *call* ended a wait. Retrying it automatically would loop forever, as waits reset the attempts."""
     if not isinstance(call, Timer):
         return call.waits
-    return any(one.waits and one.is_action and one.cancelled_at == call.stored.seen for one in conductor.cancelled)
+    return any(
+        cancelled.waits and cancelled.is_action and cancelled.cancelled_at == call.stored.seen
+        for cancelled in conductor.cancelled
+    )

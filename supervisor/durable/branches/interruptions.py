@@ -56,7 +56,9 @@ class Interruptions:
 
     def waiting(self) -> list[Interruption]:
         """Return the interruptions that have not taken effect, oldest first."""
-        return [one for one in self._open if not one.has_landed and not one.branch.ended]
+        return [
+            interruption for interruption in self._open if not interruption.has_landed and not interruption.branch.ended
+        ]
 
     def add(self, branch: Branch) -> Interruption:
         """Interrupt *branch* as soon as it is in a call."""
@@ -72,16 +74,16 @@ class Interruptions:
 
     def landed_in(self, branch: Branch) -> int:
         """Count the interruptions that have ended a call of *branch*, but whose block has not exited yet."""
-        return sum(one.branch is branch and one.has_landed for one in self._open)
+        return sum(interruption.branch is branch and interruption.has_landed for interruption in self._open)
 
     def land(self, cancel: Callable[[Call], None]) -> bool:
         """Interrupt every call that allows it now, and return whether there was one. *cancel* is the conductor's."""
         acted = False
-        for one in self.waiting():
-            branch, call = one.branch, one.branch.call
-            if call is None or not _can_end(call, one):
+        for interruption in self.waiting():
+            branch, call = interruption.branch, interruption.branch.call
+            if call is None or not _can_end(call, interruption):
                 continue
-            one.tried.append(call)
+            interruption.tried.append(call)
             acted = call.interrupted = True
             if branch.task is not None:
                 branch.task.cancel()

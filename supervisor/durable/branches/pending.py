@@ -46,7 +46,7 @@ class Pending:
 
     def take_held(self) -> Hold | None:
         """Remove and return a paused call that may now continue."""
-        if (call := next((one for one in self.held if one.ready_at < math.inf), None)) is not None:
+        if (call := next((call for call in self.held if call.ready_at < math.inf), None)) is not None:
             self.held.remove(call)
         return call
 

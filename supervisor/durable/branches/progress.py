@@ -68,9 +68,9 @@ class NewWork:
     def _awaits_thread(self, expired: list[Timer]) -> bool:
         """Return whether a thread under an *expired* timeout may be about to wait for a signal that came in time."""
         tree = self._of.tree
-        for one in (tree.root, *list(tree.others)) if expired and self._of.rest.quiet_s < _NEXT_CALL_S else ():
-            if one.task is None and one.call is None and not one.ended:
-                above = list(upwards(one)) if one.is_spawned else [one]
+        for branch in (tree.root, *list(tree.others)) if expired and self._of.rest.quiet_s < _NEXT_CALL_S else ():
+            if branch.task is None and branch.call is None and not branch.ended:
+                above = list(upwards(branch)) if branch.is_spawned else [branch]
                 if any(timer.branch in above for timer in expired):
                     return True
         return False

@@ -137,7 +137,7 @@ class CatchUp:
         if wanted.is_out_of_turn:
             return await of.progress.act()
         loose = pending.loose if self._may_lack_items(wanted) else []
-        for call in [one for one in loose if one.item is not None and not journal.lacks_steps_of(one.item)]:
+        for call in [entry for entry in loose if entry.item is not None and not journal.lacks_steps_of(entry.item)]:
             of.number(call)
             pending.loose.remove(call)
             pending.ready.append(call)
@@ -147,8 +147,8 @@ class CatchUp:
     def _may_lack_items(self, wanted: Entry) -> bool:
         """Return whether earlier runs may have stopped inside the loop of *wanted*: no itemless step follows it."""
         above = set(lineages_of(wanted.origin.branch))
-        later = (one for one in self._of.journal.to_come() if one.had_effect and not one.is_out_of_turn)
-        return not any(one.item is None and one.origin.branch in above for one in later)
+        later = (entry for entry in self._of.journal.to_come() if entry.had_effect and not entry.is_out_of_turn)
+        return not any(entry.item is None and entry.origin.branch in above for entry in later)
 
 
 def _is_other_item_of_loop(call: Call, entry: Entry) -> bool:
@@ -156,9 +156,9 @@ def _is_other_item_of_loop(call: Call, entry: Entry) -> bool:
     if call.item is None or str(call.item) == entry.item:
         return False
     branch = Origin.of(call.stored).branch
-    for one, other in zip(branch.split("/"), entry.origin.branch.split("/"), strict=False):
-        if one != other:
-            return re.split("[~#]", one)[0] == re.split("[~#]", other)[0]
+    for part, other in zip(branch.split("/"), entry.origin.branch.split("/"), strict=False):
+        if part != other:
+            return re.split("[~#]", part)[0] == re.split("[~#]", other)[0]
     return branch == entry.origin.branch
 
 

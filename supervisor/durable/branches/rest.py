@@ -64,7 +64,7 @@ class Rest:
     async def thread_reacts(self, call: Call) -> None:
         """Let the thread that received *call* settle, so that the branch whose wait finished first wins a race."""
         branch, until = call.receiver, time.monotonic() + THREAD_S
-        if branch is not None and branch.task is None and any(one.is_spawned for one in list(self._tree.others)):
+        if branch is not None and branch.task is None and any(branch.is_spawned for branch in list(self._tree.others)):
             while branch.call is None and not branch.ended and time.monotonic() < until:  # noqa: ASYNC110
                 await asyncio.sleep(0.001)
 

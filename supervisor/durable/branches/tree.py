@@ -258,7 +258,7 @@ class Tree:
 
     def holder(self, name: str) -> Branch | None:
         """The living branch that has the lineage *name*."""
-        return next((one for one in (self.root, *list(self.others)) if one.lineage.name == name), None)
+        return next((branch for branch in (self.root, *list(self.others)) if branch.lineage.name == name), None)
 
 
 @coroutine

@@ -123,8 +123,8 @@ class Waits:
             return []
         found += [(timer, WaitAnswer("failed", None, now - timer.due, None)) for timer in expired]
         over: list[Call] = []
-        by_arrival, least = any(_rank(*one) for one in found), math.inf
-        for call, answer in sorted(found, key=lambda one: -_ago_s(*one, by_arrival=by_arrival)):
+        by_arrival, least = any(_rank(*wait) for wait in found), math.inf
+        for call, answer in sorted(found, key=lambda wait: -_ago_s(*wait, by_arrival=by_arrival)):
             if (rank := _rank(call, answer)) > least:  # the handler's next wait may have ended before it too
                 self._look_at = 0.0
                 break

@@ -56,7 +56,7 @@ class Branching(StepCaller):
         return LimitedBlock(self.spawns, seconds, plain, self._count(TIMER, plain))
 
     def _stranger(self, name: str, key: object) -> Branch:
-        if self._spawns is not None and any(one.name == name for one in self._spawns.all):
+        if self._spawns is not None and any(spawned.name == name for spawned in self._spawns.all):
             remedy = "write `job.wait_all(branches)` or `job.wait_first(branches)` in the handler or in a branch"
             self.refuse(
                 name,
@@ -82,10 +82,10 @@ class Branching(StepCaller):
         """Raise if a spawned branch is still running or has an unread error, so the job cannot finish yet."""
         if (unread := self.unread_error()) is not None:
             raise unread
-        for one in () if self._spawns is None else self._spawns.all:
-            if one.ended_at == math.inf and not one.is_cancelled:
+        for spawned in () if self._spawns is None else self._spawns.all:
+            if spawned.ended_at == math.inf and not spawned.is_cancelled:
                 self.refuse(
-                    one.name,
+                    spawned.name,
                     "job.transaction() would finish the job while this branch is still running. Wait for the "
                     "branch or cancel it first",
                 )

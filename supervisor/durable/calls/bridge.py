@@ -74,7 +74,7 @@ class _AllOrMore(AllWithErrors):
     @property
     def ready_at(self) -> float:
         """The tick at which the wait can end."""
-        return 0 if any(one.item for one in self.requests) else super().ready_at
+        return 0 if any(request.item for request in self.requests) else super().ready_at
 
 
 class Bridge:
@@ -154,7 +154,7 @@ class Bridge:
         task.add_done_callback(lambda _: self._woken.set())
         try:
             while not task.done():
-                if any(one.item for one in self._requests):
+                if any(request.item for request in self._requests):
                     await self._serve_concurrently()
                 elif self._requests:
                     self._check_nothing_is_left_out()
@@ -201,7 +201,7 @@ class Bridge:
         started: dict[_Request, SpawnedBranch] = {}
         self._joins = True
         try:
-            while new := [one for one in self._requests if one.item]:
+            while new := [request for request in self._requests if request.item]:
                 for request in new:
                     self._requests.remove(request)
                     started[request] = self.steps.spawn(_BRANCH, request.work, (), request.item, None)

@@ -106,18 +106,19 @@ class StepCaller:
     def _join_family(self, name: str) -> None:
         """Make steps that once shared a name share one turn counter, as they did before the rename."""
         names, renames = self._keys.names_of(name), self._tree.renames or {}
-        users = [self._first_users.setdefault(one, one if one in self._names else name) for one in names]
+        users = [self._first_users.setdefault(member, member if member in self._names else name) for member in names]
         family = users[0]
         counted_apart = name in self._names and renames.get(name, name) != family
-        for one, user in zip(names, users, strict=True):
+        for member, user in zip(names, users, strict=True):
             if user != name and (counted_apart or self._keys.names_of(user)[0] != names[0]):
                 self.refuse(
                     name,
-                    f"step {user!r} also has {one!r} as its name or former name, so their recorded results cannot be "
+                    f"step {user!r} also has {member!r} as its name or former name, "
+                    "so their recorded results cannot be "
                     "told apart. Choose a different name. Steps that share a name must have the same oldest name in "
                     "every call",
                 )
-        renames.update({one: family for one in names if one != family})
+        renames.update({member: family for member in names if member != family})
         self._tree.renames = renames
 
     def key(self, name: str | None, item: Item | None = None) -> str:
@@ -228,9 +229,9 @@ class StepCaller:
 
     def _check_keys_above(self, branch: Branch, name: str, item: int | str | None) -> None:
         """Reject a step whose key an ancestor branch took. Without an item, that key would not be this step's."""
-        taken = [one.keys for one in upwards(branch.parent) if one.keys]
+        taken = [ancestor.keys for ancestor in upwards(branch.parent) if ancestor.keys]
         is_own = item is not None and any(f"{name}\0{item}" in keys for keys in taken)
-        if not is_own and any(one.partition("\0")[0] == name for keys in taken for one in list(keys)):
+        if not is_own and any(key.partition("\0")[0] == name for keys in taken for key in list(keys)):
             self.refuse(
                 name,
                 "a parent branch has already taken an idempotency key for this step. Call `job.step_key()` in the "
@@ -436,5 +437,5 @@ def _awaitable(what: Awaitable[T]) -> Awaitable[T]:
     return what
 
 
-CALL_ARGUMENTS: Final = ((one for one in range(0)), _awaitable)
+CALL_ARGUMENTS: Final = ((nothing for nothing in range(0)), _awaitable)
 """The arguments of a driven procedure, which a step counts as having too. Recorded branch names have their digest."""

@@ -92,7 +92,7 @@ def outcome(run: HostedRun, name: str, jobs: Sequence[NewJob], ended: Sequence[G
     """Return the state ("done" or "failed") and the value of a step whose child *jobs* have all finished."""
     # The handler's code may have changed since it enqueued them. So *jobs* only fills in kinds that are not on record.
     asked = [job.kind for job in jobs] if len(jobs) == len(ended) else [""] * len(ended)
-    ended = [_with_kind(one, one.kind or kind) for one, kind in zip(ended, asked, strict=True)]
+    ended = [_with_kind(child, child.kind or kind) for child, kind in zip(ended, asked, strict=True)]
     if failed := _failed(ended):
         places = [place for place, job in enumerate(ended) if _has_result(job)]
         head = to_json({"failed": failed, "total": len(ended), "places": places}).decode()
@@ -101,11 +101,11 @@ def outcome(run: HostedRun, name: str, jobs: Sequence[NewJob], ended: Sequence[G
 
 
 def _recorded(ended: Sequence[GatheredJob]) -> str:
-    if sum(len(one.value or "") for one in ended) <= MAX_GATHERED_BYTES:
+    if sum(len(child.value or "") for child in ended) <= MAX_GATHERED_BYTES:
         text = _results(ended)
         if len(text.encode()) <= MAX_GATHERED_BYTES:
             return text
-    return f"{_APART}{json.dumps([(one.id, one.kind) for one in ended])}}}"
+    return f"{_APART}{json.dumps([(child.id, child.kind) for child in ended])}}}"
 
 
 async def whole(store: Store, run: HostedRun, name: str, number: int, text: str) -> str:
@@ -141,7 +141,7 @@ def value(run: HostedRun, name: str, state: str, text: str, handlers: Mapping[st
     """
     stored = from_json(text)
     if state == "failed":
-        failure = JobsFailed(name, [FailedJob(*one) for one in stored["failed"]], stored["total"])
+        failure = JobsFailed(name, [FailedJob(*fields) for fields in stored["failed"]], stored["total"])
         for place, (kind, result) in zip(stored.get("places", ()), stored.get("results", ()), strict=True):
             try:
                 failure.results[place] = _decoded(kind, result, handlers)
@@ -183,10 +183,12 @@ def _failed(ended: Sequence[GatheredJob]) -> list[FailedJob]:
     failed = [job for job in ended if not _has_result(job)]
     chars = _ALL_ERROR_CHARS // max(len(failed), 1)
     return [
-        FailedJob(one.id, one.kind or "", "gone", "result", _NO_RESULT)
-        if one.status == "done"
-        else FailedJob(one.id, one.kind or "", one.status or "gone", one.reason, one.error and _cut(one.error, chars))
-        for one in failed
+        FailedJob(child.id, child.kind or "", "gone", "result", _NO_RESULT)
+        if child.status == "done"
+        else FailedJob(
+            child.id, child.kind or "", child.status or "gone", child.reason, child.error and _cut(child.error, chars)
+        )
+        for child in failed
     ]
 
 
@@ -196,7 +198,7 @@ def _cut(error: str, chars: int) -> str:
 
 
 def _results(ended: Sequence[GatheredJob]) -> str:
-    return "[" + ",".join(f"[{json.dumps(one.kind)},{one.value}]" for one in ended) + "]"
+    return "[" + ",".join(f"[{json.dumps(child.kind)},{child.value}]" for child in ended) + "]"
 
 
 def _again(run: HostedRun, name: str) -> str:

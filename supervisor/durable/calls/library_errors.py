@@ -18,11 +18,11 @@ def verdict_on(error: BaseException, verdicts: Verdicts, conductor: Conductor) -
     """Return *error* or its verdict. Only a `Retry` applies if the next attempt repeats the step that caused it."""
     if not is_failure(error):
         return error
-    chain = list(with_causes(error, lambda one: one.__cause__, members=True))
+    chain = list(with_causes(error, lambda link: link.__cause__, members=True))
     again = [call.error for call in conductor.failed if call.stored.again or call.stored.origin == FORGOTTEN]
     for known, verdict in verdicts:
         applies = isinstance(verdict, Retry) or not any(follows_from(known, other) for other in again)
-        if applies and any(one is known for one in chain):
+        if applies and any(link is known for link in chain):
             verdict.__cause__ = error
             return verdict
     return error

@@ -50,7 +50,7 @@ class Unawaited:
         """Return the error for a missing `await`, if any. With *at_the_end*, undiscarded coroutines count too."""
         call = self.thrown_away
         if call is None and at_the_end and self._open:
-            call = next((one for one, upsets, _ in list(self._open.values()) if upsets == self._tree.upsets), None)
+            call = next((call for call, upsets, _ in list(self._open.values()) if upsets == self._tree.upsets), None)
         if call is None:
             return None
         return InvalidStep(self._run.job.kind, call.name, "it never ran: in an async handler, write `await` before it")

@@ -178,22 +178,22 @@ class _Join(Hold):
     @property
     def ready_at(self) -> float:
         """The tick at which the first member failed, or else at which the last one finished."""
-        last = max((one.ended_at for one in self.members), default=0)
-        return min([last, *(one.ended_at for one in self.members if self._raises(one.branch.error))])
+        last = max((member.ended_at for member in self.members), default=0)
+        return min([last, *(member.ended_at for member in self.members if self._raises(member.branch.error))])
 
     def _raises(self, error: BaseException | None) -> bool:
         return error is not None
 
     def _results(self) -> list[Any]:
-        for one in self.members:
-            one.branch.joins |= {self}
-            if one.is_cancelled and is_reworded(one.branch.error):
-                one.of.steps.conductor.journal.has_reworded_error = True
-        for one in sorted(self.members, key=lambda one: one.ended_at):
-            if one.branch.error is not None and self._raises(one.branch.error):
-                one.branch.told += ((self.branch, self.branch.last_place),)
-                raise one.branch.error
-        return [one.value if one.branch.error is None else one.branch.error for one in self.members]
+        for member in self.members:
+            member.branch.joins |= {self}
+            if member.is_cancelled and is_reworded(member.branch.error):
+                member.of.steps.conductor.journal.has_reworded_error = True
+        for member in sorted(self.members, key=lambda member: member.ended_at):
+            if member.branch.error is not None and self._raises(member.branch.error):
+                member.branch.told += ((self.branch, self.branch.last_place),)
+                raise member.branch.error
+        return [member.value if member.branch.error is None else member.branch.error for member in self.members]
 
     def outcome(self) -> Any:
         """Return the value that the handler receives."""
@@ -225,7 +225,7 @@ class First(_Join):
 
     def outcome(self) -> SpawnedBranch:
         """Return the member that finished first."""
-        return min(self.members, key=lambda one: one.ended_at)
+        return min(self.members, key=lambda member: member.ended_at)
 
 
 @dataclass
@@ -285,7 +285,7 @@ class Spawns:
     def join(self, name: str, branches: object, how: type[_Join]) -> Any:
         """Wait for *branches*. *name* is used in error messages."""
         given = list(branches) if isinstance(branches, Iterable) else [None]
-        members = [one for one in given if isinstance(one, SpawnedBranch) and one.of is self]
+        members = [member for member in given if isinstance(member, SpawnedBranch) and member.of is self]
         if len(members) < len(given) or (how is First and not members):
             self.steps.refuse(name, "pass a list of branches returned by job.spawn")
         call = how(self.steps.branch_for(name), members)
@@ -299,27 +299,35 @@ class Spawns:
 
     def cancel_children(self, parent: Branch, since: int = 0) -> None:
         """Cancel the branches that *parent* has started, beginning at index *since* of `all`."""
-        for one in self.all[since:]:
-            if one.branch.parent is parent:
-                one.ask_to_stop()
+        for spawned in self.all[since:]:
+            if spawned.branch.parent is parent:
+                spawned.ask_to_stop()
 
     def forget_values(self) -> None:
         """Drop the arguments, results and tracebacks of the branches that have ended."""
-        for one in self.all:
-            if one.branch.ended or not one._started:
-                one.value, one._work = None, lambda: None
-                if one.branch.error is not None:
-                    drop_tracebacks(one.branch.error)
+        for spawned in self.all:
+            if spawned.branch.ended or not spawned._started:
+                spawned.value, spawned._work = None, lambda: None
+                if spawned.branch.error is not None:
+                    drop_tracebacks(spawned.branch.error)
 
     def unread_error(self) -> BaseException | None:
         """Return the error of a branch whose parent returned without awaiting or cancelling it."""
-        failed = (one.branch for one in self._unread() if one.branch.error is not None and not one.is_cancelled)
-        return next((one.error for one in failed if one.parent is not None and one.parent.error is None), None)
+        failed = (
+            spawned.branch
+            for spawned in self._unread()
+            if spawned.branch.error is not None and not spawned.is_cancelled
+        )
+        return next(
+            (spawned.error for spawned in failed if spawned.parent is not None and spawned.parent.error is None), None
+        )
 
     def unread_messages(self) -> list[Call]:
         """Return the messages of branches that did nothing but receive them, and that were never awaited."""
-        calls = [one.branch.latest for one in self._unread() if one.branch.lineage.calls == 1]
-        return [one for one in calls if one and one.kind == "message" and one.delivered and one.stored.state == "done"]
+        calls = [spawned.branch.latest for spawned in self._unread() if spawned.branch.lineage.calls == 1]
+        return [
+            call for call in calls if call and call.kind == "message" and call.delivered and call.stored.state == "done"
+        ]
 
     def _unread(self) -> list[SpawnedBranch]:
-        return [one for one in self.all if one.ended_at < math.inf and not one.branch.joins]
+        return [spawned for spawned in self.all if spawned.ended_at < math.inf and not spawned.branch.joins]

@@ -151,7 +151,9 @@ class StepFunction:
         known, value = json.loads(encryption.open_(job.payload)), json.loads(call.stored.value or "null")
         if value is not None and isinstance(self.function, FunctionType):  # it may be meant as the step's argument
             given = zip(list(inspected(self.function).parameters)[call.kind != "step" :], self.args, strict=False)
-            known |= {name: one for name, one in given if name == compensation.result_name and type(one) in (str, int)}
+            known |= {
+                name: value for name, value in given if name == compensation.result_name and type(value) in (str, int)
+            }
         try:
             compensation.bind(None, known, value, call.item)
         except InvalidStep as error:
@@ -242,13 +244,13 @@ class StepFunction:
     async def _change_key(self, key: str) -> None:
         """Replace a key that the branch took before the call was matched to its recorded step."""
         call = self.call
-        if not any(type(one) is str and one == call.key for one in self.args):
+        if not any(type(argument) is str and argument == call.key for argument in self.args):
             reason = (
                 "its idempotency key was taken before the replay had matched this branch to its recorded steps. Call "
                 "job.step_key() in the step's function instead"
             )
             await self._at_conductor(self.steps.conductor.stop_at(call, Unsure(call.stored, reason)))
-        self.args = tuple(key if type(one) is str and one == call.key else one for one in self.args)
+        self.args = tuple(key if type(argument) is str and argument == call.key else argument for argument in self.args)
         call.key = key
 
     def try_ended(self, *, returned: bool) -> None:
@@ -503,7 +505,7 @@ def _is_async(function: Callable[..., Any]) -> bool:
 
 
 def _timed_out(error: BaseException) -> bool:
-    return any("Timeout" in kind.__name__ for one in with_causes(error, members=True) for kind in type(one).__mro__)
+    return any("Timeout" in kind.__name__ for cause in with_causes(error, members=True) for kind in type(cause).__mro__)
 
 
 def _wait_s(backoff: Backoff | BackoffFunction | None, failures: int) -> float:

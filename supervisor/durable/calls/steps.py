@@ -333,7 +333,7 @@ class WorkerSteps(Branching, Chance):
 
     def _outcome(self, call: Call) -> Any:
         if call.stored.state == "failed":
-            names = " or ".join(one.name for one in call.rivals)
+            names = " or ".join(rival.name for rival in call.rivals)
             call.error = MessageTimeout(call.name) if call.kind == "message" else SignalTimeout(names)
             raise call.error
         return ANYTHING.decode(call.stored.value or "null")

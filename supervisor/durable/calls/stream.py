@@ -101,7 +101,7 @@ class Streams:
             if part not in parts:
                 raise RuntimeError(_ENDED.format(part.call.label))
             part.size += len(text) if text.isascii() else len(text.encode())
-            if sum(one.size for one in parts) > MAX_TRY_BYTES:
+            if sum(written.size for written in parts) > MAX_TRY_BYTES:
                 part.refuse(
                     part.call.label, f"it wrote more than {MAX_TRY_BYTES} bytes to streams. Split it into several steps"
                 )

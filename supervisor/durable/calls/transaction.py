@@ -153,8 +153,8 @@ class Writes:
                 ) from error
             raise
         self.call.step, self.call.has_row = self.row, True
-        for one in self.after:
-            if inspect.isawaitable(rest := one()):
+        for callback in self.after:
+            if inspect.isawaitable(rest := callback()):
                 yield rest
 
     def _note(self) -> StepNote:

@@ -51,7 +51,9 @@ def as_recorded(digest: str, recorded: str, fields: Fields | None) -> str:
     """Return *recorded* if *digest* differs from it only by added or removed fields with defaults, or else *digest*."""
     old = fields or {_REQUIRED: recorded}
     new = digest.fields if isinstance(digest, DigestWithFields) else {_REQUIRED: digest}
-    removed, added = ({name.partition(".")[0] for name in one.keys() - two} for one, two in ((old, new), (new, old)))
+    removed, added = (
+        {name.partition(".")[0] for name in first.keys() - two} for first, two in ((old, new), (new, old))
+    )
     is_other_class = removed and added and removed.isdisjoint(added)
     is_same = (removed or added) and not is_other_class and all(old[name] == new[name] for name in old.keys() & new)
     return recorded if is_same else digest
@@ -67,10 +69,10 @@ def _data(value: Any, depth: int, defaults: _Defaults, *, whole: bool) -> Any:
     if depth > _DEEPEST:
         return None
     if issubclass(kind, tuple) or kind is list:
-        return tuple([_data(one, depth + 1, defaults, whole=whole) for one in value])
+        return tuple([_data(member, depth + 1, defaults, whole=whole) for member in value])
     if kind in (set, frozenset, dict):
         members = list(value.items() if kind is dict else value)
-        return sorted(repr(_data(one, depth + 1, defaults, whole=whole)) for one in members)
+        return sorted(repr(_data(member, depth + 1, defaults, whole=whole)) for member in members)
     if issubclass(kind, BaseModel):  # only fields that were set: a default, such as the time, may differ per run
         return _data({name: vars(value).get(name) for name in value.model_fields_set}, depth, defaults, whole=whole)
     if getattr(getattr(kind, "__dataclass_params__", None), "frozen", False):

@@ -199,12 +199,17 @@ class Journal:
         step, branch = entry.step, entry.origin.branch
         if not (entry.open and has_other_arguments(call, step) and may_depend_on(step, self.past)):
             return False
-        if not call.waits and is_shared(step, [*self.past, *(one.step for one in self._entries)]):
+        if not call.waits and is_shared(step, [*self.past, *(recorded.step for recorded in self._entries)]):
             return False
-        for one in (entry, *self.to_come()):
-            if one.origin.branch == branch and not one.is_out_of_turn:  # a run since the compensation has used it
+        for recorded in (entry, *self.to_come()):
+            if (
+                recorded.origin.branch == branch and not recorded.is_out_of_turn
+            ):  # a run since the compensation has used it
                 return False
-            if call.item is None and (one.name, one.origin.digest) == (call.family, call.digest):  # only reordered
+            if call.item is None and (recorded.name, recorded.origin.digest) == (
+                call.family,
+                call.digest,
+            ):  # only reordered
                 return False
         self._close(entry)
         call.replaces, call.announced = step, True
@@ -260,11 +265,11 @@ class Journal:
     def _index_items(self) -> None:
         self._by_item: dict[tuple[str | None, ...], list[Entry]] = {}
         self._item_uses: set[tuple[str, str, int]] = set()
-        for one in reversed(self._entries):
-            if one.item is not None:
-                self._item_uses.add((one.name, one.item, one.use))
-                for alike in product((one.origin.digest, None), (_marks(one.origin.branch), None)):
-                    self._by_item.setdefault((one.name, one.item, *alike), []).append(one)
+        for entry in reversed(self._entries):
+            if entry.item is not None:
+                self._item_uses.add((entry.name, entry.item, entry.use))
+                for alike in product((entry.origin.digest, None), (_marks(entry.origin.branch), None)):
+                    self._by_item.setdefault((entry.name, entry.item, *alike), []).append(entry)
 
     def _take_item(self, call: Call, entry: Entry) -> bool:
         return self._take(call, entry)
@@ -291,7 +296,7 @@ class Journal:
 
     def _accepts_wording(self, call: Call, step: StoredStep) -> bool:
         """Return whether *call* may have other arguments than *step*, because of the message of an error."""
-        if not (self.has_reworded_error and may_explain(call, step, (one.step for one in self._entries))):
+        if not (self.has_reworded_error and may_explain(call, step, (entry.step for entry in self._entries))):
             return False
         log.warning(
             "step.other_arguments",
@@ -308,17 +313,17 @@ class Journal:
     def _rename(self, renames: dict[str, str]) -> None:
         """Make renamed steps match the calls of their name family. The stored rows keep their names."""
         self._renamed = len(renames)
-        for one in self._entries:
-            key = (one.origin.branch, renames.get(one.name, one.name), one.origin.turn)
-            if (other := self._by_origin.setdefault(key, one)) is not one:
+        for entry in self._entries:
+            key = (entry.origin.branch, renames.get(entry.name, entry.name), entry.origin.turn)
+            if (other := self._by_origin.setdefault(key, entry)) is not entry:
                 raise Unsure(
-                    one.step,
+                    entry.step,
                     f"the job has recorded both this step and {label_of(other.step)!r}, and `formerly=` renames both "
                     f"to {key[1]!r}, so their results cannot be told apart. Give each step a name of its own",
                 )
-            if one.name != key[1]:
-                del self._by_origin[one.origin.branch, one.name, one.origin.turn]
-                one.name = key[1]
+            if entry.name != key[1]:
+                del self._by_origin[entry.origin.branch, entry.name, entry.origin.turn]
+                entry.name = key[1]
         self._index_items()
 
     def _take(self, call: Call, entry: Entry) -> bool:
@@ -374,7 +379,9 @@ class Journal:
             while (call.family, str(call.item), call.use) in self._item_uses:
                 call.use += 1
             self._item_uses.add((call.family, str(call.item), call.use))
-            path = "".join(f"{self._item_numbers.setdefault(one, str(self.count))}." for one in wholes_of(call.item))
+            path = "".join(
+                f"{self._item_numbers.setdefault(whole, str(self.count))}." for whole in wholes_of(call.item)
+            )
             identity |= {"item": call.item, "use": call.use, "item_path": path}
         if call.compensation is not None:
             identity["compensation"] = True
@@ -418,8 +425,8 @@ class Journal:
 
     def first_left_out(self) -> StoredStep | None:
         """Return the first step with a side effect that this run has not called."""
-        left = (one for one in self.to_come() if one.had_effect)
-        return next((one.step for one in left if one.step.seen != CANCELLED), None)
+        left = (entry for entry in self.to_come() if entry.had_effect)
+        return next((entry.step for entry in left if entry.step.seen != CANCELLED), None)
 
     def skipped(self, *, with_retries: bool = False) -> list[StoredStep]:
         """Return the recorded steps and waits that the same code would have called by now, but this run has not.
@@ -428,13 +435,13 @@ class Journal:
             with_retries: Include the steps that have failed and wait for their next attempt.
         """
         ignored = () if with_retries else ("next", "retry")
-        left = (one for one in self.to_come() if one.had_effect and not one.is_out_of_turn)
-        return [one.step for one in left if one.step.seen != CANCELLED and one.step.again not in ignored]
+        left = (entry for entry in self.to_come() if entry.had_effect and not entry.is_out_of_turn)
+        return [entry.step for entry in left if entry.step.seen != CANCELLED and entry.step.again not in ignored]
 
     def lacks_steps_of(self, item: int | str) -> bool:
         """Return whether a recorded step for *item* has not been called yet in this run."""
         text, is_known = str(item), wholes_of(item)[-1] in self._item_numbers
-        return is_known and any(one.item == text and one.had_effect for one in self.to_come())
+        return is_known and any(entry.item == text and entry.had_effect for entry in self.to_come())
 
     def pass_over(self) -> None:
         """Stop waiting for `wanted`. A later call can still match it."""

@@ -78,9 +78,9 @@ class Keys:
 
     def learn(self, steps: Sequence[StoredStep], past: Sequence[StoredStep]) -> None:
         """Load the keys of the job's *steps* and of its *past* steps."""
-        self._steps = steps = [one for one in steps if one.origin != FORGOTTEN]  # these rerun with the same keys
+        self._steps = steps = [step for step in steps if step.origin != FORGOTTEN]  # these rerun with the same keys
         self._past = past
-        self._used = {one.identity["key"] for one in steps if one.identity and "key" in one.identity}
+        self._used = {step.identity["key"] for step in steps if step.identity and "key" in step.identity}
 
     def names_of(self, name: str) -> list[str]:
         """All names that the step *name* has had, the oldest first."""
@@ -150,13 +150,13 @@ class Keys:
     @cached_property
     def superseded(self) -> set[str]:
         """The recorded keys of steps that followed a compensated step, but were not compensated themselves."""
-        return {one.identity.get("key", "") for one in self._past if one.state == "superseded" and one.identity}
+        return {step.identity.get("key", "") for step in self._past if step.state == "superseded" and step.identity}
 
     @cached_property
     def _spent(self) -> set[str]:
         """The keys that no new step may reuse. A header covers steps that an earlier release compensated."""
-        spent = [one for one in self._past if one.state == "renewed" or (one.state == "undone" and one.identity)]
-        return {self.of(one, one.name) for one in spent}
+        spent = [step for step in self._past if step.state == "renewed" or (step.state == "undone" and step.identity)]
+        return {self.of(step, step.name) for step in spent}
 
     def _by_turn(self, use: Use) -> str:
         return self._made(use.name, use.branch, use.turn)
@@ -165,6 +165,8 @@ class Keys:
         names = self.names_of(name) if self.formers else (name,)  # a lost call may have used the oldest name's key
         where = f"round {self._round}{branch} " if self._round or branch else ""
         if undone := self._undone:
-            follow_ups = [str(by) for one in names if (by := undone_by(undone, one, branch, turn)) is not None]
+            follow_ups = [
+                str(by) for step_name in names if (by := undone_by(undone, step_name, branch, turn)) is not None
+            ]
             where += f"undone by {' '.join(follow_ups)} " if follow_ups else ""
         return key_of_text(f"{where}{apart}{self._of_job} {names[0]} {turn}")

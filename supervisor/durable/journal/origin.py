@@ -62,7 +62,7 @@ def places_in(have: Sequence[str], wanted: Sequence[str]) -> list[int] | None:
     places: dict[str, list[int]] = {}
     for place in reversed(range(len(have))):
         places.setdefault(have[place], []).append(place)
-    return [places[one].pop() for one in wanted]
+    return [places[name].pop() for name in wanted]
 
 
 def are_other_places(one: str, other: str) -> bool:

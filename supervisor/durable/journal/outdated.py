@@ -30,14 +30,14 @@ def has_other_arguments(call: Call, step: StoredStep) -> bool:
 
 def may_depend_on(step: StoredStep, past: Iterable[StoredStep]) -> bool:
     """Return whether a compensated step in *past* started before *step*, and was not for a different item."""
-    undone = (one for one in past if one.state == "undone")
-    return any(one.place < step.place and not _are_for_other_items(one, step) for one in undone)
+    undone = (other for other in past if other.state == "undone")
+    return any(other.place < step.place and not _are_for_other_items(other, step) for other in undone)
 
 
 def is_shared(step: StoredStep, steps: Iterable[StoredStep]) -> bool:
     """Return whether another branch used the name of *step*. Different arguments may then mean another pool item."""
     branch = Origin.of(step).branch
-    return any(one.name == step.name and Origin.of(one).branch != branch for one in steps)
+    return any(other.name == step.name and Origin.of(other).branch != branch for other in steps)
 
 
 def _are_for_other_items(*steps: StoredStep) -> bool:

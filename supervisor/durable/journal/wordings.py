@@ -30,7 +30,7 @@ def timeout_text(seconds: float, timer: StoredStep | None) -> str:
 def is_reworded(error: BaseException | None) -> bool:
     """Return whether releases differ in the message of *error*, which comes from a branch or a gather."""
     if isinstance(error, JobsFailed):
-        return any(one.status == "gone" for one in error.failed)
+        return any(child.status == "gone" for child in error.failed)
     return isinstance(error, BranchCancelled)
 
 
@@ -38,7 +38,7 @@ def may_explain(call: Call, step: StoredStep, steps: Iterable[StoredStep]) -> bo
     """Return whether a wording may be why *call* differs from *step*. It is not if *call* fits another of *steps*."""
     if "worded" in (step.identity or {}):
         return False
-    others = (one for one in steps if one.name == step.name and "worded" not in (one.identity or {}))
+    others = (other for other in steps if other.name == step.name and "worded" not in (other.identity or {}))
     return not any(
-        (Origin.of(one).digest, (one.identity or {}).get("bound")) == (call.digest, call.bound) for one in others
+        (Origin.of(other).digest, (other.identity or {}).get("bound")) == (call.digest, call.bound) for other in others
     )

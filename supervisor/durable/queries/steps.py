@@ -187,13 +187,15 @@ def _raw_noted(session: int, notes: Sequence[StepNote]) -> dict[str, object]:
 
 def _identified(steps: Sequence[StoredStep | Wait]) -> dict[str, bytes | str]:
     """The parameters for the origins and identities of *steps*."""
-    known = [one.identity for one in steps]
+    known = [step.identity for step in steps]
     identities: bytes | str
     if keyring() is None or not steps:
-        origins, identities = raw_quoted([one.origin for one in steps]), raw_documents(known)
+        origins, identities = raw_quoted([step.origin for step in steps]), raw_documents(known)
     else:
-        origins, identities = map(raw_quoted, zip(*[_sealed(one.origin, one.identity) for one in steps], strict=True))
-    items = [one["item_path"] if one and "item_path" in one else None for one in known]
+        origins, identities = map(
+            raw_quoted, zip(*[_sealed(step.origin, step.identity) for step in steps], strict=True)
+        )
+    items = [identity["item_path"] if identity and "item_path" in identity else None for identity in known]
     return {"origins": origins, "identities": identities, "items": _rare(items)}
 
 

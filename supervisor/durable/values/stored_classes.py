@@ -48,7 +48,9 @@ def _candidates(name: str, root: type) -> Iterator[Any]:
     module, _, path = name.partition(":")
     if "<locals>" in path:
         if (variables := callers_variables.get()) is not None:
-            yield from (one for one in variables(module) if issubclass(type(one), type) and full_name(one) == name)
+            yield from (
+                value for value in variables(module) if issubclass(type(value), type) and full_name(value) == name
+            )
     elif (found := sys.modules.get(module)) is not None:
         # Django creates this class on first access, which may be the `except` clause that should catch the error.
         lazy = path.endswith(".RelatedObjectDoesNotExist")
@@ -98,7 +100,7 @@ def set_state(value: object, state: dict[str, Any]) -> None:
     """Restore the *state* from `state_of` on *value*, even if it is frozen."""
     for name, item in state.items():
         members = (vars(base).get(name) for base in type(value).__mro__)
-        member = next((one for one in members if type(one) is MemberDescriptorType), None)
+        member = next((member for member in members if type(member) is MemberDescriptorType), None)
         if member is not None:
             member.__set__(value, item)
         # A class attribute of a subclass hides the member, and attributes are then read from the __dict__.

@@ -82,8 +82,8 @@ def _enqueue(
         jobs = yield from _with_priority_of(run, schema, jobs)
     # Validate the jobs after storing them, when they have their handlers' keys. A rejection rolls them back.
     added = yield from adding(adapter, schema, as_own(run, name, jobs))
-    members = [one.id for one in added]
-    found = [one.id for one in added if not one.created]
+    members = [child.id for child in added]
+    found = [child.id for child in added if not child.created]
     if circle := (yield from gathering.begin(schema, run.job.id, name, number, members, found)):
         index = members.index(circle.member)
         reason = _in_circle(run, circle, created=added[index].created)
@@ -187,13 +187,13 @@ class WorkerChildren:
             ended += await self._read(
                 run, name, partial(gathering.first_ends, self._schema, run.job.id, ids[len(ended) :])
             )
-        for index, one in enumerate(ended):
+        for index, child in enumerate(ended):
             while ended[index].owed:  # its handler has committed, and is about to return
                 if run.stop_reason is not None:
-                    raise DatabaseUnavailable(f"the result of job {one.id} is not stored yet", unsure=False)
-                if ended[index] is not one:
+                    raise DatabaseUnavailable(f"the result of job {child.id} is not stored yet", unsure=False)
+                if ended[index] is not child:
                     await asyncio.sleep(_AGAIN_S)
-                again = partial(gathering.first_ends, self._schema, run.job.id, [one.id])
+                again = partial(gathering.first_ends, self._schema, run.job.id, [child.id])
                 [ended[index]] = await self._read(run, name, again)
         return gathering.readable(ended)
 

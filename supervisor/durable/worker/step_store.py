@@ -160,7 +160,9 @@ class StepStore:
         try:
             if not isinstance(run := request.run, Run) or run.renewal is None:
                 return await request.rows
-            if request.sort == "store" and (pause_s := max((one.pause_s or 0.0 for one in request.parts), default=0.0)):
+            if request.sort == "store" and (
+                pause_s := max((part.pause_s or 0.0 for part in request.parts), default=0.0)
+            ):
                 self._limits.extend(run, min(pause_s, IN_PLACE_S))  # in a longer pause, the job leaves the worker
             with self._limits.paused(run):
                 return await request.rows
@@ -181,7 +183,7 @@ class StepStore:
                 # would let new jobs start first, and if one killed the worker, these steps would run again.
                 await asyncio.sleep(0)
                 for _ in range(_MOST_TURNS if batch else 0):  # the runs of the last batch may reach their waits
-                    if "store" in [one.sort for one in self._waiting[:_MOST]]:
+                    if "store" in [request.sort for request in self._waiting[:_MOST]]:
                         break
                     await asyncio.sleep(0)
                 batch = self._next_batch()
@@ -189,25 +191,25 @@ class StepStore:
         finally:
             self._sending = None
             left, self._waiting = [*batch, *self._waiting], []
-            for one in left:
-                if not one.answered:  # a handler has cancelled all tasks of the worker
+            for request in left:
+                if not request.answered:  # a handler has cancelled all tasks of the worker
                     stopped = DatabaseUnavailable("the worker stopped while it stored a step", unsure=True)
-                    one.fail(stopped)
+                    request.fail(stopped)
 
     def _next_batch(self) -> list[_Request]:
         """Take the next batch, with at most one request per job, because a statement cannot write a row twice."""
         oldest, ready = self._waiting[0], self._waiting[:_MOST]
-        first = {one.run.job.id: one for one in reversed(ready)}
+        first = {request.run.job.id: request for request in reversed(ready)}
         sort = oldest.sort
-        if sort != "store" and "store" in [one.sort for one in first.values()] and self._gives_way():
+        if sort != "store" and "store" in [request.sort for request in first.values()] and self._gives_way():
             sort = "store"
         else:
             self._gives_way_until = math.inf
-        batch = [one for one in ready if one.sort == sort and first[one.run.job.id] is one]
+        batch = [request for request in ready if request.sort == sort and first[request.run.job.id] is request]
         if sort == "store":
             batch = _within_size(batch)
         taken = set(batch)
-        self._waiting[:_MOST] = [one for one in ready if one not in taken]
+        self._waiting[:_MOST] = [request for request in ready if request not in taken]
         return batch
 
     def _gives_way(self) -> bool:
@@ -217,7 +219,7 @@ class StepStore:
 
     async def _send_batch(self, batch: list[_Request]) -> None:
         since, most = time.monotonic(), len(batch)
-        while batch := [one for one in batch if not one.answered]:
+        while batch := [request for request in batch if not request.answered]:
             session, sent = self._session(), batch[:most]
             try:
                 answers = await self._link.call(partial(self._statement, session, sent))
@@ -227,48 +229,50 @@ class StepStore:
                     return
                 self._delayed(error)
                 most = max(1, len(sent) // 2)  # the batch may be too large for the statement timeout
-                for one in (*batch, *self._waiting):
-                    if one.run.stop_reason is not None:
-                        one.fail(_unavailable(error))
+                for request in (*batch, *self._waiting):
+                    if request.run.stop_reason is not None:
+                        request.fail(_unavailable(error))
                 await asyncio.sleep(_AGAIN_S)
                 continue
-            for one in sent:
-                if (rows := answers.get(one.run.job.id)) is not None:
-                    one.answer(rows)
-                elif self._is_lost(one.run, session):
-                    one.fail(LeaseLost(one.run.job.id))
+            for request in sent:
+                if (rows := answers.get(request.run.job.id)) is not None:
+                    request.answer(rows)
+                elif self._is_lost(request.run, session):
+                    request.fail(LeaseLost(request.run.job.id))
             if sent[0].sort == "store":
-                self._count([one for one in sent if one.run.job.id in answers])
+                self._count([request for request in sent if request.run.job.id in answers])
             if len(answers) < len(sent):
                 await asyncio.sleep(_MOVED_S)
 
     async def _statement(self, session: int, batch: list[_Request], conn: Any) -> Mapping[int, Sequence[Any]]:
         """Send *batch*, and return the rows by job id. Jobs that *session* does not hold are omitted."""
         if batch[0].sort == "load":
-            return await steps_sql.journals(conn, self._schema, [one.run.job.id for one in batch])
+            return await steps_sql.journals(conn, self._schema, [request.run.job.id for request in batch])
         if batch[0].sort == "wait":
-            return await steps_sql.await_all(conn, self._schema, session, {one.run.key: one.parts for one in batch})
-        notes = [note for one in batch for note in one.parts]
+            return await steps_sql.await_all(
+                conn, self._schema, session, {request.run.key: request.parts for request in batch}
+            )
+        notes = [note for request in batch for note in request.parts]
         return {notes[index].id: () for index in await steps_sql.store_steps(conn, self._schema, session, notes)}
 
     async def _refused(self, batch: list[_Request], error: Exception) -> None:
         """Fail the requests that the database permanently rejects."""
         if len(batch) > 1 and not of_the_moment(getattr(error, "sqlstate", None)):  # one of them is the cause
-            for one in batch:
-                await self._send_batch([one])
+            for request in batch:
+                await self._send_batch([request])
             return
-        for one in batch:
-            one.fail(one.refusal(error))
+        for request in batch:
+            request.fail(request.refusal(error))
 
     def _count(self, stored: list[_Request]) -> None:
         ends: dict[tuple[str, str], list[HostedRun]] = defaultdict(list)
-        for one in stored:
-            for _, _, step, error, ran_s, _ in one.parts:
+        for request in stored:
+            for _, _, step, error, ran_s, _ in request.parts:
                 if ran_s is not None and step.kind != "branch" and step.name != TIMER:
                     if step.state == "done":
-                        ends[step.kind, "done"].append(one.run)
+                        ends[step.kind, "done"].append(request.run)
                     elif step.kind in WAITS or (error is not None and step.failures):
-                        ends[step.kind, "failed"].append(one.run)
+                        ends[step.kind, "failed"].append(request.run)
         for (kind, outcome), runs in ends.items():
             self._ended(runs, kind, outcome)
 
@@ -333,7 +337,7 @@ class StepStore:
 
 def _within_size(stores: list[_Request]) -> list[_Request]:
     """Halve *stores* until their values have at most _MOST_CHARS, or only one is left."""
-    if sum(map(len, [note.step.value or "" for one in stores for note in one.parts])) <= _MOST_CHARS:
+    if sum(map(len, [note.step.value or "" for request in stores for note in request.parts])) <= _MOST_CHARS:
         return stores
     return _within_size(stores[: len(stores) // 2]) if len(stores) > 1 else stores
 

@@ -337,7 +337,7 @@ def set_schedule(
             raised if the schedule does not exist, which aborts your transaction.
         SchemaMissing: The database has not been migrated. This error aborts your transaction.
     """
-    if all(one is None for one in (cron, every, jitter, tz, missed)):
+    if all(option is None for option in (cron, every, jitter, tz, missed)):
         raise InvalidSchedule("cron", "or tz or missed must be given, or every or jitter: there is nothing to set")
     typed, most = cron, None if missed is None else check_missed(missed)
     if cron is not None or every is not None:

@@ -184,7 +184,7 @@ class CronRunner:
         found = await self._link.call(lambda conn: schedules_sql.unfilled(conn, self._schema, name=entry.name))
         if not found:
             return False
-        made = [(one, _filled(one)) for one in found]
+        made = [(schedule, _filled(schedule)) for schedule in found]
         await self._link.call(lambda conn: schedules_sql.store_keys(conn, self._schema, made))
         self._look_in(_AGAIN_S)
         return True
@@ -194,9 +194,9 @@ class CronRunner:
         after = ""
         while found := await self._link.call(partial(schedules_sql.unfilled, schema=self._schema, after=after)):
             made = []
-            for one in found:
+            for schedule in found:
                 with suppress(InvalidJob, CannotDecrypt):  # its next tick stores and logs the reason
-                    made.append((one, _filled(one)))
+                    made.append((schedule, _filled(schedule)))
             await self._link.call(partial(schedules_sql.store_keys, schema=self._schema, made=made))
             after = found[-1].name
         self._fill_at = time.monotonic() + _FILL_S

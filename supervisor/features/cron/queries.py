@@ -173,8 +173,13 @@ class NextDue(NamedTuple):
 async def plan(conn: AsyncConnection, schema: str, plans: Iterable[NextDue]) -> int:
     """Store *plans*. Return how many of them were new."""
     documents = [
-        {"name": one.entry.name, "revision": one.entry.revision, "next_at": _text(one.next_at), "problem": one.problem}
-        for one in plans
+        {
+            "name": planned.entry.name,
+            "revision": planned.entry.revision,
+            "next_at": _text(planned.next_at),
+            "problem": planned.problem,
+        }
+        for planned in plans
     ]
     return int(await value(conn, schema, "plan_schedules", plans=json.dumps(documents)))
 

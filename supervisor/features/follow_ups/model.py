@@ -29,7 +29,9 @@ def declaration(handler: Handler[...]) -> dict[str, Any] | None:
     row = dict(handler.follow_up or {}) | ({} if handler.alert is None else {"on_failure": handler.alert})
     if handler.compensations:
         row["compensates"] = sorted(handler.compensations)
-        row["needs_result"] = sorted(name for name, one in handler.compensations.items() if not one.takes_none)
+        row["needs_result"] = sorted(
+            name for name, compensation in handler.compensations.items() if not compensation.takes_none
+        )
     if handler.is_workflow and handler.when_dead is not None:
         row["asks"] = True
     if (

@@ -131,16 +131,16 @@ def _held(facts: ForecastFacts) -> str | None:
 
 def _wait(facts: ForecastFacts) -> tuple[float, float]:
     """The shortest and the longest time from now until the job starts."""
-    runs = sum(one.runs for one in facts.load)
-    mean_s = sum(one.took_s for one in facts.load) / runs if runs else 0.0
+    runs = sum(load.runs for load in facts.load)
+    mean_s = sum(load.took_s for load in facts.load) / runs if runs else 0.0
     by_kind: dict[str, tuple[int, float]] = {}
-    for one in facts.load:
-        count, took_s = by_kind.get(one.kind, (0, 0.0))
-        by_kind[one.kind] = count + one.runs, took_s + one.took_s
+    for load in facts.load:
+        count, took_s = by_kind.get(load.kind, (0, 0.0))
+        by_kind[load.kind] = count + load.runs, took_s + load.took_s
     means = {kind: took_s / count for kind, (count, took_s) in by_kind.items()}
 
-    others = sum(one.took_s for one in facts.load if _goes_first(one, facts)) / max(facts.seen_s, 1.0)
-    mine = sum(one.took_s for one in facts.load if not _goes_first(one, facts)) / max(facts.seen_s, 1.0)
+    others = sum(load.took_s for load in facts.load if _goes_first(load, facts)) / max(facts.seen_s, 1.0)
+    mine = sum(load.took_s for load in facts.load if not _goes_first(load, facts)) / max(facts.seen_s, 1.0)
     free = max(facts.slots - others, min(mine, facts.slots), _LEAST_SHARE * facts.slots)
     most = min(free, facts.most_running or free)
     all_slots = min(facts.slots, facts.most_running or facts.slots)  # if it had them to itself
@@ -201,9 +201,9 @@ def _range(earliest: float, latest: float) -> Range:
 def words(found: Forecast, now: datetime) -> str:
     """Format the forecast of an unfinished job as text."""
     parts = []
-    for word, one in (("starts", found.start), ("finishes", found.end)):
-        if one is not None and one.latest > now:
-            first, last = (max(0.0, (at - now).total_seconds()) for at in one)
+    for word, expected in (("starts", found.start), ("finishes", found.end)):
+        if expected is not None and expected.latest > now:
+            first, last = (max(0.0, (at - now).total_seconds()) for at in expected)
             parts.append(
                 f"{word} within {length(last)}" if first < 1 else f"{word} in {length(first)} to {length(last)}"
             )

@@ -30,12 +30,12 @@ def of_wanted(recent: Recent, settings: Iterable[QueueSettings], depths: Depths,
     Args:
         slots: The number of slots per worker.
     """
-    limits = {one.name: one for one in settings}
-    paused = {name for name, one in limits.items() if one.paused}
+    limits = {queue.name: queue for queue in settings}
+    paused = {name for name, queue in limits.items() if queue.paused}
     runs: dict[str, tuple[int, float]] = {}
-    for one in recent.load:
-        count, took_s = runs.get(one.queue, (0, 0.0))
-        runs[one.queue] = count + one.runs, took_s + one.took_s
+    for load in recent.load:
+        count, took_s = runs.get(load.queue, (0, 0.0))
+        runs[load.queue] = count + load.runs, took_s + load.took_s
     due = {depth.queue: depth.due for depth in depths.queues}
     running = {depth.queue: depth.running or 0 for depth in depths.queues}
     wanted: dict[tuple[str, ...], float] = {(queue,): 0.0 for queue in known_labels("queue")}

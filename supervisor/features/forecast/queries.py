@@ -69,7 +69,7 @@ def of_job(schema: str, job_id: int) -> Operation[Forecast]:
     if status not in ("queued", "running"):
         return forecast(job)
     found = yield from recent(schema)
-    mine = [at for at, one in enumerate(found.load) if one.kind == kind]
+    mine = [at for at, load in enumerate(found.load) if load.kind == kind]
     typical = max(mine, key=lambda at: found.load[at].runs, default=None)
     before: dict[str, int] = {}
     backlog_s = 0.0
@@ -78,11 +78,11 @@ def of_job(schema: str, job_id: int) -> Operation[Forecast]:
         counts = yield from ask(schema, "jobs_before", id=job_id, most=_MOST_BEFORE)
         before = {row[0]: row[1] for row in counts}
         backlog_s = next((row[2] for row in counts if row[0] == kind), 0.0)
-        for one in (yield from queues_sql.listed(schema)):
-            if one.name == queue:
-                held = f"queue {queue} is paused" if one.paused else None
-                most_running = one.max_running
-                rate = one.rate_limit / one.rate_period_s if one.rate_limit and one.rate_period_s else None
+        for stored in (yield from queues_sql.listed(schema)):
+            if stored.name == queue:
+                held = f"queue {queue} is paused" if stored.paused else None
+                most_running = stored.max_running
+                rate = stored.rate_limit / stored.rate_period_s if stored.rate_limit and stored.rate_period_s else None
     if supervisors and all(cause == "failed_starts" for *_, cause in supervisors):
         held = "the processes for its kind fail to start"
     if suspect:

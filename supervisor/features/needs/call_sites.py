@@ -55,7 +55,7 @@ class StepCalls:
         called, now = (name, _name_of(function)), time.monotonic()
         self._last = (called, now)
         if self._failed:
-            self._failed = {one: why for one, why in self._failed.items() if _site(one) != _site(called)}
+            self._failed = {failure: why for failure, why in self._failed.items() if _site(failure) != _site(called)}
         if error is None:
             self._worked[called] = began
         else:
@@ -82,7 +82,7 @@ class StepCalls:
 
 def _telling(error: BaseException) -> tuple[bool, bool]:
     """Return a sort key for how strongly *error* indicates an unavailable dependency."""
-    away = any(isinstance(one, Unavailable) for one in leaves(error)) or says_away(error)
+    away = any(isinstance(leaf, Unavailable) for leaf in leaves(error)) or says_away(error)
     return away, isinstance(error, Exception)
 
 

@@ -127,7 +127,7 @@ def says_away(error: BaseException | None) -> bool:
         return False
     causes = with_causes(error, kept_in("reason"), depth=_CAUSES, members=True)  # urllib keeps the cause in `reason`
     try:
-        return any(_is_about_connection(one) or _is_refusal_for_now(one) for one in causes)
+        return any(_is_about_connection(cause) or _is_refusal_for_now(cause) for cause in causes)
     except Exception:  # a property of the error raised, so treat it as an ordinary failure
         return False
 

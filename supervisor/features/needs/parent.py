@@ -82,8 +82,8 @@ class KnownPauses:
 async def gauges(link: Caller, schema: str) -> Values:
     """Read the gauges of the needs that have been unavailable for the longest time."""
     needs = await link.call(lambda conn: needs_sql.needs_async(conn, schema))
-    away = sorted((one for one in needs if one.away), key=lambda one: -one.age_s)[:_MOST_NEEDS]
+    away = sorted((need for need in needs if need.away), key=lambda need: -need.age_s)[:_MOST_NEEDS]
     return {
-        "need_closed_seconds": {(one.name,): one.age_s for one in away},
-        "need_jobs": {(one.name,): one.waiting for one in away},
+        "need_closed_seconds": {(need.name,): need.age_s for need in away},
+        "need_jobs": {(need.name,): need.waiting for need in away},
     }

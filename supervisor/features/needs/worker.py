@@ -119,22 +119,22 @@ class KnownNeeds:
 
     async def _send(self) -> None:
         seen, self._seen = self._seen, {}
-        if all(self.known.get(one.need) is None for one in seen):
+        if all(self.known.get(observation.need) is None for observation in seen):
             self._not_before = time.monotonic() + _WATCHED_S
         try:
             again = await self._link.call(
                 lambda conn: needs_sql.report(
-                    conn, self._schema, {one: time.monotonic() - began for one, began in seen.items()}
+                    conn, self._schema, {observation: time.monotonic() - began for observation, began in seen.items()}
                 )
             )
         except (DatabaseUnavailable, DatabaseError) as error:
             reason = error.reason if isinstance(error, DatabaseUnavailable) else first_line(error)
             self._repeats.tell(log.warning, "needs.delayed", reason=reason)
             self._not_before = time.monotonic() + _AGAIN_S
-            again = {one.need for one in seen}
-        for one, began in seen.items():
-            if one.need in again:
-                self._note(one, began)
+            again = {observation.need for observation in seen}
+        for observation, began in seen.items():
+            if observation.need in again:
+                self._note(observation, began)
 
 
 def as_outage(run: Run, outcome: Outcome, error: BaseException) -> Outcome:

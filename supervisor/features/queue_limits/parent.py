@@ -115,15 +115,15 @@ class KnownQueues:
         newer = {queue for queue, at in self._heard_at.items() if at >= asked_at}
         self._heard_at = {queue: self._heard_at[queue] for queue in newer}
         found = {
-            one.name: _Known(
-                one.paused,
-                one.max_running,
-                one.max_running is None or one.counted,
-                one.rate_limit,
-                one.rate_period_s,
-                one.max_per_worker,
+            queue.name: _Known(
+                queue.paused,
+                queue.max_running,
+                queue.max_running is None or queue.counted,
+                queue.rate_limit,
+                queue.rate_period_s,
+                queue.max_per_worker,
             )
-            for one in stored
+            for queue in stored
         }
         for queue in [*self._known]:
             if queue not in found and queue not in newer:
@@ -158,11 +158,11 @@ class KnownQueues:
 
     async def count(self, stored: Iterable[QueueSettings]) -> None:
         """Count the jobs that were running when a new limit was set. Stops after a second, and resumes next tick."""
-        todo = {one.name: one for one in stored if one.max_running is not None and not one.counted}
+        todo = {queue.name: queue for queue in stored if queue.max_running is not None and not queue.counted}
         self._counting = {
-            name: one
-            for name, one in self._counting.items()
-            if name in todo and todo[name].limited_at == one.queue.limited_at
+            name: counting
+            for name, counting in self._counting.items()
+            if name in todo and todo[name].limited_at == counting.queue.limited_at
         }
         until = time.monotonic() + _COUNT_S
         for name, queue in todo.items():
@@ -208,16 +208,16 @@ def of_settings(settings: Iterable[QueueSettings], depths: Depths) -> Values:
     rates: dict[tuple[str, ...], float] = {}
     held: dict[tuple[str, ...], float] = {}
     due = {depth.queue: depth.due for depth in depths.queues}
-    for one in settings:
-        queue = bounded_label("queue", one.name)
-        paused[queue,] = max(paused.get((queue,), 0.0), float(one.paused))
-        since[queue,] = max(since.get((queue,), 0.0), one.paused_s or 0.0)
-        if one.max_running is not None and queue != OTHER:
-            limits[queue,] = one.max_running
-        if one.rate_limit is not None and one.rate_period_s and queue != OTHER:
-            rates[queue,] = one.rate_limit / one.rate_period_s
-        for reason, holds in _held(one):
-            held[queue, reason] = held.get((queue, reason), 0.0) + (due.get(one.name, 0) if holds else 0)
+    for stored in settings:
+        queue = bounded_label("queue", stored.name)
+        paused[queue,] = max(paused.get((queue,), 0.0), float(stored.paused))
+        since[queue,] = max(since.get((queue,), 0.0), stored.paused_s or 0.0)
+        if stored.max_running is not None and queue != OTHER:
+            limits[queue,] = stored.max_running
+        if stored.rate_limit is not None and stored.rate_period_s and queue != OTHER:
+            rates[queue,] = stored.rate_limit / stored.rate_period_s
+        for reason, holds in _held(stored):
+            held[queue, reason] = held.get((queue, reason), 0.0) + (due.get(stored.name, 0) if holds else 0)
     return {
         "queue_paused": paused,
         "queue_paused_seconds": since,

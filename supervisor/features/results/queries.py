@@ -342,7 +342,7 @@ class Hub(Listening):
                         raise
                     busy.update(look.id for look in looks if not self._learn(look) and look.busy)
                     for job_id in ids if is_pooled(conn) else ():
-                        pauses = [self._known[one].poll_s for one in self._waiting.get(job_id, ())]
+                        pauses = [self._known[waiter].poll_s for waiter in self._waiting.get(job_id, ())]
                         polls[job_id] = time.monotonic() + min(pauses, default=0.0)
                 over = [job_id for job_id in self._over if job_id not in self._waiting]
                 self._over.clear()
@@ -365,9 +365,9 @@ class Hub(Listening):
     def _learn(self, look: JobSeen) -> bool:
         """Pass what a query has found to the callers that wait for the job. Return whether the job has ended."""
         ended = False
-        for one in list(self._waiting.get(look.id, ())):
-            if not one.done() and self._known[one].learn(look):
-                one.set_result(None)
+        for waiter in list(self._waiting.get(look.id, ())):
+            if not waiter.done() and self._known[waiter].learn(look):
+                waiter.set_result(None)
                 ended = True
         return ended
 

@@ -49,7 +49,9 @@ def stacks_of(run: SoughtRun, loop: asyncio.AbstractEventLoop | None, *, since: 
     census = _census
     if census is None or census.loop is not loop or census.taken_at < max(since, run.started):
         census = _census = Census(loop)
-    tasks = [task for one in census.tasks.get(id(run), ()) if (task := one()) is not None and not task.done()]
+    tasks = [
+        task for reference in census.tasks.get(id(run), ()) if (task := reference()) is not None and not task.done()
+    ]
     found = [
         (
             "handler" if task in (run.task, run.inner) else "task",
@@ -57,7 +59,7 @@ def stacks_of(run: SoughtRun, loop: asyncio.AbstractEventLoop | None, *, since: 
         )
         for task in sorted(tasks, key=lambda task: task not in (run.task, run.inner))
     ]
-    awaited = {one for task in tasks for one in work_awaited_by(task)}
+    awaited = {awaited for task in tasks for awaited in work_awaited_by(task)}
     others = []
     for thread in census.threads:
         if thread.mark != run.mark:

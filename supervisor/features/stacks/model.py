@@ -74,7 +74,7 @@ class Stack:
     @property
     def at(self) -> StackFrame:
         """The innermost frame in application code, or the innermost frame if none is in application code."""
-        return next((one for one in reversed(self.frames) if not _is_installed(one.file)), self.frames[-1])
+        return next((frame for frame in reversed(self.frames) if not _is_installed(frame.file)), self.frames[-1])
 
     def __str__(self) -> str:
         return "\n".join([f"{self.title} (most recent call last):", *map(str, self.frames)])
@@ -88,15 +88,15 @@ def gathered(found: Iterable[tuple[str, Sequence[Position]]]) -> list[Stack]:
     """
     counted: Counter[tuple[str, tuple[Position, ...]]] = Counter()
     for of, positions in found:
-        kept = [one for one in positions if not _is_ours(one[0])]
-        first = next((index for index, one in enumerate(kept) if not _is_installed(one[0])), None)
+        kept = [position for position in positions if not _is_ours(position[0])]
+        first = next((index for index, position in enumerate(kept) if not _is_installed(position[0])), None)
         if first is not None:
             counted[of, tuple(kept[first:][-_MOST_FRAMES:])] += 1
         elif of == "handler" and positions:
             counted[of, tuple((kept or positions)[-_MOST_FRAMES:])] += 1
         elif any("-packages/" in file for file, *_ in kept) and not _has_own_code(counted):
             counted[of, tuple(kept[-_MOST_FRAMES:])] += 1
-    ordered = sorted(counted, key=lambda one: (one[0] != "handler", one))[:MOST_STACKS]
+    ordered = sorted(counted, key=lambda position: (position[0] != "handler", position))[:MOST_STACKS]
     return [Stack(of, tuple(map(_frame, positions)), counted[of, positions]) for of, positions in ordered]
 
 
@@ -125,7 +125,7 @@ def _storable(text: str) -> str:
 
 def for_error(stacks: Sequence[Stack]) -> str:
     """Format *stacks* for an error text. Outer frames are dropped first, since failures are grouped by the last one."""
-    kept = sorted(stacks, key=lambda one: one.of != "unknown")
+    kept = sorted(stacks, key=lambda stack: stack.of != "unknown")
     while len((text := "\n".join(map(str, kept))).encode()) > _MOST_IN_ERROR:
         longest = max(range(len(kept)), key=lambda index: len(kept[index].frames))
         one = kept[longest]
@@ -141,16 +141,16 @@ def for_error(stacks: Sequence[Stack]) -> str:
 
 def to_data(stacks: Iterable[Stack]) -> list[dict[str, Any]]:
     """*stacks* as JSON data."""
-    return [asdict(one) for one in stacks]
+    return [asdict(stack) for stack in stacks]
 
 
 def from_data(data: Any) -> list[Stack]:
     """The reverse of `to_data`."""
     return [
         Stack(
-            one["of"],
-            tuple(StackFrame(at["file"], at["line"], at["function"], at["code"]) for at in one["frames"]),
-            one["count"],
+            stack["of"],
+            tuple(StackFrame(at["file"], at["line"], at["function"], at["code"]) for at in stack["frames"]),
+            stack["count"],
         )
-        for one in data
+        for stack in data
     ]

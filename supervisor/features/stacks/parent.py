@@ -103,7 +103,9 @@ class StackRequests:
             asked.update(await self._link.call(lambda conn: stacks_sql.open_requests(conn, schema, most=_MOST)))
         if not asked:
             return
-        runs = [(worker, one) for worker in self._workers() for one in worker.board.started() if one.job_id in asked]
+        runs = [
+            (worker, entry) for worker in self._workers() for entry in worker.board.started() if entry.job_id in asked
+        ]
         answers = await asyncio.gather(*(self._answer(*run) for run in runs))
         for (_, entry), answer in zip(runs, answers, strict=True):
             if answer is not None:

@@ -137,13 +137,17 @@ class StackReader:
     def _from_dump(self, entry: ScoreboardEntry) -> Sighting | None:
         """Select the thread with the job's mark, and all unmarked threads, which may be working for any job."""
         started = self._board.started()
-        if not self._dump or all((one.job_id, one.token) != (entry.job_id, entry.token) for one in started):
+        if not self._dump or all((running.job_id, running.token) != (entry.job_id, entry.token) for running in started):
             return None
-        marks = [next((at for *_, name in one if (at := mark_of(name)) is not None), None) for one in self._dump]
+        marks = [next((at for *_, name in frames if (at := mark_of(name)) is not None), None) for frames in self._dump]
         wanted = self._board.mark(entry)
-        own = [("handler", one) for one, mark in zip(self._dump, marks, strict=True) if mark == wanted]
-        unmarked = [("unknown", one) for one, mark in zip(self._dump, marks, strict=True) if mark is None]
-        on_loop = (one.job_id for one in started if self._dump_whole and self._board.mark(one) == marks[-1] != wanted)
+        own = [("handler", frames) for frames, mark in zip(self._dump, marks, strict=True) if mark == wanted]
+        unmarked = [("unknown", frames) for frames, mark in zip(self._dump, marks, strict=True) if mark is None]
+        on_loop = (
+            running.job_id
+            for running in started
+            if self._dump_whole and self._board.mark(running) == marks[-1] != wanted
+        )
         stacks = gathered(own + unmarked)
         in_pool = any(file.endswith(_POOL) and name == "run" for _, frames in unmarked for file, _, name in frames)
         is_alone = set(marks) - {None} == {wanted} and len(stacks) == 1 and not in_pool

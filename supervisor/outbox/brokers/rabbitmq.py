@@ -274,9 +274,9 @@ class RabbitSubscriber:
             QueueSubscription(name, self._connection.exchange_name, patterns, partial(put, name))
             for name, patterns in self._queues.items()
         ]
-        self._keeping = [asyncio.create_task(one.keep(connection)) for one in self._subscriptions]
-        for one in self._subscriptions:
-            await one.tried.wait()
+        self._keeping = [asyncio.create_task(subscription.keep(connection)) for subscription in self._subscriptions]
+        for subscription in self._subscriptions:
+            await subscription.tried.wait()
 
     async def receive(self, limit: int, wait_s: float) -> list[Delivery]:
         """See Subscriber."""
@@ -319,7 +319,7 @@ class RabbitSubscriber:
 
     async def check(self) -> None:
         """See Subscriber. This reports queues that are not consumed; `receive` notices a lost connection."""
-        troubles = [one.trouble for one in self._subscriptions if one.trouble is not None]
+        troubles = [subscription.trouble for subscription in self._subscriptions if subscription.trouble is not None]
         if troubles:
             raise TopicDown("; ".join(troubles))
 

@@ -144,8 +144,10 @@ class Heartbeat:
                 state=self._health.facts.state,
                 detail=json.dumps(
                     {
-                        "workers": [one for role, one in workers if role is Role.REGULAR],
-                        "extra_workers": [{**one, "role": role} for role, one in workers if role is not Role.REGULAR],
+                        "workers": [worker for role, worker in workers if role is Role.REGULAR],
+                        "extra_workers": [
+                            {**worker, "role": role} for role, worker in workers if role is not Role.REGULAR
+                        ],
                         "quarantined": self._quarantine.causes,
                         "quarantined_isolated": sorted(self._quarantine.isolated & self._quarantine.terms.keys()),
                         **self._waits(),

@@ -204,7 +204,7 @@ class Waker:
         asyncio.get_running_loop().call_later(_ANSWER_S, self._check, worker, worker.woken_at, message)
 
     def _was_sent_back(self, worker: Wakeable) -> bool:
-        return any(one is worker for one in self._sent_back)
+        return any(sent_back is worker for sent_back in self._sent_back)
 
     def _check(self, worker: Wakeable, woken_at: float, message: Wake) -> None:
         """Wake another worker if this one has not answered: it may be stopped or blocked."""

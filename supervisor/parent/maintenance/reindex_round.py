@@ -128,8 +128,10 @@ class ReindexRound:
             obstacles = await reindex_sql.obstacles(self.conn, self._schema, index.table)
             if unknown is None:
                 # The age of these cannot be read. If they are still there at a later check, they count as old.
-                unknown = {one.key for one in obstacles if one.kind == "transaction" and one.age_s is None}
-            obstacle = next((one for one in obstacles if hinders(one, limits.old_s, unknown)), None)
+                unknown = {
+                    obstacle.key for obstacle in obstacles if obstacle.kind == "transaction" and obstacle.age_s is None
+                }
+            obstacle = next((obstacle for obstacle in obstacles if hinders(obstacle, limits.old_s, unknown)), None)
             if obstacle is None:
                 return
             if time.monotonic() >= until:

@@ -112,7 +112,7 @@ class Vacuum:
         finally:
             await own.close()
         took_s = round(time.monotonic() - began, 2)
-        left = next((one.dead for one in await self._worn() if one.table == found.table), 0)
+        left = next((worn.dead for worn in await self._worn() if worn.table == found.table), 0)
         helped = left < found.dead / 2
         metrics().vacuums.labels("done" if helped else "in_vain").inc()
         if helped:

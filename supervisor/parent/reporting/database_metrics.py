@@ -62,8 +62,8 @@ def of_queues(depths: Depths) -> Values:
 
 def of_recent(counts: Iterable[RecentCount]) -> Values:
     """Return the gauges of rare events. Each has a series "other", so it exists even if nothing has happened."""
-    gauges = {name: {(OTHER,) * len(one.labels): 0.0} for name, one in FACTS.items() if name.startswith("recent_")}
-    for event, source, detail, times in sorted(counts, key=lambda one: (-one.times, one)):
+    gauges = {name: {(OTHER,) * len(gauge.labels): 0.0} for name, gauge in FACTS.items() if name.startswith("recent_")}
+    for event, source, detail, times in sorted(counts, key=lambda count: (-count.times, count)):
         if (series := gauges.get(f"recent_{event}")) is None:  # a later release has stored it
             continue
         labels = tuple(filter(None, (source, detail)))
@@ -91,22 +91,22 @@ def of_gates(gates: Gates | None) -> Values:
 def of_stuck(stuck: Iterable[StuckJob]) -> Values:
     """Return the gauge of stuck jobs."""
     jobs: dict[tuple[str, ...], float] = {(kind,): 0.0 for kind in (*known_labels("kind"), OTHER)}
-    for one in stuck:
-        jobs[bounded_label("kind", one.kind),] += 1
+    for job in stuck:
+        jobs[bounded_label("kind", job.kind),] += 1
     return {"stuck_jobs": jobs}
 
 
 def of_set_aside(items: Sequence[ItemAside]) -> Values:
     """Return the gauge of the jobs and keys that maintenance skips. *items* begins with the longest pauses."""
-    return {"set_aside_seconds": {(one.name,): one.pause_s for one in reversed(items[:_MOST_SET_ASIDE])}}
+    return {"set_aside_seconds": {(item.name,): item.pause_s for item in reversed(items[:_MOST_SET_ASIDE])}}
 
 
 def of_held(held: Iterable[HeldCompensations]) -> Values:
     """Return the gauge of held compensations."""
     jobs: dict[tuple[str, ...], float] = {(OTHER,): 0.0}
-    for one in held:
-        kind = (bounded_label("kind", one.kind),)
-        jobs[kind] = jobs.get(kind, 0.0) + one.jobs
+    for compensations in held:
+        kind = (bounded_label("kind", compensations.kind),)
+        jobs[kind] = jobs.get(kind, 0.0) + compensations.jobs
     return {"held_compensations": jobs}
 
 
@@ -114,12 +114,12 @@ def of_failures(failures: Iterable[Failure], now: datetime) -> Values:
     """Return the gauges of the failures of dead and retried jobs."""
     jobs: dict[tuple[str, ...], float] = {}
     seen: dict[tuple[str, ...], float] = {("new",): 0.0, ("recent",): 0.0, ("past",): 0.0}
-    for one in failures:
-        error = learned_label("error", one.type or OTHER)
-        for status, count in (("dead", one.dead), ("retried", one.retried)):
+    for failure in failures:
+        error = learned_label("error", failure.type or OTHER)
+        for status, count in (("dead", failure.dead), ("retried", failure.retried)):
             jobs[error, status] = jobs.get((error, status), 0.0) + count
-        new = (now - one.first_at).total_seconds() < _NEW_S
-        seen[("new" if new else "recent" if one.last_hour else "past"),] += 1
+        new = (now - failure.first_at).total_seconds() < _NEW_S
+        seen[("new" if new else "recent" if failure.last_hour else "past"),] += 1
     return {"failed_jobs": jobs, "failures": seen}
 
 

@@ -138,7 +138,7 @@ class MetricsRefresh:
     async def _depths(self) -> tuple[Depths, float]:
         """Return the queue depths as `_figure` does, and record them in the backlog history."""
         found, age_s = await self._figure(DEPTHS, self._every)
-        if self._now() >= self._record_due and any(one.due for one in found.queues):
+        if self._now() >= self._record_due and any(depth.due for depth in found.queues):
             self._record_due = self._now() + _RECORD_EVERY_S
             await self._link.call(lambda conn: backlog_sql.record(conn, self._schema, found.queues, age_s))
         return found, age_s
@@ -146,7 +146,7 @@ class MetricsRefresh:
     async def _for_others(self) -> None:
         found, _ = await self._depths()
         # A supervisor whose workers all hang also appears idle, while the backlog grows.
-        self._may_have_jobs = any(one.due or one.running for one in found.queues)
+        self._may_have_jobs = any(depth.due or depth.running for depth in found.queues)
         if DEPTHS.name in self._cheap:
             self._unlisted_due = self._now() + _UNLISTED_EVERY_S
 

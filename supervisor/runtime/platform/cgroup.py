@@ -45,7 +45,11 @@ def directories(root: Path = ROOT, own: Path = _OWN) -> tuple[Path, ...]:
 def _enclosing(root: Path, own: Path, controller: str) -> set[Path]:
     """Return the directories of all cgroups that contain this process. The limits of each of them apply."""
     groups = _own_groups(root, own, controller)
-    return {root, root / controller, *(tree / one for tree, group in groups for one in (group, *group.parents))}
+    return {
+        root,
+        root / controller,
+        *(tree / ancestor for tree, group in groups for ancestor in (group, *group.parents)),
+    }
 
 
 def memory_groups(root: Path = ROOT, own: Path = _OWN) -> list[Path]:

@@ -30,14 +30,16 @@ class QueueTurns:
 
     def may_pass(self, held: Iterable[str], queue: str, wanted: int) -> int:
         """How many of the *wanted* jobs of *queue* may start before those of the *held* queues."""
-        ahead = [one for one in self._weighted(held) if self.weight(one) >= self.weight(queue)]
-        return int(all(self._owed.get((one, queue), 0) < 1 for one in ahead)) if ahead else wanted
+        ahead = [held_queue for held_queue in self._weighted(held) if self.weight(held_queue) >= self.weight(queue)]
+        return int(all(self._owed.get((held_queue, queue), 0) < 1 for held_queue in ahead)) if ahead else wanted
 
     def passed(self, held: Iterable[str], queue: str, count: int) -> None:
         """Note that *count* jobs of *queue* have started before those of the *held* queues."""
-        for one in self._weighted(held):
-            turns = self._owed.get((one, queue), 0) + count * self.weight(one) / self.weight(queue)
-            self._owed[one, queue] = min(turns, sum(self._weights.values()))  # one round, so that no debt piles up
+        for held_queue in self._weighted(held):
+            turns = self._owed.get((held_queue, queue), 0) + count * self.weight(held_queue) / self.weight(queue)
+            self._owed[held_queue, queue] = min(
+                turns, sum(self._weights.values())
+            )  # one round, so that no debt piles up
 
     def served(self, lanes: Sequence[Lane], answer: WorkAnswer) -> None:
         """Note an ordinary claim. If it read a queue first and found nothing there, that queue has had its turns."""
@@ -53,4 +55,4 @@ class QueueTurns:
                 del self._owed[pair]
 
     def _weighted(self, queues: Iterable[str]) -> list[str]:
-        return [one for one in queues if self.apply and one not in self._restricted]
+        return [queue for queue in queues if self.apply and queue not in self._restricted]

@@ -46,11 +46,11 @@ class SlotLending:
             return False
         runs = [run]
         if handler.batch is not None and not run.job.suspect:
-            runs += [one for one in jobs.backlog if one.fits_batch_of(run, handler)][: handler.batch - 1]
+            runs += [waiting for waiting in jobs.backlog if waiting.fits_batch_of(run, handler)][: handler.batch - 1]
         call = call_of(runs, main_thread=in_main_thread and not handler.isolated)
         self._hand_overs.begin(call, runs, handler, role)
-        for one in runs[1:]:
-            jobs.backlog.remove(one)
+        for member in runs[1:]:
+            jobs.backlog.remove(member)
         self.lend(call)
         return True
 

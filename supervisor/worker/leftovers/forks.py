@@ -29,7 +29,9 @@ from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.frameworks import forget_connections
 
 # Looked up by name, because Windows lacks some of them and imports this module for `supervisor.testing`.
-_SIGNALS: Final = [one for one in signal.Signals if one.name in ("SIGINT", "SIGTERM", "SIGHUP", "SIGUSR1", "SIGUSR2")]
+_SIGNALS: Final = [
+    member for member in signal.Signals if member.name in ("SIGINT", "SIGTERM", "SIGHUP", "SIGUSR1", "SIGUSR2")
+]
 
 inside = False
 """Whether this process is a fork of a worker."""

@@ -146,7 +146,7 @@ class Programs:
 def calling_run() -> StartingRun | None:
     """The run to which the calling task or thread belongs, unless it has ended."""
     run = cast("StartingRun | None", log.owner())
-    return run if run is not None and any(one.outcome is None for one in run.together or (run,)) else None
+    return run if run is not None and any(member.outcome is None for member in run.together or (run,)) else None
 
 
 def follow(marks: range) -> None:

@@ -122,13 +122,17 @@ def _shares(run: Run) -> bool:
 
 def _helper_threads() -> list[int]:
     """The threads to which async handlers may have passed work."""
-    others = (one for one in threading.enumerate() if one is not threading.current_thread())
-    return [one.native_id for one in others if one.native_id and not one.name.startswith("job-")]
+    others = (thread for thread in threading.enumerate() if thread is not threading.current_thread())
+    return [thread.native_id for thread in others if thread.native_id and not thread.name.startswith("job-")]
 
 
 def _others_run_in_parallel() -> bool:
     """Whether other threads use a processor while this one briefly keeps the interpreter lock."""
-    ids = [one.native_id for one in threading.enumerate() if one is not threading.current_thread() and one.native_id]
+    ids = [
+        thread.native_id
+        for thread in threading.enumerate()
+        if thread is not threading.current_thread() and thread.native_id
+    ]
     before_s = threads.others_processor_s(ids)
     began, own_s = time.perf_counter(), time.thread_time()
     while (elapsed_s := time.perf_counter() - began) < _PROBE_S:

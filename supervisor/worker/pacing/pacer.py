@@ -118,7 +118,7 @@ class Pacer:
         """Note the start of *run*, or return False if it must wait."""
         kind, priority = run.job.kind, run.job.priority
         if (limit := self.connections.limits.get(kind)) is not None:
-            ahead = [one.job.priority for one in self._jobs.running.values() if one.job.kind == kind]
+            ahead = [running.job.priority for running in self._jobs.running.values() if running.job.kind == kind]
             if len(ahead) >= limit and min(ahead) <= priority and not run.admitted:
                 return False
         if not (run.admitted or self.interpreter.admits(kind, priority)):

@@ -107,12 +107,12 @@ class CallEnds:
     def call_ended(self, run: Run, failed: bool) -> None:
         """Queue *run* for the executor, because its task or thread has returned or has *failed*."""
         was_called = failed or run.outcome is not None
-        for one in run.together or (run,):
+        for member in run.together or (run,):
             if failed:  # there was no memory to record the outcome
-                one.ended, one.outcome = time.monotonic(), one.outcome or _UNKNOWN_END
-                self.note_end(one, one.outcome)
-            elif one.outcome is None:  # its task was cancelled before it started
-                self._calls.never_called(one)
+                member.ended, member.outcome = time.monotonic(), member.outcome or _UNKNOWN_END
+                self.note_end(member, member.outcome)
+            elif member.outcome is None:  # its task was cancelled before it started
+                self._calls.never_called(member)
         if was_called or not self._calls.hooks.errors:
             self.ended.append(run)
         else:
@@ -134,7 +134,7 @@ class CallEnds:
 
     def waits_for_programs(self, run: Run, programs: Programs) -> bool:
         """Whether *run* was stopped, and so keeps its slot until its subprocesses exit. Otherwise they are detached."""
-        if all(one.stop_reason is not None for one in run.together or (run,)):
+        if all(member.stop_reason is not None for member in run.together or (run,)):
             run.programs = None
             self._finish_after(run, programs.gone(run))  # so that they cannot overlap with the job's next run
             return True

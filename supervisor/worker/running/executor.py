@@ -260,7 +260,7 @@ class Executor:
         self._limited = limited
         if self.batch_kinds and jobs and not fills_batch:
             found = [self._handlers.get(kind) for kind in {job.kind for job in jobs}]
-            together = min(1 if one is None else one.batch or 1 for one in found)
+            together = min(1 if handler is None else handler.batch or 1 for handler in found)
             self._capacity.learn_batches(together, len(jobs), self.jobs.slots_used)
         runs = list(map(Run, jobs, self._board.claim_all(jobs, self._counts.queue_numbers)))
         if claim_sent < self._board.void_until:
@@ -273,7 +273,7 @@ class Executor:
                 run.start_recorded, run.recording_s = True, time.monotonic() - claim_sent
         if admitted > 1 and self.pacer.interpreter.is_busy:
             known = filter(None, (self._handlers.get(job.kind) for job in jobs[:admitted]))
-            self.calls.threads.prepare(sum(not (one.is_async or one.batch) for one in known))
+            self.calls.threads.prepare(sum(not (handler.is_async or handler.batch) for handler in known))
         if limited:
             self.jobs.backlog.extendleft(reversed([run for run in runs if run.job.queue in limited]))
             runs = [run for run in runs if run.job.queue not in limited]
@@ -432,14 +432,14 @@ class Executor:
         elif isinstance(error, NoThread | MemoryError):
             self._starved(run, error)
         else:
-            for one in self._undo_start(run):
-                one.ended = time.monotonic()
-                self._end(one, Outcome.from_exception(error))
+            for member in self._undo_start(run):
+                member.ended = time.monotonic()
+                self._end(member, Outcome.from_exception(error))
 
     def _undo_start(self, run: Run) -> list[Run]:
         self.pacer.interpreter.recent.pop(run.key, None)
-        for one in (together := run.together or [run]):
-            self.calls.leave_slot(one)
+        for member in (together := run.together or [run]):
+            self.calls.leave_slot(member)
         return together
 
     def _starved(self, run: Run, error: BaseException) -> None:

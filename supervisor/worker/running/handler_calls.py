@@ -150,7 +150,9 @@ class HandlerCalls:
         else:
             await call_together(self.invoker, run.together, handler)
         if self.directory.needing:  # restore it before the next task of this turn runs
-            self.directory.runs_ended([run], [one for one in self._jobs.running.values() if one.outcome is None])
+            self.directory.runs_ended(
+                [run], [running for running in self._jobs.running.values() if running.outcome is None]
+            )
         task, ends = run.task, self.ends
         if run.watched and task is not None:
             is_only_run = len(self._jobs.running) == 1

@@ -305,7 +305,7 @@ def judge(run: Run, error: BaseException) -> Outcome:
         return Outcome(JobEvent.INTERRUPTED, RECYCLED, reason="interrupted")
     if run.stop_reason == "drain":
         return Outcome(JobEvent.INTERRUPTED, "interrupted: its worker had to stop", reason="interrupted")
-    if isinstance(error, LeaseLost) and any(one.job.id == error.job_id for one in run.together or (run,)):
+    if isinstance(error, LeaseLost) and any(member.job.id == error.job_id for member in run.together or (run,)):
         # The run's transaction was rolled back. If the session has only moved, this worker still holds the job and
         # releases it. A LeaseLost for some other job, whose `Job` the handler kept, is an ordinary failure.
         return Outcome(JobEvent.INTERRUPTED, reason="lease_lost")

@@ -93,7 +93,7 @@ def hazards(before: BeforeImport, exit_functions: Iterable[str] = (), settle_s: 
         if not found or is_last or time.monotonic() > deadline:
             break
         # Only a thread or a process can still be closing something.
-        is_last = set(this_process.threads()) <= before.tasks and all(one.pid is None for one in found)
+        is_last = set(this_process.threads()) <= before.tasks and all(hazard.pid is None for hazard in found)
         gc.collect()  # this closes objects that are no longer referenced
         if not is_last:
             time.sleep(0.05)
@@ -116,13 +116,15 @@ def breaks_fork_server() -> bool:
 
 def needs_one_process(found: Iterable[Hazard]) -> bool:
     """Whether the import has started a server and no clients: a second import would find its address in use."""
-    roles = {one.role for one in found}
+    roles = {hazard.role for hazard in found}
     return HazardRole.SERVER in roles and HazardRole.CLIENT not in roles
 
 
 def described(found: Iterable[Hazard]) -> list[str]:
     """One line for each distinct hazard, with its count."""
-    lines = [what if count == 1 else f"{count} x {what}" for what, count in Counter(one.what for one in found).items()]
+    lines = [
+        what if count == 1 else f"{count} x {what}" for what, count in Counter(hazard.what for hazard in found).items()
+    ]
     return lines if len(lines) <= _MOST_SHOWN else [*lines[:_MOST_SHOWN], f"and {len(lines) - _MOST_SHOWN} more"]
 
 

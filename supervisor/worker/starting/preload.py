@@ -165,14 +165,14 @@ def _import_and_check() -> None:
         end_with_main_thread()
     report = {"open": lines, "replaced": replaced, "took_s": took_s, "grown_mb": max(0.0, grown_mb)}
     report["as_celery"] = this_worker.integration is not None and not needs_one_process(found)
-    report["has_clients"] = any(one.role is HazardRole.CLIENT for one in found)
-    report["children"] = [one.pid for one in found if one.pid is not None]
+    report["has_clients"] = any(hazard.role is HazardRole.CLIENT for hazard in found)
+    report["children"] = [hazard.pid for hazard in found if hazard.pid is not None]
     Path(_metrics_dir, REPORT_NAME).write_text(json.dumps(report), encoding="utf-8")
 
 
 def _end_children(found: list[Hazard]) -> None:
     """End the child processes that the import has started; each worker's own import starts them again."""
-    for pid in (one.pid for one in found):
+    for pid in (hazard.pid for hazard in found):
         if pid is not None:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)  # they inherited SIG_IGN for SIGTERM

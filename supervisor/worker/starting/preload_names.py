@@ -23,6 +23,6 @@ ENGINE_NAME: Final = "needs-workflow-engine"
 """Exists if the handlers need the workflow engine. Read by fork servers and spares that do not import the handlers."""
 # Looked up by name, because Windows lacks some of them and commands import this module there.
 HELD_SIGNALS: Final = [
-    one for one in signal.Signals if one.name in ("SIGINT", "SIGTERM", "SIGHUP", "SIGUSR1", "SIGUSR2")
+    member for member in signal.Signals if member.name in ("SIGINT", "SIGTERM", "SIGHUP", "SIGUSR1", "SIGUSR2")
 ]
 """A spare process begins with these blocked, and unblocks them when it has become a worker."""

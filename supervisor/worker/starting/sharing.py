@@ -92,10 +92,10 @@ class Sharing:
             return True
         if not has_celery() or breaks_fork_server():
             return False
-        clients = [one for one in found if one.role is HazardRole.CLIENT]
+        clients = [hazard for hazard in found if hazard.role is HazardRole.CLIENT]
         if has_only_celery_tasks():
             return not any(map(_is_to_database, clients))
-        return not clients and all(one in self._of_celery for one in found)
+        return not clients and all(hazard in self._of_celery for hazard in found)
 
 
 def has_celery() -> bool:
@@ -105,7 +105,7 @@ def has_celery() -> bool:
 
 def has_only_celery_tasks() -> bool:
     """Whether no native handler is registered."""
-    return all(one.module.startswith("supervisor.celery.") for one in registry().values())
+    return all(handler.module.startswith("supervisor.celery.") for handler in registry().values())
 
 
 def _is_to_database(hazard: Hazard) -> bool:
@@ -123,5 +123,5 @@ def end_with_main_thread() -> None:
         time.sleep(GOODBYE_S)
         os._exit(exit_codes.OK)
 
-    if any(not one.daemon and one is not threading.main_thread() for one in threading.enumerate()):
+    if any(not thread.daemon and thread is not threading.main_thread() for thread in threading.enumerate()):
         threading.Thread(target=end, name="end", daemon=True).start()

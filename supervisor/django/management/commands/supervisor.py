@@ -159,7 +159,9 @@ def choose_all(words: list[str]) -> None:
         if not any(f"SUPERVISOR_DATABASES{end}" in os.environ for end in ("", "_FILE")):
             say(f"this command skips the queues in {', '.join(others)}: choose one with --database ALIAS")
         return
-    os.environ["SUPERVISOR_DATABASES"] = json.dumps({database_name(one): address(connections[one]) for one in found})
+    os.environ["SUPERVISOR_DATABASES"] = json.dumps(
+        {database_name(alias): address(connections[alias]) for alias in found}
+    )
     note_copied_from(_DATABASES)
     if direct := os.environ.pop(_LISTEN, None):
         os.environ["SUPERVISOR_LISTEN_DATABASES"] = json.dumps({database_name(usual): direct})

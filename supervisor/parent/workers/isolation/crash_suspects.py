@@ -136,7 +136,7 @@ class SuspectTurns:
         if not able:
             self._obstacle = "other suspects use their share of SUPERVISOR_CONCURRENCY"
             return
-        worker = min(able, key=lambda one: one.load + extras.loans.lent_by(one.number))
+        worker = min(able, key=lambda worker: worker.load + extras.loans.lent_by(worker.number))
         if here and slots > 1:
             self._repeats.tell(
                 log.warning,

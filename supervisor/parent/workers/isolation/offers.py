@@ -51,7 +51,7 @@ class Offers:
         coming = {kind: level(calls, [loads[worker] for worker in workers]) for kind, calls in whole.coming.items()}
         shares: dict[str, list[int]] = {}
         for kind, calls in room.items():
-            held = [self._told[one].room.get(kind, 0) if one in self._told else 0 for one in workers]
+            held = [self._told[worker].room.get(kind, 0) if worker in self._told else 0 for worker in workers]
             is_unused = now - self._open_since.get(kind, now) >= _UNUSED_S
             shares[kind] = [-(-calls // len(workers)) for _ in workers] if is_unused else divide(calls, held)
             if calls and 0 in shares[kind] and self._timer is None:

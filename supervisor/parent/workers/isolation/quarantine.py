@@ -70,7 +70,7 @@ class Quarantine:
         """Begin or extend the quarantine of the kind that a scoreboard shows as *on_board*."""
         if cause == "crash":
             self._unproven = frozenset()  # this kind explains the earlier crashes
-        for kind in [one for one in self._declared if kind_on_board(one) == on_board] or [on_board]:
+        for kind in [declared for declared in self._declared if kind_on_board(declared) == on_board] or [on_board]:
             if (term := self.terms.get(kind)) is None:
                 earlier = self._earlier.pop(kind, None)
                 again = earlier is not None and now < earlier.until + _LONGEST_S

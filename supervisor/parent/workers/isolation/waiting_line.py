@@ -48,8 +48,10 @@ class WaitingLine:
 
     def claimed(self, kind: str, jobs: int) -> None:
         """Note that some *jobs* of *kind* have left the line."""
-        left = [one._replace(jobs=one.jobs - jobs) if one.kind == kind else one for one in self.kinds]
-        self.kinds = [one for one in left if one.jobs > 0]
+        left = [
+            waiting._replace(jobs=waiting.jobs - jobs) if waiting.kind == kind else waiting for waiting in self.kinds
+        ]
+        self.kinds = [waiting for waiting in left if waiting.jobs > 0]
         self._changed.set()
 
     async def run(self) -> None:

@@ -106,7 +106,7 @@ class Fleet(FleetEvents):
         self._predecessors: dict[int, WorkerProcess] = {}  # retired workers whose replacements are not ready yet
         self._forking: dict[int, Role] = {}  # by identity
         self._spawning = 0
-        self._births = FailedStarts(settings)
+        self._failed_starts = FailedStarts(settings)
         self._last_exit = ""
         self._overdue = StuckWorkers(settings)
         self._forking_since: float | None = None
@@ -158,7 +158,10 @@ class Fleet(FleetEvents):
 
     def starting_roles(self) -> list[Role]:
         """Return the role of each worker that is `starting`."""
-        return [*self._forking.values(), *(one.role for one in self.living() if one.state is ProcessState.STARTING)]
+        return [
+            *self._forking.values(),
+            *(worker.role for worker in self.living() if worker.state is ProcessState.STARTING),
+        ]
 
     @property
     def spawner_pid(self) -> int | None:
@@ -185,7 +188,7 @@ class Fleet(FleetEvents):
             self._later(self._spawn(number, 0.0))
 
     async def _spawn(self, number: int, delay_s: float, *, at_birth: bool = False) -> None:
-        await (self._births.wait(delay_s) if at_birth else asyncio.sleep(delay_s))
+        await (self._failed_starts.wait(delay_s) if at_birth else asyncio.sleep(delay_s))
         self._spawning += 1
         try:
             await self._start_worker(number)
@@ -230,7 +233,11 @@ class Fleet(FleetEvents):
         """Return the configuration of a new worker, with an identity that no other has. None means any number."""
         taken = {*self._forking, *(worker.identity for worker in self.living())}
         above = itertools.count(self._settings.processes + 1)  # the companion has the first number after the workers
-        identity = next(one for one in itertools.chain(() if number is None else (number,), above) if one not in taken)
+        identity = next(
+            candidate
+            for candidate in itertools.chain(() if number is None else (number,), above)
+            if candidate not in taken
+        )
         self._forking[identity] = role
         return replace(self._config(identity if number is None else number), role=role, alias=identity)
 
@@ -294,18 +301,20 @@ class Fleet(FleetEvents):
 
     async def _spawn_failed(self, number: int, error: SpawnFailed) -> None:
         if not self.stopping:  # else the fleet has ended the fork server itself
-            delay_s = max(_SPAWN_RETRY_S, self._births.died())
+            delay_s = max(_SPAWN_RETRY_S, self._failed_starts.died())
             self._repeats.tell(
                 log.error, "worker.spawn_failed", slot=number, reason=str(error), again_in_s=round(delay_s, 2)
             )
             if not self._gave_up(f"{error}; before that, {self._last_exit}" if self._last_exit else str(error)):
-                await self._births.wait(delay_s)
+                await self._failed_starts.wait(delay_s)
 
     def _gave_up(self, why: str) -> bool:
         """Return whether to stop starting workers. If every start has failed, call `on_hopeless`."""
-        if self._births.hopeless:
+        if self._failed_starts.hopeless:
             self.stopping = True
-            self.on_hopeless(f"{self._births.deaths} starts in a row failed and none succeeded; the last one: {why}")
+            self.on_hopeless(
+                f"{self._failed_starts.deaths} starts in a row failed and none succeeded; the last one: {why}"
+            )
         return self.stopping
 
     def _drain_if_stopping(self, worker: WorkerProcess) -> None:
@@ -331,7 +340,7 @@ class Fleet(FleetEvents):
                 if worker.role is not Role.REGULAR:
                     self.on_extra_ready(worker)
                     return
-                self._births.lived()
+                self._failed_starts.lived()
                 self._predecessors.pop(worker.number, None)
                 register_labels("kind", message.kinds)
                 register_labels("queue", message.queues)
@@ -424,7 +433,7 @@ class Fleet(FleetEvents):
         what = restart(code, death.caused, orderly=orderly)
         trace = death.trace
         failure = worker.boot_failure.traceback if worker.boot_failure is not None else ""
-        if what is Restart.STOP_SERVICE and self._births.succeeded:
+        if what is Restart.STOP_SERVICE and self._failed_starts.succeeded:
             # The import worked before, so something that it needs, such as a database, is temporarily down.
             self._spawner.end()  # it may remember the failed import; the next one tries again
             what, trace = Restart.WITHIN_BUDGET, failure or trace
@@ -437,7 +446,7 @@ class Fleet(FleetEvents):
         if at_birth and self._reinstate(worker.number, death.why):
             return
         if what is Restart.WITHIN_BUDGET:
-            delay = self._births.died() if at_birth else self._budgets[worker.number].delay()
+            delay = self._failed_starts.died() if at_birth else self._budgets[worker.number].delay()
         log_exit(30 if what is Restart.WITHIN_BUDGET else 20, worker, code, death, trace, restart_in_s=round(delay, 2))
         metrics().restarts.labels(death.caused or ("crash" if what is Restart.WITHIN_BUDGET else "exit")).inc()
         self._last_exit = death.why

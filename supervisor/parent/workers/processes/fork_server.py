@@ -70,17 +70,17 @@ class ForkServer(Spawner):
         try:
             spawned = self._fork(config, entries)
         except (OSError, EOFError):  # what the import has left may have broken the fork server itself
-            if not self._heed_report():
+            if not self._handle_report():
                 raise
         else:
-            if not self._heed_report():
+            if not self._handle_report():
                 return spawned
             spawned.sock.close()
             spawned.close()
         self._replace()
         return self._fork(config, entries)
 
-    def _heed_report(self) -> bool:
+    def _handle_report(self) -> bool:
         """Log the fork server's import report, if there is one. Returns whether the server must be replaced."""
         if not self._report.exists():
             return False

@@ -212,7 +212,7 @@ class WorkerProcess:
     def runs(self, entry: ScoreboardEntry) -> bool:
         """Return whether the run of *entry*, which was read earlier, is still in progress."""
         started = self.board.started() if self.alive else ()
-        return any((one.job_id, one.token) == (entry.job_id, entry.token) for one in started)
+        return any((running.job_id, running.token) == (entry.job_id, entry.token) for running in started)
 
     def sessions(self) -> list[int]:
         """Return the sessions that hold its leases. If there are two, it is changing from the first to the second."""

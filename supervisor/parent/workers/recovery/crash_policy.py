@@ -108,7 +108,7 @@ def _outcome(entry: ScoreboardEntry, started: list[ScoreboardEntry], death: Deat
         return Outcome(JobEvent.SUSPECT, f"{FROZEN}; {death.why}", wait_s, "killed")
     if death.caused == "recycle":
         return Outcome(JobEvent.INTERRUPTED, f"{RECYCLED}\n{death.why}", reason="interrupted")
-    if guilty := [f"job {one.job_id} ({one.kind})" for one in started if one.killed]:
+    if guilty := [f"job {running.job_id} ({running.kind})" for running in started if running.killed]:
         error = f"interrupted ({death.caused}): {death.why}, because {guilty[0]} did not stop in time"
         return Outcome(JobEvent.INTERRUPTED, error, reason="killed")
     if death.caused not in (None, "fault"):

@@ -114,17 +114,20 @@ class CrashRecovery:
             moved, live, finished = await self._store(worker.number, board, settlements)
             moved += [SettledJob(job_id, "done", None) for job_id, _ in finished]
             settlements = [
-                replace(one, outcome=Outcome.done()) if (one.id, one.token) in finished else one for one in settlements
+                replace(settlement, outcome=Outcome.done())
+                if (settlement.id, settlement.token) in finished
+                else settlement
+                for settlement in settlements
             ]
-            applied = [one for one in settlements if one.id in {item.id for item in moved}]
+            applied = [settlement for settlement in settlements if settlement.id in {item.id for item in moved}]
             self._on_recovered()
             self._count(worker, board, settlements, moved, live=live, begun=begun)
             self._announce(board, settlements, moved)
             # With max_crashes=0 the crash counts at once, and the job never runs alone to show if it was the cause.
             dead = {item.id for item in moved if item.status == "dead"} if death.caused is None else ()
-            ran = [one for one in board.entries if one.phase is Phase.STARTED]
-            kinds = frozenset(one.kind for one in ran if one.job_id in dead)
-            if kinds and len({one.kind for one in ran}) > 1:
+            ran = [entry for entry in board.entries if entry.phase is Phase.STARTED]
+            kinds = frozenset(entry.kind for entry in ran if entry.job_id in dead)
+            if kinds and len({entry.kind for entry in ran}) > 1:
                 self._on_unproven(worker, kinds)
             elif kinds:
                 self._on_culprit(worker, ran[0].kind, "crash")
@@ -217,7 +220,10 @@ class CrashRecovery:
 
     def _announce(self, board: ScoreboardSnapshot, settlements: list[Settlement], moved: list[SettledJob]) -> None:
         """Announce when the jobs that were queued again are due."""
-        events = {one.id: one.outcome.event for one in sorted(settlements, key=lambda one: one.token)}
+        events = {
+            settlement.id: settlement.outcome.event
+            for settlement in sorted(settlements, key=lambda settlement: settlement.token)
+        }
         suspects = {entry.job_id for entry in board.entries if entry.suspect}
         for item in moved:
             if item.due_in_s is not None and item.due_in_s > 0:

@@ -94,7 +94,7 @@ class MemoryWatch:
         found = memory(self._places)  # again, because reading all processes has taken a while
         if found is None or (missing := -_room(found) - ending) <= 0:
             return
-        grown.sort(key=lambda one: one[0])
+        grown.sort(key=lambda candidate: candidate[0])
         if not grown or grown[-1][0] < missing:
             self._repeats.tell(
                 log.warning,
@@ -147,4 +147,4 @@ def _room(found: Memory) -> float:
 
 def descendants(pid: int, started: dict[int, list[int]]) -> list[int]:
     """Return all descendants of a process."""
-    return [one for child in started.get(pid, ()) for one in (child, *descendants(child, started))]
+    return [descendant for child in started.get(pid, ()) for descendant in (child, *descendants(child, started))]

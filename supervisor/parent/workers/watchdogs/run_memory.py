@@ -44,7 +44,7 @@ class RunMemoryWatch:
         while True:
             await self._some.wait()
             self._some.clear()
-            while watched := [one for one in self._fleet.living() if one.memory.limit_mb]:
+            while watched := [worker for worker in self._fleet.living() if worker.memory.limit_mb]:
                 if time.monotonic() - self._surveyed_at > SURVEY_EVERY_S:
                     children = children_by_parent()
                     for worker in watched:
