@@ -5,6 +5,7 @@ import time
 from functools import partial
 
 import pytest
+from psycopg.conninfo import make_conninfo
 
 from supervisor.db.connections import link, shared_links
 from supervisor.db.queries import sessions as sessions_sql
@@ -176,3 +177,20 @@ async def test_a_missed_deadline_is_an_outage_unless_the_caller_was_cancelled_to
         await calling
     assert calling.cancelling() == cancelled
     assert not one.open
+
+
+async def test_an_urgent_call_whose_login_is_refused_waits_briefly_for_a_shared_connection(db: Database) -> None:
+    """Otherwise a busy parent cannot renew its leases after a password change, and interrupts its jobs."""
+    few, release = shared(db, "last", most=1), asyncio.Event()
+    outdated = make_conninfo(db.conninfo, password="outdated")
+    own = link.Link(outdated, name="refused", statement_timeout_s=15, connect_timeout_s=30)
+    await few.call(lambda conn: sleep(conn, 0))
+    held = asyncio.create_task(few.call(lambda _: release.wait()))
+    urgent = asyncio.create_task(shared_links.PriorityLink(own, few, patience_s=60).call(lambda conn: sleep(conn, 0)))
+    await wait_until_async(lambda: own.fault, 30, "the login is refused")
+    with pytest.raises(DatabaseUnavailable, match="refuses the password"):
+        await shared_links.PriorityLink(own, few, patience_s=0.05).call(sleep)
+    assert few.opened == 1
+    release.set()
+    await asyncio.gather(held, urgent)
+    await few.close()

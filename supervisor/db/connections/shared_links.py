@@ -4,7 +4,7 @@
     PriorityLink    for urgent calls: uses a shared connection if one is free, otherwise a connection of its own
 
 Always true: a call waits for another one only if the limit is reached or no further connection can be opened. An urgent
-call, such as the renewal of a lease, never waits behind a slow one.
+call, such as the renewal of a lease, waits behind another one only if the server refuses it a connection.
 
 Elsewhere: one connection, its deadlines and errors (link.py).
 """
@@ -12,6 +12,7 @@ Elsewhere: one connection, its deadlines and errors (link.py).
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Final, Protocol, TypeVar
 
 from supervisor.db.connections.link import Link
@@ -23,6 +24,7 @@ T = TypeVar("T")
 _KEPT_S: Final = 3.0
 _SOON_S: Final = 0.1
 _LOOK_S: Final = 0.005
+_REFUSED: Final = frozenset({"28P01", "53300"})  # a wrong password, too many connections: open sessions still work
 
 
 class Caller(Protocol):
@@ -56,6 +58,10 @@ class SharedLinks:
         """An open link that no call uses now."""
         return next((link for link in self._links if link.open and not link.busy), None)
 
+    def least_busy(self) -> Link | None:
+        """The open link with the fewest callers."""
+        return min((link for link in self._links if link.open), key=lambda link: link.callers, default=None)
+
     async def soon_free(self) -> Link | None:
         """Return an open link that is free or becomes free within a moment, or None.
 
@@ -76,7 +82,7 @@ class SharedLinks:
             return await link.call(work)
         except DatabaseUnavailable as error:
             # The server accepts no further connection, so calls share the open ones.
-            other = min((link for link in self._links if link.open), key=lambda link: link.callers, default=None)
+            other = self.least_busy()
             if error.unsure or link.open or other is None:
                 raise
             return await other.call(work)
@@ -103,7 +109,7 @@ class PriorityLink:
     """Uses a shared connection if one is free, otherwise *own*.
 
     Args:
-        patience_s: How long to wait for an answer on a shared connection.
+        patience_s: How long to wait for an answer on a shared connection, and for a turn on it if *own* is refused.
     """
 
     def __init__(self, own: Link, shared: SharedLinks, *, patience_s: float, kept_s: float = _KEPT_S) -> None:
@@ -116,11 +122,27 @@ class PriorityLink:
         """Run *work* with a connection, as Link.call does."""
         shared = await self._shared.soon_free()
         if shared is None:
-            return await self._own.call(work)
+            return await self._call_own(work)
         try:
             return await shared.call(work, patience_s=self._patience_s)
         finally:
             await _close_unused(self._own, self._kept_s)
+
+    async def _call_own(self, work: Callable[[ServiceConnection], Awaitable[T]]) -> T:
+        def in_turn(conn: ServiceConnection) -> Awaitable[T]:
+            waiting.reschedule(None)  # from here on, a cancellation would close a connection that cannot be replaced
+            return work(conn)
+
+        try:
+            return await self._own.call(work)
+        except DatabaseUnavailable as error:
+            shared = self._shared.least_busy()
+            if error.unsure or self._own.fault not in _REFUSED or shared is None:
+                raise
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._patience_s) as waiting:
+                    return await shared.call(in_turn, patience_s=self._patience_s)
+            raise
 
     async def close(self) -> None:
         """Close *own*. The shared connections stay open."""
