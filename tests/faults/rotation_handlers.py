@@ -20,3 +20,8 @@ def book_sync(job: Job) -> None:
 @handler("offline")
 async def offline() -> None:
     pass
+
+
+@handler("isolated", isolated=True)
+def isolated() -> None:
+    pass

@@ -122,3 +122,24 @@ def test_readiness_names_the_error_with_which_the_database_rejects_claims(db, se
     wait_until(lambda: "disk is full" in supervisor.get("/readyz")[1], 60, "readiness says why")
     assert "blocking locks" not in supervisor.get("/readyz")[1]
     db.execute("drop function full_disk cascade")
+
+
+@pytest.mark.timeout(180)
+def test_an_isolated_job_waits_for_the_password_and_the_log_says_why(db, tmp_path, rotate):
+    secret = tmp_path / "address"
+    secret.write_text(db.conninfo)
+    supervisor = Service(
+        db, handlers="tests.faults.rotation_handlers", processes=1, health_port="auto", run_dir=tmp_path / "run",
+        env={"SUPERVISOR_DATABASE_URL_FILE": str(secret)},
+    )  # fmt: skip
+    del supervisor.env["SUPERVISOR_DATABASE_URL"]
+    with supervisor:
+        supervisor.wait_ready()
+        db.execute("select")  # this connection stays
+        rotate("the-next-one")
+        db.execute("select supervisor.enqueue('isolated') from generate_series(1, 3)")
+        reason = supervisor.wait_event("extra_workers.unavailable", 60)["reason"]
+        assert "refuses the password" in reason
+        assert "last job" not in reason
+        rotate()
+        db.wait_for("select count(*) from supervisor.history where attempts = 1", 3, 90)

@@ -49,6 +49,8 @@ class Autopsy:
         if worker.over_limit:
             why = f"{worker.over_limit}; {why}"
         if worker.boot_failure is not None and worker.boot_failure.reason:
+            if code == exit_codes.OK:  # the exit itself explains nothing
+                why = f"worker {worker.number} (pid {worker.pid})"
             why += f": {worker.boot_failure.reason}"
         if caused in (None, "fault") and (worker.session or worker.role is Role.REGULAR):
             metrics().crashes.labels(death_word(code)).inc()
