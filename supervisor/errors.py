@@ -417,6 +417,8 @@ class JobsFailed(SupervisorError):
     """
 
     _NAMED: ClassVar[int] = 5
+    _REMEDY: ClassVar[str] = "Retry them, and then this job"
+    _is_compensated: bool = False
 
     def __init__(self, step: str, failed: Sequence[FailedJob], total: int) -> None:
         super().__init__(step, tuple(failed), total)
@@ -428,7 +430,7 @@ class JobsFailed(SupervisorError):
     def __str__(self) -> str:
         named = "; ".join(map(str, self.failed[: self._NAMED]))
         more = f"; and {len(self.failed) - self._NAMED} more" if len(self.failed) > self._NAMED else ""
-        remedy = "Retry them, and then this job"
+        remedy = self._REMEDY
         if any(child.status == "gone" for child in self.failed):
             word = self.step.replace("'", "'\\''")
             remedy = f"To run all of them again, with new keys, preview a retry with --dry-run --from '{word}'"

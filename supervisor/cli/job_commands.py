@@ -138,8 +138,6 @@ class _RetryForm(CommandForm):
             raise wrong_use("--dependent", "must be keep or repeat")
         if dependent is not None and (rehearse is not None or canary is not None):
             raise wrong_use("--dependent", "cannot be combined with --rehearse or --canary")
-        if dependent == "repeat":
-            self.unfit_hint = "; or it is a child job that its workflow replaces"
         super().__init__(
             RetryJobs(from_, from_start, new_keys=new_keys, dependent=dependent, skip_orphans=skip_orphans)
         )
@@ -191,6 +189,8 @@ class _RetryForm(CommandForm):
     def lines(self, found: Preview) -> list[str]:
         """List each step of a few jobs, in place of the totals for their kinds."""
         self._undecided = found.undecided
+        if any(line.effect == "replaced" for line in found.found):
+            self.unfit_hint = "; or it is a child job that its workflow replaces"
         self._cancelled = sum(line.jobs for line in found.found if line.effect == "cancelled_instead")
         if any(line.effect in _RUN_NOTHING for line in found.found):
             self._steps = {}

@@ -24,7 +24,7 @@ _MOST_LINES: Final = 100
 _WARNINGS: Final = {
     "orphan": "its workflow has been compensated and does not resume, so nothing would use or reverse this job's work",
     "orphan_skipped": "not retried, because its workflow has been compensated",
-    "duplicate": "its workflow has replaced it with a new child job, so its work may be done twice",
+    "duplicate": "its workflow has compensated or repeated the step that started it, so its work may be done twice",
     "cancel_recorded": "the workflow waits for other code, so its cancellation is only recorded. A retry then cancels "
     "it, and nothing is compensated until then",
     "cancelled_instead": "it or its workflow was cancelled while held, so the retry cancels it before any step",

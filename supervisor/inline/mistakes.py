@@ -14,9 +14,9 @@ from itertools import chain, islice, starmap
 from types import FunctionType
 from typing import Final
 
-from supervisor.inline.sources import JOB_TYPES, name_of, named_by, sources_of
 from supervisor.model.annotations import inspected
 from supervisor.model.handler import Handler
+from supervisor.model.sources import JOB_TYPES, name_of, named_by, sources_of
 from supervisor.model.steps import AGENT_NOT_STRICT, USE_RUN_AGENT
 
 _STEPS: Final = ("step", "step_transaction")

@@ -415,6 +415,9 @@ class Outcome:
                 return cls(JobEvent.DEAD, _headline(exc), None, "payload")
             if isinstance(exc, InvalidResult):
                 return cls(JobEvent.DEAD, _headline(exc), None, "result")
+            if isinstance(exc, JobsFailed) and exc._is_compensated:  # its own text is fixed: steps may have recorded it
+                remedy = "Once this job is compensated, retry it without them: it enqueues new child jobs"
+                return cls(JobEvent.DEAD, _fit(_headline(exc).replace(exc._REMEDY, remedy)), None, "jobs")
             for kind, reason in _DEAD_BY:
                 if isinstance(exc, kind):
                     return cls(JobEvent.DEAD, _headline(exc), None, reason)

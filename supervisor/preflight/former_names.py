@@ -14,7 +14,7 @@ from collections.abc import Callable
 from functools import cache
 from typing import Any, Final
 
-from supervisor.inline.sources import sources_of
+from supervisor.model.sources import sources_of
 from supervisor.preflight.findings import Misfit
 
 _NAMING: Final = frozenset(("step", "step_transaction", "sleep", "sleep_until", "gather", "wait_for", "receive"))

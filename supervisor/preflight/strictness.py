@@ -9,8 +9,8 @@ from collections.abc import Iterable, Iterator
 from types import FunctionType
 from typing import Final
 
-from supervisor.inline.sources import JOB_TYPES, name_of, named_by, sources_of
 from supervisor.model.handler import Handler
+from supervisor.model.sources import JOB_TYPES, name_of, named_by, sources_of
 
 _CALLS: Final = {
     *("step", "step_transaction", "undo", "sleep", "sleep_until", "wait_for", "wait_for_first", "receive"),

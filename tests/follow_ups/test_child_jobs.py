@@ -104,6 +104,70 @@ def test_a_retry_of_everything_before_the_compensation_books_each_leg_once(db):
     assert trip.work() == ["undo charge", "charge", "hotel", "flight", "mail"]
 
 
+@pytest.mark.parametrize("compensation", ["pending", "done"])
+def test_a_child_that_is_retried_with_the_workflow_that_reverses_its_gather_is_skipped(db, compensation):
+    trip = Trip(db, queue="legs")
+    trip.work(queue="default")
+    cancel_jobs(trip.conn, trip.id)
+    if compensation == "done":
+        trip.work()
+    leg = trip.dead_leg()
+    assert next(iter(effects(db, RetryJobs(), [leg]))) == (None, "orphan")
+    assert retry_jobs(trip.conn, leg, skip_orphans=True).retried == 0
+    assert (None, "replaced") in effects(db, RetryJobs(), [trip.id, leg])
+    assert retry_jobs(trip.conn, [trip.id, leg]).retried == 1
+    assert [what for what in trip.work() if what != "undo charge"] == ["charge", "hotel", "flight", "mail"]
+
+
+def test_the_error_of_a_compensated_gather_does_not_advise_retrying_its_children(db):
+    trip = Trip(db, full=["hotel"])
+
+    def undo(what: str) -> None:
+        pass
+
+    @workflow("stay", compensate={"legs": undo})
+    def stay(job: SyncJob) -> None:
+        job.gather("legs", [trip.leg.new_job("hotel")])
+
+    stay.enqueue(trip.conn)
+    trip.work()
+    assert "retry it without them" in db.value("select last_error from supervisor.dead_letter where kind = 'stay'")
+
+
+@pytest.mark.parametrize("step_is", ["finished", "not reached", "named by a variable"])
+def test_a_compensation_for_a_step_ignores_a_gather_of_the_same_name(db, step_is):
+    conn, refunds = db.connect(), []
+
+    @handler("quote")
+    def quote() -> list[int]:
+        return [5]
+
+    def charge() -> str:
+        return "payment"
+
+    def refund(payment: str) -> None:
+        refunds.append(payment)
+
+    def literal(job: SyncJob) -> None:
+        job.gather("charge", [quote.new_job()])
+        if step_is == "finished":
+            job.step("charge", charge)
+        job.wait_for("over")
+
+    def computed(job: SyncJob, name: str = "charge") -> None:
+        job.step(name, charge)
+        job.gather(name, [quote.new_job()])
+        job.wait_for("over")
+
+    function = computed if step_is == "named by a variable" else literal
+    order = workflow("order", compensate={"charge": refund})(function).enqueue(conn).id
+    drain(conn)
+    assert bool(effects(db, CancelJobs(), [order])) == (step_is != "not reached")
+    assert cancel_jobs(conn, order).cancelled == 1
+    assert {run.status for run in drain(conn)} == {"done"}
+    assert refunds == ([] if step_is == "not reached" else ["payment"])
+
+
 @pytest.mark.parametrize("workflow_is", ["waiting", "done", "pruned"])
 def test_a_filter_skips_a_replaced_child(db, workflow_is):
     trip = refunded(db)

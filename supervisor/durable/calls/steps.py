@@ -67,6 +67,7 @@ class WorkerSteps(Branching, Chance):
     verdicts: Verdicts = ()
     final_verdicts: Verdicts = ()
     """These apply even if the next attempt would repeat the failed step."""
+    _compensated_steps: frozenset[str] = frozenset()
 
     # ---- what a handler calls
 
@@ -99,6 +100,8 @@ class WorkerSteps(Branching, Chance):
         is_followed = (handler := self.run.handler) is not None and handler.when_dead is not None
         if handler is not None and handler.compensations:
             call.compensation = next(filter(None, map(handler.compensations.get, self._keys.names_of(name))), None)
+            if call.compensation is not None:
+                self._compensated_steps |= {name}
         if self.in_workflow and isinstance(function, partial):
             call.bound = self._digest((function.args, function.keywords), function, call.key)
         call.announced = find is not None or (is_followed and kind == "step")
@@ -189,7 +192,11 @@ class WorkerSteps(Branching, Chance):
         call.jobs = jobs
         identify(call, self.run.job.id)
         if (handler := self.run.handler) is not None and handler.compensations:
-            call.compensation = next(filter(None, map(handler.compensations.get, self._keys.names_of(name))), None)
+            from supervisor.model.sources import fixed_step_names
+
+            steps_only = fixed_step_names(handler.written) | self._compensated_steps  # as `names_of_steps` in SQL
+            names = (known for known in self._keys.names_of(name) if known not in steps_only)
+            call.compensation = next(filter(None, map(handler.compensations.get, names)), None)
         return self.carry_out(call, self._gather(call))
 
     def restart(self, arguments: Mapping[str, object]) -> NoReturn:
@@ -356,6 +363,8 @@ class WorkerSteps(Branching, Chance):
             yield self.conductor.stop_at(call, error)
         except Exception as error:
             call.error = error
+            if isinstance(error, JobsFailed) and call.compensation is not None:
+                error._is_compensated = True
             if places is not None and isinstance(error, JobsFailed):
                 error.results = {at: error.results[place] for at, place in enumerate(places) if place in error.results}
             if is_reworded(error):

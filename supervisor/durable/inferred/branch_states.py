@@ -34,9 +34,9 @@ from types import CodeType, FrameType, FunctionType, MethodType
 from typing import Any, Final
 
 from supervisor.durable.branches.tree import Branch, Tree, lineages_of
-from supervisor.durable.inferred.libraries import is_library
 from supervisor.patches import Patch
 from supervisor.patches.stacks import awaited_chain, coroutine_frames, current_frames, frame_of, stack_of, variables_of
+from supervisor.runtime.libraries import is_library
 
 _TIME_LIMITS: Final = "supervisor.durable.inferred.time_limits"
 _LOCKS: Final = "supervisor.durable.inferred.locks"

@@ -9,7 +9,7 @@ from types import FrameType
 from typing import Any, Final
 
 from supervisor.durable.branches.tree import Branch, follow
-from supervisor.durable.inferred.libraries import is_library
+from supervisor.runtime.libraries import is_library
 
 _OURS: Final = tuple(f"{__package__}.{name}" for name in ("branch_tasks", "branch_threads", "time_limits"))
 _WRAPPERS: Final = frozenset({"sentry_sdk", "opentelemetry", "ddtrace", "wrapt"})

@@ -29,10 +29,10 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
 from supervisor.durable.inferred.digests import text_of
-from supervisor.durable.inferred.libraries import is_library
-from supervisor.durable.inferred.syntax_trees import parse
 from supervisor.durable.journal.origin import OUT_OF_TURN, hash_of
 from supervisor.patches import Patch
+from supervisor.runtime.libraries import is_library
+from supervisor.runtime.syntax_trees import parse
 
 patch = Patch(__name__)
 

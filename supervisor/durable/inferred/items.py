@@ -29,9 +29,9 @@ from typing import Final
 from uuid import UUID
 
 from supervisor.durable.inferred.digests import digest_of
-from supervisor.durable.inferred.libraries import is_library
 from supervisor.durable.journal.origin import NO_DIGEST
 from supervisor.patches import Patch
+from supervisor.runtime.libraries import is_library
 
 _IDS: Final = (str, int, UUID, Enum)
 _LOOPS: Final = ("FOR_ITER", "GET_ANEXT")

@@ -27,10 +27,10 @@ from types import CodeType, FunctionType, MemberDescriptorType, MethodType
 from typing import Any, Final, NamedTuple
 
 from supervisor.durable.branches.tree import Branch
-from supervisor.durable.inferred.libraries import is_library
 from supervisor.durable.inferred.tree import WatchedBranch
 from supervisor.model.job import Job
 from supervisor.patches import Patch
+from supervisor.runtime.libraries import is_library
 
 _ASKS: Final = frozenset(("step", "step_transaction", "sleep", "sleep_until", "wait_for", "wait_for_first", "gather"))
 _MOST_FUNCTIONS: Final = 200

@@ -29,9 +29,9 @@ from typing import Any, Final
 
 from supervisor.durable.branches.tree import Tree
 from supervisor.durable.inferred.holds import AtLock
-from supervisor.durable.inferred.libraries import is_library
 from supervisor.durable.inferred.tree import WatchedBranch, outside_of_steps
 from supervisor.patches import Patch
+from supervisor.runtime.libraries import is_library
 
 _BETWEEN: Final = ("asyncio.locks", "contextlib")
 

@@ -30,7 +30,7 @@ from typing import Any, Final, NamedTuple
 
 from supervisor.durable.inferred.block_exits import has_jumped, read_after, used_since
 from supervisor.durable.inferred.digests import state_of
-from supervisor.durable.inferred.syntax_trees import parse
+from supervisor.runtime.syntax_trees import parse
 
 JUMP: Final = "return"
 """Represents a jump in a list of variable names. It is a keyword, so no variable has this name."""

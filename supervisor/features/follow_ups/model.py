@@ -28,7 +28,10 @@ def declaration(handler: Handler[...]) -> dict[str, Any] | None:
     """The row of the table `follow_up` for *handler*, or None if it needs none."""
     row = dict(handler.follow_up or {}) | ({} if handler.alert is None else {"on_failure": handler.alert})
     if handler.compensations:
+        from supervisor.model.sources import fixed_step_names
+
         row["compensates"] = sorted(handler.compensations)
+        row["steps_only"] = sorted(fixed_step_names(handler.written).intersection(handler.compensations))
         row["needs_result"] = sorted(
             name for name, compensation in handler.compensations.items() if not compensation.takes_none
         )

@@ -216,6 +216,7 @@ CASES = [
          "select was_replaced($member), orphans('{$member}', null, false, false, null)", id="$member"),
     case("select restart_for_messages($dead), mark_replaced($gathering, '{$member}')"),
     case("select ended_gather($gathering, '{$member}', null)"),
+    case("select names_of_steps($gathering), reverses_children($dead)"),
     case("hand_on_messages", ended="$dead", to="$queued"),
     case("begin_gather", "resume_gather", name="charge", claims=1, members="{$queued}", found="{$queued}"),
     case("select finish_job($session, $member, 1, 1, 1)", *_GATES, "gathered_results", id="$gathering"),

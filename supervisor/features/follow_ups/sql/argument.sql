@@ -35,6 +35,23 @@ begin
 end
 $fn$;
 
+-- names_of_steps: the names in `compensate=` that do not apply to gathers of the workflow p_id. Internal.
+--
+-- A compensation that was written for a step must not get the results of child jobs. The declaration has the names that
+-- the workflow's source gives to steps, reached or not. The journal adds those that are computed.
+create or replace function {schema}.names_of_steps(p_id bigint) returns text[]
+language plpgsql stable {pinned_scans} as $fn$
+declare
+    v_declared constant jsonb := (select f.job from {schema}.follow_up f where f.kind = {schema}.kind_of_ended(p_id));
+begin
+    return array(
+        select n.name from jsonb_array_elements_text(v_declared -> 'compensates') as n (name)
+         where v_declared -> 'steps_only' ? n.name
+            or exists (select from {schema}.step s
+                        where s.job_id = p_id and s.name = n.name collate "C" and s.kind in ('step', 'transaction') offset 0));
+end
+$fn$;
+
 -- ended_gather: what the job of `compensate=` needs to know about a gather. Internal.
 --
 -- Returns  members: its child jobs, with null for one that the workflow has only joined. succeeded: whether one of the
@@ -78,6 +95,7 @@ begin
                                            {durable.was_interrupted(s)}) order by s.place)
                                        filter (where s.state <> 'done' and s.kind = 'step'), '[]'),
                 'gathers', coalesce(jsonb_agg(n.named || case when v_all and s.origin is distinct from {forgotten_origin}
+                                                                   and s.name not in (select unnest({schema}.names_of_steps(p_id)))
                                                               then {schema}.ended_gather(s.job_id, s.jobs, case when s.state = 'done' then s.value end) else '{}' end order by s.place)
                                     filter (where s.kind = 'jobs'), '[]'))
               from {schema}.step s

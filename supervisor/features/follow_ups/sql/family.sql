@@ -45,7 +45,8 @@ begin
                    select from {schema}.job j where j.id = (v_parent.follow_up ->> 'id')::bigint
                     union all select from {schema}.dead_letter d where d.id = (v_parent.follow_up ->> 'id')::bigint) then
                 select max(case when v_child.id = any (s.jobs) then 'replaced' when v_parent.has_ended then 'compensated' end) into fate
-                  from {schema}.step s where s.job_id = workflow and v_parent.compensates ? s.name;
+                  from {schema}.step s where s.job_id = workflow and v_parent.compensates ? s.name
+                   and (s.kind <> 'jobs' or s.name not in (select unnest({schema}.names_of_steps(workflow))));
             end if;
             if fate is null and v_parent.has_ended and exists (
                    select from {schema}.past_step s where s.job_id = workflow and s.follow_up = (v_parent.follow_up ->> 'id')::bigint) then
@@ -67,6 +68,20 @@ language sql stable as $fn$
     select exists (select from {schema}.workflow_fate(p_id) f where f.fate = 'replaced')
 $fn$;
 
+-- reverses_children: whether `compensate=` has reversed a gather of the dead or cancelled workflow p_id, or is about to. Internal.
+create or replace function {schema}.reverses_children(p_id bigint) returns boolean
+language plpgsql stable {pinned_joins} as $fn$
+begin
+    return exists (
+        select from {schema}.dead_letter d
+         where d.id = p_id
+           and (exists (select from {schema}.past_step s where s.job_id = p_id and {follow_ups.is_reversed_gather(s)})
+                or exists (select from {schema}.step s
+                            where s.job_id = p_id and s.kind = 'jobs' and (s.name, s.number) in (
+                                  select c.name collate "C", c.number from {schema}.pending_compensations({schema}.pending_follow_up(d.headers)) c))));
+end
+$fn$;
+
 -- orphans: those of the jobs whose workflow has been compensated, and is not resumed by a retry of all of them. Internal.
 --
 -- Params   as in retry_workflows.
@@ -77,8 +92,10 @@ language plpgsql stable security definer set search_path = pg_catalog, pg_temp {
 begin
     return query
     select unnest(w.children), w.workflow
-      from (select f.workflow, array_agg(d.id) as children from {schema}.dead_letter d cross join lateral {schema}.workflow_fate(d.id) f
-             where d.id = any (p_ids) and d.headers ? {parent_header} and f.fate = 'compensated' group by f.workflow offset 0) w
-     where w.workflow <> all (p_ids) or (select p.asks from {schema}.retry_plan(w.workflow, p_step, p_from_start, p_new_keys, p_dependent) p);
+      from (select f.workflow, f.fate, array_agg(d.id) as children from {schema}.dead_letter d cross join lateral {schema}.workflow_fate(d.id) f
+             where d.id = any (p_ids) and d.headers ? {parent_header} group by f.workflow, f.fate offset 0) w
+     where case when w.fate = 'replaced' then w.workflow <> all (p_ids) and {schema}.reverses_children(w.workflow)
+                else w.workflow <> all (p_ids)
+                     or (select p.asks from {schema}.retry_plan(w.workflow, p_step, p_from_start, p_new_keys, p_dependent) p) end;
 end
 $fn$;

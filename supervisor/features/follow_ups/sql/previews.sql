@@ -19,7 +19,9 @@ begin
                 when not p_sure then 'parent_compensated'
                 when case when s.kind = 'jobs' then {schema}.ended_gather(s.job_id, s.jobs, case when s.state = 'done' then s.value end) -> 'succeeded' = 'true' else s.state = 'done' end
                 then 'compensated' else 'maybe_compensated' end
-      from unnest(p_ids) as i (id)
+      from (select x.id, case when exists (select from {schema}.step g where g.job_id = x.id and g.kind = 'jobs' offset 0)
+                              then {schema}.names_of_steps(x.id) else '{}' end
+              from unnest(p_ids) as x (id) offset 0) i (id, steps_only)
      cross join lateral (select {step_columns} from {schema}.step x where x.job_id = i.id
                           union all
                          select {step_columns} from {schema}.past_step x
@@ -28,6 +30,7 @@ begin
      cross join lateral (select s.state = 'done' or s.kind = 'jobs' or {durable.was_interrupted(s)}) e (may_have_effect)
      where (s.kind = 'step' or s.kind = 'jobs' and f.job ? 'compensates' or s.kind = 'transaction' and (s.state = 'done' or not p_sure))
        and s.origin is distinct from {forgotten_origin}
+       and (s.kind <> 'jobs' or s.name <> all (i.steps_only))
        and (not f.job ? 'compensates'
             or {follow_ups.compensates(f.job, s.name, not p_sure or e.may_have_effect)});
 end
@@ -323,7 +326,8 @@ begin
             p_ids := array(select unnest(p_ids) except select unnest(v_lost));
         end if;
         return query select * from {schema}.retry_effects(p_ids, p_options ->> 'step', p_options -> 'from_start' = 'true',
-                                                          p_options -> 'new_keys' = 'true', p_options ->> 'dependent');
+                                                          p_options -> 'new_keys' = 'true', p_options ->> 'dependent') e
+                      where e.effect <> 'duplicate' or e.id not in (select unnest(v_lost));
         return;
     when 'reschedule' then
         return query

@@ -82,13 +82,18 @@ $fn$;
 
 -- retry_plans: retry_plan for those of the jobs that have steps or are replaced, workflows before their children. Internal.
 --
--- Returns  replaced: the job is skipped, because its work would otherwise be done twice. Only `repeat` does that.
+-- Returns  replaced: the job is skipped, because its work would otherwise be done twice. That happens with `repeat`,
+--          and to a child job that is retried together with the workflow that has compensated its gather.
 create or replace function {schema}.retry_plans(p_ids bigint[], p_step text, p_from_start boolean, p_new_keys boolean, p_dependent text)
 returns table (id bigint, replaced boolean, from_place integer, new_keys boolean, asks boolean, note jsonb, pending bigint)
 language plpgsql stable {pinned_joins} as $fn$
 declare
     v_from      jsonb := '{}';
     v_has_steps boolean;
+    v_sagas     constant bigint[] := array(
+        select w.id from (select {follow_ups.parent_of(d)} from {schema}.dead_letter d where d.id = any (p_ids)
+                     intersect select unnest(p_ids) offset 0) w (id)
+         where {schema}.reverses_children(w.id));
 begin
     for id, v_has_steps in
         select d.id, exists (select from {schema}.step s where s.job_id = d.id
@@ -96,6 +101,9 @@ begin
           from {schema}.dead_letter d where d.id = any (p_ids) and d.reason <> 'committed' order by d.id
     loop
         replaced := case when p_dependent = 'repeat' then {schema}.is_replaced(id, v_from) else false end;
+        if v_sagas <> '{}' and not replaced then
+            replaced := exists (select from {schema}.workflow_fate(id) f where f.fate = 'replaced' and f.workflow = any (v_sagas));
+        end if;
         continue when not (replaced or v_has_steps);
         select p.* into from_place, new_keys, asks, note, pending from {schema}.retry_plan(id, p_step, p_from_start, p_new_keys, p_dependent) p;
         if p_dependent = 'repeat' then

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 _LIBRARIES: Final = (
     *{sysconfig.get_path(name) + os.sep for name in ("stdlib", "platstdlib", "purelib", "platlib")},
-    str(Path(__file__).parents[2]) + os.sep,
+    str(Path(__file__).parents[1]) + os.sep,
     "<frozen",
 )
 

@@ -3,11 +3,12 @@
 import ast
 import inspect
 from collections.abc import Callable, Iterator
+from functools import cache
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
-from supervisor.durable.inferred.libraries import is_library
-from supervisor.durable.inferred.syntax_trees import parse
+from supervisor.runtime.libraries import is_library
+from supervisor.runtime.syntax_trees import parse
 
 JOB_TYPES: Final = ("Job", "AsyncJob", "SyncJob")
 
@@ -34,6 +35,19 @@ def sources_of(function: Callable[..., Any]) -> Iterator[tuple[FunctionType, ast
             continue
         yield one, tree
         left += [named_by(node, one) for node in ast.walk(tree)]
+
+
+@cache
+def fixed_step_names(workflow: Callable[..., Any]) -> frozenset[str]:
+    """The literals and global constants that *workflow* and its helpers pass to `step` or `step_transaction`."""
+    names = (
+        name.value if isinstance(name, ast.Constant) else named_by(name, function)
+        for function, tree in sources_of(workflow)
+        for call in ast.walk(tree)
+        if isinstance(call, ast.Call) and name_of(call.func) in ("step", "step_transaction")
+        for name in call.args[:1]
+    )
+    return frozenset(name for name in names if isinstance(name, str))
 
 
 def named_by(node: ast.AST, function: FunctionType) -> object:
