@@ -106,7 +106,7 @@ async def test_a_named_job_does_not_replace_another_reason_to_claim(db: Database
     """The job of the first wake-up must wait neither for the end of the named job nor for the next poll."""
     enqueue(db.connect(), kind=endless.kind)
     async with worker(db.conninfo) as one:
-        await wait_until_async(lambda: one.executor.running and one.short_claims and one.claim_loop.plan())
+        await wait_until_async(lambda: one.executor.running and one.short_claims and one.can_claim())
         first, second = enqueue(db.connect(), 2, kind=endless.kind)
         one.claim_loop.wake(first if names_both else None)
         one.claim_loop.wake(second)

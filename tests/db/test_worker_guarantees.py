@@ -184,7 +184,7 @@ async def test_a_fence_stops_the_running_jobs_and_they_are_queued_again_without_
 async def test_after_the_lost_reply_to_a_claim_only_the_known_jobs_move_to_a_new_session(db, runs, proxy, statement):
     [known] = enqueue(db, "g.gated")
     async with worker(proxy.conninfo) as inside:
-        await until(lambda: runs.started and inside.short_claims and inside.claim_loop.plan())
+        await until(lambda: runs.started and inside.short_claims and inside.can_claim())
         old = inside.session.id
         [unknown] = enqueue(db, "g.gated")
         proxy.lose_next(statement)

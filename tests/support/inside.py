@@ -45,6 +45,11 @@ class Inside:
     short_claims: list[tuple[float | None, bool, bool]]
     """What it would have told its parent after each claim that took all due jobs."""
 
+    def can_claim(self) -> bool:
+        """Whether a wake would lead to a claim at once. A real worker also observes its jobs when it is woken."""
+        self.executor.pacer.observe()
+        return self.claim_loop.plan() is not None
+
 
 @asynccontextmanager
 async def worker(conninfo: str, recorded: frozenset[str] = frozenset(), **settings: Any) -> AsyncIterator[Inside]:
