@@ -60,6 +60,10 @@ def test_python_and_sql_keep_the_limits_of_the_table(db: Database, name: str) ->
             ("select supervisor.enqueue_batch('[]', %s)", [json.dumps({"kind": "k", **options})]),
             ("select supervisor.add_schedule('s', 'k', '* * * * *', options => %s)", [json.dumps(options)]),
         ]
+        if name == "batch_window":  # `enqueue` takes it only from a handler's declaration
+            db.execute("delete from supervisor.handler")
+            db.execute("insert into supervisor.handler (kind, options) values ('w', %s)", [json.dumps(options)])
+            ways[0] = "select supervisor.enqueue('w')", []
         if fits:
             NewJob("k", **options)
             for text, arguments in ways:
