@@ -146,13 +146,16 @@ class Checker:
                 first, at = self._claims[job][0], one.option("run_at")
                 delay = one.option("in_") or 0.0
                 due = at.timestamp() if at else one.at + delay
+                latest_due = max(due, one.answered_at + delay)
+                if (window := one.option("batch_window")) and not at and one.option("in_") is None:
+                    latest_due = (latest_due // window + 1) * window
                 yield _unless(first.began >= due - _ROUNDING_S, first, "came before its time:", one)
                 if one.option("start_within") and self._ends[job].status == "done":
-                    latest = max(due, one.answered_at + delay) + one.option("start_within")
+                    latest = latest_due + one.option("start_within")
                     yield _unless(first.began - first.took <= latest, first, "came after its deadline:", one)
                 if one.option("finish_within") and self._ends[job].status == "done":
                     last = self._claims[job][-1]
-                    latest = max(due, one.answered_at + delay) + one.option("finish_within")
+                    latest = latest_due + one.option("finish_within")
                     yield _unless(last.began - last.took <= latest, last, "ran after its deadline:", one)
 
     def parents(self) -> Cases:
