@@ -8,7 +8,7 @@ from supervisor.django import task
 
 @task(tags=["to:{to}"], progress_timeout=60)
 def greet(to):
-    print("hello", to)
+    print("hello " + to)
 """
 CORRECTED = """
 from django.db import connection
