@@ -106,6 +106,19 @@ async def test_a_busy_worker_leaves_computing_jobs_but_takes_waiting_and_urgent_
         await wait_until_async(lambda: db.statuses() == {"done": 26}, 30)
 
 
+async def test_held_jobs_that_are_claimed_for_their_deadline_start(db, tmp_path, monkeypatch):
+    monkeypatch.setattr(rule, "RECENT_S", math.inf)
+    monkeypatch.setattr("supervisor.worker.claiming.read_ahead._EXPIRES_SOON_S", 3600)
+    enqueue(db, "p.spin", {"until": str(tmp_path / "go")}, count=4, start_within=600)
+    async with inside.worker(db.conninfo, concurrency=10, prefetch=None) as worker:
+        try:
+            await wait_until_async(lambda: len(worker.executor.running) == 4, 60)
+            assert db.value("select max(claims) from supervisor.job") <= 2, "the first claim may have taken too many"
+        finally:
+            (tmp_path / "go").touch()
+        await wait_until_async(lambda: db.statuses() == {"done": 4}, 60)
+
+
 async def test_jobs_that_started_as_light_hold_others_back_once_they_are_seen_to_compute(db, tmp_path, monkeypatch):
     """How many of a burst start before that depends on the processor time that the worker gets."""
     monkeypatch.setattr(rule, "RECENT_S", math.inf)

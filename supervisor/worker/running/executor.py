@@ -303,7 +303,7 @@ class Executor:
     def fill(self) -> None:
         """Start jobs from the backlog while slots are free."""
         jobs, is_refused = self.jobs, False
-        if not jobs.backlog:
+        if not jobs.backlog or "filling" in jobs.pauses:  # admitted jobs must not be taken for held ones meanwhile
             return
         lease_until = self._lease_until()
         while jobs.backlog and jobs.calls < jobs.concurrency and jobs.in_main_thread is None and not jobs.pauses:
