@@ -550,6 +550,9 @@ class Executor:
             self._capacity.expect_long_jobs()
             self._board.note_no_slot()  # the parent may not have seen these jobs wait
             keeps = 0
+        kinds = [run.job.kind for run in backlog] if self.batch_kinds else []
+        if self.batch_kinds.intersection(kinds[:keeps], kinds[keeps:]):  # the rest would start as a partial batch
+            keeps = 0
         self.release([backlog.pop() for _ in range(len(backlog) - keeps)], "stuck")
 
     def release_queue(self, queue: str) -> None:
