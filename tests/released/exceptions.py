@@ -26,6 +26,8 @@ WORDING = {}
 """These expect the words of a text for people."""
 
 INTERNAL = {
+    # It watches an internal column for prefetched jobs with max_crashes=0. Recorded starts now make those safe.
+    "67 process/test_prefetch_guard.py::test_guarded_jobs_never_wait": "new.had_slot",
     "67 e2e/test_install.py::test_an_installation_is_whole_and_gets_extras_without_its_source[pg18-uv-git": '"git"',
 }
 """These depend on internals in a way that usage.py cannot see. The value is the text in the test's file that does."""
