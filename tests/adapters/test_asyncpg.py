@@ -42,7 +42,7 @@ async def test_a_job_exists_exactly_when_the_transaction_commits(
     assert both(shop) == ([1], [1, 3, 5])
 
 
-async def test_a_pools_connection_until_it_is_released(shop: Database, mail: Handler[...]) -> None:
+async def test_a_pooled_connection_works_until_it_is_released(shop: Database, mail: Handler[...]) -> None:
     at = address(shop)
     async with asyncpg.create_pool(
         host=at["host"], port=int(at["port"]), user=at["user"], password=at.get("password"), database=at["dbname"],
@@ -90,7 +90,7 @@ async def test_a_refusal_and_a_conflict_leave_the_transaction_usable(open_async:
     assert both(shop) == ([1], [1])
 
 
-async def test_a_bulk_goes_in_parts_and_whole(
+async def test_a_bulk_enqueue_in_several_statements_is_atomic(
     open_async: Async, shop: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Adapter, "part_bytes", 20_000)
@@ -101,7 +101,7 @@ async def test_a_bulk_goes_in_parts_and_whole(
     assert [stored[answer.id] for answer in answers] == list(range(3000))
 
 
-async def test_a_part_that_fails_takes_back_the_bulk_and_nothing_else(
+async def test_a_failed_part_rolls_back_only_the_bulk_enqueue(
     open_async: Async, shop: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Adapter, "part_bytes", 100)
@@ -114,9 +114,7 @@ async def test_a_part_that_fails_takes_back_the_bulk_and_nothing_else(
     assert both(shop) == ([1], [11])
 
 
-async def test_a_bulk_that_is_cancelled_while_it_waits_takes_back_itself_only(
-    open_async: Async, shop: Database
-) -> None:
+async def test_a_cancelled_bulk_enqueue_rolls_back_only_itself(open_async: Async, shop: Database) -> None:
     holder = shop.connect(autocommit=False)
     enqueue(holder, "adapters.mail", {"user_id": 1}, unique_key="k")
     jobs = [NewJob("adapters.mail", {"user_id": 2}), NewJob("adapters.mail", {"user_id": 3}, unique_key="k")]
@@ -137,7 +135,7 @@ async def test_a_bulk_that_is_cancelled_while_it_waits_takes_back_itself_only(
     assert both(shop) == ([1], [4])
 
 
-async def test_what_cannot_be_used(open_async: Async) -> None:
+async def test_a_missing_schema_and_a_closed_connection_are_refused(open_async: Async) -> None:
     async with open_async.asyncpg() as conn:
         with pytest.raises(SchemaMissing, match="nowhere"):
             await enqueue(conn, "adapters.mail", {}, schema="nowhere")
@@ -145,7 +143,7 @@ async def test_what_cannot_be_used(open_async: Async) -> None:
         enqueue(conn, "adapters.mail", {})
 
 
-async def test_events_too(open_async: Async, shop: Database) -> None:
+async def test_events_commit_with_the_transaction(open_async: Async, shop: Database) -> None:
     async with open_async.asyncpg() as conn:
         async with conn.transaction():
             first = await publish(conn, "orders.created", {"n": 1}, key="k")

@@ -59,7 +59,7 @@ def test_savepoints_take_their_jobs_with_them(django_conn: Any, shop: Database) 
     assert both(shop) == ([1, 3], [1, 3])
 
 
-def test_requests_that_are_transactions(django_conn: Any, shop: Database) -> None:
+def test_jobs_commit_with_atomic_requests(django_conn: Any, shop: Database) -> None:
     django_conn.settings_dict["ATOMIC_REQUESTS"] = True
     try:
         browser = Client(raise_request_exception=False)
@@ -128,7 +128,9 @@ def test_a_refusal_and_a_conflict_leave_the_transaction_usable(
     assert both(shop) == ([1], [6])
 
 
-def test_a_bulk_goes_in_parts_and_whole(django_conn: Any, shop: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_bulk_enqueue_in_several_statements_is_atomic(
+    django_conn: Any, shop: Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(Adapter, "part_bytes", 20_000)
     jobs = [NewJob("adapters.mail", {"user_id": number}) for number in range(3000)]
     with CaptureQueriesContext(django_conn) as sent:
@@ -164,7 +166,7 @@ def test_a_broken_block_is_refused_by_django(django_conn: Any, shop: Database) -
     assert both(shop) == ([1], [])
 
 
-def test_what_cannot_be_used_is_said(django_conn: Any, blank_db: Database) -> None:
+def test_an_unusable_connection_is_refused_with_the_cause(django_conn: Any, blank_db: Database) -> None:
     with pytest.raises(InvalidJob, match="conn: is Django's connection 'lite' to sqlite: must be PostgreSQL"):
         enqueue(connections["lite"], "adapters.mail", {})
     with pytest.raises(InvalidEvent, match="conn: is Django's connection 'lite' to sqlite"):
@@ -203,7 +205,7 @@ def test_an_event_loop_and_another_thread_are_refused_by_django(django_conn: Any
     assert both(shop) == ([], [])
 
 
-def test_events_too(django_conn: Any, shop: Database) -> None:
+def test_events_commit_with_the_transaction(django_conn: Any, shop: Database) -> None:
     with transaction.atomic():
         first = publish(django_conn, "orders.created", {"n": 1}, key="k", headers={"a": "b"})
         several = publish_many(django_conn, [NewEvent("orders.paid", {"n": n}) for n in range(3)])

@@ -73,7 +73,7 @@ def test_each_library_has_its_example(django_conn: Any, engine: Engine, shop: Da
 
 
 @pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
-async def test_the_awaited_ones_too(driver: str, open_async: Async, shop: Database) -> None:
+async def test_the_async_examples_run(driver: str, open_async: Async, shop: Database) -> None:
     shop.execute("create table customer (id int primary key)")
     _, _, on_async_session, on_asyncpg, _ = printed("enqueue.md")
     at = address(shop)

@@ -224,7 +224,7 @@ def test_a_stream_that_has_ended_is_read_on_every_connection(shop: Database, run
     run(shop, script)
 
 
-def test_the_inbox_and_what_its_block_writes_are_one(shop: Database, run: Run) -> None:
+def test_the_inbox_entry_commits_with_the_writes_of_its_block(shop: Database, run: Run) -> None:
     seen: list[bool] = []
 
     def script(conn: Any, write: Write) -> Script:
@@ -268,7 +268,7 @@ def _undone(script: Any) -> Any:
 
 
 @pytest.mark.parametrize("conn", [None, "postgresql://", {}])
-def test_what_is_no_connection_is_refused_alike(conn: Any) -> None:
+def test_every_function_refuses_a_non_connection_alike(conn: Any) -> None:
     for call, error in {
         lambda: enqueue(conn, "k"): InvalidJob,
         lambda: cancel_jobs(conn, 1): InvalidJob,
@@ -284,7 +284,7 @@ def test_what_is_no_connection_is_refused_alike(conn: Any) -> None:
 
 
 @pytest.mark.parametrize("name", [name for name in CONNECTIONS if "session" not in name and name != "asyncpg"])
-def test_the_end_of_a_job_is_heard_on_every_connection(shop: Database, name: str) -> None:
+def test_every_connection_can_wait_for_a_job_to_end(shop: Database, name: str) -> None:
     """The end must arrive by notification: a waiter polls after 5 s at the earliest."""
     job = enqueue(shop.connect(), "k")
 
@@ -326,7 +326,7 @@ class Business(Base):
     id: Mapped[int] = mapped_column(primary_key=True)
 
 
-def test_what_a_session_has_not_flushed_belongs_to_the_block(engine: Engine, shop: Database) -> None:
+def test_unflushed_session_changes_belong_to_the_block(engine: Engine, shop: Database) -> None:
     with Session(engine) as session:
         with pytest.raises(RuntimeError), inbox(session, "c", "e"):
             session.add(Business(id=1))
@@ -359,7 +359,7 @@ def test_a_block_may_hold_transactions_of_the_library(django_conn: Any, engine: 
     assert shop.rows("select id from business order by 1") == [(1,), (3,), (4,)]
 
 
-def test_a_bulk_with_unique_keys_in_several_statements_is_atomic(run: Run, shop: Database) -> None:
+def test_a_bulk_enqueue_with_unique_keys_in_several_statements_is_atomic(run: Run, shop: Database) -> None:
     numbers = list(range(30, 0, -1))
     jobs = [NewJob("k", {"n": n, "text": "x" * 100_000}, unique_key="k:{n}", fair_key="f") for n in numbers]
 

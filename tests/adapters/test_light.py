@@ -23,7 +23,7 @@ print("sqlalchemy.orm" in sys.modules or "sqlalchemy.ext.asyncio" in sys.modules
 """
 
 
-def test_nothing_is_imported_that_was_not() -> None:
+def test_adapters_import_no_unused_library() -> None:
     done = subprocess.run([sys.executable, "-c", CODE], capture_output=True, text=True, timeout=60)
     assert done.stderr == ""
     assert done.stdout.splitlines() == [

@@ -90,14 +90,14 @@ def test_a_block_does_not_commit_the_transaction_of_with(shop: Database, connect
 
 
 @pytest.mark.parametrize("autocommit", [False, True])
-def test_a_block_whose_transaction_was_ended_says_so(connect: Connect, autocommit: bool) -> None:
+def test_a_block_reports_that_its_transaction_was_ended(connect: Connect, autocommit: bool) -> None:
     conn = connect(autocommit)
     with pytest.raises(psycopg2().ProgrammingError, match="ended inside the block"), inbox(conn, "c", "e"), conn:
         sell(conn, 1)
 
 
 @pytest.mark.parametrize("autocommit", [False, True])
-def test_a_bulk_of_many_statements_is_whole(
+def test_a_bulk_enqueue_in_several_statements_is_atomic(
     shop: Database, connect: Connect, autocommit: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Adapter, "part_bytes", 200)
@@ -132,7 +132,7 @@ def test_errors_leave_the_transaction_to_the_caller(shop: Database, connect: Con
     assert both(shop)[1] == [1]
 
 
-def test_what_cannot_be_used_is_refused_with_the_cause(connect: Connect) -> None:
+def test_an_unusable_connection_is_refused_with_the_cause(connect: Connect) -> None:
     conn = connect()
     with pytest.raises(InvalidJob, match=r"is a cursor of psycopg2: pass cursor\.connection"):
         enqueue(conn.cursor(), "mail")

@@ -63,7 +63,7 @@ def test_savepoints_take_their_jobs_with_them(engine: Engine, shop: Database) ->
     assert both(shop) == ([], [1, 3])
 
 
-def test_autocommit_commits_each_call_and_a_bulk_is_whole(engine: Engine, shop: Database) -> None:
+def test_autocommit_commits_each_call_and_a_bulk_enqueue_is_atomic(engine: Engine, shop: Database) -> None:
     with engine.connect().execution_options(isolation_level="AUTOCOMMIT") as conn:
         enqueue(conn, "adapters.mail", {"user_id": 1}, unique_key="k")
         assert both(shop) == ([], [1])
@@ -99,7 +99,9 @@ def test_a_refusal_and_a_conflict_leave_the_transaction_usable(engine: Engine, s
     assert both(shop) == ([1], [1])
 
 
-def test_a_bulk_goes_in_parts_and_whole(engine: Engine, shop: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_bulk_enqueue_in_several_statements_is_atomic(
+    engine: Engine, shop: Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(Adapter, "part_bytes", 20_000)
     with engine.begin() as conn:
         answers = enqueue_many(conn, [NewJob("adapters.mail", {"user_id": number}) for number in range(3000)])
@@ -135,7 +137,7 @@ def test_a_session_commits_the_job_with_its_objects(engine: Engine, shop: Databa
     assert both(shop) == ([1, 4], [1, 3, 4, 5])
 
 
-def test_a_session_that_failed_to_flush_says_so_itself(engine: Engine, shop: Database) -> None:
+def test_a_session_that_failed_to_flush_raises_its_own_error(engine: Engine, shop: Database) -> None:
     with Session(engine) as session:
         session.add(Business(id=1))
         session.commit()
@@ -232,7 +234,7 @@ async def test_async_autocommit(driver: str, open_async: Async, shop: Database) 
 
 
 @drivers
-async def test_what_cannot_be_used_async(driver: str, open_async: Async) -> None:
+async def test_an_unusable_async_connection_is_refused(driver: str, open_async: Async) -> None:
     async with open_async.engine(driver) as engine:
         with pytest.raises(InvalidJob, match="not AsyncEngine; take a connection from the engine"):
             enqueue(engine, "adapters.mail", {})  # type: ignore[call-overload]
@@ -247,7 +249,7 @@ async def test_what_cannot_be_used_async(driver: str, open_async: Async) -> None
                 await enqueue(conn, "adapters.mail", {}, schema="nowhere")
 
 
-def test_what_cannot_be_used(engine: Engine) -> None:
+def test_an_unusable_connection_is_refused(engine: Engine) -> None:
     lite = create_engine("sqlite://")
     with (
         lite.connect() as conn,

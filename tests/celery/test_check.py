@@ -201,7 +201,7 @@ def test_a_setting_is_named_as_the_application_writes_it(findings):
 
 
 @mock.patch.dict(TASK_OPTIONS)  # restores the order too, which the generated page follows
-def test_what_a_newer_celery_has_added_is_a_warning(findings, monkeypatch):
+def test_additions_of_a_newer_celery_get_a_warning(findings, monkeypatch):
     monkeypatch.setitem(defaults.DEFAULTS, "task_newest", False)
     del TASK_OPTIONS["trail"]
     assert findings() == []

@@ -153,7 +153,7 @@ def test_the_application_that_reads_the_settings_is_chosen_among_clients(db, man
     assert (found["check"], "only sends tasks" in found["remedy"]) == ("ignored", True)
 
 
-def test_a_second_application_with_schedules_is_told_to_take_another_name(manage):
+def test_a_second_application_with_schedules_is_advised_to_take_another_name(manage):
     second = "import celery\napp = celery.Celery('proj', broker='supervisor://', set_as_current=False)\n"
     code, [found] = checked(manage, {"tasks/a": second + "app.conf.beat_schedule = {'daily': {}}"})
     assert (code, "a name of its own" in found) == (4, True)

@@ -174,7 +174,7 @@ def test_queues_that_have_not_moved_go_to_the_old_broker(db):
     assert db.rows("select kind from supervisor.job") == [("mail",)]
 
 
-def test_what_cannot_work_is_refused(db):
+def test_unsupported_sends_are_refused(db):
     with pytest.raises(InvalidJob, match="pickle"):
         shop.add.apply_async((1, 1), serializer="pickle")
     with pytest.raises(InvalidJob, match="to no queue"):

@@ -60,7 +60,7 @@ def test_one_supervisor_fires_the_schedules_and_a_deploy_starts_no_task_twice(db
     assert min(later - earlier for earlier, later in itertools.pairwise(runs)) > 0.49
 
 
-def test_the_check_names_what_has_no_meaning(db):
+def test_the_check_names_unsupported_features(db):
     shop.add.delay(1, 1)
     clean = command(db, "check", "--celery", APP)
     assert (clean.returncode, "remote control" in clean.stdout) == (0, True), clean

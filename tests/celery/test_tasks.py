@@ -140,7 +140,7 @@ def test_after_a_crash_only_a_task_with_acks_late_runs_again(db):
     assert after_retry(db, result, result) == 1
 
 
-def test_what_follows_a_task_that_runs_twice_is_sent_once(db):
+def test_successors_of_a_task_that_runs_twice_are_sent_once(db):
     first = shop.crash_afterwards.s()
     chained = (first.clone().set(link=[shop.record.si("once")]) | shop.record.si("once"))()
     body = chord([first.clone(), shop.add.s(1, 1)])(shop.record.si("once"))
@@ -199,7 +199,7 @@ def test_a_rejected_task_comes_again_and_an_ignored_one_is_done(db):
     assert (noted(db, "refused"), result.state) == (2, "PENDING")
 
 
-def test_a_rehearsal_leaves_no_state_and_no_task(db):
+def test_a_dry_run_leaves_no_state_and_no_task(db):
     result = shop.mended.delay()
     said = command(db, "jobs", "retry", str(job_of(db, result, "dead")[0]), "--rehearse", "1", "--json", MENDED="yes")
     assert '"done"' in said.stdout, said
@@ -246,7 +246,7 @@ def test_deleting_its_job_erases_the_result_of_a_task(db):
 
 @pytest.mark.parametrize("serializer", ["json", "yaml"])
 @pytest.mark.parametrize("odd", [{"zz": 1e300, "a": 2**60}, "\0"])
-def test_a_correction_changes_only_its_arguments_of_an_exact_message(db, serializer, odd):
+def test_an_edit_changes_only_its_arguments_of_an_exact_message(db, serializer, odd):
     content_type, encoding, body = serialization.dumps([[odd, 2**60], {"zz": odd, "to": "an"}, {}], serializer)
     sent = TaskMessage({"id": "1"}, {}, body, content_type, encoding).payload()
     stored = db.value("select %s::jsonb", [json.dumps(sent)])
@@ -257,7 +257,7 @@ def test_a_correction_changes_only_its_arguments_of_an_exact_message(db, seriali
     assert repr(TaskMessage.of_job(1, "k", **stored).decoded(None)) == repr(before)
 
 
-def test_a_task_is_corrected_by_name_and_retries_in_its_new_queue(db):
+def test_a_task_is_edited_by_name_and_retries_in_its_new_queue(db):
     result = shop.flaky.apply_async(kwargs={"failures": 1, "name": "typo"}, countdown=600)
     job = str(job_of(db, result, "queued")[0])
     assert "missing a required argument: 'name'" in command(db, "jobs", "correct", job, "--remove", "name").stderr

@@ -124,7 +124,7 @@ def passed(place):
 
 
 @pytest.mark.timeout(3600)
-def test_what_passes_on_redis_passes_here(db, service, open_dir):
+def test_upstream_tests_that_pass_on_redis_pass_here(db, service, open_dir):
     theirs, ours = HOME / f"redis-{celery.__version__}", unpacked("supervisor")
     (ours / "redis_by_name.py").write_text("from supervisor.celery import Backend")
     (ours / "application.py").write_text(APPLICATION)

@@ -161,7 +161,7 @@ def test_an_answer_of_another_job_and_none_at_all_are_found(told: Database) -> N
     assert sorted(row[0] for row in check(told).mixed) == [2, 3]
 
 
-def test_a_queue_that_does_not_move_is_told_with_its_gate_its_key_and_who_holds_it(
+def test_a_stalled_queue_is_reported_with_its_gate_key_and_holder(
     told: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(calm, "STILL_S", 0.5)
@@ -177,7 +177,7 @@ def test_a_queue_that_does_not_move_is_told_with_its_gate_its_key_and_who_holds_
     assert f"job {first} has the key" in why[second]
 
 
-def test_the_calm_may_last_as_long_as_the_slowest_key_needs(told: Database) -> None:
+def test_the_recovery_phase_may_last_as_long_as_the_slowest_key_needs(told: Database) -> None:
     worker = Holder(told)
     before = calm.allowed(told)
     for _ in range(20):

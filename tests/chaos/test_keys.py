@@ -46,7 +46,7 @@ LIMITED: dict[str, Any] = {"concurrency_key": "limit 2", "concurrency_limit": 2}
 RATED: dict[str, Any] = {"rate_key": "5 a second", "rate_limit": 5}
 
 
-def test_what_is_as_it_should_be_is_not_found(told: Database) -> None:
+def test_a_correct_history_has_no_violations(told: Database) -> None:
     ran(told, 1, 1.0, 2.0, ordering_key="o")
     ran(told, 2, 2.0, 3.0, ordering_key="o")
     ran(told, 3, 1.0, 3.0, **LIMITED)
@@ -59,7 +59,7 @@ def test_what_is_as_it_should_be_is_not_found(told: Database) -> None:
     assert keys.kept(told)[1]["most at once"] == {"limit 2": 2}
 
 
-def test_jobs_of_an_ordering_key_at_one_time_or_the_wrong_way_round(told: Database) -> None:
+def test_overlapping_or_reordered_jobs_of_an_ordering_key_are_found(told: Database) -> None:
     ran(told, 1, 1.0, 2.0, ordering_key="together")
     ran(told, 2, 1.9, 3.0, ordering_key="together")
     ran(told, 3, 3.0, 4.0, ordering_key="reversed")
@@ -67,13 +67,13 @@ def test_jobs_of_an_ordering_key_at_one_time_or_the_wrong_way_round(told: Databa
     assert found(told) == {"out_of_order": 2}
 
 
-def test_one_too_many_of_a_concurrency_key(told: Database) -> None:
+def test_an_exceeded_concurrency_limit_is_found(told: Database) -> None:
     for job in (1, 2, 3):
         ran(told, job, 1.0 + job / 10, 2.0, **LIMITED)
     assert found(told) == {"over_limit": 1}
 
 
-def test_a_run_that_had_lost_its_lease_says_nothing_of_its_keys(told: Database) -> None:
+def test_a_run_that_lost_its_lease_violates_no_key(told: Database) -> None:
     ran(told, 1, 1.0, 5.0, ordering_key="o", **LIMITED)
     told.execute(
         "insert into supervisor.session (id, parent, name, expires_at, closed_at, closed_as)"
@@ -105,7 +105,7 @@ def test_a_child_that_ran_before_its_parent_had_ended_or_though_one_is_dead(told
     assert found(told) == {"early": 2}
 
 
-def test_what_is_left_at_a_gate(told: Database) -> None:
+def test_rows_stranded_at_a_gate_are_found(told: Database) -> None:
     told.execute("insert into supervisor.gated (job_id, gate, due_at, ordering_key) values (1, 2, now(), 'o')")
     told.execute("insert into supervisor.job_after (parent, child) values (5, 6)")
     assert found(told) == {"stranded": 2}

@@ -91,7 +91,9 @@ def test_handlers_and_applications_keep_their_own_entries(db: Database) -> None:
         ({"payload": {"x": "y" * 20_000}}, "payload"),
     ],
 )
-def test_what_cannot_be_is_refused_and_the_transaction_goes_on(db: Database, given: dict[str, Any], field: str) -> None:
+def test_an_invalid_schedule_is_refused_and_the_transaction_stays_usable(
+    db: Database, given: dict[str, Any], field: str
+) -> None:
     conn = db.connect(autocommit=False)
     conn.execute("select 1")
     arguments: dict[str, Any] = {"name": "n", "kind": "k", "cron": "* * * * *", **given}
@@ -113,7 +115,7 @@ def test_what_cannot_be_is_refused_and_the_transaction_goes_on(db: Database, giv
         ("'n', 'k', null", "cron, tz, missed and options must not be null"),
     ],
 )
-def test_sql_says_what_is_wrong(db: Database, call: str, text: str) -> None:
+def test_sql_explains_an_invalid_schedule(db: Database, call: str, text: str) -> None:
     with pytest.raises(psycopg.errors.InvalidParameterValue, match=text):
         db.connect().execute(f"select supervisor.add_schedule({call})".encode())
 
@@ -129,7 +131,7 @@ def test_payloads_are_encrypted_where_there_are_keys(db: Database, monkeypatch: 
 
 
 @own_db
-def test_a_look_reads_few_of_many_schedules(db: Database) -> None:
+def test_a_check_reads_few_of_many_schedules(db: Database) -> None:
     db.execute(
         "insert into supervisor.schedule (name, kind, cron, tz, missed, queue, priority, max_attempts, max_crashes,"
         " payload, next_at, added_at) select 'n' || n, 'k', '0 0 * * *', 'UTC', 1, 'default', 0, 20, 3, '{}',"

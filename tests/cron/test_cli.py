@@ -75,7 +75,7 @@ def test_entries_are_listed_paused_run_and_set(cli: Cli, db: Database) -> None:
     assert cli("schedules", "unset", "k").out.startswith("schedule k already has its handler's settings; next: ")
 
 
-def test_what_is_listed_next_is_what_is_planned(cli: Cli, db: Database) -> None:
+def test_the_listed_next_tick_is_the_planned_one(cli: Cli, db: Database) -> None:
     declare(db, entry("k", cron="0 * * * *"))
     db.execute("update supervisor.schedule set next_at = date_trunc('hour', clock_timestamp()) + interval '3 hours'")
     planned = db.value("select next_at from supervisor.schedule")
@@ -83,7 +83,7 @@ def test_what_is_listed_next_is_what_is_planned(cli: Cli, db: Database) -> None:
     assert [datetime.fromisoformat(run) for run in one["next"]] == [planned, planned + timedelta(hours=1)]
 
 
-def test_bad_orders_are_refused_before_the_database_is_asked(tmp_path: Path) -> None:
+def test_bad_commands_are_refused_before_the_database_is_asked(tmp_path: Path) -> None:
     away = Cli(tmp_path, SUPERVISOR_DATABASE_URL="postgresql://nobody@127.0.0.1:1/none")
     for words, named in [
         (["set", "k", "--cron", "61 * * * *"], "schedule refused: cron: is not a cron expression: bad minute"),
@@ -94,7 +94,7 @@ def test_bad_orders_are_refused_before_the_database_is_asked(tmp_path: Path) -> 
         away("schedules", *words).refused(exit_codes.USAGE, named)
 
 
-def test_an_unknown_name_is_refused_with_what_is_wrong(cli: Cli, db: Database) -> None:
+def test_an_unknown_name_is_refused_with_the_cause(cli: Cli, db: Database) -> None:
     declare(db, entry("k"))
     cli("schedules", "pause", "nobody").refused(
         exit_codes.USAGE, "schedule refused: name: no schedule is called 'nobody'"
@@ -102,7 +102,7 @@ def test_an_unknown_name_is_refused_with_what_is_wrong(cli: Cli, db: Database) -
     assert json.loads(db.value("select to_json(paused_at)::text from supervisor.schedule") or "null") is None
 
 
-def test_orders_from_python_belong_to_the_callers_transaction(db: Database) -> None:
+def test_commands_from_python_belong_to_the_callers_transaction(db: Database) -> None:
     """Sync and async alike; bad input leaves the transaction as it was."""
     declare(db, entry("k", cron="30 2 * * *", tz="Europe/Paris"))
     with db.connect(autocommit=False) as conn:

@@ -118,7 +118,7 @@ def test_each_tick_is_fired_once_with_kills_and_a_frozen_supervisor(db: Database
     assert stored(db, "k", "skipped") == 0
 
 
-def test_what_was_missed_while_no_supervisor_ran_is_fired_by_each_entrys_policy(db: Database, service: Start) -> None:
+def test_ticks_missed_during_downtime_follow_each_entrys_policy(db: Database, service: Start) -> None:
     """B32: ten minutes of an entry for each second: one late run by default, at most n with n, then the rhythm."""
     policies = {"skip": "skip", "once": "once", "three": 3}
     env = entries(k=[{"cron": "* * * * * *", "missed": missed, "name": name} for name, missed in policies.items()])
@@ -149,7 +149,7 @@ def test_what_was_missed_while_no_supervisor_ran_is_fired_by_each_entrys_policy(
     assert again.metric("supervisor_schedule_late_seconds_count") >= 3
 
 
-def test_orders_count_at_once(db: Database, service: Start) -> None:
+def test_commands_take_effect_at_once(db: Database, service: Start) -> None:
     service(**QUICK, env=entries(k=[EACH]))
     wait_ticks(db, "k", 1)
     db.rows("select supervisor.pause_schedule('k')")
@@ -210,7 +210,7 @@ def most_at_once(db: Database, kind: str) -> int:
     return most
 
 
-def test_an_entry_that_cannot_be_computed_is_told_and_holds_up_no_other(db: Database, service: Start) -> None:
+def test_an_entry_that_cannot_be_computed_is_reported_and_holds_up_no_other(db: Database, service: Start) -> None:
     one = service(**QUICK, env=entries(k=[EACH], broken=[{"cron": NEVER}]))
     wait_ticks(db, "k", 1)
     db.execute(
@@ -248,7 +248,7 @@ def test_two_versions_do_not_fight_and_removed_entries_are_retired(db: Database,
     assert new.stop() == 0
 
 
-def test_after_all_were_away_a_removed_handlers_entry_is_not_fired_once_more(db: Database, service: Start) -> None:
+def test_a_removed_handlers_entry_does_not_fire_after_downtime(db: Database, service: Start) -> None:
     """Stop, deploy without the handler, start: as small services are deployed. Its tick is due meanwhile."""
     one = service(**QUICK, env=entries(k=[EACH], other=[{**EACH, "missed": "once"}]))
     wait_ticks(db, "k", 1)
@@ -395,7 +395,7 @@ def test_the_first_tick_after_a_command_counts_although_no_service_ran(db: Datab
     assert min(first["resumed"], first["set"]) > began
 
 
-def test_the_first_schedule_is_heard_of_while_the_service_rests(db: Database, service: Start) -> None:
+def test_an_idle_service_notices_the_first_schedule(db: Database, service: Start) -> None:
     service(**QUICK, env=entries(k=[]))
     db.rows("select supervisor.add_schedule('each', 'k', '* * * * * *')")
     wait_ticks(db, "each", 2)

@@ -85,7 +85,7 @@ def row(db: Database, name: str = "k") -> dict[str, Any]:
 # -- firing ----------------------------------------------------------------------------------------
 
 
-def test_a_tick_is_fired_once_whoever_tries(db: Database) -> None:
+def test_a_tick_fires_once_whichever_supervisor_tries(db: Database) -> None:
     declare(db, entry(queue="q", payload='{"n": 1}'))
     found = due_now(db)
     assert found.next_at is not None
@@ -117,7 +117,7 @@ def test_a_tick_that_adds_no_job_is_skipped_and_not_fired(db: Database) -> None:
     assert (after["last_tick"], after["last_at"]) == (first["last_tick"], first["last_at"])
 
 
-def test_of_many_at_once_one_fires(db: Database) -> None:
+def test_only_one_of_many_concurrent_callers_fires_a_tick(db: Database) -> None:
     declare(db, entry())
     found = due_now(db)
     assert found.next_at is not None
@@ -136,7 +136,7 @@ def test_of_many_at_once_one_fires(db: Database) -> None:
     assert len(jobs(db)) == 1
 
 
-def test_a_holder_of_the_row_that_hangs_holds_up_nothing_and_its_end_loses_nothing(db: Database) -> None:
+def test_a_hung_lock_holder_blocks_nothing_and_loses_no_tick(db: Database) -> None:
     """A supervisor fires in one statement, so it cannot hang there. It skips a row that another session locks."""
     declare(db, entry())
     found = due_now(db)
@@ -178,7 +178,7 @@ def test_nothing_is_fired_before_its_time_by_the_databases_clock(db: Database) -
 @pytest.mark.parametrize(
     "order", ["pause_schedule('k')", "set_schedule('k', cron => '0 0 1 1 *')", "unset_schedule('k')"]
 )
-def test_what_was_computed_before_an_order_fires_nothing(db: Database, order: str) -> None:
+def test_a_tick_computed_before_a_command_does_not_fire(db: Database, order: str) -> None:
     declare(db, entry())
     db.rows("select supervisor.set_schedule('k', missed => 2)")
     found = due_now(db)
@@ -186,7 +186,7 @@ def test_what_was_computed_before_an_order_fires_nothing(db: Database, order: st
     assert fire(db, found, Due((found.now,), 0, None)) is None
 
 
-def test_a_plan_is_made_once_and_a_problem_said(db: Database) -> None:
+def test_a_plan_or_problem_is_stored_once(db: Database) -> None:
     declare(db, entry())
     found = look(db)["k"]
     assert found.next_at is None
@@ -255,7 +255,7 @@ def test_entries_of_a_removed_handler_are_retired_when_its_last_supervisor_is_go
     assert row(db)["retired_at"] is None
 
 
-def test_an_entry_is_defined_while_a_supervisor_that_has_it_was_heard_of(db: Database) -> None:
+def test_an_entry_stays_defined_while_a_supervisor_that_has_it_is_alive(db: Database) -> None:
     declare(db, entry("a"), entry("b", "other"), kinds=("k", "other"))
     assert {one.defined for one in look(db).values()} == {True}
     db.execute(
@@ -286,7 +286,7 @@ def test_kinds_without_entries_write_nothing(db: Database) -> None:
     assert db.value("select count(*)::int from supervisor.schedule_version") == 0
 
 
-def test_two_at_once_do_not_wait_for_each_other(db: Database) -> None:
+def test_concurrent_declarations_do_not_block_each_other(db: Database) -> None:
     conn = db.connect(autocommit=False)
     conn.execute(
         "select supervisor.declare_schedules(array['k'], %s, 60)", [json.dumps([{**entry()._asdict(), "payload": {}}])]
@@ -313,7 +313,7 @@ def test_an_operators_edit_survives_a_new_definition(db: Database) -> None:
 # -- orders ----------------------------------------------------------------------------------------
 
 
-def test_paused_and_resumed(db: Database) -> None:
+def test_an_entry_is_paused_and_resumed(db: Database) -> None:
     declare(db, entry())
     due_now(db)
     assert db.value("select supervisor.pause_schedule('k', by => 'ann')") is True
@@ -347,7 +347,7 @@ BAD_ORDERS = [
 ]
 
 
-def test_bad_orders_are_refused_with_the_field_named(db: Database) -> None:
+def test_bad_commands_are_refused_with_the_field_named(db: Database) -> None:
     declare(db, entry())
     before = row(db)
     for call, named in BAD_ORDERS:

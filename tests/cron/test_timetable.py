@@ -128,7 +128,7 @@ def test_entries_of_every_hour_go_by_elapsed_time() -> None:
 @pytest.mark.parametrize(
     "cron", ["* * * * *", "7 * * * *", "*/20 * * * 0", "30 0-23 * * *", "30 2 * * *", "5,35 1-2 * * *"]
 )
-def test_ticks_are_those_that_a_look_at_each_minute_finds(zone: str, first: str, days: int, cron: str) -> None:
+def test_ticks_match_a_minute_by_minute_search(zone: str, first: str, days: int, cron: str) -> None:
     """Hourly entries tick in each minute that matches. Others tick when the wall clock first reaches their time."""
     there = ZoneInfo(zone)
     start = datetime.fromisoformat(first).replace(tzinfo=there).astimezone(UTC)
@@ -268,20 +268,20 @@ def test_unknown_zones_are_refused(zone: Any) -> None:
 
 
 @pytest.mark.parametrize("missed", ["all", "", 0, -1, MAX_MISSED + 1, 1.5, True, None])
-def test_missed_of_the_wrong_kind_is_refused(missed: Any) -> None:
+def test_an_invalid_missed_policy_is_refused(missed: Any) -> None:
     with pytest.raises(InvalidSchedule) as caught:
         check_missed(missed)
     assert caught.value.field == "missed"
 
 
-def test_skip_once_and_numbers() -> None:
+def test_the_missed_policy_takes_skip_once_or_a_number() -> None:
     assert [check_missed(one) for one in ("skip", "once", 1, MAX_MISSED)] == [0, 1, 1, MAX_MISSED]
 
 
 # -- declared with a handler -----------------------------------------------------------------------
 
 
-def test_an_entry_has_what_its_handler_has() -> None:
+def test_an_entry_has_the_options_of_its_handler() -> None:
     @handler("c.one", queue="q", priority=3, max_attempts=4, cron=" 0  3 * * *", tz=PARIS, missed=7, payload={"n": 1})
     async def one(n: int) -> None: ...
 
@@ -364,7 +364,7 @@ def test_two_entries_of_one_name_are_refused() -> None:
         ({"name": "k", "missed": -1}, "missed"),
     ],
 )
-def test_bad_orders_are_refused_with_the_field_named(order: dict[str, Any], field: str) -> None:
+def test_bad_commands_are_refused_with_the_field_named(order: dict[str, Any], field: str) -> None:
     with pytest.raises(InvalidSchedule) as caught:
         check_command(**order)
     assert caught.value.field == field

@@ -36,14 +36,14 @@ def refused_start(db: Database, *arguments: str, command: str = "dashboard", **s
 
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "::", "192.0.2.1"])
-def test_it_does_not_start_open_to_other_machines(db: Database, host: str) -> None:
+def test_the_dashboard_refuses_to_start_unprotected_on_a_public_address(db: Database, host: str) -> None:
     for command in ("dashboard", "run"):
         line = refused_start(db, command=command, dashboard_host=host, dashboard_port="auto")
         assert host in line
         assert "SUPERVISOR_DASHBOARD_TOKEN" in line
 
 
-def test_settings_that_do_not_fit_are_told_in_one_line(db: Database) -> None:
+def test_settings_that_do_not_fit_are_reported_in_one_line(db: Database) -> None:
     assert "shorter than 16" in refused_start(db, dashboard_token="short")
     assert "belong together" in refused_start(db, dashboard_user="me")
     secret = "a word that nobody may see"
@@ -52,12 +52,12 @@ def test_settings_that_do_not_fit_are_told_in_one_line(db: Database) -> None:
     assert secret not in line
 
 
-def test_a_port_in_use_is_told_in_one_line(db: Database, dashboard: Start) -> None:
+def test_a_port_in_use_is_reported_in_one_line(db: Database, dashboard: Start) -> None:
     port = dashboard().address.rpartition(":")[2]
     assert f"SUPERVISOR_DASHBOARD_PORT={port}: in use on 127.0.0.1" in refused_start(db, "--port", port)
 
 
-def test_a_missing_package_is_told_with_the_command_that_brings_it(db: Database) -> None:
+def test_a_missing_package_is_reported_with_the_command_that_brings_it(db: Database) -> None:
     hidden = (
         "import sys; sys.modules.update(starlette=None, uvicorn=None)\n"
         "sys.argv = ['supervisor', *sys.argv[1:]]\n"
@@ -93,7 +93,7 @@ def test_nothing_is_shown_without_the_token(db: Database, dashboard: Start) -> N
     assert TOKEN not in page.log()
 
 
-def test_the_login_page_leads_to_where_one_wanted_to_go(dashboard: Start) -> None:
+def test_the_login_page_redirects_to_the_requested_page(dashboard: Start) -> None:
     page = dashboard(dashboard_token=TOKEN)
     sent = page.get("/jobs?status=dead&q=a%26b")
     assert (sent.status_code, sent.headers["location"]) == (303, "/login?to=%2Fjobs%3Fstatus%3Ddead%26q%3Da%2526b")
@@ -115,7 +115,7 @@ def test_the_login_page_leads_to_where_one_wanted_to_go(dashboard: Start) -> Non
 @pytest.mark.parametrize(
     "to", ["//evil.example", "https://evil.example", "/\\evil.example", "javascript:alert(1)", "/\n"]
 )
-def test_the_login_page_leads_nowhere_else(dashboard: Start, to: str) -> None:
+def test_the_login_page_is_no_open_redirect(dashboard: Start, to: str) -> None:
     page = dashboard(dashboard_token=TOKEN)
     done = page.order("/login", form_page="/login", token=TOKEN, to=to)
     assert (done.status_code, done.headers["location"]) == (303, "/")
@@ -250,7 +250,7 @@ def test_a_form_of_another_site_does_nothing_in_a_real_browser(
     assert job(db, job_id)["status"] == "queued"
 
 
-def test_programs_need_the_token_alone(db: Database, dashboard: Start) -> None:
+def test_api_clients_need_only_the_token(db: Database, dashboard: Start) -> None:
     """curl -H 'Authorization: Bearer ...' -d order=retry -d id=7 .../jobs/order"""
     first, second = enqueue(db, "t.noop", count=2, delay=3600)
     page = dashboard(dashboard_token=TOKEN)
@@ -286,7 +286,7 @@ def test_read_only_changes_nothing(db: Database, dashboard: Start) -> None:
 # -- headers ----------------------------------------------------------------------------
 
 
-def test_every_answer_carries_the_policy(db: Database, dashboard: Start) -> None:
+def test_every_response_has_the_content_security_policy(db: Database, dashboard: Start) -> None:
     page = dashboard()
     for path in (*PAGES, "/static/style.css", "/static/nothing.css", "/static/../app.py", "/static/%2e%2e/app.py"):
         answer = page.get(path)

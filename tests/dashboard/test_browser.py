@@ -61,7 +61,7 @@ def test_a_running_job_is_watched_and_cancelled(
     browser.quiet()
 
 
-def test_another_time_by_keyboard_alone(db: Database, dashboard: Start, browser: Browser) -> None:
+def test_a_job_is_rescheduled_by_keyboard_alone(db: Database, dashboard: Start, browser: Browser) -> None:
     """Tab and Enter reach every control, and the focus is visible."""
     [job_id] = enqueue(db, "t.noop", delay=3600)
     page = dashboard()
@@ -91,7 +91,7 @@ def test_another_time_by_keyboard_alone(db: Database, dashboard: Start, browser:
     assert timedelta(minutes=88) < due - datetime.now(UTC) < timedelta(minutes=91)
 
 
-def test_what_changes_is_taken_over_in_place(db: Database, dashboard: Start, browser: Browser) -> None:
+def test_a_refresh_keeps_the_focus_and_the_scroll_position(db: Database, dashboard: Start, browser: Browser) -> None:
     """New rows appear without a reload. The table element, the focus and the scroll position stay."""
     enqueue(db, "t.noop", count=40, delay=3600)
     page = dashboard()
@@ -116,7 +116,7 @@ def test_what_changes_is_taken_over_in_place(db: Database, dashboard: Start, bro
     browser.quiet()
 
 
-def test_what_a_reader_has_opened_stays_open(db: Database, dashboard: Start, browser: Browser) -> None:
+def test_expanded_sections_stay_open(db: Database, dashboard: Start, browser: Browser) -> None:
     [job_id] = enqueue(db, "t.noop", delay=3600)
     page = dashboard()
     browser.open(f"{page.address}/jobs/{job_id}")
@@ -210,7 +210,7 @@ def test_a_queue_is_paused_limited_and_opened_again(db: Database, dashboard: Sta
 
 
 @pytest.mark.timeout(240)
-def test_every_page_fits_its_window_and_is_kept_as_a_picture(
+def test_every_page_fits_its_window_and_is_saved_as_a_screenshot(
     db: Database, service: Callable[..., Service], dashboard: Start, browser: Browser
 ) -> None:
     """No page is wider than its window; the pictures are for people to look at."""
@@ -289,7 +289,7 @@ def _busy(db: Database) -> tuple[list[int], list[int]]:
     return running, dead
 
 
-def test_a_job_is_corrected_in_its_form(db: Database, dashboard: Start, browser: Browser) -> None:
+def test_a_job_is_edited_in_its_form(db: Database, dashboard: Start, browser: Browser) -> None:
     [job_id] = enqueue(db, "t.noop", delay=3600)
     browser.open(f"{dashboard().address}/jobs/{job_id}")
     browser.one("#correct summary").click()

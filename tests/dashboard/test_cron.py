@@ -28,7 +28,7 @@ def test_an_entry_is_paused_run_and_resumed(db: Database, dashboard: Start, brow
     assert db.value("select paused_at from supervisor.schedule") is None
 
 
-def test_what_it_shows_is_what_will_be_fired_and_texts_are_texts(db: Database, dashboard: Start) -> None:
+def test_the_page_shows_the_planned_ticks_and_escapes_text(db: Database, dashboard: Start) -> None:
     declare(db, entry(MARKUP, "k", cron="0 * * * *"), entry("gone", "k"))
     declare(db, entry(MARKUP, "k", cron="0 * * * *"))
     db.execute("update supervisor.schedule set next_at = date_trunc('hour', clock_timestamp()) + interval '3 hours'")
@@ -45,7 +45,7 @@ def test_what_it_shows_is_what_will_be_fired_and_texts_are_texts(db: Database, d
     assert "{{ 7*7 }}" in text
 
 
-def test_odd_orders_are_refused_and_read_only_changes_nothing(db: Database, dashboard: Start) -> None:
+def test_odd_commands_are_refused_and_read_only_changes_nothing(db: Database, dashboard: Start) -> None:
     declare(db, entry())
     page = dashboard()
     for form, status in (

@@ -27,7 +27,9 @@ def said(answer: httpx.Response, words: str) -> None:
     assert "p%40ss" not in answer.text
 
 
-def test_a_database_that_is_away_is_told_and_found_again(db: Database, dashboard: Start, browser: Browser) -> None:
+def test_a_database_outage_is_shown_and_the_dashboard_recovers(
+    db: Database, dashboard: Start, browser: Browser
+) -> None:
     enqueue(db, "t.noop", delay=3600)
     page = dashboard()
     browser.open(f"{page.address}/")
@@ -50,7 +52,7 @@ def test_a_database_that_is_away_is_told_and_found_again(db: Database, dashboard
     browser.quiet()
 
 
-def test_a_frozen_database_ends_in_a_page_not_in_a_wait(db: Database, dashboard: Start) -> None:
+def test_a_frozen_database_gives_an_error_page_instead_of_hanging(db: Database, dashboard: Start) -> None:
     """The connection stays open but the server is silent. The request still gets its answer in time."""
     with Proxy(db.conninfo) as proxy:
         page = dashboard(env={"SUPERVISOR_DATABASE_URL": proxy.conninfo})
@@ -63,7 +65,7 @@ def test_a_frozen_database_ends_in_a_page_not_in_a_wait(db: Database, dashboard:
         wait_until(lambda: page.get("/jobs").status_code == 200, 20, "it works again")
 
 
-def test_it_stops_while_the_database_is_silent(db: Database) -> None:
+def test_the_dashboard_stops_while_the_database_is_unresponsive(db: Database) -> None:
     """A platform that stops it does not wait for a server that does not answer."""
     with Proxy(db.conninfo) as proxy, ThreadPoolExecutor(4) as pool:
         with Dashboard(db, env={"SUPERVISOR_DATABASE_URL": proxy.conninfo}) as page:
@@ -76,7 +78,7 @@ def test_it_stops_while_the_database_is_silent(db: Database) -> None:
         proxy.thaw()
 
 
-def test_a_lock_in_the_way_ends_in_a_page(db: Database, dashboard: Start) -> None:
+def test_a_blocking_lock_gives_an_error_page(db: Database, dashboard: Start) -> None:
     [job_id] = enqueue(db, "t.noop", delay=3600)
     page = dashboard()
     form = {"form_token": page.form_token(), "id": str(job_id), "order": "cancel"}
@@ -92,7 +94,7 @@ def test_a_lock_in_the_way_ends_in_a_page(db: Database, dashboard: Start) -> Non
     assert db.value("select count(*)::int from supervisor.job") == 1, "the order that was given up did nothing"
 
 
-def test_a_schema_that_is_missing_is_told_with_the_remedy(blank_db: Database) -> None:
+def test_a_schema_that_is_missing_is_reported_with_the_remedy(blank_db: Database) -> None:
     with Dashboard(blank_db) as page:
         for path in set(PATHS) - {"/health"}:
             said(page.get(path), "supervisor migrate")
@@ -100,7 +102,7 @@ def test_a_schema_that_is_missing_is_told_with_the_remedy(blank_db: Database) ->
         assert "<code>supervisor migrate</code>" in page.get("/health").text
 
 
-def test_a_row_that_others_hold_is_not_waited_for_for_ever(db: Database, dashboard: Start) -> None:
+def test_the_wait_for_a_locked_row_is_bounded(db: Database, dashboard: Start) -> None:
     [job_id] = enqueue(db, "t.noop", delay=3600)
     page = dashboard()
     holder = db.connect(autocommit=False)
@@ -110,7 +112,7 @@ def test_a_row_that_others_hold_is_not_waited_for_for_ever(db: Database, dashboa
     assert page.order(id=str(job_id), order="reschedule").status_code == 303
 
 
-def test_with_the_rights_of_a_reader_and_of_an_operator(db: Database, dashboard: Start) -> None:
+def test_pages_work_with_reader_and_operator_rights(db: Database, dashboard: Start) -> None:
     """These roles have all rights that the dashboard needs. A reader's commands are refused with the reason."""
     [job_id] = enqueue(db, "t.noop", delay=3600)
     roles = Roles(db)
@@ -132,7 +134,7 @@ def test_with_the_rights_of_a_reader_and_of_an_operator(db: Database, dashboard:
     assert db.value("select count(*)::int from supervisor.queue") == 1
 
 
-def test_many_at_once_share_few_connections(db: Database, dashboard: Start) -> None:
+def test_concurrent_requests_share_few_connections(db: Database, dashboard: Start) -> None:
     many = 40
     enqueue(db, "t.noop", count=100, delay=3600)
     page = dashboard()

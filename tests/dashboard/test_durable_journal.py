@@ -13,7 +13,7 @@ SHOWN = (
 )
 
 
-def test_people_see_steps_in_words_and_no_bookkeeping(db, tmp_path, dashboard):
+def test_steps_are_described_without_internal_entries(db, tmp_path, dashboard):
     cli = Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo, COLUMNS="200")
     dead = dead_with(db, *SHOWN, {"name": "huge", "state": "begun", "again": "answer"})
     done = dead_with(db, *SHOWN)
@@ -38,14 +38,14 @@ def test_people_see_steps_in_words_and_no_bookkeeping(db, tmp_path, dashboard):
     assert '<input type="hidden" name="step" value="huge">' in html
 
 
-def test_a_pause_says_until_when(db, tmp_path):
+def test_a_pause_shows_its_end_time(db, tmp_path):
     job_id = dead_with(db, {"name": "pay", "state": "begun", "until": "2999-01-01 00:00+00", "last_error": "OSError"})
     db.execute("select supervisor.retry_job(array[%s::bigint])", [job_id])
     shown = Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo, COLUMNS="200")("jobs", "show", str(job_id)).out
     assert "its next attempt, until 2999-01-01 00:00:00 UTC, after OSError" in shown
 
 
-def test_the_page_of_a_job_that_waits_says_what_another_time_does(db, dashboard, browser):
+def test_the_page_of_a_waiting_job_explains_rescheduling(db, dashboard, browser):
     holder = Holder(db)
     asleep, signalled = waiting(db, holder, "sleep", 86400), waiting(db, holder)
     page = dashboard()

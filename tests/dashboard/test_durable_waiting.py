@@ -119,7 +119,7 @@ def test_a_bad_condition_is_refused(db, bad):
         cancel_jobs(db.connect(), **bad)
 
 
-def test_jobs_that_wait_for_a_need_or_a_next_try_are_waiting(db, service, dashboard):
+def test_jobs_that_wait_for_a_dependency_or_a_step_retry_are_waiting(db, service, dashboard):
     close_need(db.connect(), "bank")
     service(handlers=HANDLERS, processes=1)
     [needy], [pausing] = enqueue(db, "w.needy"), enqueue(db, "w.pausing")
@@ -229,7 +229,7 @@ def test_the_dashboard_beside_the_workers_encrypts_with_their_keys(db, service):
     assert encryption.key_of(db.value("select value from supervisor.signal")) == encryption.Keyring(KEY).ids[0]
 
 
-def test_a_job_and_its_follow_up_lead_to_each_other(db, dashboard):
+def test_a_job_and_its_failure_handler_lead_to_each_other(db, dashboard):
     declared = '{"order": {"parameter": "ended", "job": {"kind": "undo"}}}'
     db.execute("select supervisor.declare_follow_ups(%s::jsonb)", [declared])
     order = db.value("select id from supervisor.enqueue('order')")
@@ -240,7 +240,7 @@ def test_a_job_and_its_follow_up_lead_to_each_other(db, dashboard):
     assert re.search(f'The failure handler of job <a href="/jobs/{order}">.*order', page.get(f"/jobs/{undo}").text)
 
 
-def test_a_job_is_corrected_from_its_page(db, dashboard):
+def test_a_job_is_edited_from_its_page(db, dashboard):
     [one] = enqueue(db, "k")
     db.execute("select supervisor.cancel_job(array[%s])", [one])
     page, form = dashboard(), {"order": "correct", "id": one, "arguments": '{"<b>": 1}', "to_queue": "fast", "retry": 1}

@@ -29,7 +29,9 @@ from tests.support.waiting import wait_until
 # -- a child of the service -------------------------------------------------------------
 
 
-def test_it_is_served_beside_the_workers_and_stops_with_them(db: Database, service: Callable[..., Service]) -> None:
+def test_the_dashboard_runs_beside_the_workers_and_stops_with_them(
+    db: Database, service: Callable[..., Service]
+) -> None:
     one = service(processes=1, dashboard_port="auto", dashboard_token="a token of many letters")
     address = one.wait_event("dashboard.serving")["address"]
     sent = {"authorization": "Bearer a token of many letters"}
@@ -43,7 +45,7 @@ def test_it_is_served_beside_the_workers_and_stops_with_them(db: Database, servi
     assert not one.events("dashboard.killed")
 
 
-def test_the_parent_knows_nothing_of_it(db: Database, service: Callable[..., Service]) -> None:
+def test_the_parent_does_not_load_the_dashboard(db: Database, service: Callable[..., Service]) -> None:
     """No package of the dashboard is loaded where jobs are supervised, nor where they run."""
     one = service(processes=1, dashboard_port="auto")
     one.wait_event("dashboard.serving")
@@ -68,7 +70,7 @@ def _mapped(pid: int) -> str:
 
 
 @pytest.mark.parametrize("sig", [signal.SIGKILL, signal.SIGSEGV, signal.SIGTERM])
-def test_its_death_touches_no_worker_and_it_is_started_again(
+def test_a_dead_dashboard_is_restarted_without_affecting_workers(
     sig: signal.Signals, db: Database, service: Callable[..., Service]
 ) -> None:
     one = service(processes=1, dashboard_port="auto")
@@ -87,7 +89,7 @@ def test_its_death_touches_no_worker_and_it_is_started_again(
     assert one.stop() == exit_codes.OK
 
 
-def test_crashes_beyond_its_budget_are_restarted_later(db: Database, service: Callable[..., Service]) -> None:
+def test_a_dashboard_beyond_its_crash_budget_is_restarted_later(db: Database, service: Callable[..., Service]) -> None:
     one = service(processes=1, dashboard_port="auto", restart_budget=1, restart_backoff_s=1, restart_backoff_cap_s=1)
     for count in (1, 2):
         one.wait_event("dashboard.serving", count=count)
@@ -97,7 +99,7 @@ def test_crashes_beyond_its_budget_are_restarted_later(db: Database, service: Ca
     one.wait_event("dashboard.serving", count=3)
 
 
-def test_one_that_cannot_start_is_left_and_the_workers_go_on(db: Database, service: Callable[..., Service]) -> None:
+def test_workers_go_on_if_the_dashboard_cannot_start(db: Database, service: Callable[..., Service]) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
@@ -110,7 +112,7 @@ def test_one_that_cannot_start_is_left_and_the_workers_go_on(db: Database, servi
     assert len(one.events("dashboard.started")) == 1
 
 
-def test_it_ends_when_its_parent_is_killed(db: Database, service: Callable[..., Service]) -> None:
+def test_the_dashboard_ends_when_its_parent_is_killed(db: Database, service: Callable[..., Service]) -> None:
     one = service(processes=1, dashboard_port="auto")
     one.wait_event("dashboard.serving")
     child = int(one.wait_event("dashboard.started")["pid"])
@@ -118,7 +120,7 @@ def test_it_ends_when_its_parent_is_killed(db: Database, service: Callable[..., 
     wait_until(lambda: child not in {process.pid for process in one.processes()}, 10, "the dashboard has left")
 
 
-def test_it_is_there_while_the_database_is_away(blank_db: Database, service: Callable[..., Service]) -> None:
+def test_the_dashboard_responds_during_a_database_outage(blank_db: Database, service: Callable[..., Service]) -> None:
     """Operators need the dashboard most when nothing else starts."""
     db = blank_db
     one = Service(db, processes=1, dashboard_port="auto", env={"SUPERVISOR_DATABASE_URL": _nowhere(db.conninfo)})
@@ -184,7 +186,7 @@ def test_mounted_under_a_path_every_link_stays_below_it(db: Database, browser: B
         assert client.get(root).status_code == 307
 
 
-def test_mounted_it_asks_for_its_own_token(db: Database) -> None:
+def test_a_mounted_dashboard_requires_its_own_token(db: Database) -> None:
     with shop(db, "/ops", SUPERVISOR_DASHBOARD_TOKEN="a token of many letters") as client:
         sent = client.get("/ops/jobs?status=dead")
         assert sent.headers["location"] == "/ops/login?to=%2Fjobs%3Fstatus%3Ddead"
@@ -197,7 +199,7 @@ def test_mounted_it_asks_for_its_own_token(db: Database) -> None:
         assert client.get("/ops/jobs").status_code == 200
 
 
-def test_mounted_it_is_not_open_by_oversight(db: Database) -> None:
+def test_a_mounted_dashboard_is_not_unprotected_by_accident(db: Database) -> None:
     settings = Settings.load(database_url=db.conninfo)
     with pytest.raises(SettingsInvalid, match="guarded_elsewhere=True"):
         dashboard_app(settings)
@@ -231,7 +233,7 @@ def test_behind_a_proxy_that_keeps_the_path(dashboard: Callable[..., Any]) -> No
 # -- idle -------------------------------------------------------------------------------
 
 
-def test_nobody_looks_then_nothing_is_asked(db: Database, dashboard: Callable[..., Any]) -> None:
+def test_an_unvisited_dashboard_holds_no_connection(db: Database, dashboard: Callable[..., Any]) -> None:
     """A dashboard holds no connection until a page is opened."""
     dashboard()
     began = time.monotonic()

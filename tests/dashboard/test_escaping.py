@@ -35,7 +35,7 @@ HOSTILE: Final = (
 )
 
 
-def test_what_is_used_here_would_run(browser: Browser, tmp_path: Path) -> None:
+def test_the_hostile_samples_would_run_if_unescaped(browser: Browser, tmp_path: Path) -> None:
     """The control: the same text does run if it is not escaped, and `quiet` detects that."""
     ran = 0
     for text in HOSTILE[:5]:
@@ -63,7 +63,7 @@ def test_hostile_data_in_every_field_is_shown_as_text(db: Database, dashboard: S
     _opened(browser, page, [*lists, *(f"/jobs/{one}" for own in list(ids.values())[:OPENED] for one in own)])
 
 
-def test_hostile_addresses_are_shown_as_text(db: Database, dashboard: Start, browser: Browser) -> None:
+def test_hostile_urls_are_shown_as_text(db: Database, dashboard: Start, browser: Browser) -> None:
     page = dashboard()
     for number, text in enumerate(HOSTILE, 1):
         _everywhere(db, text, number)

@@ -42,7 +42,7 @@ def bury(db: Database, jobs: int) -> None:
 
 
 @pytest.mark.timeout(180)
-def test_many_dead_jobs_are_a_short_page_and_one_press(
+def test_many_dead_jobs_fit_a_short_page_and_are_retried_with_one_click(
     db: Database, dashboard: Start, browser: Browser, report: Callable[[str], None]
 ) -> None:
     bury(db, DEAD)

@@ -47,7 +47,7 @@ def test_counts_under_a_filter_are_those_of_the_lists_that_they_lead_to(db, dash
     wait_until(lambda: counts(page, "queue=q02&status=dead")["done"] == "20", 30, "the done jobs of a queue")
 
 
-def test_a_count_that_stopped_early_says_so(db, dashboard):
+def test_a_truncated_count_is_marked(db, dashboard):
     db.execute("insert into supervisor.job (kind) select 'k' from generate_series(0, %s)", [MOST_COUNTED])
     page = dashboard()
     wait_until(lambda: counts(page, "kind=k")["queued"].endswith("+"), 30, "the count is marked")

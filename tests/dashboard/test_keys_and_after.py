@@ -27,7 +27,7 @@ def held(db: Database) -> tuple[int, int]:
     return first, second
 
 
-def test_a_click_lets_the_next_of_a_dead_jobs_key_go(
+def test_a_click_releases_the_key_of_a_dead_job(
     db: Database, dashboard: Start, browser: Browser, held: tuple[int, int]
 ) -> None:
     first, second = held
@@ -48,7 +48,7 @@ def test_a_click_lets_the_next_of_a_dead_jobs_key_go(
     browser.quiet()
 
 
-def test_a_page_for_looking_only_has_no_such_button(db: Database, dashboard: Start, held: tuple[int, int]) -> None:
+def test_a_read_only_page_has_no_release_button(db: Database, dashboard: Start, held: tuple[int, int]) -> None:
     first, second = held
     quiet = dashboard(dashboard_read_only=True)
     assert "This job holds its ordering key" in quiet.get(f"/jobs/{first}").text

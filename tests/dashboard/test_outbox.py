@@ -37,7 +37,7 @@ def parked(db: Database) -> list[int]:
     return [row[0] for row in db.rows("select id from supervisor.outbox_parked order by id")]
 
 
-def test_it_shows_parked_events_and_relays_as_text(db: Database, dashboard: Start) -> None:
+def test_the_page_shows_parked_events_and_relays_as_text(db: Database, dashboard: Start) -> None:
     park(db, NewEvent(MARKUP, key=MARKUP), error=MARKUP)
     publish_many(db.connect(), [NewEvent("t"), NewEvent("t")])
     add_relay(db, MARKUP, '{"published": 1234, "broker_error": "gone <b>"}')
@@ -72,7 +72,7 @@ def test_chosen_events_are_replayed_and_dropped(db: Database, dashboard: Start, 
     browser.quiet()
 
 
-def test_odd_orders_are_refused_and_read_only_changes_nothing(db: Database, dashboard: Start) -> None:
+def test_odd_commands_are_refused_and_read_only_changes_nothing(db: Database, dashboard: Start) -> None:
     [one] = park(db, NewEvent("t", key="k"))
     page = dashboard()
     for form, status in (
@@ -101,7 +101,7 @@ def test_odd_orders_are_refused_and_read_only_changes_nothing(db: Database, dash
 
 
 @pytest.mark.parametrize("look", ["wide", "dark", "phone"])
-def test_it_fits_its_window_and_is_kept_as_a_picture(
+def test_the_page_fits_its_window_and_is_saved_as_a_screenshot(
     look: str, db: Database, dashboard: Start, browser: Browser
 ) -> None:
     park(db, *(NewEvent("orders.created", {"n": n}, key=f"order-{n}") for n in range(3)))

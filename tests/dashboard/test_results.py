@@ -47,7 +47,7 @@ def test_a_result_is_shown_until_its_time_is_over(
     assert "has expired" in page.get(f"/jobs/{brief}").text
 
 
-def test_what_is_encrypted_is_named_and_not_shown(db: Database, dashboard: Start) -> None:
+def test_encrypted_values_are_labelled_and_not_shown(db: Database, dashboard: Start) -> None:
     sealed = '{"key_id": "0123abcd", "encrypted": "gAAAAAsecret"}'
     job_id = db.value("select id from supervisor.enqueue('k', %s)", [sealed])
     db.execute("insert into supervisor.result values (%s, %s, now(), now() + interval '1 hour')", [job_id, sealed])

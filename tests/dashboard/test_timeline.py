@@ -41,7 +41,7 @@ STORIES = {
 
 
 @pytest.mark.timeout(300)  # it draws up to twenty pages
-def test_ten_jobs_tell_their_stories(db, service, dashboard, browser):
+def test_ten_jobs_show_their_event_histories(db, service, dashboard, browser):
     conn, page = db.connect(), dashboard()
     service(
         handlers="tests.dashboard.story_handlers", processes=1, keep_payload=True, retry_base_s=0.1, drain_timeout_s=0.1

@@ -42,7 +42,9 @@ def test_parents_write_what_their_workers_run(db: Database, service: Callable[..
     assert all(abs(job["started"] - time.time()) < 30 for job in told["jobs"])
 
 
-def test_while_somebody_looks_it_is_a_second_old_at_most(db: Database, service: Callable[..., Service]) -> None:
+def test_worker_activity_is_written_each_second_while_it_is_viewed(
+    db: Database, service: Callable[..., Service]
+) -> None:
     """With the default lease the parent writes every ten seconds. After a look it writes each second for a while."""
     service(processes=2)
     wait_until(lambda: len(doing(db)) == 2, 20, "both workers are written down")
@@ -60,7 +62,7 @@ def test_while_somebody_looks_it_is_a_second_old_at_most(db: Database, service: 
     assert db.value(SEEN) - worn_off < 1.5, "nobody looks any more"
 
 
-def test_the_dashboard_says_that_somebody_looks_and_rarely(
+def test_the_dashboard_throttles_its_viewer_notifications(
     db: Database, service: Callable[..., Service], dashboard: Start
 ) -> None:
     service(processes=1)
@@ -81,7 +83,9 @@ def test_the_dashboard_says_that_somebody_looks_and_rarely(
     assert page.json("/jobs?status=running")["jobs"][0]["id"] == job_id
 
 
-def test_a_look_is_nothing_to_a_parent_that_does_not_know_it(db: Database, service: Callable[..., Service]) -> None:
+def test_old_style_and_malformed_viewer_notifications_are_harmless(
+    db: Database, service: Callable[..., Service]
+) -> None:
     """An older release reads a look as a cancel of job 0, which does nothing. This release ignores malformed looks."""
     one = service(processes=1)
     db.rows(LOOK, [json.dumps({"cancel": 0, "session": 0, "claims": 0})])

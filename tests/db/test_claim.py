@@ -197,7 +197,7 @@ def test_a_mark_never_passes_a_row_that_was_visible_and_is_still_queued(db: Data
 
 
 @pytest.mark.parametrize("looks_back", [True, False])
-def test_a_row_of_a_late_commit_is_seen_by_a_look_back_or_a_mark_set_back(db: Database, looks_back: bool) -> None:
+def test_a_late_commit_is_found_by_a_lookback_or_a_lowered_mark(db: Database, looks_back: bool) -> None:
     late = db.connect(autocommit=False)
     [behind] = enqueue(late)
     [ahead] = enqueue(db.connect())
@@ -230,7 +230,7 @@ def test_a_released_job_keeps_its_place_and_a_mark_set_back_by_its_wake_finds_it
     assert other.claim(1, marks={Lane("default", 0): Mark(epoch, 0)}).ids == first.ids
 
 
-def test_marks_ahead_of_the_clock_hide_nothing_that_is_looked_for(db: Database) -> None:
+def test_marks_ahead_of_the_clock_hide_no_job(db: Database) -> None:
     """B33: the database's clock was set back: marks made before lie in its future."""
     future = mark_text(db, "now() + make_interval(hours => %s)", 1)
     holder = Holder(db)
@@ -240,7 +240,7 @@ def test_marks_ahead_of_the_clock_hide_nothing_that_is_looked_for(db: Database) 
     assert claim.marks[Lane("default", 0)] < Mark(future, 5)
 
 
-def test_a_claim_that_waited_for_its_acks_does_not_call_what_came_meanwhile_seen(db: Database) -> None:
+def test_a_claim_that_waited_for_its_acks_skips_no_job_added_meanwhile(db: Database) -> None:
     """The clock that marks are made from is the one the lanes were read by.
 
     With a later clock, jobs that are added while the acks wait for a lock would lie below the mark.
@@ -275,7 +275,7 @@ def test_a_claim_that_waited_for_its_acks_does_not_call_what_came_meanwhile_seen
 @pytest.mark.parametrize(
     "way", ["late commit", "rolled-back claim", "rolled-back claim, full claim", "raw insert in the past"]
 )
-def test_a_worker_that_nobody_tells_finds_what_appeared_below_its_marks(db: Database, way: str) -> None:
+def test_a_worker_finds_jobs_below_its_marks_without_a_notification(db: Database, way: str) -> None:
     """Within the stated second: it starts again from the published marks."""
     lane = Lane("default", 0)
     holder, other = Holder(db), Holder(db)
@@ -336,7 +336,7 @@ def test_the_low_water_mark_of_a_lane_is_its_lowest_queued_row(db: Database) -> 
 
 @pytest.mark.pg("15", "16", "18")
 @pytest.mark.parametrize("keep", [0, 1])
-def test_an_ack_finds_its_row_wherever_it_lies_by_now(db: Database, keep: int) -> None:
+def test_an_ack_finds_its_row_after_it_has_moved(db: Database, keep: int) -> None:
     """A claim returns the row's address. An update moves the row, and another job's row may reuse that address."""
     holder = Holder(db)
     stays, moves, other, replaced = enqueue(db.connect(), 4)
@@ -352,7 +352,7 @@ def test_an_ack_finds_its_row_wherever_it_lies_by_now(db: Database, keep: int) -
 
 
 @pytest.mark.pg("15", "16", "18")
-def test_an_ack_counts_that_waited_for_somebody_who_changed_its_row(db: Database) -> None:
+def test_an_ack_succeeds_after_waiting_for_a_concurrent_update(db: Database) -> None:
     holder, blocker = Holder(db), db.connect(autocommit=False)
     enqueue(db.connect(), 2)
     held = holder.claim(2).jobs
@@ -396,7 +396,7 @@ def test_a_claim_writes_no_index_entry(db: Database) -> None:
     assert after[1] - before[1] == 300
 
 
-def test_no_index_knows_what_a_claim_writes(db: Database) -> None:
+def test_no_index_covers_a_column_that_a_claim_writes(db: Database) -> None:
     definitions = [row[0] for row in db.rows("select indexdef from pg_indexes where tablename = 'job'")]
     assert len(definitions) == 6
     for definition in definitions:

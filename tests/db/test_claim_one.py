@@ -31,7 +31,7 @@ async def claim(db: Database, session: int, job: int) -> ClaimedJob | None:
 
 
 @pytest.mark.pg("15", "18")
-async def test_it_is_the_same_job_as_by_its_lane(db: Database) -> None:
+async def test_a_claim_by_id_returns_the_same_job_as_a_claim_by_lane(db: Database) -> None:
     options: dict[str, Any] = {
         "kind": "mail", "payload": '{"a": 1}', "headers": '{"h": "x"}', "timeout": "2.5 s", "priority": 7, "queue": "q",
     }  # fmt: skip
@@ -53,7 +53,7 @@ async def test_it_is_the_same_job_as_by_its_lane(db: Database) -> None:
     assert db.rows(rows) == [(session, 1, 1, True, True)] * 2
 
 
-async def test_what_may_not_run_now_is_left(db: Database) -> None:
+async def test_a_claim_by_id_skips_a_job_that_may_not_run_yet(db: Database) -> None:
     session = Holder(db).session
     later, suspect, gone = enqueue(db.connect(), 3)
     db.execute("update supervisor.job set run_at = now() + interval '1 h' where id = %s", [later])

@@ -51,7 +51,7 @@ def add(db, count, *, age="1 hour", kind="k"):
 
 @pytest.mark.pg("15", "18")
 @pytest.mark.parametrize("committed", [True, False])
-def test_a_claim_does_not_read_what_others_have_claimed(db: Database, committed: bool) -> None:
+def test_a_claim_does_not_read_jobs_that_other_workers_have_claimed(db: Database, committed: bool) -> None:
     jobs = add(db, 2_000)
     one, others = Worker(db), Worker(db)
     others.holder.conn.autocommit = committed
@@ -87,7 +87,7 @@ def test_released_jobs_between_running_ones_are_not_passed(db: Database) -> None
     assert behind.claim(10) == released[10:]
 
 
-def test_a_job_that_got_a_later_place_is_no_front(db: Database) -> None:
+def test_a_job_requeued_further_back_makes_no_worker_skip_jobs(db: Database) -> None:
     jobs = add(db, 100)
     one, other = Worker(db), Worker(db)
     assert one.claim(10) + other.claim(10) == jobs[:20]

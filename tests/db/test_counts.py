@@ -57,7 +57,7 @@ def test_running_jobs_beyond_the_limit_are_not_denied(db):
 @pytest.mark.parametrize(
     "figure", [figures.DEPTHS, figures.GATES, figures.OUTBOX, figures.FAILURES], ids=lambda one: one.name
 )
-async def test_one_supervisor_gets_the_turn_and_the_others_its_figure(db, figure, monkeypatch):
+async def test_one_supervisor_counts_and_the_others_use_its_result(db, figure, monkeypatch):
     monkeypatch.setattr(figures, "COSTLY_ROWS", 0)
     dead(db, "k")
     async with await db.aconnect() as conn:
@@ -73,7 +73,7 @@ async def test_one_supervisor_gets_the_turn_and_the_others_its_figure(db, figure
     assert figure.shared(db.connect(), db.schema) is None
 
 
-def test_all_show_what_one_supervisor_has_counted_until_counting_is_cheap(db, service):
+def test_supervisors_share_one_count_until_counting_is_cheap(db, service):
     jobs, conn = figures.COSTLY_ROWS, db.connect()
     enqueue(db, "k", count=jobs, queue="bulk")
     db.execute("select supervisor.discover()")
@@ -94,7 +94,7 @@ def test_all_show_what_one_supervisor_has_counted_until_counting_is_cheap(db, se
 
 
 @pytest.mark.parametrize(("own", "hasty"), [("0", "2s"), ("1501ms", "751ms"), ("1s", "500ms"), ("5min", "2s")])
-def test_a_count_gives_up_before_the_time_limit_of_its_session(db, own, hasty):
+def test_a_count_gives_up_before_the_timeout_of_its_session(db, own, hasty):
     with (conn := db.connect()).transaction():
         conn.execute("select set_config('statement_timeout', %s, true)", [own])
         assert conn.execute(depths_sql.hasty_plans()).fetchone()[-1] == hasty

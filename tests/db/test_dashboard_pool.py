@@ -50,7 +50,7 @@ def pause(conn: Conn, _: str) -> None:
     conn.execute("select supervisor.pause_queue('mail')")
 
 
-async def test_a_look_can_change_nothing(db: Database) -> None:
+async def test_dashboard_queries_are_read_only(db: Database) -> None:
     async with opened(db.conninfo) as one:
         with pytest.raises(StatementRefused) as refused:
             await one.look(pause)
@@ -62,7 +62,7 @@ async def test_a_look_can_change_nothing(db: Database) -> None:
     assert db.value("select count(*)::int from supervisor.queue") == 1
 
 
-async def test_connections_are_few_and_go_when_nobody_asks(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_connections_are_few_and_close_when_idle(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dashboard_pool, "_IDLE_S", 0.3)
     async with opened(db.conninfo, size=3) as one:
         pids = await asyncio.gather(*(one.look(sleep, 0.05) for _ in range(20)))
@@ -71,7 +71,7 @@ async def test_connections_are_few_and_go_when_nobody_asks(db: Database, monkeyp
         assert await one.look(sleep, 0.0) not in pids
 
 
-async def test_a_question_has_a_limit_and_costs_nobody_else_an_answer(db: Database) -> None:
+async def test_a_query_times_out_without_failing_other_queries(db: Database) -> None:
     async with opened(db.conninfo, size=1) as one:
         began = time.monotonic()
         with pytest.raises(StatementRefused) as refused:
@@ -81,7 +81,7 @@ async def test_a_question_has_a_limit_and_costs_nobody_else_an_answer(db: Databa
         assert await one.look(sleep, 0.0) == await slow, "the same connection, one after the other"
 
 
-async def test_who_waits_too_long_for_a_turn_is_told(db: Database) -> None:
+async def test_the_wait_for_a_connection_times_out_with_an_error(db: Database) -> None:
     def slowly(conn: Conn, schema: str) -> None:
         for _ in range(5):
             conn.execute("select pg_sleep(0.8)")
@@ -102,7 +102,7 @@ async def test_connections_that_the_server_has_ended_are_not_used(db: Database) 
         assert await one.look(sleep, 0.0) != first
 
 
-async def test_an_order_that_fails_leaves_nothing_behind(db: Database) -> None:
+async def test_a_failed_command_leaves_nothing_behind(db: Database) -> None:
     """A retry whose unique key is taken reports that conflict, and the connection stays usable."""
     job = db.value("insert into supervisor.job (kind, unique_key) values ('k', 'u') returning id")
     db.execute("select supervisor.bury(%s, 'dead', 'attempts')", [job])

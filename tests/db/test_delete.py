@@ -96,7 +96,7 @@ def test_nothing_of_a_job_stays_in_any_table(db: Database) -> None:
     assert enqueue(worker.conn, "k", unique_key=f"u{MARK}").created
 
 
-def test_other_jobs_keep_all_that_is_theirs(db: Database) -> None:
+def test_other_jobs_keep_all_their_data(db: Database) -> None:
     kept = add(db)
     finished(db, kept, "1")
     store_log(db, kept, [MARK])
@@ -108,7 +108,7 @@ def test_other_jobs_keep_all_that_is_theirs(db: Database) -> None:
     assert db.rows("select distinct gate from supervisor.gate_note order by 1") == [(3,), (6,)]
 
 
-def test_what_outlasts_the_history_is_deleted_by_id(db: Database) -> None:
+def test_data_that_outlasts_the_history_is_deleted_by_id(db: Database) -> None:
     job = add(db)
     finished(db, job, f'"{MARK}"')
     db.execute("delete from supervisor.history")
@@ -218,7 +218,7 @@ def test_many_keys_in_one_transaction_take_few_locks(db: Database) -> None:
     assert marked(db) == set()
 
 
-def test_what_cannot_be_done_right_is_refused(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unsafe_delete_is_refused(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     job, conn = add(db), db.connect()
     for role in ("producer", "worker", "reader"):
         login = psycopg.connect(logins.as_login(db, db.conninfo, role), autocommit=True)
@@ -244,7 +244,7 @@ def test_what_cannot_be_done_right_is_refused(db: Database, monkeypatch: pytest.
 
 
 @pytest.mark.parametrize("wanted", [{"status": "queued"}, {"status": "waiting"}, {"waits_for": "parents"}])
-def test_it_reaches_the_jobs_that_its_first_batch_has_cancelled(wanted: Any, db: Database) -> None:
+def test_a_delete_reaches_the_jobs_that_its_first_batch_has_cancelled(wanted: Any, db: Database) -> None:
     conn = db.connect()
     parent = add(db, after=[enqueue(conn, "other", in_=3600)])
     enqueue_many(conn, [NewJob("k", {"to": MARK}, after=[parent])] * (BATCH + 5))
@@ -252,7 +252,7 @@ def test_it_reaches_the_jobs_that_its_first_batch_has_cancelled(wanted: Any, db:
     assert marked(db) == set()
 
 
-def test_it_leaves_the_jobs_that_match_only_because_of_it(db: Database) -> None:
+def test_a_delete_spares_jobs_that_match_only_as_its_side_effect(db: Database) -> None:
     conn, parent = db.connect(), add(db, max_attempts=1)
     worker = Holder(db)
     worker.settle(worker.claim().jobs, "failed", error="ValueError")

@@ -44,7 +44,7 @@ def columns(db, job, names):
 
 
 @both_ways
-def test_a_dead_job_goes_on_with_new_arguments_and_its_story_says_who_gave_them(db, mail):
+def test_a_dead_job_resumes_with_new_arguments_and_its_history_names_the_editor(db, mail):
     conn = db.connect()
     job = mail.at(tags=["own"]).enqueue(conn, "ann.example", 2)
     drain(conn)
@@ -70,7 +70,7 @@ def test_a_dead_job_goes_on_with_new_arguments_and_its_story_says_who_gave_them(
 
 
 @both_ways
-def test_what_does_not_fit_changes_nothing_and_the_transaction_goes_on(db, mail):
+def test_an_invalid_edit_changes_nothing_and_the_transaction_stays_usable(db, mail):
     conn = db.connect()
     job, known = enqueue(conn, "elsewhere", {"to": "a"}), mail.enqueue(conn, "b")
     before = columns(db, job, "*")
@@ -105,7 +105,7 @@ def test_a_moved_job_is_found_behind_the_mark_of_its_new_lane_and_not_changed_wh
         correct_job(conn, job, {"a": 1})
 
 
-def test_a_retry_ends_a_backoff_but_no_planned_delay_and_failures_do_not_push_the_correction_out(db):
+def test_a_retry_ends_a_backoff_but_no_planned_delay_and_failures_do_not_push_the_edit_out(db):
     conn, holder = db.connect(), Holder(db)
     job = enqueue(conn, "k", in_=3600)
     correct_job(conn, job, {"a": 1}, retry=True)

@@ -100,7 +100,7 @@ def test_forked_children_never_stop_the_server(embedded: EmbeddedPostgres) -> No
     assert answers(embedded)
 
 
-def test_the_last_of_several_processes_stops_it(data_dir: Path) -> None:
+def test_the_last_of_several_processes_stops_the_server(data_dir: Path) -> None:
     first, second = other(data_dir), other(data_dir)
     watcher = EmbeddedPostgres()
     watcher.start(data_dir)
@@ -113,7 +113,7 @@ def test_the_last_of_several_processes_stops_it(data_dir: Path) -> None:
     assert not answers(watcher)
 
 
-def test_a_killed_process_leaves_it_running_and_does_not_count_any_more(data_dir: Path) -> None:
+def test_a_killed_process_leaves_the_server_running_and_is_no_longer_counted(data_dir: Path) -> None:
     """Workers must be able to finish their jobs after the parent was killed."""
     killed = other(used_before(data_dir))
     killed.kill()
@@ -126,7 +126,7 @@ def test_a_killed_process_leaves_it_running_and_does_not_count_any_more(data_dir
     assert not answers(embedded)
 
 
-def test_it_starts_again_after_its_postmaster_was_killed(embedded: EmbeddedPostgres, data_dir: Path) -> None:
+def test_the_server_starts_again_after_its_postmaster_was_killed(embedded: EmbeddedPostgres, data_dir: Path) -> None:
     with psycopg.connect(conninfo(embedded)) as conn:
         conn.execute("create table kept (n int)")
     old = postmaster(embedded)
@@ -141,7 +141,7 @@ def test_it_starts_again_after_its_postmaster_was_killed(embedded: EmbeddedPostg
     again.stop()
 
 
-def test_a_pid_file_that_names_another_program_does_not_keep_it_down(data_dir: Path) -> None:
+def test_a_stale_pid_file_does_not_prevent_the_start(data_dir: Path) -> None:
     """Containers reuse small pids, so the file of a killed server may name another process."""
     embedded = EmbeddedPostgres()
     embedded.start(used_before(data_dir))
@@ -157,14 +157,14 @@ def test_a_pid_file_that_names_another_program_does_not_keep_it_down(data_dir: P
 
 
 @pytest.mark.parametrize("name", ["long" * 30, "with space, and 'quotes'"])
-def test_a_path_no_socket_can_have_is_no_obstacle(data_dir: Path, name: str) -> None:
+def test_a_path_unfit_for_a_socket_still_works(data_dir: Path, name: str) -> None:
     with EmbeddedPostgres() as embedded:
         embedded.start(data_dir.parent / name)
         assert answers(embedded)
         assert (data_dir.parent / name / "cluster" / "PG_VERSION").exists()
 
 
-def test_its_files_are_closed_to_other_users(embedded: EmbeddedPostgres, data_dir: Path) -> None:
+def test_the_servers_files_are_closed_to_other_users(embedded: EmbeddedPostgres, data_dir: Path) -> None:
     """The server trusts every client of its socket, so other users must not reach it."""
     assert data_dir.stat().st_mode & 0o077 == 0
 

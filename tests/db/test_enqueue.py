@@ -90,7 +90,7 @@ def test_a_job_of_a_rolled_back_savepoint_is_gone_and_the_rest_stays(business: D
     assert [row[0] for row in business.rows("select id from supervisor.job")] == [kept.id]
 
 
-async def test_an_async_connection_is_the_same(db: Database, mail: Handler[...]) -> None:
+async def test_an_async_connection_behaves_like_a_sync_one(db: Database, mail: Handler[...]) -> None:
     async with await db.aconnect() as conn:
         async with conn.transaction():
             first = await mail.enqueue(conn, user_id=1)
@@ -111,7 +111,7 @@ async def test_an_async_connection_is_the_same(db: Database, mail: Handler[...])
     ]
 
 
-def test_the_callers_connection_may_be_of_any_make(db: Database, mail: Handler[...]) -> None:
+def test_the_callers_connection_may_have_any_configuration(db: Database, mail: Handler[...]) -> None:
     for autocommit in (True, False):
         with psycopg.connect(
             db.conninfo, autocommit=autocommit, row_factory=dict_row, cursor_factory=psycopg.ClientCursor
@@ -152,7 +152,7 @@ def test_a_connection_in_pipeline_mode_works(db: Database, mail: Handler[...]) -
 
 @own_db
 @pytest.mark.parametrize("threshold", [None, 0])
-def test_statements_are_prepared_where_the_connection_says_so(
+def test_statements_are_prepared_if_the_connection_enables_it(
     db: Database, mail: Handler[...], threshold: int | None
 ) -> None:
     """A caller behind PgBouncer in transaction mode sets that to None: the next statement may meet another session."""
@@ -245,7 +245,7 @@ CHOICES: list[dict[str, Any]] = [
 @pytest.mark.parametrize(
     "chosen", [*([one] for one in CHOICES), CHOICES], ids=lambda c: "+".join(n for d in c for n in d)
 )
-def test_a_bulk_is_stored_alike_however_it_is_sent(db: Database, chosen: list[dict[str, Any]]) -> None:
+def test_a_bulk_enqueue_is_stored_alike_however_it_is_sent(db: Database, chosen: list[dict[str, Any]]) -> None:
     """COPY sends only the columns in which some job differs from the default."""
     conn = db.connect()
     jobs = [NewJob("k\\", {"n": n, "s": "a\\b\tc"}, **chosen[n % len(chosen)]) for n in range(2001)]
@@ -265,7 +265,7 @@ ODD_TEXTS = ("\\", "\\N", 'a"b', "tab\tline\n", "\x01\x7f", "\u00fc\u20ac\U0001f
 
 @pytest.mark.parametrize("like_the_first", [True, False], ids=["alike", "unlike"])
 @pytest.mark.parametrize("count", [3, 2001])
-def test_a_handlers_bulk_is_what_as_many_of_its_jobs_are(db: Database, count: int, like_the_first: bool) -> None:
+def test_a_handlers_bulk_enqueue_equals_single_enqueues(db: Database, count: int, like_the_first: bool) -> None:
     def send(n: int, note: str | None = None) -> None: ...
 
     several = handler("several", queue="q", priority=3)(send).at(in_=3600, headers={"h": 1}, max_crashes=5)
@@ -431,7 +431,7 @@ def test_skip_keeps_the_job_and_replace_gives_it_new_content(db: Database, mail:
 
 
 @pytest.mark.parametrize("autocommit", [True, False])
-def test_a_conflict_that_is_raised_takes_back_its_bulk_and_nothing_else(
+def test_a_raised_conflict_rolls_back_only_its_bulk_enqueue(
     business: Database, mail: Handler[...], autocommit: bool
 ) -> None:
     first = mail.at(unique_key="k").enqueue(business.connect(), 1)
@@ -530,7 +530,7 @@ def _mixed_bulk(db: Database) -> list[NewJob]:
 
 
 @pytest.mark.parametrize("on_conflict", ["skip", "replace"])
-def test_a_bulk_makes_the_jobs_that_single_calls_would(db: Database, on_conflict: Any) -> None:
+def test_a_bulk_enqueue_makes_the_jobs_that_single_calls_would(db: Database, on_conflict: Any) -> None:
     """B35."""
     jobs = _mixed_bulk(db)
     assert len(jobs) == 1000

@@ -45,7 +45,7 @@ OPTIONS: dict[str, dict[str, Any]] = {
 
 @pytest.mark.pg("15", "16", "18")
 @pytest.mark.parametrize("name", OPTIONS)
-async def test_every_way_stores_the_same(db: Database, conn: Conn, name: str) -> None:
+async def test_every_way_to_enqueue_stores_the_same_options(db: Database, conn: Conn, name: str) -> None:
     options = OPTIONS[name]
     for _ in range(2):
         enqueue(conn, "parent")
@@ -152,7 +152,7 @@ REFUSED: list[tuple[dict[str, Any], str, str]] = [
 
 
 @pytest.mark.parametrize(("bad", "field", "text"), REFUSED, ids=[text[:50] for _, _, text in REFUSED])
-async def test_what_is_wrong_is_said_by_name_and_costs_the_transaction_nothing(
+async def test_an_invalid_option_is_named_and_the_transaction_stays_usable(
     db: Database, bad: dict[str, Any], field: str, text: str
 ) -> None:
     """B20, for SQL, single and bulk, and for Python, sync and async."""
@@ -229,7 +229,7 @@ def test_a_handlers_limits_go_with_keys_that_are_given_later(db: Database, conn:
 # -- replace -----------------------------------------------------------------------------------
 
 
-def test_a_waiting_job_that_is_replaced_waits_for_what_the_new_one_asks(db: Database, conn: Conn) -> None:
+def test_a_replaced_waiting_job_takes_the_gates_of_its_replacement(db: Database, conn: Conn) -> None:
     first = enqueue(conn, "a", ordering_key="x")
     options: dict[str, Any] = {"unique_key": "k", "on_conflict": "replace"}
     job = enqueue(conn, "b", ordering_key="x", in_=60, **options)
@@ -250,7 +250,7 @@ def test_a_waiting_job_that_is_replaced_waits_for_what_the_new_one_asks(db: Data
     assert Holder(db).claim(9).ids == [behind.id], "the key that it had left is free for the next"
 
 
-def test_a_job_that_was_let_in_frees_its_key_when_it_is_replaced(db: Database, conn: Conn) -> None:
+def test_a_job_that_was_admitted_frees_its_key_when_it_is_replaced(db: Database, conn: Conn) -> None:
     options: dict[str, Any] = {"unique_key": "k", "on_conflict": "replace"}
     job = enqueue(conn, "b", ordering_key="x", **options)
     behind = enqueue(conn, "c", ordering_key="x")
@@ -262,7 +262,7 @@ def test_a_job_that_was_let_in_frees_its_key_when_it_is_replaced(db: Database, c
     assert db.value("select gated is null from supervisor.job where id = %s", [job.id])
 
 
-def test_circles_are_refused_before_any_write(db: Database) -> None:
+def test_cycles_are_refused_before_any_write(db: Database) -> None:
     conn = db.connect(autocommit=False)
     options: dict[str, Any] = {"unique_key": "k", "on_conflict": "replace"}
     first = enqueue(conn, "a", **options)
@@ -314,7 +314,9 @@ async def test_the_last_job_of_a_batch_runs_when_all_have_ended(db: Database, co
 
 
 @pytest.mark.parametrize(("failed", "ends"), [(None, "runs"), ("hold", "waits"), ("cancel", "cancelled")])
-def test_what_a_dead_part_means_is_the_last_jobs_choice(db: Database, conn: Conn, failed: Any, ends: str) -> None:
+def test_the_last_job_of_a_batch_chooses_how_dead_members_count(
+    db: Database, conn: Conn, failed: Any, ends: str
+) -> None:
     batch = enqueue_batch(conn, [NewJob("part")] * 2, NewJob("sum", after_failed=failed))
     db.rows(PASS)
     run_all(db, "dead")
@@ -323,7 +325,7 @@ def test_what_a_dead_part_means_is_the_last_jobs_choice(db: Database, conn: Conn
     assert status == {"runs": ("queued", None), "waits": ("queued", "parents"), "cancelled": ("cancelled", None)}[ends]
 
 
-def test_a_batch_is_whole_or_not_at_all(db: Database) -> None:
+def test_a_batch_is_atomic(db: Database) -> None:
     held = enqueue(db.connect(), "old", unique_key="k")
     conn = db.connect(autocommit=False)
     conn.execute(SHOP)

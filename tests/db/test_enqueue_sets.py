@@ -59,7 +59,7 @@ def made(conn: Conn, answers: list[Enqueued]) -> object:
 
 
 @pytest.mark.pg("15", "18")
-def test_generated_bulks_make_what_single_calls_make(db: Database) -> None:
+def test_generated_bulk_enqueues_equal_single_calls(db: Database) -> None:
     conn, rng = db.connect(autocommit=False), random.Random(1)
     for key, state in enumerate(["done", "dead", "running", "done", "running", "queued", "queued"]):
         held = {"unique_for": 3600} if key % 2 else {}
@@ -90,7 +90,7 @@ def in_line(conn: Conn) -> list[int]:
 
 
 @pytest.mark.parametrize("unique", ["none", "all", "some", "few"])
-def test_generated_bulks_take_the_turns_of_single_calls(db: Database, unique: str) -> None:
+def test_generated_bulk_enqueues_take_the_turns_of_single_calls(db: Database, unique: str) -> None:
     conn, rng = db.connect(autocommit=False), random.Random(2)
     share = {"none": 0, "all": 1, "some": 0.6, "few": 0.2}[unique]
     for case in range(8):
@@ -112,7 +112,7 @@ def test_generated_bulks_take_the_turns_of_single_calls(db: Database, unique: st
         assert lines[1] == lines[0], case
 
 
-def test_a_large_bulk_does_not_pass_the_jobs_that_came_just_before_it(db: Database) -> None:
+def test_a_large_bulk_enqueue_does_not_pass_the_jobs_that_came_just_before_it(db: Database) -> None:
     conn = db.connect(autocommit=False)
     jobs = {"like": {"kind": "a", "fair_key": "large"}, "each": {"payload": numbered(5000)}}
     text = json.dumps(jobs)
@@ -123,7 +123,7 @@ def test_a_large_bulk_does_not_pass_the_jobs_that_came_just_before_it(db: Databa
 
 
 @pytest.mark.parametrize("declared", [{}, {"queue": "own", "concurrency_limit": 2}, {"ordering_key": "o{account}"}])
-def test_jobs_by_name_that_are_alike_or_nearly_so_make_what_single_calls_make(db: Database, declared: Any) -> None:
+def test_similar_jobs_enqueued_by_name_equal_single_calls(db: Database, declared: Any) -> None:
     declare(db, {"sets.named": declared})
     conn = db.connect(autocommit=False)
     limited = {"concurrency_key": "c", "concurrency_limit": 4}
@@ -177,7 +177,7 @@ def test_a_key_that_is_committed_while_the_bulk_waits_is_not_taken_twice(db: Dat
     assert db.value("select count(*)::int from supervisor.job") == 30
 
 
-def test_a_holder_that_ends_after_it_was_met_is_still_the_answer(db: Database) -> None:
+def test_a_key_holder_that_ends_after_the_conflict_is_still_returned(db: Database) -> None:
     conn, other = db.connect(), db.connect(autocommit=False)
     first = enqueue(conn, "other", unique_key="k0").id
     enqueue(other, "other", unique_key="k9")
@@ -190,7 +190,7 @@ def test_a_holder_that_ends_after_it_was_met_is_still_the_answer(db: Database) -
 
 
 @own_db
-def test_large_bulks_with_keys_in_common_never_deadlock_and_each_answer_has_its_key(db: Database) -> None:
+def test_large_bulk_enqueues_with_keys_in_common_never_deadlock_and_each_answer_has_its_key(db: Database) -> None:
     stop = threading.Event()
 
     def produce(number: int) -> list[tuple[int, str]]:
@@ -217,7 +217,7 @@ def test_large_bulks_with_keys_in_common_never_deadlock_and_each_answer_has_its_
     assert answers == set(db.rows("select id, unique_key from supervisor.jobs"))
 
 
-def test_customers_of_one_bulk_take_turns(db: Database) -> None:
+def test_customers_of_one_bulk_enqueue_take_turns(db: Database) -> None:
     job.at(fair_key="f{account}").enqueue_many(db.connect(), [{"n": n, "account": n // 20} for n in range(40)])
     first = [key for (key,) in db.rows("select fair_key from supervisor.job order by run_at, id limit 10")]
     assert first.count("f0") == first.count("f1")

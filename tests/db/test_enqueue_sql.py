@@ -98,7 +98,7 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("bad", "text"), REFUSED, ids=[text for _, text in REFUSED])
-def test_what_is_wrong_with_a_job_is_said_in_words_that_quote_no_payload(
+def test_the_error_for_an_invalid_job_quotes_no_payload(
     db: Database, conn: Conn, bad: dict[str, Any], text: str
 ) -> None:
     """B20: single and bulk refuse the same, with the field named; the caller's savepoint survives."""
@@ -133,7 +133,7 @@ def test_what_is_wrong_with_a_job_is_said_in_words_that_quote_no_payload(
     assert db.rows("select id from supervisor.job") == [(kept,)]
 
 
-def test_a_bulk_that_is_no_array_of_objects_is_refused(conn: Conn) -> None:
+def test_a_bulk_enqueue_that_is_no_array_of_objects_is_refused(conn: Conn) -> None:
     for text, message in (("{}", "jobs must be a JSON array"), ("[{}, 3]", "job 2 must be a JSON object, not number")):
         with pytest.raises(psycopg.errors.InvalidParameterValue, match=message):
             conn.execute("select supervisor.enqueue_many(%s)", [text])
@@ -149,7 +149,7 @@ def test_a_bulk_that_is_no_array_of_objects_is_refused(conn: Conn) -> None:
     ],
     ids=["empty", "2^63", "float", "four-byte text", "10 MB", "quotes", "empty keys", "100 deep"],
 )  # fmt: skip
-def test_what_is_stored_is_claimed_equal(db: Database, conn: Conn, payload: dict[str, Any]) -> None:
+def test_a_job_is_claimed_as_it_was_stored(db: Database, conn: Conn, payload: dict[str, Any]) -> None:
     """B20, B26: any JSON value, while a supervisor waits for notifications."""
     db.execute("insert into supervisor.waiting values (1)")
     [one] = enqueue(conn, payload=json.dumps(payload))
@@ -201,7 +201,7 @@ def test_raise_names_the_job_that_has_the_key(conn: Conn) -> None:
 
 @pytest.mark.pg("15", "16", "18")
 @pytest.mark.parametrize("on_conflict", ["skip", "replace"])
-def test_a_bulk_makes_what_its_single_calls_would_make(db: Database, conn: Conn, on_conflict: str) -> None:
+def test_a_bulk_enqueue_equals_single_calls(db: Database, conn: Conn, on_conflict: str) -> None:
     """B35, with keys repeated in the bulk, taken by queued and running jobs, and different options."""
     running = call(conn, "'old', unique_key => 'k-running'")[0]
     assert Holder(db).claim(1).ids == [running]
@@ -242,7 +242,7 @@ def test_a_bulk_makes_what_its_single_calls_would_make(db: Database, conn: Conn,
             assert (bulk[one][0] == bulk[other][0]) is (singles[one][0] == singles[other][0])
 
 
-def test_ids_of_a_bulk_without_keys_rise_with_the_position(conn: Conn) -> None:
+def test_ids_of_a_bulk_enqueue_without_keys_rise_with_the_position(conn: Conn) -> None:
     jobs = [{"kind": "k", "unique_key": f"u{97 * n % 50}" if n % 3 == 0 else None} for n in range(50)]
     answers = many(conn, jobs)
     assert all(created for _, created in answers)
@@ -250,7 +250,7 @@ def test_ids_of_a_bulk_without_keys_rise_with_the_position(conn: Conn) -> None:
     assert ids == sorted(ids)
 
 
-def test_a_cancel_of_many_and_a_bulk_that_replaces_them_cannot_deadlock(db: Database, conn: Conn) -> None:
+def test_a_cancel_of_many_and_a_bulk_enqueue_that_replaces_them_cannot_deadlock(db: Database, conn: Conn) -> None:
     """Ids rise as keys fall here: taken in the order of ids, the two would meet half-way."""
     later, first = enqueue(conn, unique_key="z")[0], enqueue(conn, unique_key="a")[0]
     gate = db.connect(autocommit=False)
@@ -271,7 +271,7 @@ def test_a_cancel_of_many_and_a_bulk_that_replaces_them_cannot_deadlock(db: Data
 
 
 @pytest.mark.pg("15", "16", "18")
-def test_bulks_with_keys_in_common_workers_and_operators_never_deadlock(db: Database) -> None:
+def test_bulk_enqueues_with_keys_in_common_workers_and_operators_never_deadlock(db: Database) -> None:
     """Keys are locked one by one in the order of keys. Running jobs are locked in the order of ids.
 
     Two bulks would deadlock if each inserted its new keys first and locked the others afterwards.
@@ -339,7 +339,7 @@ class Ear:
         pytest.fail("its own notification did not arrive")
 
 
-def test_a_statement_tells_each_queue_once(db: Database, conn: Conn) -> None:
+def test_a_statement_notifies_each_queue_once(db: Database, conn: Conn) -> None:
     ear = Ear(db)
     conn.execute(
         b"insert into supervisor.job (kind, queue, priority, run_at)"
@@ -355,7 +355,7 @@ def test_a_statement_tells_each_queue_once(db: Database, conn: Conn) -> None:
 
 @pytest.mark.pg(*(("15", "16", "18") if FULL else ("18",)))
 @pytest.mark.parametrize("keys", ["none", "new", "taken"])
-def test_a_bulk_of_thousands_tells_each_queue_once(db: Database, conn: Conn, keys: str) -> None:
+def test_a_bulk_enqueue_of_thousands_notifies_each_queue_once(db: Database, conn: Conn, keys: str) -> None:
     """B23, B26: 5,000 jobs in 500 queues with 60-byte names. A unique_key adds no notification."""
     key = None if keys == "none" else "u"
     jobs = [
@@ -373,7 +373,9 @@ def test_a_bulk_of_thousands_tells_each_queue_once(db: Database, conn: Conn, key
 
 
 @pytest.mark.parametrize("keyed", [0, 1, 30])
-def test_a_bulk_with_options_tells_each_queue_once_from_where_to_look(db: Database, conn: Conn, keyed: int) -> None:
+def test_a_bulk_enqueue_with_options_notifies_each_queue_once_with_a_position(
+    db: Database, conn: Conn, keyed: int
+) -> None:
     jobs = [
         {"kind": "k", "queue": "now", "priority": 1, "tags": ["a"]},
         {"kind": "k", "queue": "now", "priority": 2, "delay": 60},
@@ -390,7 +392,7 @@ def test_a_bulk_with_options_tells_each_queue_once_from_where_to_look(db: Databa
     )
 
 
-def test_nobody_is_told_when_nobody_waits(db: Database, conn: Conn) -> None:
+def test_no_notification_is_sent_if_no_supervisor_waits(db: Database, conn: Conn) -> None:
     ear = Ear(db, waiting=False)
     call(conn, "'k'")
     many(conn, [{"kind": "k"}, {"kind": "k", "unique_key": "u"}])
@@ -400,7 +402,7 @@ def test_nobody_is_told_when_nobody_waits(db: Database, conn: Conn) -> None:
     assert ear.heard() == []
 
 
-def test_what_was_rolled_back_is_not_told(db: Database, conn: Conn) -> None:
+def test_a_rolled_back_enqueue_sends_no_notification(db: Database, conn: Conn) -> None:
     ear = Ear(db)
     with conn.transaction():
         with conn.transaction(force_rollback=True):
@@ -409,7 +411,7 @@ def test_what_was_rolled_back_is_not_told(db: Database, conn: Conn) -> None:
     assert [notice["queue"] for notice in ear.heard()] == ["stays"]
 
 
-def test_a_conflict_that_changed_nothing_tells_nobody_and_a_replacement_does(db: Database, conn: Conn) -> None:
+def test_a_replacement_notifies_and_a_skipped_conflict_does_not(db: Database, conn: Conn) -> None:
     call(conn, "'k', unique_key => 'u'")
     ear = Ear(db)
     call(conn, "'k', unique_key => 'u'")
@@ -432,7 +434,7 @@ def test_more_priorities_than_fit_are_left_out_and_odd_names_do_fit(db: Database
     assert (notice["queue"], notice["priorities"]) == (odd, None)
 
 
-def test_released_jobs_tell_from_where_to_look(db: Database, conn: Conn) -> None:
+def test_released_jobs_notify_with_their_position(db: Database, conn: Conn) -> None:
     ids = [call(conn, f"'k', queue => '{queue}'")[0] for queue in ("default", "default", "other")]
     holder = Holder(db)
     jobs = holder.claim(2).jobs
@@ -448,7 +450,7 @@ def test_released_jobs_tell_from_where_to_look(db: Database, conn: Conn) -> None
     assert ear.heard() == []
 
 
-def test_a_running_job_that_is_cancelled_is_told_of_even_when_nobody_waits(db: Database, conn: Conn) -> None:
+def test_cancelling_a_running_job_notifies_even_if_no_supervisor_waits(db: Database, conn: Conn) -> None:
     ear = Ear(db, waiting=False)
     [job, queued] = enqueue(conn, 2)
     holder = Holder(db)

@@ -110,7 +110,7 @@ def test_a_key_is_taken_in_its_states_and_no_other(
             enqueue(conn, "b", unique_key="k", on_conflict="raise")
 
 
-def test_sql_says_who_holds_a_key_and_in_which_state(db: Database, conn: Conn) -> None:
+def test_sql_returns_the_holder_of_a_key_and_its_state(db: Database, conn: Conn) -> None:
     first = enqueue(conn, "a", **HOUR)
     end(db, first.id, "done")
     with pytest.raises(psycopg.errors.UniqueViolation, match="is done, and it is taken for some time") as error:
@@ -118,7 +118,7 @@ def test_sql_says_who_holds_a_key_and_in_which_state(db: Database, conn: Conn) -
     assert error.value.diag.message_detail == f"job {first.id} holds it"
 
 
-def test_a_job_of_queued_only_leaves_room_for_another_while_it_runs(db: Database, conn: Conn) -> None:
+def test_a_job_unique_only_while_queued_frees_its_key_when_it_runs(db: Database, conn: Conn) -> None:
     """What changes while it runs must not be lost: "index this document again"."""
     options: dict[str, Any] = {"unique_key": "doc", "unique_states": ["queued"]}
     first = enqueue(conn, "a", **options)
@@ -133,7 +133,7 @@ def test_a_job_of_queued_only_leaves_room_for_another_while_it_runs(db: Database
     assert Holder(db).claim(9).ids == [second.id]
 
 
-def test_a_retried_job_is_what_holds_its_key_again(db: Database, conn: Conn) -> None:
+def test_a_retried_job_holds_its_key_again(db: Database, conn: Conn) -> None:
     first = enqueue(conn, "a", **HOUR)
     end(db, first.id, "dead")
     second = enqueue(conn, "b", **HOUR)
@@ -165,7 +165,7 @@ def test_the_newest_payload_and_time_win_while_queued(db: Database, conn: Conn, 
     assert db.value(JOBS) == 1
 
 
-def test_what_runs_or_has_ended_is_kept(db: Database, conn: Conn) -> None:
+def test_a_running_or_finished_job_is_not_replaced(db: Database, conn: Conn) -> None:
     first = enqueue(conn, "a", **HOUR)
     holder = Holder(db)
     [held] = holder.claim(1).jobs
@@ -286,7 +286,7 @@ def test_replace_finds_a_job_whose_key_was_taken_while_it_ran(db: Database, conn
 
 
 @own_db
-def test_bulks_of_all_ways_with_keys_in_common_never_deadlock(db: Database) -> None:
+def test_bulk_enqueues_of_all_ways_with_keys_in_common_never_deadlock(db: Database) -> None:
     stop = threading.Event()
 
     def produce(number: int) -> None:
@@ -317,7 +317,7 @@ def test_bulks_of_all_ways_with_keys_in_common_never_deadlock(db: Database) -> N
 
 @pytest.mark.parametrize(("order", "row"), [("cancel_job", "cancelled"), ("reschedule_job", None)])
 @pytest.mark.parametrize("way", ["for", "queued"])
-def test_an_order_for_many_and_a_bulk_that_replaces_them_cannot_deadlock(
+def test_a_bulk_command_and_a_bulk_replacement_cannot_deadlock(
     db: Database, conn: Conn, way: str, order: str, row: str | None
 ) -> None:
     """Ids rise as keys fall here: taken in the order of ids, the two would meet half-way."""
@@ -342,7 +342,7 @@ def test_an_order_for_many_and_a_bulk_that_replaces_them_cannot_deadlock(
 
 
 @pytest.mark.parametrize("on_conflict", ["skip", "replace"])
-def test_a_bulk_makes_the_jobs_that_single_calls_would(db: Database, on_conflict: Any) -> None:
+def test_a_bulk_enqueue_makes_the_jobs_that_single_calls_would(db: Database, on_conflict: Any) -> None:
     """B35: 400 jobs that repeat keys of the bulk and meet keys of jobs in every state, of every way."""
     conn, rng = db.connect(autocommit=False), random.Random(35)
     for way, options in WAYS.items():
@@ -390,7 +390,7 @@ def test_a_bulk_makes_the_jobs_that_single_calls_would(db: Database, on_conflict
 # -- forgetting --------------------------------------------------------------------------------
 
 
-def test_what_no_key_is_taken_by_any_more_is_pruned_and_what_is_stays(db: Database, conn: Conn) -> None:
+def test_only_keys_that_are_no_longer_held_are_pruned(db: Database, conn: Conn) -> None:
     done = enqueue(conn, "a", unique_key="over", unique_for=3600)
     end(db, done.id, "done")
     waits = enqueue(conn, "a", unique_key="own row", unique_for=3600)

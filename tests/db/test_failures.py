@@ -34,7 +34,7 @@ def read(db: Database) -> dict[str, Failure]:
     return {one.text: one for one in failures(db.connect(), db.schema, limit=100)}
 
 
-def test_type_message_without_numbers_and_place_make_a_failure(db: Database) -> None:
+def test_failures_are_grouped_by_type_location_and_message_without_numbers(db: Database) -> None:
     def of(text: str) -> tuple[str, ...]:
         [row] = db.rows("select failure, type, message, place from supervisor.failure_of(%s)", [text])
         return row

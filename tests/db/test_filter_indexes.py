@@ -69,7 +69,7 @@ def test_pages_and_commands_reach_each_job_once_whichever_indexes_are_built(conn
             assert down[::-1] == up == ids, filters
 
 
-def test_upkeep_indexes_the_days_that_are_over_and_filters_then_skip_their_other_jobs(db, conn):
+def test_maintenance_indexes_the_days_that_are_over_and_filters_then_skip_their_other_jobs(db, conn):
     async def upkeep():
         async with linked(db) as link:
             own = partial(Link, db.conninfo, name="index", statement_timeout_s=60, connect_timeout_s=30)

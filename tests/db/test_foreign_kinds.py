@@ -112,7 +112,7 @@ def test_the_next_due_time_is_that_of_a_job_of_its_own(db: Database) -> None:
         assert 150 < next_s <= 201
 
 
-def test_behind_many_later_foreign_jobs_it_is_looked_again_when_they_are_due(db: Database) -> None:
+def test_many_scheduled_foreign_jobs_give_an_early_next_check(db: Database) -> None:
     """No claim reads through all that is scheduled."""
     add(db, *["theirs"] * 500, ago="-100 s")
     add(db, "own", ago="-200 s")
@@ -182,7 +182,7 @@ def test_a_kind_that_nobody_else_runs_any_more_is_seen_behind_the_marks(db: Data
     assert claim(worker, marks) == theirs
 
 
-async def test_what_lost_claims_hold_behind_a_foreign_backlog_is_found(db: Database, link: Link) -> None:
+async def test_jobs_of_lost_claims_are_found_behind_a_foreign_backlog(db: Database, link: Link) -> None:
     """A worker steps over foreign jobs: what it has claimed last lies behind them, not at the front of its lane."""
     add(db, *["theirs"] * 10_000, ago="1 h")
     own = add(db, "own", "own")
@@ -209,7 +209,7 @@ def test_a_notification_names_the_kind_where_there_is_one(db: Database) -> None:
     assert [one["kind"] for one in told] == ["theirs", None]
 
 
-def test_jobs_that_nobody_knew_are_due_at_once_when_somebody_comes(db: Database) -> None:
+def test_jobs_of_an_unknown_kind_are_due_as_soon_as_a_handler_appears(db: Database) -> None:
     """They were put off for minutes. What is scheduled, or of another kind, keeps its time."""
     conn = db.connect()
     known, strange, *_ = add(db, "new", "strange", "new", ago="-200 s")
@@ -223,7 +223,7 @@ def test_jobs_that_nobody_knew_are_due_at_once_when_somebody_comes(db: Database)
     assert db.value("select count(*)::int from supervisor.job where run_at > now() + interval '100 s'") == 2
 
 
-def test_what_befell_a_job_before_nobody_knew_its_kind_stays_in_its_record(db: Database) -> None:
+def test_a_job_keeps_its_earlier_history_while_its_kind_is_unknown(db: Database) -> None:
     """Its last ten entries are kept: a service without its handler may put it back hundreds of times."""
     worker = Holder(db)
     [job] = add(db, "k")

@@ -89,7 +89,7 @@ async def test_a_table_that_was_never_analyzed_has_no_estimate(db: Database) -> 
     assert job.bloat_bytes is None
 
 
-async def test_who_holds_back_vacuum_is_named_without_what_it_asks(db: Database) -> None:
+async def test_a_session_that_holds_back_vacuum_is_named_without_its_query(db: Database) -> None:
     with db.connect(autocommit=False, application_name="nightly report") as reader:
         reader.execute("set transaction isolation level repeatable read")
         reader.execute("select 'a secret', count(*) from supervisor.job")
@@ -187,7 +187,7 @@ def rows_read(plan: dict[str, Any]) -> int:
 
 
 @pytest.mark.parametrize("statistics", ["absent", "fresh"])
-def test_looking_at_depths_reads_no_more_than_its_limit_however_many_jobs_wait(db: Database, statistics: str) -> None:
+def test_counting_depths_reads_a_bounded_number_of_rows(db: Database, statistics: str) -> None:
     """Ten million queued jobs must cost no more than thousands. The test counts rows, not time."""
     db.execute("alter table supervisor.job set (autovacuum_enabled = off)")
     count = 60_000 if FULL else 12_000

@@ -29,7 +29,7 @@ def stored(db: Database, where: str = "true") -> list[dict[str, Any]]:
         return conn.execute(query.encode()).fetchall()
 
 
-def test_a_job_added_by_name_is_as_its_handler_declares(db: Database) -> None:
+def test_a_job_added_by_name_gets_its_handlers_options(db: Database) -> None:
     declare(db, {"mail": MAIL, "plain": {}})
     db.execute("select from supervisor.enqueue('mail')")
     db.execute("select from supervisor.enqueue('mail', queue => 'fast', max_attempts => 1)")
@@ -39,7 +39,7 @@ def test_a_job_added_by_name_is_as_its_handler_declares(db: Database) -> None:
 
 
 @pytest.mark.parametrize("count", [3, COPY_ABOVE + 1])
-def test_bulks_and_batches_by_name_too(db: Database, count: int) -> None:
+def test_bulk_enqueues_and_batches_by_name_get_the_handlers_options(db: Database, count: int) -> None:
     declare(db, {"mail": MAIL})
     jobs = [NewJob("mail"), NewJob("mail", max_attempts=20), NewJob("other"), *[NewJob("mail")] * (count - 3)]
     with psycopg.connect(db.conninfo) as conn:
@@ -50,7 +50,7 @@ def test_bulks_and_batches_by_name_too(db: Database, count: int) -> None:
     assert stored(db) == expected
 
 
-def test_what_was_chosen_is_kept_though_it_is_what_is_usual(db: Database) -> None:
+def test_an_explicit_option_is_kept_even_if_it_equals_the_default(db: Database) -> None:
     declare(db, {"mail": MAIL, "here": MAIL})
 
     @handler("here", max_attempts=7)
@@ -66,7 +66,7 @@ def test_what_was_chosen_is_kept_though_it_is_what_is_usual(db: Database) -> Non
 
 
 @pytest.mark.parametrize("count", [2, COPY_ABOVE + 1])
-def test_keys_and_what_belongs_to_them(db: Database, count: int) -> None:
+def test_declared_keys_and_their_limits_apply_to_jobs_added_by_name(db: Database, count: int) -> None:
     declare(db, {
         "one": {"unique_key": "one", "unique_for": 60},
         "few": {"concurrency_limit": 2, "rate_limit": 5, "rate_period": 60},

@@ -105,7 +105,7 @@ async def test_where_no_further_connection_is_to_be_had_callers_take_turns(db: D
     await few.close()
 
 
-async def test_a_rider_never_waits_for_a_connection_that_others_use(db: Database) -> None:
+async def test_a_priority_link_never_waits_for_a_busy_shared_connection(db: Database) -> None:
     few = shared(db, "others", most=1)
     own = link.Link(db.conninfo, name="rider", statement_timeout_s=15, connect_timeout_s=5)
     rider = shared_links.PriorityLink(own, few, patience_s=5, kept_s=0.0)
@@ -124,7 +124,7 @@ async def test_a_rider_never_waits_for_a_connection_that_others_use(db: Database
     await few.close()
 
 
-async def test_a_rider_gives_a_shared_connection_up_after_its_own_patience(db: Database) -> None:
+async def test_a_priority_link_applies_its_own_timeout_to_a_shared_connection(db: Database) -> None:
     few = shared(db, "silent", most=1)
     own = link.Link(db.conninfo, name="patient", statement_timeout_s=15, connect_timeout_s=5)
     rider = shared_links.PriorityLink(own, few, patience_s=0.2)

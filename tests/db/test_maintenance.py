@@ -36,7 +36,7 @@ def trigger(db, when, does):
 
 
 @pytest.mark.parametrize("signals", [1, 7, 60, 600])
-def test_a_burst_is_woken_in_bounded_pieces_and_holds_up_no_other_gate(db, signals):
+def test_a_burst_is_woken_in_bounded_batches_and_blocks_no_other_gate(db, signals):
     conn = db.connect()
     burst(db, 600, signals)
     db.execute("update supervisor.gate_note set at = at - interval '1 minute'")
@@ -74,7 +74,7 @@ def test_a_locked_job_or_wait_is_woken_later_and_holds_up_no_other(db, seed):
         other.rollback()
 
 
-async def test_pieces_shrink_until_they_fit_the_time_limit(db):
+async def test_batches_shrink_until_they_fit_the_timeout(db):
     burst(db, 300, 3)
     trigger(db, "update on supervisor.job for each row", "perform pg_sleep(0.005)")
     async with keeping_gates(db, timeout_s=1):
@@ -119,7 +119,7 @@ def test_failures_during_its_pause_are_not_blamed_on_a_key(db):
     assert pauses(db) == [5]
 
 
-def test_a_pause_grows_with_each_failure_after_it_and_starts_anew_after_a_success(db):
+def test_a_pause_grows_with_each_failure_after_it_and_starts_again_after_a_success(db):
     conn, seen = db.connect(), []
     first = gated(conn, order="k")
     for _ in range(6):
@@ -135,7 +135,7 @@ def test_a_pause_grows_with_each_failure_after_it_and_starts_anew_after_a_succes
     assert (blame(db), pauses(db)) == (1, [5])
 
 
-async def test_a_chore_is_late_until_it_has_caught_up_and_does_not_shrink_in_vain(db):
+async def test_a_task_is_late_until_it_has_caught_up_and_does_not_shrink_needlessly(db):
     def late_s():
         [found] = metrics().upkeep_late.collect()
         return next(one.value for one in found.samples if one.labels == {"chore": "odd"})
@@ -170,7 +170,7 @@ async def test_neither_a_job_nor_a_table_that_cannot_be_pruned_holds_up_others(d
     assert (count(db, "set_aside"), count(db, "result"), count(db, "tally")) == (2, 200, 0)
 
 
-async def test_the_children_of_a_dead_job_are_cancelled_in_pieces(db):
+async def test_the_children_of_a_dead_job_are_cancelled_in_batches(db):
     parent, _ = dead(db, "parent")
     enqueue(db, "child", count=25, after=[parent])
     keep = Settings.load(keep_dead_by="kind:parent=0").kept_s

@@ -94,14 +94,14 @@ def test_the_period_does_not_restart_when_workers_pass_the_job_on(db: Database, 
     assert debounce()["run_at"] == first["run_at"]
 
 
-def test_a_call_without_it_removes_the_limit(debounce: Debounce) -> None:
+def test_a_call_without_max_delay_removes_the_limit(debounce: Debounce) -> None:
     first = debounce()
     job = debounce(max_delay=None)
     assert job["run_at"] > first["run_at"]
     assert job["headers"] == {}
 
 
-def test_it_needs_a_unique_key(db: Database) -> None:
+def test_max_delay_needs_a_unique_key(db: Database) -> None:
     with pytest.raises(psycopg.errors.InvalidParameterValue, match="max_delay is given, and unique_key is not"):
         enqueue(db.connect(), "a", max_delay=5)
     with pytest.raises(psycopg.errors.InvalidParameterValue, match="max_delay is given, and unique_key is not"):
@@ -114,7 +114,7 @@ def test_the_handler_may_supply_the_key(db: Database, debounce: Debounce) -> Non
     assert (job["id"], job["run_at"]) == (first["id"], first["run_at"])
 
 
-def test_it_never_shortens_the_first_delay(debounce: Debounce) -> None:
+def test_max_delay_never_shortens_the_first_delay(debounce: Debounce) -> None:
     first = debounce(max_delay=3)
     assert first["run_at"] == debounce(max_delay=3)["run_at"] == first["created_at"] + timedelta(hours=1)
     at = first["run_at"]
@@ -122,7 +122,7 @@ def test_it_never_shortens_the_first_delay(debounce: Debounce) -> None:
         assert debounce(unique_key="other", in_=None, run_at=run_at, max_delay=3)["run_at"] == at
 
 
-def test_a_handler_may_declare_it(db: Database, debounce: Debounce) -> None:
+def test_a_handler_may_declare_max_delay(db: Database, debounce: Debounce) -> None:
     db.rows("""select supervisor.declare_kinds('{"a": {"max_delay": 600}}', 60)""")
     first = debounce(in_=60, max_delay=None)
     assert debounce(max_delay=None)["run_at"] == first["created_at"] + timedelta(minutes=10)

@@ -61,7 +61,7 @@ def round_trip(conn: Conn, schema: str) -> int:
 
 
 @pytest.mark.pg("15", "16", "18", differs=True)
-def test_from_nothing_and_again_with_nothing_left_to_do(canary: Database) -> None:
+def test_migrate_installs_the_schema_and_is_idempotent(canary: Database) -> None:
     first = migrate(canary.conninfo)
     assert (first.before, first.after, first.functions_installed) == (0, KNOWN, True)
     assert len(first.applied) == KNOWN
@@ -74,7 +74,7 @@ def test_from_nothing_and_again_with_nothing_left_to_do(canary: Database) -> Non
 
 
 @pytest.mark.pg("15", "16", "18", differs=True)
-def test_eight_at_once_make_one_schema(canary: Database) -> None:
+def test_eight_concurrent_migrations_make_one_schema(canary: Database) -> None:
     start = threading.Barrier(8)
 
     def one(_: int) -> bool:
@@ -86,7 +86,7 @@ def test_eight_at_once_make_one_schema(canary: Database) -> None:
     round_trip(canary.connect(), "supervisor")
 
 
-def test_waiting_for_another_migration_is_not_cut_short_by_the_time_limit_of_a_role(canary: Database) -> None:
+def test_waiting_for_another_migration_is_not_cut_short_by_the_timeout_of_a_role(canary: Database) -> None:
     canary.execute(f"alter role current_user in database {canary.name} set statement_timeout = '200ms'")
     other = canary.connect(autocommit=False)
     other.execute(b"set local statement_timeout = 0")
@@ -134,7 +134,7 @@ def test_any_plain_name_works_reserved_words_too(canary: Database, schema: str) 
 
 
 @pytest.mark.parametrize("schema", REFUSED)
-def test_a_name_that_needs_thinking_about_is_refused_before_anything_is_sent(canary: Database, schema: str) -> None:
+def test_an_unsafe_schema_name_is_refused_before_anything_is_sent(canary: Database, schema: str) -> None:
     """B40: with a text, not with an error of the server."""
     before = canary.rows("select nspname from pg_namespace order by 1")
     with pytest.raises(InvalidJob, match="SUPERVISOR_SCHEMA"):

@@ -14,7 +14,7 @@ JOBS = 20_000
 
 
 @pytest.mark.pg("15", "16", "18")
-def test_a_claim_costs_the_same_after_twenty_thousand_jobs_under_a_pin(db: Database) -> None:
+def test_a_claim_costs_the_same_after_20000_jobs_under_an_old_snapshot(db: Database) -> None:
     """Pages per claim, first against last; a claim without a mark shows what it is spared."""
     db.execute("alter table supervisor.job set (autovacuum_enabled = off)")
     pin = db.connect(autocommit=False)
@@ -55,7 +55,7 @@ def test_a_claim_costs_the_same_after_twenty_thousand_jobs_under_a_pin(db: Datab
 
 
 @pytest.mark.pg("15", "18")
-def test_a_claim_of_a_queue_with_a_limit_costs_the_same_under_a_pin(db: Database) -> None:
+def test_a_claim_of_a_limited_queue_costs_the_same_under_an_old_snapshot(db: Database) -> None:
     """Each claim records the holders of the permits. An old snapshot keeps these rows; claims must not read them."""
     db.execute("alter table supervisor.job set (autovacuum_enabled = off)")
     db.execute("alter table supervisor.place set (autovacuum_enabled = off)")

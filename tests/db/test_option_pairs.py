@@ -124,7 +124,7 @@ def test_a_job_that_can_run_keeps_a_dead_one_with_its_unique_key_from_a_retry(wo
 
 @pytest.mark.parametrize("earlier_release", [False, True])
 @pytest.mark.parametrize("gate", [{}, {"ordering_key": "o"}, SHARED["concurrency"]], ids=["none", "order", "permit"])
-def test_a_job_that_waits_for_a_need_is_rescheduled_with_its_deadline(
+def test_a_job_that_waits_for_a_dependency_is_rescheduled_with_its_deadline(
     db: Database, worker: Holder, gate: dict[str, Any], earlier_release: bool
 ) -> None:
     close_need(worker.conn, "sms")

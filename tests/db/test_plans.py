@@ -349,7 +349,7 @@ def test_a_claim_touches_few_pages_however_big_the_table(db: Database, statistic
 
 @pytest.mark.pg("15", "16", "18")
 @pytest.mark.parametrize("statistics", STATISTICS)
-def test_an_end_of_runs_touches_few_pages_however_big_the_table(db: Database, statistics: str) -> None:
+def test_settling_runs_touches_few_pages_however_big_the_table(db: Database, statistics: str) -> None:
     """An ack that used the lane index to look up an id would read the whole index."""
     conn = db.connect()
     prepared(db, statistics, [conn], ready=2000, ahead=50_000 if FULL else 2000, unserved=as_large_as(db, 50_000))

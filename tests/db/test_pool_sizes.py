@@ -52,7 +52,7 @@ def quick_checks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pool_sizer, "_EVERY_S", 0.02)
 
 
-def test_workers_share_what_is_free_beyond_a_quarter_and_give_up_what_is_missing_of_a_tenth() -> None:
+def test_pools_grow_above_a_quarter_of_free_connections_and_shrink_below_a_tenth() -> None:
     assert share_of([ConnectionLimit(100, 35, 4)]) == 10
     assert share_of([ConnectionLimit(100, 80, 4)]) == 0
     assert share_of([ConnectionLimit(100, 98, 4)]) == -2

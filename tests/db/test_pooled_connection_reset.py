@@ -44,7 +44,7 @@ def a_run():
 
 
 @pytest.mark.pg("18")
-async def test_what_a_login_trigger_has_set_stays(db):
+async def test_settings_of_a_login_trigger_survive_the_reset(db):
     db.execute(DISTURB)
     trigger = """
         create function welcome() returns event_trigger language plpgsql as $$ begin
@@ -61,7 +61,7 @@ async def test_what_a_login_trigger_has_set_stays(db):
                 conn.execute("select public.disturb(); set shop.tenant = 'nord'; reset role")
 
 
-async def test_so_does_what_a_wrapper_of_connect_has_chosen(db, monkeypatch):
+async def test_options_of_a_connect_wrapper_survive_the_reset(db, monkeypatch):
     connect, notices = psycopg.Connection.connect.__func__, []
 
     def instrumented(cls, *words, **options):
@@ -138,7 +138,7 @@ async def test_a_failed_commit_holds_its_locks_to_the_end_and_leaves_nothing_in_
 
 
 @pytest.mark.parametrize(("release", "second"), [("0.2", "other"), ("0.3", '"$user", public')])
-async def test_only_the_next_block_of_a_program_of_0_2_finds_what_was_left(db, monkeypatch, release, second):
+async def test_as_release_0_2_only_the_next_block_sees_leftover_session_state(db, monkeypatch, release, second):
     monkeypatch.setenv("SUPERVISOR_AS_RELEASE", release)
     run, seen = a_run(), []
     async with of_one(db) as pools:
@@ -150,7 +150,7 @@ async def test_only_the_next_block_of_a_program_of_0_2_finds_what_was_left(db, m
 
 
 @pytest.mark.parametrize("between", [0, 2])
-async def test_it_finds_all_of_that_although_other_jobs_had_the_connection(db, monkeypatch, between):
+async def test_as_release_0_2_session_state_survives_other_jobs_on_the_connection(db, monkeypatch, between):
     monkeypatch.setenv("SUPERVISOR_AS_RELEASE", "0.2")
     db.execute(DISTURB.replace(", set_config('shop.clerk', 'ann', false)", ""))
     run, asked = a_run(), f"{STATE}, 7"
@@ -175,7 +175,7 @@ async def test_it_finds_all_of_that_although_other_jobs_had_the_connection(db, m
 
 @pytest.mark.parametrize("result", [None, "7"])
 @pytest.mark.parametrize("then", [[], ["insert into loaded values (2)"]])
-async def test_a_script_of_such_a_program_may_commit(db, monkeypatch, result, then):
+async def test_as_release_0_2_an_sql_script_may_commit(db, monkeypatch, result, then):
     monkeypatch.setenv("SUPERVISOR_AS_RELEASE", "0.2")
     holder, [job] = claimed(db, 1)
     async with of_one(db) as pools, pools.connection(a_run()) as conn:
@@ -187,7 +187,7 @@ async def test_a_script_of_such_a_program_may_commit(db, monkeypatch, result, th
 
 
 @pytest.mark.parametrize("fails", [False, True])
-async def test_a_prepared_statement_of_a_handler_ends_with_its_loan(db, fails):
+async def test_a_prepared_statement_of_a_handler_ends_with_its_checkout(db, fails):
     async with of_one(db) as pools:
         sessions = set()
         for _ in range(3):
@@ -208,7 +208,7 @@ select pg_backend_pid(), session_user, array(select name from pg_cursors where n
 
 @pytest.mark.parametrize("result", [None, "7"])
 @pytest.mark.parametrize("waits", [False, True])
-async def test_the_reset_after_a_commit_leaves_the_same_session_as_the_one_before_a_loan(db, result, waits):
+async def test_the_reset_after_a_commit_leaves_the_same_session_as_the_one_before_a_checkout(db, result, waits):
     db.execute(DISTURB)
     db.execute(f"alter database {db.name} set lock_timeout = '3s'")
     holder, jobs = claimed(db, 2)

@@ -29,7 +29,7 @@ select pg_backend_pid(), current_user, current_setting('search_path'), current_s
 CHANGES = ("search_path to tenant", "timezone to 'Asia/Tokyo'", "lock_timeout to 7000", "shop.tenant to 'a'")
 
 
-async def test_settings_and_the_role_end_with_the_loan(db: Database) -> None:
+async def test_settings_and_the_role_end_with_the_checkout(db: Database) -> None:
     db.execute(f"alter database {db.name} set lock_timeout = '3s'")
     change = "".join(f"set {one};" for one in (*CHANGES, "role pg_database_owner")).encode()
     pools = HandlerPools(db.conninfo, name="t", size=1, timeout_s=30, connect_timeout_s=30)
@@ -49,7 +49,7 @@ async def test_settings_and_the_role_end_with_the_loan(db: Database) -> None:
 
 
 @pytest.mark.parametrize("fails", [False, True])
-async def test_so_do_the_advisory_locks_of_the_session(db: Database, fails: bool) -> None:
+async def test_session_advisory_locks_end_with_the_checkout(db: Database, fails: bool) -> None:
     """After an error a handler cannot unlock, and a job on another connection would wait for ever."""
     take = "select pg_advisory_lock(43); listen news" + "; select 1 / 0" * fails
     held = "select count(*) from pg_locks l join pg_database d on d.oid = l.database where objid = 43 and datname = %s"
@@ -77,7 +77,7 @@ async def test_a_temporary_table_may_have_other_columns_than_that_of_earlier_han
     assert found == [("1",)]
 
 
-async def test_so_do_the_form_of_rows_and_the_class_of_cursors(db: Database) -> None:
+async def test_row_and_cursor_factories_end_with_the_checkout(db: Database) -> None:
     pools = HandlerPools(db.conninfo, name="t", size=1, timeout_s=30, connect_timeout_s=30)
     seen = []
     try:
@@ -113,7 +113,7 @@ def claimed(db: Database, count: int) -> tuple[Holder, list[Held]]:
     return holder, holder.claim(count).jobs
 
 
-async def test_so_do_adapters(db: Database) -> None:
+async def test_registered_adapters_end_with_the_checkout(db: Database) -> None:
     async with of_one(db) as pools:
         seen = []
         for _ in range(2):
@@ -127,7 +127,7 @@ async def test_so_do_adapters(db: Database) -> None:
         assert seen == [(42,), ("42",), (42,)] * 2
 
 
-async def test_a_loan_that_begins_with_the_last_commit_is_as_fresh(db: Database) -> None:
+async def test_a_checkout_that_begins_with_the_previous_commit_is_reset_too(db: Database) -> None:
     async with of_one(db) as pools:
         holder, jobs = claimed(db, 4)
         seen, ahead = [], []
@@ -150,7 +150,7 @@ async def test_a_loan_that_begins_with_the_last_commit_is_as_fresh(db: Database)
 
 @pytest.mark.parametrize("result", [None, '"é"'])
 @pytest.mark.parametrize("pipeline", [True, False])
-async def test_the_commit_that_travels_with_the_end_happens_only_if_the_job_is_held(
+async def test_a_commit_sent_with_the_ack_happens_only_if_the_job_is_held(
     db: Database, result: str | None, pipeline: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with of_one(db) as pools:
@@ -251,7 +251,7 @@ async def test_a_connection_sends_nothing_after_its_block(db: Database) -> None:
             assert sync.execute("select count(*) from written").fetchone() == (0,)
 
 
-async def test_temporary_tables_and_held_cursors_end_with_the_loan(db: Database) -> None:
+async def test_temporary_tables_and_held_cursors_end_with_the_checkout(db: Database) -> None:
     make = "create temp table own (n int); declare held cursor with hold for select * from own"
     async with of_one(db) as pools:
         sessions = set()
@@ -290,7 +290,7 @@ async def test_a_waiter_that_is_cancelled_as_its_turn_comes_loses_no_connection(
 
 
 @pytest.mark.parametrize("served_by", ["this connection", "another"])
-async def test_a_thread_begins_the_loan_of_a_waiting_one_with_its_commit(db: Database, served_by: str) -> None:
+async def test_a_thread_begins_the_checkout_of_a_waiter_with_its_commit(db: Database, served_by: str) -> None:
     holder, [job] = claimed(db, 1)
 
     def state() -> object:
@@ -337,7 +337,7 @@ async def test_waits_and_idle_connections_end_in_time(db: Database, monkeypatch:
     await pools.close()
 
 
-async def test_a_thread_whose_timeout_has_expired_is_told_why_it_gets_no_connection(db: Database) -> None:
+async def test_the_error_for_a_timed_out_thread_explains_why_it_gets_no_connection(db: Database) -> None:
     pools = HandlerPools(db.conninfo, name="t", size=1, timeout_s=30, connect_timeout_s=30)
     with pytest.raises(PoolTimeout, match="the timeout has expired"), pools.sync_connection(0, lambda _: None):
         pass

@@ -49,7 +49,7 @@ def test_a_command_anywhere_in_a_project_means_the_same_database(tmp_path: Path,
     assert len(name_of(tmp_path / ("é" * 90)).encode()) < 64
 
 
-def test_the_command_tells_the_address_without_its_password(tmp_path: Path) -> None:
+def test_the_command_prints_the_url_without_its_password(tmp_path: Path) -> None:
     url = "postgresql://app:hush@db.example:5433/shop?sslmode=require"
     ran = Cli(tmp_path, SUPERVISOR_DATABASE_URL=url)("database")
     assert (ran.code, ran.out) == (0, "postgresql://app:***@db.example:5433/shop?sslmode=require\n")

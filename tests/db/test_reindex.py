@@ -69,7 +69,7 @@ def hold(db: Database, what: str) -> psycopg.Connection[tuple[Any, ...]]:
 
 
 @pytest.mark.pg("15", "18")
-async def test_bloated_indexes_are_rebuilt_one_at_a_look_and_each_once(db: Database) -> None:
+async def test_bloated_indexes_are_rebuilt_once_and_one_per_check(db: Database) -> None:
     bloat(db)
     before = sizes(db)
     async with rebuilding(db) as one:
@@ -120,7 +120,7 @@ async def test_an_index_that_is_needed_or_small_is_left_alone(db: Database) -> N
 
 
 @pytest.mark.parametrize("what", HELD)
-async def test_an_old_transaction_makes_it_wait_and_nothing_is_left(db: Database, what: str) -> None:
+async def test_an_old_transaction_postpones_the_rebuild_without_leftovers(db: Database, what: str) -> None:
     bloat(db)
     async with rebuilding(db) as one:
         holder = hold(db, what)
@@ -136,7 +136,7 @@ async def test_an_old_transaction_makes_it_wait_and_nothing_is_left(db: Database
 
 
 @pytest.mark.parametrize("what", HELD)
-async def test_what_it_meets_ends_it_soon_and_what_it_leaves_is_dropped_first(db: Database, what: str) -> None:
+async def test_a_blocked_rebuild_ends_soon_and_its_leftovers_are_dropped_first(db: Database, what: str) -> None:
     """Each phase of a concurrent rebuild waits for others; lock_timeout bounds that too."""
     bloat(db)
     before = sizes(db)
@@ -172,7 +172,7 @@ async def test_what_it_meets_ends_it_soon_and_what_it_leaves_is_dropped_first(db
     assert sizes(db)[index] < 0.2 * before[index]
 
 
-async def test_one_in_the_cluster_at_a_time(db: Database) -> None:
+async def test_only_one_rebuild_runs_in_a_cluster_at_a_time(db: Database) -> None:
     bloat(db)
     holder = hold(db, "a writer")
     slow = RebuildLimits(old_s=3600, step_s=0.05, lock_s=30)
@@ -187,7 +187,7 @@ async def test_one_in_the_cluster_at_a_time(db: Database) -> None:
     assert [outcome for outcome, _ in remembered(db).values()] == ["done"]
 
 
-async def test_it_gives_way_to_whoever_needs_the_table(db: Database) -> None:
+async def test_a_rebuild_yields_to_sessions_that_need_the_table(db: Database) -> None:
     """A manual vacuum or a migration would wait for the rebuild, and all claims would wait behind the migration."""
     bloat(db)
     holder = hold(db, "a writer")
@@ -204,7 +204,7 @@ async def test_it_gives_way_to_whoever_needs_the_table(db: Database) -> None:
         holder.rollback()
 
 
-async def test_a_stop_hangs_up_on_it(db: Database) -> None:
+async def test_a_stop_aborts_the_rebuild(db: Database) -> None:
     bloat(db)
     holder = hold(db, "a writer")
     slow = RebuildLimits(old_s=3600, step_s=0.05, lock_s=30)
@@ -221,7 +221,7 @@ async def test_a_stop_hangs_up_on_it(db: Database) -> None:
 
 
 @pytest.mark.pg("15", "18")
-async def test_who_may_not_says_it_once(db: Database, roles: Roles) -> None:
+async def test_a_missing_right_to_rebuild_is_logged_once(db: Database, roles: Roles) -> None:
     bloat(db)
     address = roles.login("reader")
     async with rebuilding(db, address) as one:
@@ -264,7 +264,7 @@ async def test_a_worker_may_rebuild_and_not_drop(db: Database, roles: Roles) -> 
     assert left(db) == [index], "and no second one is made"
 
 
-async def test_behind_a_proxy_that_keeps_sessions_it_rebuilds_and_gives_way(db: Database, server: Server) -> None:
+async def test_a_rebuild_works_and_yields_behind_a_session_proxy(db: Database, server: Server) -> None:
     """The proxy reports a process id of its own, which no lock of the server has."""
     bloat(db)
     holder = hold(db, "a writer")
@@ -280,7 +280,7 @@ async def test_behind_a_proxy_that_keeps_sessions_it_rebuilds_and_gives_way(db: 
     assert [line["event"] for line in log] == ["rebuild.begun", "rebuild.gave_way"]
 
 
-async def test_nothing_is_rebuilt_over_the_address_of_another_database(db: Database) -> None:
+async def test_nothing_is_rebuilt_over_the_url_of_another_database(db: Database) -> None:
     bloat(db)
     async with rebuilding(db, db.conninfo, listen_database_url=make_conninfo(db.conninfo, dbname="postgres")) as one:
         with capture_logs() as log:
@@ -289,7 +289,7 @@ async def test_nothing_is_rebuilt_over_the_address_of_another_database(db: Datab
     assert "points to the database postgres" in log[0]["reason"]
 
 
-async def test_behind_a_pooler_it_needs_a_direct_address(db: Database, server: Server) -> None:
+async def test_a_rebuild_behind_a_pooler_needs_a_direct_url(db: Database, server: Server) -> None:
     bloat(db)
     with PgBouncer(server) as pooler:
         pooled = pooler.conninfo(db.name)

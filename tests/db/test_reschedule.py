@@ -54,7 +54,7 @@ def test_a_job_that_is_moved_keeps_its_counts(db: Database) -> None:
 
 
 @pytest.mark.parametrize("at", [None, datetime(1990, 1, 1, tzinfo=UTC)])
-def test_now_is_above_every_mark(db: Database, at: datetime | None) -> None:
+def test_a_job_rescheduled_to_now_is_above_every_mark(db: Database, at: datetime | None) -> None:
     """A worker whose low-water mark lies as far up as it can finds a job that was moved to now."""
     conn = db.connect()
     worker = Holder(db)
@@ -68,7 +68,7 @@ def test_now_is_above_every_mark(db: Database, at: datetime | None) -> None:
     assert worker.claim(marks=claim.marks, lookback_s=0.25).ids == [job_id]
 
 
-def test_waiting_supervisors_are_told_where_to_look(db: Database) -> None:
+def test_waiting_supervisors_are_notified_of_the_new_position(db: Database) -> None:
     listener = db.connect()
     listener.execute("listen supervisor")
     conn = db.connect()
@@ -119,7 +119,7 @@ def test_a_parked_job_and_bad_times_are_refused(db: Database) -> None:
             db.rows(MOVE, [[parked], at, delay])
 
 
-def test_many_keyed_jobs_and_bulks_of_producers_do_not_deadlock(db: Database) -> None:
+def test_many_keyed_jobs_and_bulk_enqueues_of_producers_do_not_deadlock(db: Database) -> None:
     """Both take rows in the order of keys."""
     conn = db.connect()
     keys = [f"k{n:03}" for n in range(200 if FULL else 60)]

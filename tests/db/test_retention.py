@@ -98,7 +98,7 @@ def test_partitions_are_made_ahead_once_whatever_the_time_zone(db: Database) -> 
 
 
 @pytest.mark.parametrize("keep", [0, 1, 2])
-def test_an_ack_keeps_what_it_is_told_to(db: Database, keep: int) -> None:
+def test_an_ack_keeps_the_requested_amount_of_history(db: Database, keep: int) -> None:
     holder = Holder(db)
     enqueue(holder.conn, 2, payload='{"a": 1}', headers='{"h": 1}')
     first, second = holder.claim(2).jobs

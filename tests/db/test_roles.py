@@ -124,7 +124,7 @@ NEEDS: Final = {
 
 
 @shares_db
-def test_a_role_may_do_all_that_its_functions_do_in_its_name(db: Database) -> None:
+def test_a_role_has_every_right_that_its_invoker_functions_need(db: Database) -> None:
     """This reads the texts, so it also finds a right that only a rare branch needs."""
     texts = db.rows(
         "select proname, prosrc from pg_proc where pronamespace = 'supervisor'::regnamespace and not prosecdef"
@@ -210,7 +210,7 @@ CHANGES: Final = (
 
 
 @pytest.mark.parametrize("purpose", [*PURPOSES, "nobody"])
-def test_no_role_changes_what_there_is(db: Database, roles: Roles, purpose: str) -> None:
+def test_no_role_can_alter_the_schema(db: Database, roles: Roles, purpose: str) -> None:
     before = acls(db)
     conn = roles.connect(*([] if purpose == "nobody" else [purpose]))
     assert [statement for statement in CHANGES if may(conn, statement)] == []
@@ -220,7 +220,7 @@ def test_no_role_changes_what_there_is(db: Database, roles: Roles, purpose: str)
 
 
 @pytest.mark.pg("15", "16", "18", differs=True)
-def test_public_has_nothing(db: Database, roles: Roles) -> None:
+def test_public_has_no_rights(db: Database, roles: Roles) -> None:
     """Even a role that was granted usage of the schema may call and read nothing in it."""
     conn = roles.connect()
     assert not may(conn, "select id from supervisor.enqueue('k')")
@@ -236,7 +236,7 @@ def test_public_has_nothing(db: Database, roles: Roles) -> None:
 
 
 @pytest.mark.pg("15", "16", "18", differs=True)
-def test_again_changes_nothing_and_takes_back_what_is_not_stated(db: Database, roles: Roles) -> None:
+def test_granting_is_idempotent_and_revokes_unlisted_rights(db: Database, roles: Roles) -> None:
     before = acls(db)
     report = roles.make()
     assert report.roles == tuple(names(roles.prefix).values())
@@ -319,7 +319,7 @@ def test_without_the_right_to_create_roles_the_sql_for_a_dba_is_in_the_error(bla
 
 
 @pytest.mark.pg("15", "18")
-def test_the_printed_script_makes_the_same(db: Database) -> None:
+def test_the_printed_script_grants_the_same_rights(db: Database) -> None:
     """Run twice by a superuser, as a DBA might."""
     made = Roles(db)
     try:
@@ -346,7 +346,7 @@ def test_functions_of_a_newer_release_keep_the_rights_it_gave(db: Database, role
 
 @pytest.mark.parametrize("prefix", ["", "pg_mine", 'a"b', "Shop", "x" * 55, "1st", "a b"])
 @shares_db
-def test_a_prefix_that_needs_thinking_about_is_refused(db: Database, prefix: str) -> None:
+def test_an_unsafe_role_prefix_is_refused(db: Database, prefix: str) -> None:
     with pytest.raises(InvalidJob, match="role_prefix"):
         migrate(db.conninfo, role_prefix=prefix)
 
@@ -380,7 +380,7 @@ def test_a_producer_adds_jobs_in_its_own_transaction_by_every_way_the_client_has
     assert len({one.id, *(job.id for job in few), *(job.id for job in many)}) == 2511
 
 
-async def test_the_async_client_does_as_well_and_a_bulk_in_parts_is_whole_or_not_at_all(
+async def test_a_producer_can_use_the_async_client_and_its_bulk_enqueue_is_atomic(
     db: Database, roles: Roles, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("supervisor.adapters.psycopg.PsycopgAdapter.part_bytes", 20_000)
@@ -403,7 +403,7 @@ async def test_the_async_client_does_as_well_and_a_bulk_in_parts_is_whole_or_not
     assert db.value("select count(*)::int from supervisor.job") == 5000
 
 
-async def test_whoever_waits_hears_of_a_producers_job(db: Database, roles: Roles) -> None:
+async def test_a_producers_job_notifies_waiting_supervisors(db: Database, roles: Roles) -> None:
     """The trigger looks at a table that a producer may not see."""
     db.execute("insert into supervisor.waiting values (1)")
     async with await db.aconnect() as hearing, await psycopg.AsyncConnection.connect(roles.login("producer")) as conn:
@@ -428,7 +428,7 @@ async def test_whoever_waits_hears_of_a_producers_job(db: Database, roles: Roles
         ("worker", "select supervisor.prune('1 day', '1 day', 10)"),
     ],
 )
-def test_names_put_in_the_way_are_not_run_with_the_owners_rights(
+def test_objects_that_shadow_names_do_not_run_with_the_owners_rights(
     db: Database, roles: Roles, purpose: str, statement: str
 ) -> None:
     """A login that may create things elsewhere shadows functions, operators and tables by its own search_path."""
@@ -482,7 +482,7 @@ def test_retention_is_not_a_way_around_missing_rights(db: Database, roles: Roles
 
 
 @pytest.mark.pg("15", "16", "18", differs=True)
-def test_a_worker_drops_a_day_that_is_past_its_time(db: Database, roles: Roles) -> None:
+def test_a_worker_drops_an_expired_partition(db: Database, roles: Roles) -> None:
     db.execute(
         "create table supervisor.history_20200101 partition of supervisor.history"
         " for values from ('2020-01-01 00:00:00+00') to ('2020-01-02 00:00:00+00')"
@@ -524,7 +524,7 @@ def test_logins_that_may_only_read_tables_can_show_a_job(db: Database, roles: Ro
             assert not may(conn, "select supervisor.enqueue('k')")
 
 
-def test_so_can_one_that_gets_its_right_after_the_migration(db, roles, tmp_path):
+def test_a_login_granted_read_access_after_the_migration_can_show_a_job(db, roles, tmp_path):
     holder, [done] = claimed(db, 1)
     with db.connect() as conn:
         assert send_last_sync(conn, db.schema, ending(holder, done, "7"))

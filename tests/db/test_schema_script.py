@@ -123,7 +123,7 @@ def test_an_upgrade_continues_where_the_schema_is_and_grants_what_is_new(
     "starts_of(other text) returns integer language sql as 'select 1'",
 ])  # fmt: skip
 @pytest.mark.parametrize("as_script", [False, True])
-def test_a_function_of_another_build_is_made_anew_with_its_rights(db: Database, form: str, as_script: bool) -> None:
+def test_a_function_of_another_build_is_made_again_with_its_rights(db: Database, form: str, as_script: bool) -> None:
     by_hand = (
         "revoke all on function supervisor.starts_of from public;"
         "grant execute on function supervisor.starts_of to pg_monitor with grant option"
@@ -144,7 +144,7 @@ def test_a_function_of_another_build_is_made_anew_with_its_rights(db: Database, 
 
 
 @pytest.mark.parametrize("by", ["999.0", f"{VERSION}rc1", "0.1.0", "0+source"])
-def test_it_leaves_the_functions_of_a_newer_release_as_migrate_does(db: Database, by: str) -> None:
+def test_the_script_leaves_the_functions_of_a_newer_release_as_migrate_does(db: Database, by: str) -> None:
     db.execute("update supervisor.migration set functions = 'other', functions_by = %s", [by])
     before = dump(db)
     by_alembic(db, script("supervisor", known_version()))
@@ -154,7 +154,7 @@ def test_it_leaves_the_functions_of_a_newer_release_as_migrate_does(db: Database
             by_psql(db, script("supervisor", known_version(), "unmade"))
 
 
-def test_sqlalchemy_finds_no_parameter_in_it() -> None:
+def test_sqlalchemy_finds_no_parameter_in_the_script() -> None:
     """An array slice such as `[:name]` would be one, so write `[1:name]`."""
     assert sqlalchemy.text(script("supervisor", 0)).compile().params == {}
 
@@ -166,7 +166,7 @@ def test_sql_compares_versions_as_python_does(db: Database) -> None:
         assert found == [(older(one, other),) for other in versions], one
 
 
-def test_it_creates_the_roles_if_they_are_wanted(fresh: Callable[[], Database]) -> None:
+def test_the_script_creates_the_roles_on_request(fresh: Callable[[], Database]) -> None:
     made = fresh()
     roles = Roles(made)
     with roles.creating():
@@ -177,7 +177,7 @@ def test_it_creates_the_roles_if_they_are_wanted(fresh: Callable[[], Database]) 
         roles.drop()
 
 
-def test_the_command_prints_it_without_a_database() -> None:
+def test_the_command_prints_the_script_without_a_database() -> None:
     words = [sys.executable, "-m", "supervisor", "migrate", "--sql", "--schema=jobs"]
     env = {**os.environ, "SUPERVISOR_DATABASE_URL": "host=/nowhere"}
     printed = run([*words, "--from=3", "--roles"], env=env, text=True, check=True).stdout

@@ -82,7 +82,7 @@ def test_several_hosts_of_a_service_file_are_found(
         assert conn.info.dbname == db.name
 
 
-async def test_an_address_in_a_file_is_read_again_for_each_connection(
+async def test_a_url_in_a_file_is_read_again_for_each_connection(
     db: Database, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A process must not keep the password that it started with."""

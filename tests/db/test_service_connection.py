@@ -44,7 +44,7 @@ async def test_behind_a_pooler_nothing_is_prepared(db: Database) -> None:
         assert await statements(conn) == []
 
 
-async def test_a_statement_that_was_forgotten_is_prepared_anew(db: Database) -> None:
+async def test_a_statement_that_was_forgotten_is_prepared_again(db: Database) -> None:
     async with await connect(db) as conn:
         await conn.fetch(ECHO, {"number": 7, "text": "", "at": "epoch"})
         await conn.execute("deallocate all")
@@ -54,7 +54,7 @@ async def test_a_statement_that_was_forgotten_is_prepared_anew(db: Database) -> 
         assert (await conn.fetch(ECHO, {"number": 8, "text": "", "at": "epoch"}))[0][0] == 8
 
 
-async def test_so_is_one_whose_rows_have_changed(db: Database) -> None:
+async def test_a_statement_whose_result_type_changed_is_prepared_again(db: Database) -> None:
     async with await connect(db) as conn:
         await conn.execute("create table public.shape (a int)")
         await conn.execute("insert into public.shape values (1)")
@@ -66,7 +66,7 @@ async def test_so_is_one_whose_rows_have_changed(db: Database) -> None:
         assert await conn.fetch(look, {}) == [(1, 2)]
 
 
-async def test_what_the_server_refuses_leaves_the_connection_usable(db: Database) -> None:
+async def test_a_refused_statement_leaves_the_connection_usable(db: Database) -> None:
     async with await connect(db) as conn:
         with pytest.raises(psycopg.DatabaseError) as caught:
             await worker_sql.work(conn, "supervisor", session=404, keep=1)
@@ -74,7 +74,7 @@ async def test_what_the_server_refuses_leaves_the_connection_usable(db: Database
         assert (await conn.fetch(ECHO, {"number": 1, "text": "", "at": "epoch"}))[0][0] == 1
 
 
-async def test_who_is_told_to_stop_waiting_waits_no_longer(db: Database) -> None:
+async def test_a_cancelled_call_does_not_wait_for_the_server(db: Database) -> None:
     """The driver would cancel the statement and wait for that: a frozen server answers neither."""
     async with await connect(db) as conn:
         sleep = Prepared("sleep", b"select pg_sleep($1)", ("s",))

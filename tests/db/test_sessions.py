@@ -108,7 +108,7 @@ def test_of_a_renewal_and_a_reaping_exactly_one_wins(db: Database) -> None:
         holder.conn.autocommit = True
 
 
-def test_a_moved_session_carries_what_it_names_and_leaves_the_rest_to_the_sweep(db: Database) -> None:
+def test_a_moved_session_carries_the_named_jobs_and_leaves_the_rest_to_the_sweep(db: Database) -> None:
     """The answer to a claim was lost. Jobs that the worker does not know of are queued again unchanged."""
     enqueue(db.connect(), 3)
     holder = Holder(db)
@@ -138,7 +138,7 @@ def test_a_session_that_was_reaped_cannot_move_its_jobs_away(db: Database) -> No
 # -- what the sweep charges ---------------------------------------------------------------------
 
 
-def test_jobs_of_an_ended_session_go_back_untouched_to_where_workers_look(db: Database) -> None:
+def test_jobs_of_an_ended_session_are_requeued_unchanged_where_workers_find_them(db: Database) -> None:
     [job] = enqueue(db.connect())
     holder = Holder(db)
     holder.claim(1)
@@ -151,7 +151,7 @@ def test_jobs_of_an_ended_session_go_back_untouched_to_where_workers_look(db: Da
 
 
 @pytest.mark.parametrize("gone", ["reaped", "missing"])
-def test_a_job_of_lost_sessions_runs_alone_before_it_is_buried(db: Database, gone: str) -> None:
+def test_a_job_of_lost_sessions_runs_alone_before_it_is_dead(db: Database, gone: str) -> None:
     """Recovery does not depend on the session's row (B15)."""
     [job] = enqueue(db.connect(), max_crashes=3)
     became = [("crashed", "queued"), ("crashed", "queued"), ("suspect", "queued"), ("crashed", "dead")]
@@ -377,7 +377,7 @@ def stand_still(db: Database, seconds: float) -> None:
 
 @pytest.mark.pg("15", "16", "18")
 @pytest.mark.parametrize("first", ["a renewal", "a reaper", "a reaper of the published release"])
-def test_a_lease_that_passed_while_nobody_looked_is_given_again_whoever_looks_first(db: Database, first: str) -> None:
+def test_leases_that_expired_while_everything_was_suspended_are_extended(db: Database, first: str) -> None:
     """After the supervisors' machine or the database was suspended, all leases have expired by the clock.
     The first supervisor that checks them must not take the jobs of living workers."""
     one, other = Holder(db, lease_s=30), Holder(db, lease_s=30)
@@ -395,7 +395,7 @@ def test_a_lease_that_passed_while_nobody_looked_is_given_again_whoever_looks_fi
         assert 20 < db.value(left, [other.session]) <= 30
 
 
-def test_a_dead_workers_lease_ends_though_looks_are_rare(db: Database) -> None:
+def test_a_dead_workers_lease_expires_even_if_checks_are_rare(db: Database) -> None:
     """The others have far longer leases, so they check less often than this one expires. It is extended once."""
     dead = Holder(db, lease_s=3)
     reap(dead.conn)
@@ -405,7 +405,7 @@ def test_a_dead_workers_lease_ends_though_looks_are_rare(db: Database) -> None:
     assert reap(dead.conn) == {dead.session}
 
 
-def test_a_lease_that_passed_while_others_looked_is_lost(db: Database) -> None:
+def test_a_lease_that_expired_while_other_supervisors_checked_is_lost(db: Database) -> None:
     dead = Holder(db, lease_s=30)
     reap(dead.conn)
     stand_still(db, 10)
@@ -448,7 +448,7 @@ def due(db: Database) -> None:
 
 
 @pytest.mark.pg("15", "16", "18")
-def test_lost_machines_bury_no_job_unless_it_ran_alone_on_one(db: Database) -> None:
+def test_lost_machines_make_no_job_dead_unless_it_ran_alone_on_one(db: Database) -> None:
     """Three lost machines must not bury the jobs that happened to run on them."""
     innocent, killer = enqueue(db.connect(), 2, max_crashes=3)
     for crashes in (1, 2):

@@ -132,7 +132,7 @@ def tables(conn: Conn) -> dict[str, list[str]]:
 
 
 @pytest.mark.parametrize("seed", range(40 if FULL else 3))
-def test_many_ends_at_once_are_the_same_as_one_by_one(db: Database, seed: int) -> None:
+def test_settling_many_runs_equals_settling_them_one_by_one(db: Database, seed: int) -> None:
     rng, worker = random.Random(seed), Holder(db)
     ends = ends_of(running(db, worker, rng), rng)
     with worker.conn.transaction(force_rollback=True):

@@ -58,7 +58,7 @@ async def test_a_job_that_somebody_else_has_locked_is_reported_and_found_again(d
     assert (await swept(db))[:2] == (1, 1)
 
 
-async def test_its_cost_does_not_grow_with_the_backlog(db: Database) -> None:
+async def test_the_cost_of_the_sweep_does_not_grow_with_the_backlog(db: Database) -> None:
     """It reads on only until enough unclaimed jobs have followed each other."""
     read = "select idx_tup_fetch::int from pg_stat_user_tables where relid = 'supervisor.job'::regclass"
     ended = Holder(db)

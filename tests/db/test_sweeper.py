@@ -137,7 +137,7 @@ async def test_jobs_of_an_ended_session_go_back_uncharged(db: Database) -> None:
     assert len(Holder(db).claim(5).jobs) == 2
 
 
-async def test_a_crowd_behind_a_mark_moves_the_mark(db: Database) -> None:
+async def test_many_jobs_below_a_mark_lower_the_mark(db: Database) -> None:
     """Moving each job of a large import to the front would take longer than running them."""
     hidden = {queue: insert_at(db, "1 day", 1500, queue) for queue in ("a", "b")}
     [front] = enqueue(db.connect(), queue="a")
@@ -199,7 +199,7 @@ async def test_a_sweeper_spares_the_expired_sessions_of_its_own_living_workers(d
     assert db.rows("select id from supervisor.session where closed_at is null") == [(own.session,)]
 
 
-async def test_only_one_of_many_tends_and_the_others_learn_the_lanes(db: Database) -> None:
+async def test_only_one_supervisor_sweeps_and_the_others_learn_the_lanes(db: Database) -> None:
     insert_at(db, "1 s")
     async with tending(db) as one, tending(db) as other, await db.aconnect(autocommit=False) as holder:
         assert (await one.tick()).tended
@@ -255,7 +255,7 @@ async def test_lanes_long_out_of_use_are_forgotten_and_found_again(db: Database)
         await until(sweeper, lambda report: Lane("left", 0) in report.lanes)
 
 
-async def test_two_tenders_and_claimers_together_lose_and_double_nothing(db: Database) -> None:
+async def test_two_sweepers_and_concurrent_claims_lose_and_duplicate_no_job(db: Database) -> None:
     """Claims, roll-backs of claims and late commits while two supervisors tick without pause."""
     stop = asyncio.Event()
 

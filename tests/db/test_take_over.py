@@ -76,7 +76,7 @@ async def test_a_closed_session_takes_nothing(db):
         ("released", {"reason": "neighbour_died"}, False),
     ],
 )
-def test_a_job_that_is_better_lost_than_repeated_is_not_repeated_because_of_another(db, event, options, is_dead):
+def test_an_at_most_once_job_is_not_repeated_because_of_another(db, event, options, is_dead):
     [once] = enqueue(db.connect(), max_attempts=1, max_crashes=0)
     others = enqueue(db.connect(), max_attempts=2, max_crashes=0) + enqueue(db.connect(), max_attempts=1)
     holder = Holder(db)

@@ -43,7 +43,7 @@ def stored(db: Database) -> dict[tuple[str, str], int]:
     return {(queue, event): n for queue, event, n in rows}
 
 
-async def test_only_what_is_new_is_added_and_to_what_others_added(db: Database) -> None:
+async def test_only_new_counts_are_added_to_the_shared_totals(db: Database) -> None:
     mine: Totals = {("mail", "k", "end", "done"): 5, ("mail", "k", "end", "failed"): 1}
     theirs: Totals = {("mail", "k", "end", "done"): 100}
     async with tally(db.conninfo, mine) as one, tally(db.conninfo, theirs) as other:
@@ -59,7 +59,7 @@ async def test_only_what_is_new_is_added_and_to_what_others_added(db: Database) 
     assert db.value("select bool_and(minute between now() - interval '2 min' and now()) from supervisor.tally")
 
 
-async def test_what_was_put_back_uncharged_is_one_word(db: Database) -> None:
+async def test_all_uncharged_requeues_count_as_released(db: Database) -> None:
     totals: Totals = {
         ("q", "k", "end", "released"): 1,
         ("q", "k", "end", "interrupted"): 2,
@@ -72,7 +72,7 @@ async def test_what_was_put_back_uncharged_is_one_word(db: Database) -> None:
     assert stored(db) == {("q", "released"): 6, ("q", "crashed"): 4}
 
 
-async def test_while_the_database_is_away_counts_are_kept_and_added_once_later(db: Database) -> None:
+async def test_while_the_database_is_down_counts_are_kept_and_added_once_later(db: Database) -> None:
     totals: Totals = {("q", "k", "end", "done"): 1}
     with Proxy(db.conninfo) as proxy:
         async with tally(proxy.conninfo, totals) as one:
@@ -109,7 +109,7 @@ async def test_when_the_answer_to_the_commit_is_lost_nothing_is_added_twice(db: 
 
 
 @pytest.mark.pg("15", "16", "18")
-async def test_when_the_statement_was_undone_it_is_added_again(db: Database) -> None:
+async def test_counts_are_added_again_after_a_rollback(db: Database) -> None:
     """The answer to the insert is lost and the connection with it: the server undoes it."""
     totals: Totals = {("q", "k", "end", "done"): 7}
     with Proxy(db.conninfo) as proxy:
@@ -125,7 +125,7 @@ async def test_when_the_statement_was_undone_it_is_added_again(db: Database) -> 
     assert stored(db) == {("q", "done"): 7}
 
 
-async def test_what_is_kept_is_bounded_and_its_sum_stays_right(db: Database) -> None:
+async def test_pending_counts_are_bounded_and_keep_their_sum(db: Database) -> None:
     """A day without a database: times get coarser, counts do not get lost."""
     now = [1_900_000_000.0]
     clock = DbClock(now=lambda: now[0], wall=lambda: now[0])

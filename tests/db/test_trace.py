@@ -84,7 +84,7 @@ async def test_one_job_on_an_async_connection(db: Database, spans: Spans) -> Non
 
 
 @pytest.mark.parametrize("count", [3, 2500])
-async def test_a_bulk_is_one_span_and_each_job_carries_it(db: Database, spans: Spans, count: int) -> None:
+async def test_a_bulk_enqueue_is_one_span_and_each_job_carries_it(db: Database, spans: Spans, count: int) -> None:
     """By one statement and by COPY, sync and async."""
     with db.connect() as conn:
         first = enqueue_many(conn, [NewJob("mail")] * count)
@@ -101,7 +101,7 @@ async def test_a_bulk_is_one_span_and_each_job_carries_it(db: Database, spans: S
 
 
 @pytest.mark.parametrize("count", [3, 2500])
-def test_a_handlers_bulk_is_one_span_and_each_job_carries_it(db: Database, spans: Spans, count: int) -> None:
+def test_a_handlers_bulk_enqueue_is_one_span_and_each_job_carries_it(db: Database, spans: Spans, count: int) -> None:
     def send(n: int) -> None: ...
 
     answers = handler("traced.bulk")(send).enqueue_many(db.connect(), [{"n": n} for n in range(count)])
@@ -150,7 +150,7 @@ def test_a_refused_enqueue_is_an_error_without_its_text(db: Database, spans: Spa
         assert "hidden" not in each.to_json()
 
 
-def test_a_job_that_is_there_already_is_told(db: Database, spans: Spans) -> None:
+def test_the_span_marks_a_duplicate_job_as_not_created(db: Database, spans: Spans) -> None:
     with db.connect() as conn:
         first = enqueue(conn, "mail", unique_key="k")
         assert enqueue(conn, "mail", unique_key="k") == Enqueued(first.id, False)
@@ -158,7 +158,7 @@ def test_a_job_that_is_there_already_is_told(db: Database, spans: Spans) -> None
     assert (attributes["messaging.message.id"], attributes["supervisor.job.created"]) == (str(first.id), False)
 
 
-def test_a_span_that_is_not_sampled_still_says_so(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unsampled_span_propagates_its_sampling_decision(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise the worker would sample again, and the trace would lack half its spans."""
     from opentelemetry.sdk.trace.sampling import ALWAYS_OFF
 
@@ -195,7 +195,7 @@ def test_a_producer_that_does_not_trace_does_not_import_opentelemetry() -> None:
     assert done.stdout.strip() == "[]"
 
 
-def test_what_is_not_traced_costs_next_to_nothing(spans: Spans, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_untraced_enqueue_has_almost_no_overhead(spans: Spans, monkeypatch: pytest.MonkeyPatch) -> None:
     """Compares with the cheapest step of an enqueue, which is validating the job. Each time is the best of many."""
     jobs = [NewJob("mail", {"to": "x"})]
 

@@ -434,7 +434,7 @@ class Life(RuleBasedStateMachine):
             assert found == expected, f"job {job_id}: database {found}, table {expected}"
 
 
-def test_random_lives_end_where_the_table_says(db: Database) -> None:
+def test_random_event_sequences_follow_the_transition_table(db: Database) -> None:
     """Any sequence of claims, reports, repeats, zombies, cancels, retries and lost workers (B14, B15)."""
     Life.db, Life.conn, Life.workers = db, db.connect(), [Holder(db) for _ in range(WORKERS)]
     run_state_machine_as_test(

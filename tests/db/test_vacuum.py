@@ -66,7 +66,7 @@ def dead(db: Database) -> int:
 
 
 @pytest.mark.pg("15", "18")
-async def test_dead_rows_go_and_the_connection_with_them(db: Database) -> None:
+async def test_vacuum_removes_dead_rows_and_closes_its_connection(db: Database) -> None:
     kill_rows(db)
     async with vacuuming(db.conninfo) as one:
         await one.look()
@@ -89,7 +89,7 @@ async def test_few_dead_rows_among_many_are_left(db: Database) -> None:
         ] == ["job"]
 
 
-async def test_rows_that_an_old_snapshot_keeps_are_tried_for_ever_more_rarely(db: Database) -> None:
+async def test_vacuum_backs_off_while_an_old_snapshot_keeps_rows(db: Database) -> None:
     with db.connect(autocommit=False) as old:
         old.execute("set transaction isolation level repeatable read")
         old.execute("select from supervisor.job")
@@ -107,7 +107,7 @@ async def test_rows_that_an_old_snapshot_keeps_are_tried_for_ever_more_rarely(db
     assert dead(db) == 0
 
 
-async def test_who_may_not_says_so_once_and_leaves_it(db: Database, roles: Roles) -> None:
+async def test_a_missing_right_to_vacuum_is_logged_once(db: Database, roles: Roles) -> None:
     kill_rows(db)
     with structlog.testing.capture_logs() as lines:
         async with vacuuming(roles.login("reader")) as one:
@@ -118,7 +118,7 @@ async def test_who_may_not_says_so_once_and_leaves_it(db: Database, roles: Roles
 
 
 @pytest.mark.pg("18")
-async def test_the_role_of_a_worker_may(db: Database, roles: Roles) -> None:
+async def test_the_worker_role_may_vacuum(db: Database, roles: Roles) -> None:
     kill_rows(db)
     async with vacuuming(roles.login("worker")) as one:
         await one.look()
@@ -136,7 +136,7 @@ async def test_another_vacuum_is_not_waited_for(db: Database) -> None:
     assert dead(db) == DEAD
 
 
-async def test_left_to_the_server_nothing_runs(db: Database) -> None:
+async def test_no_vacuum_runs_if_it_is_left_to_the_server(db: Database) -> None:
     async with vacuuming(db.conninfo, vacuum_rows=0) as one:
         await one.run()  # returns
 

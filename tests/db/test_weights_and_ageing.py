@@ -111,7 +111,7 @@ def test_an_empty_queue_of_great_weight_costs_nothing(db: Database) -> None:
     assert pages(Lane("empty", 0), Lane("bulk", 0)) <= pages(Lane("bulk", 0)) + 12
 
 
-def test_what_has_waited_for_the_ageing_time_is_claimed_however_much_comes_before_it(db: Database) -> None:
+def test_an_aged_job_is_claimed_ahead_of_any_backlog(db: Database) -> None:
     """The bound: a tenth of the claims is for what has waited longest. Without ageing it would never be its turn."""
     old = {("q", 9): 120.0, ("other", 3): 90.0, ("q", 5): 61.0}
     for ageing_s, found in ((0.0, []), (60.0, [("q", 9), ("other", 3), ("q", 5)]), (100.0, [("q", 9)])):

@@ -242,7 +242,7 @@ async def test_an_outcome_stays_on_the_scoreboard_and_is_sent_again_until_it_is_
     assert runs.started == [job]
 
 
-async def test_nothing_is_claimed_together_with_as_many_results_as_may_wait(db, runs):
+async def test_nothing_is_claimed_while_pending_results_are_at_their_limit(db, runs):
     """Their number is bounded, because they would all run again if the machine were lost."""
     first, second = enqueue(db, "g.gated", count=2)
     runs.end(first)

@@ -56,7 +56,7 @@ def test_every_way_of_adding_a_job_counts_its_deadline_from_when_it_is_due(stage
 
 
 @pytest.mark.parametrize(("days", "ends"), [(2.5, "dead"), (3.5, "done")])
-def test_a_deadline_counts_the_waits_of_a_job_and_a_retry_counts_it_anew(stage, days, ends):
+def test_a_deadline_counts_the_waits_of_a_job_and_a_retry_counts_it_again(stage, days, ends):
     async def order(job: Job):
         for day in range(3):
             await job.sleep("rest", DAY)
@@ -104,7 +104,7 @@ def until_cancelled(job):
 
 @pytest.mark.parametrize("in_handler", ["async", "plain"])
 @pytest.mark.parametrize("function", ["async", "plain", "lambda"])
-def test_a_step_that_times_out_is_tried_again_and_later_runs_see_its_error(stage, in_handler, function):
+def test_a_step_that_times_out_is_tried_again_and_replays_see_its_error(stage, in_handler, function):
     def plain(job):
         stage.do("charge")
         until_cancelled(job)
@@ -219,7 +219,7 @@ def test_a_step_that_has_timed_out_is_looked_for_before_it_is_called_again(stage
     assert (stage.finish().result, stage.effects) == ("found", ["charge", "found"])
 
 
-def test_other_time_limits_and_errors_are_not_taken_for_that_of_the_step(stage):
+def test_other_timeouts_and_errors_are_not_taken_for_that_of_the_step(stage):
     async def own():
         raise TimeoutError("its own")
 
@@ -243,7 +243,7 @@ def test_a_bad_timeout_is_refused_before_the_function_is_called(stage, timeout):
     assert stage.effects == []
 
 
-def test_another_try_after_a_time_limit_asks_find_with_the_same_key(stage):
+def test_a_retry_after_a_timeout_calls_find_with_the_same_key(stage):
     keys = []
 
     async def order(job: Job):

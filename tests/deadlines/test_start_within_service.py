@@ -11,7 +11,7 @@ from tests.support.service import Service
 from tests.support.waiting import wait_until
 
 
-def test_no_late_job_runs_and_callers_hear_of_it(db: Database, service: Callable[..., Service]) -> None:
+def test_no_late_job_runs_and_callers_are_notified(db: Database, service: Callable[..., Service]) -> None:
     conn = db.connect()
     # These are late before the service starts, and only its workers can find them.
     stale = [enqueue(conn, "t.effect", {"note": "late"}, start_within=0.001).id for _ in range(20)]

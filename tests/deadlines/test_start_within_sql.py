@@ -57,7 +57,7 @@ def test_every_way_of_adding_a_job_stores_its_time(db: Database) -> None:
     assert db.value(LEFT, [ids[-1]]) == 5
 
 
-def test_what_still_waits_when_its_time_is_over_is_cancelled_wherever_it_waits(db: Database) -> None:
+def test_an_expired_job_is_cancelled_wherever_it_waits(db: Database) -> None:
     conn = db.connect()
     first = enqueue(conn, "k", ordering_key="o").id
     waits = enqueue(conn, "turn", ordering_key="o", start_within=60, unique_key="u").id
@@ -113,7 +113,7 @@ def test_a_claim_says_that_it_is_too_late_and_only_the_first_start_counts(db: Da
     assert look(conn).expired == [["default", "k"]]
 
 
-def test_another_due_time_moves_the_last_moment_too(db: Database) -> None:
+def test_rescheduling_moves_the_start_deadline_too(db: Database) -> None:
     conn = db.connect()
     plain = enqueue(conn, "k", start_within=60).id
     gated = enqueue(conn, "k", start_within=60, ordering_key="o", in_=600).id

@@ -216,7 +216,7 @@ def test_two_releases_in_one_namespace_share_no_name_and_no_pod() -> None:
     assert of_kind(other, "HorizontalPodAutoscaler")["spec"]["scaleTargetRef"]["name"] == "mail-supervisor"
 
 
-def test_keda_may_have_an_address_of_its_own() -> None:
+def test_keda_may_have_a_url_of_its_own() -> None:
     manifests = chart("--set=autoscaling.scaler=keda-postgres,autoscaling.database.secret=for-keda")
     [address] = of_kind(manifests, "TriggerAuthentication")["spec"]["secretTargetRef"]
     assert (address["name"], address["key"]) == ("for-keda", "url")
@@ -259,7 +259,7 @@ def test_monitors_and_rules_have_the_label_of_kube_prometheus_stack() -> None:
     assert of_kind(found, "PrometheusRule")["spec"] == rules
 
 
-def test_it_is_a_subchart_and_its_optional_parts_can_be_left_out(tmp_path: Path) -> None:
+def test_the_chart_works_as_a_subchart_and_without_its_optional_parts(tmp_path: Path) -> None:
     shutil.copytree(CHART, tmp_path / "charts" / CHART.name)
     (tmp_path / "Chart.yaml").write_text("{apiVersion: v2, name: shop, version: 1.0.0}")
     off = [
@@ -308,7 +308,7 @@ def test_the_values_on_the_page_of_the_chart_render() -> None:
 
 
 @pytest.mark.parametrize("release", list(COMMITS)[1:])
-def test_it_renders_with_the_values_of_an_earlier_release(release: str, tmp_path: Path) -> None:
+def test_the_chart_renders_with_the_values_of_an_earlier_release(release: str, tmp_path: Path) -> None:
     """`helm upgrade --reuse-values` ignores the new chart's defaults."""
     place = shutil.copytree(CHART, tmp_path / "chart")
     old = f"{COMMITS[release]}:{CHART.relative_to(ROOT)}/values.yaml"

@@ -153,7 +153,7 @@ def test_prometheus_scrapes_every_replica_and_has_its_rules(stack: Stack, promet
     wait_until(lambda: prometheus.health_of_rules() == {"ok"}, 60.0, "each rule was evaluated without an error")
 
 
-def test_no_password_is_in_what_the_engine_shows(stack: Stack) -> None:
+def test_the_container_engine_shows_no_password(stack: Stack) -> None:
     password = stack.exec(stack.containers("db")[0], "cat", "/run/secrets/db_password")
     assert len(password) >= 32
     for service in ("db", "migrate", "supervisor", "dashboard"):
@@ -318,7 +318,7 @@ def test_the_ports_of_the_database_and_of_each_replica_can_be_published_on_loopb
 # -- stopped
 
 
-def test_a_stop_lets_what_runs_finish_and_leaves_the_rest_untouched(
+def test_a_stop_lets_running_jobs_finish_and_leaves_the_rest_untouched(
     stack: Stack, report: Callable[[str], None]
 ) -> None:
     """B06: 3 jobs of 4 s running and 30 claimed but not started, a grace of 30 s and more."""
@@ -355,7 +355,7 @@ def test_a_deploy_that_replaces_the_database_too_cuts_no_job(stack: Stack) -> No
     assert stack.rows(cut, ids) == []
 
 
-def test_no_zombie_stays_when_jobs_leave_programs_behind(stack: Stack) -> None:
+def test_no_zombie_stays_when_jobs_leave_subprocesses_behind(stack: Stack) -> None:
     """B06: orphans come to process 1, which reaps what it never started."""
     stack.change(**SHARED_FLEET)
     [container] = stack.containers("supervisor")
@@ -369,7 +369,7 @@ def test_no_zombie_stays_when_jobs_leave_programs_behind(stack: Stack) -> None:
     wait_until(lambda: litter() == [], 10.0, "what they left has ended and was reaped")
 
 
-def test_a_service_that_is_given_too_little_grace_says_so_in_the_container(stack: Stack) -> None:
+def test_a_service_with_too_short_a_grace_period_warns_in_the_container(stack: Stack) -> None:
     """B07: a drain limit of 60 s, and the shipped grace of 45 s."""
     stack.change(**SHARED_FLEET)
     [container] = stack.containers("supervisor")
@@ -414,7 +414,7 @@ def test_a_job_that_does_not_stop_is_given_up_at_the_drain_limit(stack: Stack, r
     report(f"B07: stopped after {took:.1f} s with a drain limit of 5 s; the job that ignored it is queued, uncharged")
 
 
-def test_a_stop_in_the_first_moments_is_heard(stack: Stack) -> None:
+def test_a_stop_during_startup_is_handled(stack: Stack) -> None:
     """B06: process 1 has no default for SIGTERM; without a handler from the start it would wait for the kill."""
     for pause in (0.3, 0.6, 1.0):
         container = stack.docker("run", "--detach", "--env", "SUPERVISOR_DATABASE_URL=host=127.0.0.1", IMAGE).strip()

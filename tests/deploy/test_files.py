@@ -73,7 +73,7 @@ def test_the_images_label_is_the_version_of_the_project() -> None:
     assert {str(image["newTag"]) for image in images} == {PROJECT["version"]}
 
 
-def test_the_dockerfile_needs_no_frontend_from_elsewhere_and_runs_as_a_number() -> None:
+def test_the_dockerfile_needs_no_external_frontend_and_has_a_numeric_user() -> None:
     assert "syntax=" not in DOCKERFILE
     assert "@sha256" not in DOCKERFILE
     stages = re.split(r"^FROM .* AS (\w+)$", DOCKERFILE, flags=re.MULTILINE)[1:]
@@ -84,7 +84,7 @@ def test_the_dockerfile_needs_no_frontend_from_elsewhere_and_runs_as_a_number() 
 
 
 @pytest.mark.parametrize("extras", ["", "webhook", "dashboard,webhook"])
-def test_what_the_image_installs_is_what_the_project_names(extras: str) -> None:
+def test_the_image_installs_the_dependencies_of_the_project(extras: str) -> None:
     done = subprocess.run(
         [sys.executable, ROOT / "scripts" / "requirements.py", extras], capture_output=True, text=True, check=True
     )
@@ -94,7 +94,7 @@ def test_what_the_image_installs_is_what_the_project_names(extras: str) -> None:
     assert done.stdout.splitlines() == wanted
 
 
-def test_an_extra_that_is_not_there_is_named_with_those_that_are() -> None:
+def test_the_error_for_an_unknown_extra_lists_the_known_ones() -> None:
     done = subprocess.run(
         [sys.executable, ROOT / "scripts" / "requirements.py", "dashbord"], capture_output=True, text=True
     )
@@ -134,7 +134,7 @@ def test_metrics_that_scalers_and_the_operations_page_ask_for_exist() -> None:
     assert sorted(named - known) == []
 
 
-def test_the_pages_sum_of_the_grace_is_the_services() -> None:
+def test_the_documented_grace_period_matches_the_service() -> None:
     from supervisor.runtime import stop_budget
 
     numbers = [stop_budget.HOOK_START_S, stop_budget.KILL_AFTER_DRAIN_S, stop_budget.SETTLE_S, stop_budget.END_S]

@@ -93,11 +93,11 @@ def test_a_failed_container_shows_its_last_log_lines(manifests: list[Manifest]) 
     assert {one.get("terminationMessagePolicy") for one in containers} == {"FallbackToLogsOnError"}
 
 
-def test_no_secret_is_part_of_what_is_applied(manifests: list[Manifest]) -> None:
+def test_the_manifests_contain_no_secret(manifests: list[Manifest]) -> None:
     assert not [one["metadata"]["name"] for one in manifests if one["kind"] == "Secret"]
 
 
-def test_each_probe_asks_the_right_question(manifests: list[Manifest]) -> None:
+def test_each_probe_uses_the_right_endpoint(manifests: list[Manifest]) -> None:
     """B44: a database that is away makes pods unready, and restarts none of them."""
     [container] = of_kind(manifests, "Deployment", "supervisor")["spec"]["template"]["spec"]["containers"]
     assert container["livenessProbe"]["httpGet"]["path"] == "/livez"

@@ -55,7 +55,7 @@ def test_systemd_finds_no_fault_in_the_unit(manager: Manager, tmp_path: Path) ->
     assert "pg-supervisor" not in done.stderr
 
 
-def test_a_stop_waits_for_a_handlers_program_beyond_the_units_limit(
+def test_a_stop_waits_for_a_handlers_subprocess_beyond_the_units_limit(
     manager: Manager, db: Database, tmp_path: Path
 ) -> None:
     edit(manager, "TimeoutStopSec=4", "Environment=SUPERVISOR_DRAIN_TIMEOUT_S=90")
@@ -108,7 +108,7 @@ def test_the_start_fails_if_the_handlers_cannot_be_imported(manager: Manager, op
     ],
     ids=["relay", "consume"],
 )
-def test_a_broker_that_is_away_shows_in_the_status(
+def test_a_broker_that_is_down_shows_in_the_status(
     manager: Manager, open_dir: Path, command: str, settings: str
 ) -> None:
     unit = f"pg-supervisor@{command}"

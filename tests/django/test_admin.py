@@ -176,7 +176,7 @@ def test_jobs_are_found_by_their_tags(browser: Any, db: Database) -> None:
     assert "mail.other</a>" not in text
 
 
-def test_a_job_that_waits_is_called_so_and_its_count_leads_to_it(browser: Any, db: Database) -> None:
+def test_a_waiting_job_is_labelled_waiting_and_its_count_links_to_it(browser: Any, db: Database) -> None:
     asleep = waiting(db, Holder(db), "sleep", 3600)
     enqueue(connection, "other")
     reader = browser("view_job", "view_queue")

@@ -60,7 +60,7 @@ def test_a_filter_keeps_a_value_that_is_not_among_its_choices(admin):
     assert b'<option value="dead,running" selected>' in admin.get(f"{JOBS}?status=dead&status=running").content
 
 
-def test_a_count_that_is_capped_says_so(db, admin, monkeypatch):
+def test_a_capped_count_is_marked(db, admin, monkeypatch):
     monkeypatch.setattr("supervisor.django.admin.MOST_COUNTED", 3)
     for added, is_capped in ((3, False), (1, True)):
         enqueue(db, "mail", count=added)

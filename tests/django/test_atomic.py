@@ -72,7 +72,7 @@ def test_a_step_may_not_write_in_a_block_around_it(site: Any, db: Database, serv
 
 
 @pytest.mark.parametrize("served", [True, False], ids=["service", "drain"])
-def test_in_a_step_it_commits_with_that_step(site, db, service, served):
+def test_a_block_in_a_step_commits_with_that_step(site, db, service, served):
     db.execute("grant all on django_content_type to public")
     atomic_handlers.saga.enqueue(site)
     atomic_handlers.async_saga.enqueue(site)

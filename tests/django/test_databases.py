@@ -152,7 +152,7 @@ def test_a_task_in_a_queue_that_no_service_has_run_comes_with_a_warning(queues):
 
 
 @pytest.mark.parametrize("drained", ["default", "two"])
-def test_without_a_router_a_queue_that_django_made_by_the_way_takes_no_task(queues, drained):
+def test_without_a_router_an_incidentally_created_queue_takes_no_task(queues, drained):
     """Tests that were written for release 0.3.0 drain the other database."""
     call_command("migrate", "supervisor", database="two", verbosity=0)
     with pytest.warns(RuntimeWarning, match="goes to another database"):
@@ -165,7 +165,7 @@ def test_without_a_router_a_queue_that_django_made_by_the_way_takes_no_task(queu
 
 
 @pytest.mark.parametrize("known_by", ["database", "variable"])
-def test_in_a_project_of_0_3_that_queue_still_takes_it(queues, monkeypatch, known_by):
+def test_as_release_0_3_an_incidentally_created_queue_takes_the_task(queues, monkeypatch, known_by):
     call_command("migrate", "supervisor", database="two", verbosity=0)
     if known_by == "database":
         queues["two"].execute("update supervisor.migration set functions_by = '0.3.0' where version = 42")
@@ -206,7 +206,7 @@ def test_commands_take_an_alias(queues, monkeypatch):
         call_command("supervisor", "status", "--database=two")
 
 
-def test_a_task_takes_a_follow_up(site, monkeypatch):
+def test_a_task_takes_a_failure_handler(site, monkeypatch):
     monkeypatch.setattr(sys.modules[handler.__module__], "_registry", {})
 
     @handler("undo")

@@ -77,7 +77,7 @@ def cases(db: Database) -> list[tuple[str, str, int]]:
     return [*found, ("older_than", "3h", old), *((name, text, failed) for name, text in of_failed.items())]
 
 
-def test_all_five_have_the_same_filters_and_commands(
+def test_all_five_front_ends_have_the_same_filters_and_commands(
     browser: Any,  # noqa: F811
     db: Database,
     monkeypatch: pytest.MonkeyPatch,
@@ -139,7 +139,7 @@ def test_all_five_have_the_same_filters_and_commands(
     assert (list(refused.context["cl"].result_list), b"Older than is not a duration" in refused.content) == ([], True)
 
 
-def test_each_of_them_deletes_only_after_a_question(
+def test_each_front_end_deletes_only_after_confirmation(
     browser: Any,  # noqa: F811
     db: Database,
     cli: Cli,  # noqa: F811
@@ -183,7 +183,7 @@ def test_each_of_them_deletes_only_after_a_question(
     assert left() == later
 
 
-def test_the_shell_deletes_only_what_cannot_be_misread(db: Database, cli: Cli) -> None:  # noqa: F811
+def test_a_delete_with_an_unreliable_filter_is_refused(db: Database, cli: Cli) -> None:  # noqa: F811
     enqueue(db, "k", tags=["a"], count=3)
     Holder(db).claim(1)
     assert cli("jobs", "delete", "--tag", "a", "--dry-run").out == (

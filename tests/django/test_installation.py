@@ -28,7 +28,7 @@ def migrate(*words: str) -> str:
     return out.getvalue()
 
 
-def test_a_database_on_its_way(blank_db: Database) -> None:
+def test_migrate_installs_and_upgrades_the_queue(blank_db: Database) -> None:
     db = blank_db
     with django_on(db) as connection:
         migrate()

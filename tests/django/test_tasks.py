@@ -102,7 +102,7 @@ def test_results(django_conn: Any, shop: Database) -> None:
             add.get_result(missing)
 
 
-def test_a_task_waits_for_a_provider_that_is_away(django_conn: Any, shop: Database) -> None:
+def test_a_task_waits_for_a_provider_that_is_down(django_conn: Any, shop: Database) -> None:
     finished: list[Any] = []
     interface.task_finished.connect(receiver := lambda **given: finished.append(given))
     try:
@@ -137,7 +137,7 @@ def test_async_code_and_the_job_of_a_task(django_conn: Any, site: Any) -> None:
     assert found > 5
 
 
-def test_what_cannot_be_stored_is_refused_and_the_transaction_goes_on(django_conn: Any, shop: Database) -> None:
+def test_an_unstorable_task_is_refused_and_the_transaction_stays_usable(django_conn: Any, shop: Database) -> None:
     with pytest.raises(TypeError, match=r"'timeuot'; it takes .*timeout"):
         task(timeuot=3)(add.func)
     with pytest.raises(TypeError, match="'queue': use queue_name"):

@@ -39,7 +39,7 @@ def test_the_page_names_every_check() -> None:
     assert {check.name for check in CHECKS} | {"handlers", "database"} == set(named)
 
 
-def test_a_new_database_hears_nothing_of_earlier_releases(db: Database) -> None:
+def test_a_new_database_gets_no_finding_about_earlier_releases(db: Database) -> None:
     _, report = document(db.conninfo)
     assert len(found(report, "release", "ok")) == 1
     past = re.compile(r"(earlier|previous|old|older) release|release 0\.\d(?!\.)|as[-_]release|legacy", re.IGNORECASE)
@@ -65,7 +65,7 @@ def test_exit_codes_for_scripts(sound: Server, db: Database) -> None:
     assert shown.stdout.splitlines()[-1].startswith("1 problem, 1 warning, ")
 
 
-def test_without_a_database_it_says_what_else_it_could_check() -> None:
+def test_without_a_database_the_doctor_reports_its_other_checks() -> None:
     code, report = document("postgresql://app:hunter2secret@127.0.0.1:1/none", SUPERVISOR_TERMINATION_GRACE_S="20")
     assert code == exit_codes.PROBLEMS
     [away] = found(report, "database", "problem")
@@ -113,7 +113,7 @@ def test_settings_that_do_not_fit_together(db: Database) -> None:
     assert found(report, "settings", "warning") == []
 
 
-def test_a_drain_that_is_longer_than_the_platforms_patience(db: Database) -> None:
+def test_a_drain_longer_than_the_platforms_grace_period(db: Database) -> None:
     """B07, by the same sum as the shipped manifests."""
     needed = stop_budget.needed_s(25)
     _, report = document(db.conninfo, SUPERVISOR_TERMINATION_GRACE_S="30")

@@ -14,7 +14,7 @@ DECLARE = """select supervisor.declare_follow_ups('{"sync": {"parameter": "ended
 
 
 @pytest.mark.parametrize("option", ["ordering_key", "unique_key"])
-def test_a_failing_follow_up_that_blocks_the_next_job_of_a_key(patient: Patient, option: str) -> None:
+def test_a_failing_failure_handler_that_blocks_the_next_job_of_a_key(patient: Patient, option: str) -> None:
     db, worker = patient.db, Holder(patient.db)
     db.execute(DECLARE)
     enqueue(db, "sync", **{option: "k"})

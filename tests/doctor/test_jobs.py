@@ -76,7 +76,7 @@ def test_jobs_and_leases_of_workers_that_are_gone(patient: Patient, service: Sta
     patient.sees_nothing(check, level, limits=SOON)
 
 
-def test_wishes_for_wake_ups_of_the_dead(patient: Patient) -> None:
+def test_exited_supervisors_that_are_still_registered(patient: Patient) -> None:
     patient.db.execute("insert into supervisor.waiting values (1), (2)")
     patient.db.execute(
         "insert into supervisor.parent (id, name, host, pid, version, state, expires_at)"
@@ -108,7 +108,7 @@ def test_jobs_that_no_worker_can_decrypt(patient: Patient, service: Start, monke
     assert matching(patient.ask(kinds=known), "kinds", OK)
 
 
-def test_kinds_that_nobody_here_knows(patient: Patient, service: Start) -> None:
+def test_kinds_without_a_handler(patient: Patient, service: Start) -> None:
     """The doctor finds unknown kinds from the configured handlers, and later from the jobs that workers put back."""
     db, known = patient.db, frozenset({"t.noop"})
     db.execute("insert into supervisor.lane (queue, priority) values ('default', 0)")

@@ -30,7 +30,7 @@ def test_a_queue_that_somebody_has_paused_and_forgotten(patient: Patient) -> Non
     patient.finds("queues", OK)
 
 
-def test_a_limit_that_nobody_has_counted_for(patient: Patient) -> None:
+def test_a_queue_limit_whose_running_jobs_were_never_counted(patient: Patient) -> None:
     db = patient.db
     db.rows("select supervisor.set_queue('two words', 3)")
     patient.finds("queues", OK)
@@ -84,7 +84,7 @@ def test_jobs_that_wait_for_dead_ones(patient: Patient) -> None:
     assert db.statuses() == {"queued": 1, "cancelled": 2}, "both remedies were taken"
 
 
-def test_keys_without_a_job_and_jobs_that_nobody_lets_in(patient: Patient, service: Callable[..., Service]) -> None:
+def test_keys_without_a_job_and_jobs_that_are_never_admitted(patient: Patient, service: Callable[..., Service]) -> None:
     db, conn = patient.db, patient.db.connect()
     patient.finds("gates", OK)
     lost, next_one = gated(conn, kind="t.noop", order="a"), gated(conn, kind="t.noop", order="a")

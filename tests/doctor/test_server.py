@@ -29,7 +29,7 @@ def test_a_fresh_and_sound_system_has_no_warning(sound: Server, patient: Patient
     }  # fmt: skip
 
 
-def test_durability_that_was_traded_away(patient: Patient, setting: Put) -> None:
+def test_settings_that_reduce_durability(patient: Patient, setting: Put) -> None:
     setting(fsync="off", full_page_writes="off")
     patient.is_cured_of("durability", WARNING, "fsync is off")
     patient.is_cured_of("durability", WARNING, "full_page_writes is off")
@@ -48,7 +48,7 @@ def test_durability_that_was_traded_away(patient: Patient, setting: Put) -> None
         ("default_transaction_read_only", "on", PROBLEM),
     ],
 )
-def test_what_a_roles_sessions_begin_with(patient: Patient, name: str, value: str, level: Level) -> None:
+def test_session_defaults_of_a_role(patient: Patient, name: str, value: str, level: Level) -> None:
     patient.db.server.execute(f"alter role {ROLE} in database {patient.db.name} set {name} = {value}")
     words = {
         "default_transaction_isolation": "begins transactions as serializable",
@@ -67,7 +67,7 @@ def test_a_database_that_cannot_hold_any_text(server: Server, encoding: str, wor
         db.drop()
 
 
-def test_a_proxy_that_keeps_sessions_is_told_from_a_transaction_pooler(db: Database) -> None:
+def test_a_session_proxy_is_distinguished_from_a_transaction_pooler(db: Database) -> None:
     with PgBouncer(db.server, mode="session") as proxy:
         behind, host = Patient(db, proxy.conninfo(db.name)), f"127.0.0.1:{proxy.port}"
         [found] = matching(behind.ask(listen=True), "pooler", WARNING)
@@ -100,12 +100,12 @@ def test_behind_a_pooler(patient: Patient) -> None:
         assert [finding for finding in report.at_least(WARNING) if finding.check == "role"] == []
 
 
-def test_notifications_over_the_address_of_another_database(patient: Patient) -> None:
+def test_notifications_over_the_url_of_another_database(patient: Patient) -> None:
     report = patient.ask(listen=True, listen_database_url=make_conninfo(patient.address, dbname="postgres"))
     assert matching(report, "listening", PROBLEM, "points to the database postgres, but the queue is in")
 
 
-def test_notifications_over_an_address_that_leads_nowhere(patient: Patient) -> None:
+def test_notifications_over_a_url_that_leads_nowhere(patient: Patient) -> None:
     report = patient.ask(listen=True, listen_database_url="postgresql://u:hunter2secret@127.0.0.1:1/none")
     [found] = matching(report, "listening", PROBLEM, "SUPERVISOR_LISTEN_DATABASE_URL")
     assert "hunter2secret" not in str(report.document())
@@ -177,7 +177,7 @@ def test_transaction_ids_that_are_not_frozen(db: Database, patient: Patient, set
         db.server.restart()
 
 
-def test_a_standby_is_told_from_a_server_that_takes_writes(patient: Patient) -> None:
+def test_a_standby_is_distinguished_from_a_primary(patient: Patient) -> None:
     """After a failover, an address may still name the host that is now a standby."""
     with Replicas() as pair:
         report = Patient(patient.db, f"postgresql://postgres@127.0.0.1:{pair.ports[1]}/postgres").ask()
@@ -185,7 +185,7 @@ def test_a_standby_is_told_from_a_server_that_takes_writes(patient: Patient) -> 
         assert "host1,host2" in found.remedy
 
 
-def test_who_may_not_see_others_sessions_is_told_so(db: Database, patient: Patient) -> None:
+def test_a_missing_right_to_see_other_sessions_is_reported(db: Database, patient: Patient) -> None:
     """After the remedy, the role sees which session holds vacuum back."""
     limits = Thresholds(long_s=0.0)
     with psycopg.connect(db.server.superuser_conninfo(db.name, application_name="backup")) as other:

@@ -22,13 +22,13 @@ WARNING, PROBLEM, NOTE, OK = Level.WARNING, Level.PROBLEM, Level.NOTE, Level.OK
 # -- what is shipped ------------------------------------------------------------------------------
 
 
-def test_what_is_kept_from_an_earlier_release_is_listed_until_one_command_moves_on(patient: Patient) -> None:
+def test_behaviour_of_an_earlier_release_is_listed_until_one_command_ends_it(patient: Patient) -> None:
     patient.db.execute("update supervisor.migration set as_release = '0.2'")
     patient.is_cured_of("release", NOTE, "handled_error is as in release 0.2", "With the behaviour of release 0.3")
     assert "unset SUPERVISOR_AS_RELEASE" in patient.finds("release", NOTE, "lossy_value", as_release="0.2.0").remedy
 
 
-def test_what_is_read_from_the_migrations_is_what_they_make(db: Database) -> None:
+def test_the_schema_parsed_from_the_migrations_matches_the_database(db: Database) -> None:
     """Every table's storage parameters and every index, and nothing else."""
     there = db.rows(
         "select c.relname, coalesce(c.reloptions, '{}') from pg_class c where c.relkind = 'r'"
@@ -198,7 +198,7 @@ def test_an_index_that_is_being_rebuilt_is_no_problem(patient: Patient) -> None:
 @pytest.mark.parametrize(
     "index", ["(lease)", "(kind) where lease is null", "(queue, (attempts + 1))", "(kind) include (started_at)"]
 )
-def test_an_index_in_the_way_of_every_claim(patient: Patient, index: str) -> None:
+def test_an_index_on_a_column_that_claims_change(patient: Patient, index: str) -> None:
     patient.db.execute(f"create index mine on supervisor.job {index}")
     patient.is_cured_of("indexes", WARNING, "index mine of table job covers a column that every claim changes")
 
@@ -295,13 +295,13 @@ def today(days: int = 0) -> str:
 
 
 @pytest.mark.pg("15", "18")
-def test_days_of_the_history_that_nobody_has_made(patient: Patient) -> None:
+def test_missing_history_partitions(patient: Patient) -> None:
     patient.db.execute(f"drop table supervisor.history_{today(1)}")
     patient.is_cured_of("history", WARNING, "has no partition for")
 
 
 @pytest.mark.pg("15", "18")
-def test_finished_jobs_that_lie_in_no_day(patient: Patient) -> None:
+def test_finished_jobs_outside_the_daily_partitions(patient: Patient) -> None:
     """Their day's partition cannot be created until the remedy has moved them."""
     db = patient.db
     db.execute(f"drop table supervisor.history_{today()}")
@@ -327,7 +327,7 @@ def test_numbers_that_run_out(patient: Patient) -> None:
     patient.is_cured_of("ids", PROBLEM, "starts again from the beginning")
 
 
-def test_a_named_database_is_not_told_to_take_the_ids_of_another(patient: Patient) -> None:
+def test_a_named_database_is_not_advised_to_take_the_ids_of_another(patient: Patient) -> None:
     db, ids = patient.db, ids_of("shard_1")
     db.execute(f"alter sequence supervisor.job_id_seq minvalue {ids[0]} maxvalue {ids[-1]} start {ids[-9]} restart")
     db.execute("comment on sequence supervisor.job_id_seq is 'database shard_1, earlier ids up to 0'")
@@ -355,7 +355,7 @@ def test_a_table_that_is_locked_is_a_finding_and_the_others_go_on(patient: Patie
     ("fate", "words"),
     [("silent", "no answer within 1 s to check history"), ("reset", "server closed the connection unexpectedly")],
 )
-def test_a_server_that_is_lost_ends_the_questions_and_not_the_report(patient: Patient, fate: str, words: str) -> None:
+def test_a_lost_server_ends_the_checks_but_not_the_report(patient: Patient, fate: str, words: str) -> None:
     with Proxy(patient.db.conninfo) as proxy:
 
         def lose(text: str) -> str | None:

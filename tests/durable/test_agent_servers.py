@@ -98,7 +98,7 @@ def test_an_agent_that_is_killed_in_every_call_has_each_effect_under_one_key(db,
 
 
 @pytest.mark.parametrize("change", ["prompt", "model", "optional parameter", "required parameter", "renamed tool"])
-def test_after_a_deploy_it_finishes_or_stops_before_any_new_call_as_check_said(db, provider, deploy, tmp_path, change):
+def test_after_a_deploy_an_agent_finishes_or_stops_as_the_check_predicted(db, provider, deploy, tmp_path, change):
     is_safe, conn = change in ("prompt", "model", "optional parameter"), db.connect()
     enqueue(conn, "shop.answer")
     old = deploy()

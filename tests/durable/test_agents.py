@@ -169,7 +169,7 @@ def test_a_run_stores_no_row_for_the_tasks_of_pydantic_ai(conn):
     assert sorted(kinds) == [("signal",), ("step",)]
 
 
-def test_what_differs_between_runs_of_the_job_does_no_harm_to_agents_in_turn(conn):
+def test_differences_between_replays_do_not_harm_sequential_agents(conn):
     shop = Shop()
     agent = shop.agent()
 
@@ -223,7 +223,7 @@ def test_runs_side_by_side_go_on_with_their_conversations(conn):
     assert result_of(conn, job.id) == ["ann 3", "bob 3", "cy 3"]
 
 
-def test_a_time_limit_ends_a_run_that_waits_for_its_approval(conn):
+def test_a_timeout_ends_a_run_that_waits_for_its_approval(conn):
     shop = Shop()
     agent = shop.agent()
 
@@ -248,7 +248,7 @@ def test_a_time_limit_ends_a_run_that_waits_for_its_approval(conn):
     assert shop.calls["ann!", "refunded"] == 0
 
 
-def test_a_call_that_a_time_limit_has_cut_is_not_made_again(conn):
+def test_a_call_that_a_timeout_has_cut_is_not_made_again(conn):
     calls = []
 
     async def hang(messages, info):
@@ -435,7 +435,7 @@ def then_a_sleep(agent, way=shops.by_run, together=shops.in_turn):
 
 @pytest.mark.parametrize("way", [shops.by_run, shops.by_stream])
 @pytest.mark.parametrize("how", ["fallback", "both", "model"])
-def test_later_runs_take_the_fallback_again_and_call_nothing(conn, how, way):
+def test_replays_take_the_fallback_again_and_call_nothing(conn, how, way):
     models = Models("first")
     job = then_a_sleep(models.agent(how), way).enqueue(conn)
     assert [ran.event for ran in drain(conn)] == ["waiting"]
@@ -455,7 +455,7 @@ def test_later_runs_take_the_fallback_again_and_call_nothing(conn, how, way):
         ("model", ["first", "spare"]),
     ],
 )
-def test_each_attempt_makes_all_tries_anew_while_the_models_are_down(conn, how, tries, way, together):
+def test_each_job_attempt_repeats_all_step_attempts_while_the_models_are_down(conn, how, tries, way, together):
     models = Models("first", "spare")
     job = then_a_sleep(models.agent(how), way, together).enqueue(conn)
     for attempt in (1, 2, 3):
@@ -488,7 +488,7 @@ def test_a_long_wait_of_one_run_does_not_hold_up_another(conn):
     assert (result_of(conn, job.id), shop.calls) == (["first", "file of bob"], calls_for(["bob"]))
 
 
-def test_a_later_run_does_not_pause_again_between_stored_tries(conn, monkeypatch):
+def test_a_replay_does_not_pause_again_between_stored_attempts(conn, monkeypatch):
     models, pauses, sleep = Models("first"), [], asyncio.sleep
 
     async def noted(seconds):
@@ -568,7 +568,7 @@ def fetching(value, seen):
     ["a\x00b", {"\x00": ["\\u0000"]}, BinaryContent(bytes(range(256)) * 8192, media_type="image/png")],
     ids=["NUL", "NUL in a key", "an image of 2 MB"],
 )
-def test_the_model_gets_what_a_tool_has_returned_also_in_a_later_run(conn, value):
+def test_the_model_gets_what_a_tool_has_returned_also_in_a_replay(conn, value):
     seen = []
     fetching(value, seen).enqueue(conn)
     assert [ran.event for ran in to_the_end(conn)] == ["failed", "done"]

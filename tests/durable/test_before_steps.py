@@ -42,7 +42,7 @@ async def ask_mirrors(job, gap, nested):
 
 @pytest.mark.parametrize("nested", [False, True])
 @pytest.mark.parametrize("gap", range(-2, 4))
-def test_a_later_run_finds_the_same_tasks_done_as_the_first_one(stage, gap, nested):
+def test_a_replay_finds_the_same_tasks_done_as_the_first_one(stage, gap, nested):
     seen = []
 
     async def fetch(job: Job):
@@ -55,7 +55,7 @@ def test_a_later_run_finds_the_same_tasks_done_as_the_first_one(stage, gap, nest
     assert seen == [in_memory, in_memory]
 
 
-def test_a_task_that_ends_just_as_the_time_of_wait_passes_is_done_in_later_runs_too(stage):
+def test_a_task_that_ends_just_as_the_time_of_wait_passes_is_done_in_replays_too(stage):
     seen = []
 
     async def fetch(job: Job):
@@ -113,7 +113,7 @@ def test_a_task_on_its_way_to_the_first_step_of_the_job_gets_there(stage, how):
 
 
 @pytest.mark.parametrize("how", ["thread", "pool"])
-def test_so_does_a_thread(stage, how):
+def test_a_thread_on_its_way_to_the_first_step_of_the_job_gets_there(stage, how):
     def welcome(job: Job):
         def mail():
             time.sleep(0.02)

@@ -69,7 +69,7 @@ def played(source, taken, *, skips):
 
 
 @pytest.mark.parametrize("body", BODIES)
-def test_a_jump_is_found_just_if_a_block_exits_would_end_otherwise(body):
+def test_a_jump_is_detected_exactly_if_skipping_its_block_changes_the_outcome(body):
     for around, head, taken in product(AROUND.values(), HEADS, (True, False)):
         lines = "".join(f"\n            {line}" for line in BODIES[body].splitlines())
         source = ("async " if head.startswith("async") else "") + around.format(block=head + lines)

@@ -205,7 +205,7 @@ def test_none_of_several_signals_comes_in_time(stage):
 
 
 @pytest.mark.parametrize("how", ["timeout", "wait_for"])
-def test_a_time_limit_that_cancelled_a_step_does_so_again(stage, how):
+def test_a_timeout_that_cancelled_a_step_does_so_again(stage, how):
     async def slow():
         stage.do("slow")
         await asyncio.sleep(60)
@@ -225,7 +225,7 @@ def test_a_time_limit_that_cancelled_a_step_does_so_again(stage, how):
 
 
 @pytest.mark.parametrize(("sent", "result"), [(True, "yes"), (False, "too late")])
-def test_a_time_limit_counts_the_time_that_the_job_waits(stage, sent, result):
+def test_a_timeout_counts_the_time_that_the_job_waits(stage, sent, result):
     async def order(job: Job):
         try:
             async with asyncio.timeout(3 * DAY):
@@ -244,7 +244,7 @@ def test_a_time_limit_counts_the_time_that_the_job_waits(stage, sent, result):
 
 
 @pytest.mark.parametrize("how", ["future", "step", "wait"])
-def test_a_branch_that_was_not_done_in_time_is_not_done_then_in_a_later_run(stage, how):
+def test_a_branch_that_was_not_done_in_time_is_not_done_then_in_a_replay(stage, how):
     def plain(job: Job):
         with ThreadPoolExecutor(1) as pool:
             late = bool(wait([pool.submit(job.step, "quote", time.sleep, 0.6)], timeout=0.05).not_done)
@@ -265,7 +265,7 @@ def test_a_branch_that_was_not_done_in_time_is_not_done_then_in_a_later_run(stag
 # -- leaving ---------------------------------------------------------------------------------------
 
 
-def test_leaving_is_never_a_value_and_nothing_begins_or_commits_past_it(stage):
+def test_suspension_is_never_a_value_and_nothing_begins_or_commits_after_it(stage):
     seen = []
 
     async def order(job: Job):
@@ -287,7 +287,7 @@ def test_leaving_is_never_a_value_and_nothing_begins_or_commits_past_it(stage):
 
 
 @pytest.mark.parametrize("meeting", ["event", "queue", "semaphore", "shield"])
-def test_branches_that_wait_for_each_other_let_the_job_leave(stage, meeting):
+def test_branches_that_wait_for_each_other_let_the_job_suspend(stage, meeting):
     async def order(job: Job):
         event, items, turns = asyncio.Event(), asyncio.Queue(), asyncio.Semaphore(1)
 
@@ -307,7 +307,7 @@ def test_branches_that_wait_for_each_other_let_the_job_leave(stage, meeting):
     assert (stage.signal("go").status, stage.effects) == ("done", ["after"])
 
 
-def test_threads_that_wait_for_each_other_let_the_job_leave_and_see_no_value(stage):
+def test_threads_that_wait_for_each_other_let_the_job_suspend_and_see_no_value(stage):
     def order(job: Job):
         items = queue.Queue()
 
@@ -467,7 +467,7 @@ def test_branches_that_are_started_in_another_order_find_their_steps(stage):
     assert (stage.play(bill).status, sorted(stage.effects)) == ("done", ["a", "b", "c"])
 
 
-def test_a_handler_with_branches_that_takes_another_way_stops_before_any_effect(stage):
+def test_a_diverging_handler_with_branches_stops_before_any_effect(stage):
     async def order(job: Job):
         await asyncio.gather(job.step("a", stage.do, "a"), job.step("b", stage.do, "b"))
         way = turned(job, "refund", "ship")
@@ -525,7 +525,7 @@ def test_a_branch_at_a_semaphore_keeps_its_step_that_has_no_arguments(stage):
     assert stage.effects == ["book ann", "book bob"]
 
 
-def test_a_branch_may_await_something_else_only_in_later_runs(stage):
+def test_a_branch_may_await_something_else_only_in_replays(stage):
     async def order(job: Job):
         async def one(who):
             await job.step("charge", stage.do, who)
@@ -554,7 +554,7 @@ def test_as_completed_has_the_same_order_in_each_run_although_it_starts_a_set(st
     assert seen[0] == seen[1]
 
 
-def test_a_job_leaves_while_wait_for_waits_for_the_clean_up_of_its_branch(stage):
+def test_a_job_suspends_while_wait_for_waits_for_the_clean_up_of_its_branch(stage):
     async def order(job: Job):
         async def hold():
             try:

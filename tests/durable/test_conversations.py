@@ -28,7 +28,7 @@ def left(conn):
 
 
 @pytest.mark.parametrize("way", ["python", "encrypted", "sql"])
-def test_what_a_done_job_has_not_received_goes_to_the_next_one_in_order(stage, chat, way, request):
+def test_unreceived_messages_of_a_done_job_go_to_the_next_job_in_order(stage, chat, way, request):
     def say(line):
         if way != "sql":
             return send_or_start(stage.conn, chat.new_job(7), "line", line).created

@@ -259,7 +259,7 @@ def test_a_reminder_beside_a_wait(db, tmp_path):
     assert done.stdout.splitlines() == ["please sign contract 7"] * 2 + ["contract 7 is filed", "done"], done.stderr
 
 
-def test_an_agent_with_a_model_that_does_not_think(db: Database, terminals: Terminals) -> None:
+def test_an_agent_with_a_fake_model(db: Database, terminals: Terminals) -> None:
     page = blocks("streams.md", terminals.place)
     parrot = terminals.place / "parrot.py"
     port = str(free_port())

@@ -31,7 +31,9 @@ WAITS = {
     ("plain", "replay", "left"), [(True, "strict", 0), (False, "strict", timedelta(hours=-1)), (False, "inferred", -1)]
 )
 @pytest.mark.parametrize("wait", WAITS)
-def test_a_wait_without_time_returns_only_what_is_there(stage, wait, plain, replay, left, in_block, there):
+def test_a_wait_with_an_expired_timeout_returns_only_what_has_arrived(
+    stage, wait, plain, replay, left, in_block, there
+):
     own, of_block = (None, left) if in_block else (left, DAY)
 
     def in_thread(job: Job):
@@ -60,7 +62,7 @@ def test_a_wait_without_time_returns_only_what_is_there(stage, wait, plain, repl
 
 @pytest.mark.parametrize("left", [0, -1])
 @pytest.mark.parametrize("way", ["step", "transaction", "block", "step in a block", "gather in a block"])
-def test_no_effect_begins_without_time(stage, way, left):
+def test_no_effect_begins_after_the_timeout_has_expired(stage, way, left):
     async def charge(*conn):
         stage.do("charge")
 
@@ -84,7 +86,7 @@ def test_no_effect_begins_without_time(stage, way, left):
     assert len(stage.ran) == 2
 
 
-def test_a_step_without_time_returns_its_recorded_result(stage):
+def test_a_step_with_an_expired_timeout_returns_its_recorded_result(stage):
     async def order(job: Job):
         paid = await job.step("charge", stage.do, "charge", timeout=60 if job.token == 1 else -1)
         await job.sleep("rest", DAY)
@@ -100,7 +102,7 @@ def test_a_run_without_a_database_times_out_too(stage):
     assert isinstance(run(declared(order)).exception, SignalTimeout)
 
 
-def test_clients_get_what_is_there(db, stage):
+def test_clients_with_an_expired_timeout_get_available_results(db, stage):
     conn = db.connect()
     job = declared(lambda: 7, result_for=DAY).enqueue(conn)
     with pytest.raises(TimeoutError):

@@ -58,7 +58,7 @@ def test_an_error_that_ends_the_attempt_is_tried_again(stage, how):
 
 
 @pytest.mark.parametrize("where", ["here", "in a task", "in a group", "finally"])
-def test_a_handler_that_compensates_and_raises_never_takes_the_other_way(stage, where):
+def test_a_handler_that_compensates_and_raises_never_takes_the_success_path(stage, where):
     ship = stage.failing(1)
 
     async def order(job: Job):
@@ -166,7 +166,7 @@ def test_a_timeout_that_was_handled_stays_after_a_retry(stage):
     assert stage.signal("approval", "yes").retry().result == "refunded"
 
 
-def test_a_time_limit_that_ends_the_attempt_begins_anew(stage):
+def test_a_timeout_that_ends_the_attempt_begins_again(stage):
     async def slow():
         stage.do("slow")
         await asyncio.sleep(60 if len(stage.effects) < 3 else 0)
@@ -229,7 +229,7 @@ def test_a_transaction_that_is_rolled_back_on_purpose_does_not_run_again(stage):
     assert (stage.play(order).status, stage.effects) == ("done", ["block"])
 
 
-def test_a_value_of_a_transaction_reaches_later_runs(stage):
+def test_a_value_of_a_transaction_reaches_replays(stage):
     async def order(job: Job):
         booking = job.step_transaction("book")
         async with booking as conn:
@@ -248,7 +248,7 @@ class Booking:
         (self.id,) = conn.execute("select 7").fetchone()
 
 
-def test_what_a_later_run_does_not_miss_does_not_stop_it(stage):
+def test_unneeded_variables_of_a_skipped_block_do_not_stop_a_replay(stage):
     def order(job: Job):
         tries, row, problem = 0, None, None
         for _ in range(2):
@@ -277,7 +277,7 @@ def test_a_wrapper_that_cannot_be_skipped_is_named(stage):
     assert "the context manager around it" in stage.play(order).error("step")
 
 
-def test_a_variable_of_a_transaction_stops_a_later_run(stage):
+def test_a_variable_of_a_transaction_stops_a_replay(stage):
     def unbound(job: Job):
         with job.step_transaction("book") as conn:
             (number,) = conn.execute("select 7").fetchone()
@@ -341,7 +341,7 @@ def test_a_variable_of_a_transaction_stops_a_later_run(stage):
 
 
 @pytest.mark.parametrize("sold_out", [True, False])
-def test_a_jump_out_of_a_transaction_stops_a_later_run_if_it_was_taken(stage, sold_out):
+def test_a_jump_out_of_a_transaction_stops_a_replay_if_it_was_taken(stage, sold_out):
     async def reserve(job):
         async with job.step_transaction("reserve") as conn:
             await conn.execute("select")
@@ -406,7 +406,7 @@ def test_a_step_whose_value_cannot_be_stored_has_run_and_can_be_answered(stage):
     assert (stage.go().result, stage.effects) == ("paid", ["charge"])
 
 
-def test_a_doubt_is_not_an_error_to_compensate(stage):
+def test_a_step_in_doubt_is_not_an_error_to_compensate(stage):
     def find(_):
         raise InDoubt
 

@@ -148,7 +148,7 @@ async def run_one(db: Database, kind: str, event="done", claims=0) -> None:
     assert event is None or sink.events() == [(job_id, event)]
 
 
-async def test_what_a_run_has_made_for_its_steps_is_freed_at_its_success(db: Database) -> None:
+async def test_the_step_state_of_a_run_is_freed_at_its_success(db: Database) -> None:
     await run_one(db, "freed.watched")
     await wait_until_async(lambda: seen[0]() is None)
 
@@ -161,7 +161,7 @@ async def test_a_run_with_a_wait_is_freed_too(db, event):
     await wait_until_async(lambda: seen[0]() is None)
 
 
-async def test_a_later_run_is_freed_too(db):
+async def test_a_replay_is_freed_too(db):
     await run_one(db, "freed.watched", claims=1)
     await wait_until_async(lambda: seen[0]() is None)
 

@@ -342,7 +342,7 @@ def test_keys_that_hold_nothing_up_are_accepted(conn):
     ],
     ids=["type", "headers", "after"],
 )
-def test_what_cannot_work_is_refused_before_any_child_is_enqueued(db, conn, child, said):
+def test_an_invalid_gather_is_refused_before_any_child_is_enqueued(db, conn, child, said):
     parent = gather(conn, spec("g.nothing"), child)
     drain(conn)
     assert said in error(db, parent, "step")

@@ -50,11 +50,11 @@ def test_items_without_public_attributes_keep_their_values(stage, address, given
     assert len(stage.effects) == len(PAGES)
 
 
-def test_items_that_nothing_tells_apart_stop_the_job(stage):
+def test_indistinguishable_items_stop_the_job(stage):
     assert "item=" in crawl(stage, Hidden, set).error("step")
 
 
-def test_so_do_values_with_private_data_that_a_loop_gets_in_another_order(stage):
+def test_reordered_values_with_private_data_stop_the_job(stage):
     async def work(job: Job):
         for page in turned(job, "ab", "ba"):
             await job.step("download", stage.do, httpx.URL(page))
@@ -65,7 +65,7 @@ def test_so_do_values_with_private_data_that_a_loop_gets_in_another_order(stage)
 
 @pytest.mark.parametrize("approved", [True, False])
 @pytest.mark.parametrize("how", ["timeout", "wait_for"])
-def test_a_time_limit_of_installed_code_counts_the_wait(stage, how, approved):
+def test_a_timeout_of_installed_code_counts_the_wait(stage, how, approved):
     exec(INSTALLED, library := {"__name__": "common", "__file__": "/env/site-packages/common.py"})
 
     async def work(job: Job):
@@ -79,7 +79,7 @@ def test_a_time_limit_of_installed_code_counts_the_wait(stage, how, approved):
     assert stage.finish().result == ("shipped" if approved else "declined")
 
 
-def test_for_programs_of_0_2_a_time_limit_counts_each_run(stage, monkeypatch):
+def test_for_programs_of_0_2_a_timeout_counts_each_run(stage, monkeypatch):
     monkeypatch.setenv("SUPERVISOR_AS_RELEASE", "0.2")
 
     async def work(job: Job):
@@ -108,7 +108,7 @@ def test_a_thread_that_a_step_leaves_running_does_not_hold_its_job(stage, fails)
 
 
 @pytest.mark.parametrize("chains", [True, False])
-def test_with_a_foreign_task_factory_no_later_run_picks_another_task(stage, chains):
+def test_with_a_foreign_task_factory_no_replay_picks_another_task(stage, chains):
     @middleware
     async def set_factory(job: Job):
         class Shuffled(asyncio.Task):
@@ -197,7 +197,7 @@ def test_a_limit_of_the_job_hits_the_same_call_however_long_a_thread_takes(stage
     assert stage.play(order).done() == ["tidy", "ship"]
 
 
-def test_a_new_version_keeps_the_time_limit_that_has_fired(stage):
+def test_a_new_version_keeps_the_timeout_that_has_fired(stage):
     async def order(job: Job):
         await job.step("charge", stage.do, "charge")
         with suppress(TimeoutError):

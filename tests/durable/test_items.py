@@ -184,7 +184,7 @@ def test_a_worker_of_0_3_leaves_a_job_with_items_to_a_later_one(stage):
 
 @pytest.mark.parametrize("changes", ["arguments", "jobs"])
 @pytest.mark.parametrize(("release", "status"), [("0.2", "done"), ("0.3", "dead")])
-def test_programs_of_0_2_may_change_what_tells_their_calls_apart(stage, monkeypatch, changes, release, status):
+def test_as_release_0_2_the_arguments_that_identify_calls_may_change(stage, monkeypatch, changes, release, status):
     monkeypatch.setenv("SUPERVISOR_AS_RELEASE", release)
     child = declared(lambda: stage.do("call"))
 

@@ -36,7 +36,7 @@ def stored(stage):
 
 
 @pytest.mark.parametrize("plain", [False, True])
-def test_a_no_and_then_a_yes(stage, plain):
+def test_messages_of_a_topic_are_received_in_order(stage, plain):
     async def awaits(job: Job) -> list[str]:
         return [await job.receive("answer") for _ in range(3)]
 
@@ -146,7 +146,7 @@ async def limit_of_a_task(job):
 
 @pytest.mark.parametrize("limited", [own_limit, limit_around, limit_of_a_task])
 @pytest.mark.parametrize("in_time", [True, False])
-def test_a_job_that_looks_late_sees_what_came_first_and_loses_nothing(stage, limited, in_time):
+def test_a_late_job_receives_the_earliest_message_and_loses_none(stage, limited, in_time):
     async def run(job: Job) -> list[str]:
         try:
             first = await limited(job)
@@ -175,7 +175,7 @@ def test_a_timeout_of_zero_takes_only_what_is_there(stage):
     assert stage.events == ["waiting", "done"]
 
 
-def test_an_uncaught_timeout_ends_the_job_and_a_retry_waits_anew(stage):
+def test_an_uncaught_timeout_ends_the_job_and_a_retry_waits_again(stage):
     async def run(job: Job) -> str:
         return await job.receive("t", timeout=60)
 

@@ -111,7 +111,7 @@ def test_steps_side_by_side_end_in_the_order_of_their_stored_times(stage):
     assert handed_over(stage, order, *steps, ended="now() - place * interval '1 s'").result == ["fast", "slow"]
 
 
-def test_a_step_under_a_time_limit_that_the_job_went_on_without_stops_it(stage):
+def test_a_step_under_a_timeout_that_the_job_went_on_without_stops_it(stage):
     async def order(job):
         try:
             await asyncio.wait_for(job.step("primary", stage.do, "primary"), 60)
@@ -176,7 +176,7 @@ def test_a_job_that_0_2_has_begun_goes_on_in_branches_in_the_order_of_its_times(
 
 
 @pytest.mark.parametrize("items", [False, True])
-def test_a_strict_handler_takes_them_in_their_order(stage, items):
+def test_a_strict_handler_replays_numbered_steps_in_order(stage, items):
     async def order(job):
         values = [await job.step("ship", stage.do, number, item=number if items else None) for number in range(3)]
         await job.sleep("rest", 60)

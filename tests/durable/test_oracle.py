@@ -83,7 +83,7 @@ DOCTORED = {
 
 
 @pytest.mark.parametrize("finding", DOCTORED)
-def test_doctored_job_is_wrong(finding):
+def test_a_tampered_job_is_judged_wrong(finding):
     job = in_memory(STEPS)
     assert judge(job).word == "right"
 
@@ -97,7 +97,7 @@ def test_call_that_was_lost_with_its_process_may_be_repeated():
     assert judge(again(in_memory(STEPS), "main:1")).word == "right"
 
 
-def test_refusal_is_a_death_for_a_step_without_any_effect_too_many():
+def test_a_refusal_is_a_dead_job_without_extra_effects():
     job = in_memory(STEPS)
     stopped = replace(job, events=job.events[:2], rows=[], status="dead", reason="step", result=None)
 
@@ -106,7 +106,7 @@ def test_refusal_is_a_death_for_a_step_without_any_effect_too_many():
     assert judge(replace(stopped, rows=[("main:3", 1)])).word == "wrong"
 
 
-def test_error_that_passes_must_be_tried_again():
+def test_a_transient_error_must_be_retried():
     verdict = judge(in_memory(source(Program((Node("step", 1, {"fails": 1}),)))))
     assert (verdict.word, len(verdict.findings)) == ("wrong", 1)
 

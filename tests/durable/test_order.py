@@ -47,7 +47,7 @@ def test_tasks_pass_a_lock_in_the_same_order_though_nothing_tells_their_steps_ap
     assert stage.effects == ["ann", "book ann", "bob", "book bob"]
 
 
-def test_tasks_that_acquire_and_release_by_hand_let_the_job_leave_and_keep_their_order(stage):
+def test_tasks_that_acquire_and_release_by_hand_let_the_job_suspend_and_keep_their_order(stage):
     async def bill(job: Job):
         room = asyncio.Lock()
 
@@ -97,12 +97,12 @@ def test_threads_that_pass_a_plain_lock_in_another_order_repeat_nothing(stage, k
     assert _threads(stage, kind(), adds=False).done() == ["ann", "bob"]
 
 
-def test_if_that_order_changes_the_arguments_of_a_step_the_job_stops(stage):
+def test_a_lock_order_that_changes_the_arguments_of_a_step_stops_the_job(stage):
     assert "acquired a lock in a different order" in _threads(stage, threading.Lock(), adds=True).error("step")
     assert stage.effects == ["ann", "bob"]
 
 
-def test_a_later_run_lets_as_many_through_a_semaphore_as_the_first(stage):
+def test_a_replay_lets_as_many_through_a_semaphore_as_the_first(stage):
     async def crawl(job: Job):
         room, all_in = asyncio.Semaphore(3), asyncio.Barrier(3)
 
@@ -136,7 +136,7 @@ def test_a_branch_that_ended_at_once_in_the_first_run_comes_first_again(stage):
 
 
 @pytest.mark.parametrize("first", [0, 0.2])
-def test_a_race_before_the_first_step_ends_alike_in_later_runs(stage, first):
+def test_a_race_before_the_first_step_ends_alike_in_replays(stage, first):
     async def quote(job: Job):
         tasks = [asyncio.create_task(asyncio.sleep(turned(job, first, 0.2 - first), "ann"))]
         tasks += [asyncio.create_task(asyncio.sleep(0.1, "bob"))]
@@ -148,7 +148,7 @@ def test_a_race_before_the_first_step_ends_alike_in_later_runs(stage, first):
     assert [stage.play(quote).result] == stage.effects
 
 
-def test_a_time_limit_that_did_not_fire_before_the_first_step_does_not_fire_in_a_later_run(stage):
+def test_a_timeout_that_did_not_fire_before_the_first_step_does_not_fire_in_a_replay(stage):
     async def order(job: Job):
         try:
             async with asyncio.timeout(turned(job, 60, 0.01)):
@@ -163,7 +163,7 @@ def test_a_time_limit_that_did_not_fire_before_the_first_step_does_not_fire_in_a
 
 @pytest.mark.parametrize("later", [None, 0, 2])
 @pytest.mark.parametrize("is_first", [True, False])
-def test_a_time_limit_that_has_fired_fires_again_however_soon_its_block_ends(stage, later, is_first):
+def test_a_timeout_that_has_fired_fires_again_however_soon_its_block_ends(stage, later, is_first):
     async def order(job: Job):
         if not is_first:
             await job.step("begin", int)
@@ -247,7 +247,7 @@ def test_a_limit_that_began_without_time_fires_again(stage, limited, later, is_f
 
 @pytest.mark.parametrize("limited", LIMITS.values(), ids=LIMITS)
 @pytest.mark.parametrize("inside", ["nothing", "step", "function", "signal"])
-def test_a_deadline_that_was_kept_stays_kept_when_a_later_run_comes_after_it(stage, limited, inside):
+def test_a_deadline_that_was_kept_stays_kept_when_a_replay_comes_after_it(stage, limited, inside):
     async def order(job: Job):
         async def pack():
             await job.step("pack", int)
@@ -290,7 +290,7 @@ def test_wait_for_without_time_begins_nothing_in_any_run(stage, new_in_run):
         assert isinstance(mocked, mock.AsyncMock)
 
 
-def test_a_handler_without_steps_stores_nothing_and_only_a_later_run_reads_once(stage, monkeypatch):
+def test_a_handler_without_steps_stores_nothing_and_only_a_replay_reads_once(stage, monkeypatch):
     read, load = [], job_services.OnConnection.load
     monkeypatch.setattr(job_services.OnConnection, "load", lambda of, run: read.append(run.job.token) or load(of, run))
     monkeypatch.setattr(job_services.OnConnection, "store", None)
@@ -426,7 +426,7 @@ def test_transactions_in_a_loop_over_another_order_stop_the_job_before_any_effec
     assert stage.effects == ["book ann"]
 
 
-def test_a_task_that_is_no_part_of_the_job_ends_although_the_job_leaves_just_then(stage):
+def test_a_task_that_is_no_part_of_the_job_ends_although_the_job_suspends_just_then(stage):
     async def order(job: Job):
         async def charge():
             tasks[0].get_loop().call_soon(told.set)

@@ -51,7 +51,7 @@ def test_a_handler_that_cannot_make_a_step_is_not_watched(stage, current_job):
     assert stage.play(without_steps, steps=False).result
 
 
-def test_a_handler_that_says_so_gets_no_step(stage):
+def test_a_handler_with_steps_false_cannot_run_a_step(stage):
     def work(job: Job):
         job.step("charge", stage.do, "charge")
 
@@ -71,7 +71,7 @@ def test_a_handler_that_gets_its_job_from_a_middleware_keeps_its_branches(stage,
     assert stage.play(work).result == sorted(stage.effects) == ["ann", "bob"]
 
 
-def test_wrappers_take_all_and_run_no_code_of_an_argument(stage):
+def test_wrappers_accept_any_argument_and_run_none_of_its_code(stage):
     class Touchy(Mapping):
         def __getattr__(self, name):
             stage.do("asked for", name)
@@ -167,7 +167,7 @@ def test_without_its_patch_a_task_gets_no_step(stage, monkeypatch):
     assert "job.spawn" in stage.play(work).error("step")
 
 
-async def test_the_probes_name_what_a_neighbour_has_broken(monkeypatch):
+async def test_the_probes_name_patches_that_another_library_has_broken(monkeypatch):
     broken = []
     monkeypatch.setattr(patch_probes.log, "error", lambda event, patch, **_: broken.append(patch))
     watch(loop := asyncio.get_running_loop())

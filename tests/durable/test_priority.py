@@ -46,7 +46,7 @@ def remote(job: SyncJob) -> None:
 @pytest.mark.parametrize(
     ("flow", "of_children", "of_follow_up"), [(passing, -50, -50), (cleaning, -50, 3), (usual, 0, 5)]
 )
-def test_children_and_follow_ups(db, service, in_worker, flow, of_children, of_follow_up):
+def test_children_and_failure_handlers(db, service, in_worker, flow, of_children, of_follow_up):
     flow.at(priority=-50).enqueue(conn := db.connect())
     if in_worker:
         service(handlers=__name__, processes=1)

@@ -30,7 +30,7 @@ def run(*words, module="tests.durable"):
 
 @pytest.mark.timeout(20_000 if FULL else 600)
 @pytest.mark.parametrize(("where", "count"), [([], 20_000 if FULL else 200), (["--service"], 1000 if FULL else 50)])
-def test_random_programs_do_what_they_do_in_memory(where, count):
+def test_random_programs_match_their_in_memory_runs(where, count):
     _, figures, said = run(*where, *f"--programs {count} --seed 1 --everywhere 200 --shrink-s 0 --unvaried".split())
     assert (figures.get("programs"), figures.get("wrong")) == (count, 0), said
     assert figures["refused"] <= math.ceil(count / 100), said
@@ -42,7 +42,7 @@ def test_random_programs_do_what_they_do_in_memory(where, count):
     ("where", "count"),
     [([], 20_000 if FULL else 200), pytest.param(["--service"], 1000 if FULL else 50, marks=pytest.mark.release)],
 )
-def test_so_do_those_that_are_strict_name_their_items_or_are_undone(where, count):
+def test_strict_itemized_and_compensated_programs_match_their_in_memory_runs(where, count):
     code, figures, said = run(*where, *f"--programs {count} --seed 2 --everywhere 199 --shrink-s 0".split())
     assert (code, figures.get("programs")) == (0, count), said
     assert figures["reversed"] > 0, said

@@ -542,7 +542,7 @@ async def nested(ctx: RunContext):
         (lambda job: plain(tools=[nested]).run("a", deps=job), "without run_agent"),
     ],
 )
-def test_what_cannot_be_recorded_is_refused_with_the_alternative(call, alternative):
+def test_unrecordable_features_are_refused_with_the_alternative(call, alternative):
     ran = run(as_workflow(lambda job: run_agent(job, call(job))))
     assert ran.status == "dead"
     assert alternative in ran.error

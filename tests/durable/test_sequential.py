@@ -124,7 +124,7 @@ def test_the_shortcuts_send_the_statements_of_the_loop(stage, replay, is_async, 
 
 
 @shares_db
-def test_a_later_run_without_recorded_steps_needs_no_loop(stage, replay, loop_turns):
+def test_a_replay_without_recorded_steps_needs_no_loop(stage, replay, loop_turns):
     async def work(job: Job):
         if job.attempt == 1:
             raise ValueError

@@ -208,7 +208,7 @@ def test_steps_beside_a_wait_go_on(db: Database, service: Start) -> None:
 
 
 @shares_service
-def test_gathered_jobs_give_their_results_in_order(db: Database, service: Start) -> None:
+def test_child_jobs_give_their_results_in_order(db: Database, service: Start) -> None:
     start(service, processes=2)
     [job_id] = enqueue(db, "d.parent", {"count": 30})
     assert result(db, job_id) == str(sum(range(30)))
@@ -218,7 +218,7 @@ def test_gathered_jobs_give_their_results_in_order(db: Database, service: Start)
 
 
 @shares_service
-def test_a_gathered_job_fails(db: Database, service: Start) -> None:
+def test_a_child_job_fails(db: Database, service: Start) -> None:
     start(service, processes=2)
     [caught] = enqueue(db, "d.parent", {"count": 3, "failing": 1, "catch": True})
     assert result(db, caught) == "1 of 3"
@@ -251,7 +251,7 @@ def test_cancelling_a_job_cancels_those_that_it_gathers(db: Database, service: S
 
 
 @shares_service
-def test_a_dead_job_begins_again_where_it_is_told_to(db: Database, service: Start) -> None:
+def test_a_dead_job_restarts_at_the_chosen_step(db: Database, service: Start) -> None:
     start(service, processes=2)
     [job_id] = enqueue(db, "d.misused", {"how": "type"}, max_attempts=1)
     with pytest.raises(JobFailed, match="again"):

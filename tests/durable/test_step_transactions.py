@@ -43,7 +43,7 @@ def test_the_writes_and_the_value_come_once_and_the_job_goes_on(stage, booked, w
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_an_error_after_the_writes_takes_them_back(stage, booked, way):
+def test_an_error_after_the_writes_rolls_them_back(stage, booked, way):
     async def order(job: Job):
         return await WAYS[way](job, f"try {job.attempt}", lambda: 1 / (job.attempt - 1))
 
@@ -51,7 +51,7 @@ def test_an_error_after_the_writes_takes_them_back(stage, booked, way):
 
 
 @pytest.mark.own_db
-def test_so_does_the_death_of_the_worker(db, service):
+def test_the_death_of_the_worker_rolls_the_writes_back(db, service):
     db.execute(f"{TABLE}; grant all on booking to public")
     for way in WAYS:
         booking_handlers.order.enqueue(db.connect(), way=way)
@@ -199,7 +199,7 @@ def test_postgresql_says_whether_a_step_has_written_around_it(stage, booked, mon
     assert (stage.play(order).status, bool(booked())) == (status, status == "done")
 
 
-def test_what_the_handler_writes_meanwhile_is_not_that_of_the_step(stage, booked):
+def test_concurrent_writes_of_the_handler_are_not_attributed_to_the_step(stage, booked):
     async def order(job: Job):
         has_read, has_written = asyncio.Event(), asyncio.Event()
 
@@ -258,7 +258,7 @@ def test_a_skipped_block_is_watched_without_its_source(stage, monkeypatch, name,
 
 
 @pytest.mark.parametrize("writes", [True, False])
-def test_a_result_that_a_step_has_set_is_that_of_a_later_run_too(stage, writes):
+def test_a_result_that_a_step_has_set_is_that_of_a_replay_too(stage, writes):
     def order(job: Job):
         def book():
             with job.transaction() if writes else nullcontext():

@@ -64,7 +64,7 @@ def in_another_process(program, given):
 
 
 @pytest.mark.parametrize("name", SAMPLES)
-def test_error_is_the_same_again_and_has_no_credentials(name):
+def test_a_restored_error_equals_the_original_without_credentials(name):
     make, look = SAMPLES[name]
     error = make()
     later = again(error)
@@ -153,7 +153,7 @@ def test_sql_parameters_are_only_in_the_message():
         list, int, lambda order: order == 1, lambda order: 1 + order, lambda order: order[0], lambda order: f"{order}",
     ],
 )  # fmt: skip
-def test_what_was_not_kept_refuses(use):
+def test_access_to_unstored_parts_of_an_error_is_refused(use):
     order = again(having(ValueError(), order=Order())).order
 
     assert (order.id, repr(order), hasattr(order, "nope")) == (7, "<Order, not kept>", False)
@@ -307,7 +307,7 @@ def test_text_that_is_no_stored_error_is_refused(text):
     ],
     ids=repr,
 )  # fmt: skip
-def test_text_of_0_2_0_gives_a_plain_error_whole(error):
+def test_text_of_0_2_0_restores_a_plain_error_completely(error):
     def fail():
         raise error
 
@@ -331,7 +331,7 @@ def test_text_of_0_2_0_gives_class_and_message_and_refuses_the_rest(error):
         bool(again(later).args)
 
 
-def test_text_of_0_2_0_keeps_causes_and_refuses_what_it_does_not_tell():
+def test_text_of_0_2_0_keeps_causes_and_refuses_missing_details():
     caused = having(ValueError("a"), __cause__=ConnectionResetError(104, "reset"))
     assert says_away(from_text(Outcome.failed(caused).error, refuse))
     for text in ("Gone: a\n  class: not.loaded.Gone", Outcome.failed(ExceptionGroup("a", [caused])).error):

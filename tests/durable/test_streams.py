@@ -108,7 +108,7 @@ def chunks(nth, step, words, before=0):
 
 
 @pytest.mark.parametrize("end", ["crashed", "failed", "interrupted", "dead"])
-def test_the_end_of_a_run_takes_back_exactly_the_tries_that_are_not_stored(db, end):
+def test_the_end_of_a_run_retracts_exactly_the_unrecorded_attempts(db, end):
     run = Writer(db)
     run.write(*chunks(1, "stored", "a"), *chunks(2, "lost", "XY"), *chunks(1, "stored", "b", 1))
     run.done("stored")
@@ -142,7 +142,7 @@ def test_a_long_stream_is_read_whole(db):
 
 
 @pytest.mark.parametrize("plain", [False, True])
-def test_only_the_try_that_succeeds_stays(stage, plain):
+def test_only_the_output_of_the_successful_attempt_stays(stage, plain):
     tries = iter(["no!", "nor this!", "nope!", "yes"])
 
     async def awaits(job: Job) -> None:
@@ -163,7 +163,7 @@ def test_only_the_try_that_succeeds_stays(stage, plain):
     assert (text(stage), text(stage, "other"), text(stage, "unused")) == ("1 yes", "apart", "")
 
 
-def test_a_cancelled_step_is_taken_back_even_if_its_thread_finishes_it(stage):
+def test_a_cancelled_step_is_retracted_even_if_its_thread_finishes_it(stage):
     async def run(job: Job) -> None:
         begun, go_on = asyncio.Semaphore(0), threading.Event()
         loop = asyncio.get_running_loop()
@@ -222,7 +222,7 @@ def test_a_cancelled_step_shows_its_text_again_when_a_retry_takes_its_value(stag
     assert isinstance(screen.events[-2], PartKept)
 
 
-def test_a_task_that_a_failed_try_has_left_behind_cannot_write_into_the_next(stage):
+def test_a_task_left_by_a_failed_attempt_cannot_write_into_the_next(stage):
     async def run(job: Job) -> list[str]:
         left, second = [], asyncio.Event()
 
@@ -325,7 +325,7 @@ async def without_a_name(job: Job) -> None:
         (without_a_name, "the name of a stream"),
     ],
 )
-def test_what_cannot_be_written_ends_the_job_and_shows_nothing(stage, monkeypatch, run, said):
+def test_an_invalid_chunk_ends_the_job_and_shows_nothing(stage, monkeypatch, run, said):
     monkeypatch.setattr("supervisor.durable.calls.stream.MAX_TRY_BYTES", 1000)
     assert said in stage.play(run).error("step")
     assert text(stage) == ""
@@ -365,7 +365,7 @@ async def test_the_route_in_the_manual_answers_a_browser_that_connects_again(db)
     assert re.findall("event: (.*)", answer.text) == ["taken_back", "end"]
 
 
-async def test_a_browser_is_told_that_there_is_nothing_to_read_so_that_it_stops_asking(db):
+async def test_the_response_stops_a_browser_from_reconnecting_if_nothing_is_left(db):
     conn = db.connect()
     reading = server_sent_events(db.conninfo, 2**40)
     unknown = 'id: 0\nevent: end\ndata: {"offset": 0, "status": "unknown"}\n\n'
@@ -378,7 +378,7 @@ def test_a_quiet_response_gets_comments(db, monkeypatch):
     assert next(server_sent_events(conn, enqueue(conn, "k"))) == ":\n\n"
 
 
-def test_a_reader_is_told_why_it_cannot_read(stage):
+def test_the_error_explains_why_a_stream_cannot_be_read(stage):
     with pytest.raises(JobUnknown):
         list(stream_of(stage.conn, 2**40))
     with pytest.raises(CannotWait, match="transaction"):
@@ -473,7 +473,7 @@ def streamed(stage, agent, way=by_run):
 
 
 @pytest.mark.parametrize("way", [by_run, by_stream])
-def test_an_answer_that_breaks_off_is_taken_back(stage, way):
+def test_an_answer_that_breaks_off_is_retracted(stage, way):
     agent = Agent(answering("half of!", "all of it"), name="a", capabilities=[JobDurability()])
     assert streamed(stage, agent, way) == ("all of it ", "all of it ")
 
@@ -491,7 +491,7 @@ def test_the_text_before_a_tool_stays_and_the_agents_own_handler_gets_its_events
     assert seen[0].part.content == "I "
 
 
-def test_an_answer_that_a_validator_rejects_is_taken_back(stage):
+def test_an_answer_that_a_validator_rejects_is_retracted(stage):
     agent = Agent(answering("bad one", "bad two", "good"), name="a", retries=2, capabilities=[JobDurability()])
 
     @agent.output_validator
@@ -503,7 +503,7 @@ def test_an_answer_that_a_validator_rejects_is_taken_back(stage):
     assert streamed(stage, agent) == ("good ", "good ")
 
 
-def test_an_answer_that_a_fallback_replaces_is_taken_back(stage):
+def test_an_answer_that_a_fallback_replaces_is_retracted(stage):
     def is_bad(response: ModelResponse) -> bool:
         return "bad" in response.text
 

@@ -141,7 +141,7 @@ def test_the_job_does_not_end_before_a_branch(stage, replay):
 
 @pytest.mark.parametrize("approved", [True, False])
 @pytest.mark.parametrize("plain", [True, False])
-def test_a_time_limit_counts_the_wait_and_ends_its_branches(stage, replay, plain, approved):
+def test_a_timeout_counts_the_wait_and_ends_its_branches(stage, replay, plain, approved):
     async def on_loop(job: Job):
         async def ship():
             await job.wait_for("approved")
@@ -170,7 +170,7 @@ def test_a_time_limit_counts_the_wait_and_ends_its_branches(stage, replay, plain
     assert stage.signal("approved").finish().done() == ["ship" if approved else "decline"]
 
 
-def test_a_time_limit_hits_the_same_call_however_fast_the_code_is(stage, replay):
+def test_a_timeout_hits_the_same_call_however_fast_the_code_is(stage, replay):
     async def work(job: Job):
         got = []
         for seconds in (0, DAY):
@@ -184,7 +184,7 @@ def test_a_time_limit_hits_the_same_call_however_fast_the_code_is(stage, replay)
     assert stage.play(work).result == stage.effects == [str(DAY)]
 
 
-def test_a_time_limit_ends_a_step_of_a_thread_between_its_tries(stage, replay):
+def test_a_timeout_ends_a_step_of_a_thread_between_its_attempts(stage, replay):
     flaky = stage.failing(1)
 
     def work(job: Job):
@@ -218,7 +218,7 @@ def test_an_outer_limit_passes_through_an_inner_one(stage, replay):
     assert stage.play(work).result == "outer"
 
 
-def test_a_time_limit_ends_the_tasks_of_a_handler_that_is_not_strict(stage):
+def test_a_timeout_ends_the_tasks_of_a_handler_that_is_not_strict(stage):
     async def work(job: Job):
         with suppress(TimeoutError):
             async with job.timeout(DAY):
@@ -256,7 +256,7 @@ def test_a_step_of_another_task_or_thread_is_refused_before_its_effect(stage, ho
     assert (stage.effects, len(stage.ran)) == ([], 1)
 
 
-def test_no_step_follows_from_a_time_limit_of_asyncio(stage):
+def test_no_step_follows_from_a_timeout_of_asyncio(stage):
     async def work(job: Job):
         with suppress(TimeoutError):
             async with asyncio.timeout(0):
@@ -275,7 +275,7 @@ def test_no_step_follows_from_a_time_limit_of_asyncio(stage):
         (["a!", "b"], "different arguments"),
     ],
 )
-def test_a_run_that_leaves_the_stored_way_stops(stage, later, said):
+def test_a_replay_that_diverges_stops(stage, later, said):
     async def work(job: Job):
         for word in turned(job, ["a", "b"], later):
             await job.step(word[0], stage.do, word)
@@ -302,7 +302,7 @@ def test_a_renamed_branch_is_named(stage):
     assert "in branch 'new#1' instead of branch 'old name#1'" in stage.play(work, replay="strict").error("step")
 
 
-def test_only_job_waits_for_several_branches(stage):
+def test_asyncio_gather_on_branches_is_refused_in_favour_of_wait_all(stage):
     async def work(job: Job):
         await asyncio.gather(job.spawn("one", job.sleep, "later", DAY))
 

@@ -64,5 +64,5 @@ def test_the_line_and_the_remedy_are_named(function):
     assert remedy.strip() in advice
 
 
-def test_tasks_and_limits_without_steps_are_no_reason():
+def test_tasks_and_timeouts_without_steps_do_not_prevent_strict_replay():
     assert reasons(is_strict) == []

@@ -15,7 +15,7 @@ pytestmark = shares_db
 
 
 @pytest.mark.parametrize("branches", [0, 3])
-def test_time_and_chance_are_the_same_in_each_run(stage, branches):
+def test_time_and_random_values_are_the_same_in_each_replay(stage, branches):
     seen, fails, before = {}, stage.failing(2), datetime.now(UTC)
 
     async def order(job: Job):

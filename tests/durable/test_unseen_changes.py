@@ -132,7 +132,7 @@ def test_threads_without_steps_complete_in_the_same_order_in_each_run(stage):
 
 
 @pytest.mark.parametrize("later", ["ba", "abc"])
-def test_gathered_jobs_in_other_places_stop_the_job(stage, later):
+def test_child_jobs_in_other_places_stop_the_job(stage, later):
     @handler("unseen.echo")
     def echo(word: str) -> str:
         if later == "ba":  # release 0.3.0 does not store which job is in which place
@@ -241,7 +241,7 @@ def deployed(stage):
 
 
 @pytest.mark.parametrize("change", ["none", "removed", "added before", "step before"])
-def test_after_a_deploy_a_time_limit_that_has_fired_hits_no_other_block(stage, change):
+def test_after_a_deploy_a_timeout_that_has_fired_hits_no_other_block(stage, change):
     async def order(job: Job):
         now = turned(job, "none", change)
         if now == "added before":
@@ -293,7 +293,7 @@ def test_a_transaction_does_not_end_the_job_beside_a_branch_that_the_handler_wai
     assert "would finish the job" in stage.play(order).error("step")
 
 
-def test_a_thread_that_waits_at_a_queue_again_in_finally_lets_the_job_leave(stage):
+def test_a_thread_that_waits_at_a_queue_again_in_finally_lets_the_job_suspend(stage):
     def order(job: Job):
         items = queue.Queue(1)
 

@@ -263,7 +263,7 @@ def test_a_sleep_ends_when_its_job_is_made_due(db, holder, keys):
     assert ends(db, job_id) == [("done", None)]
 
 
-def test_only_the_first_sleep_or_pause_ends_and_no_time_limit(db, holder):
+def test_only_the_first_sleep_or_pause_ends_and_no_timeout(db, holder):
     held = running(db, holder)
     for name, kind, for_s in (("asyncio.timeout", "sleep", 100), ("go", "signal", 200), ("long", "sleep", 400)):
         wait(holder, held, name, kind, for_s)

@@ -72,7 +72,7 @@ def test_an_async_query_outside_a_step_is_reported(stage, shop):
     assert places(caught) == {marked_line(flow)}
 
 
-def test_queries_in_steps_and_in_plain_handlers_are_not_reported(stage, engine):
+def test_queries_in_steps_and_in_sync_handlers_are_not_reported(stage, engine):
     def rows() -> list[tuple[int, str]]:
         with engine.connect() as conn:
             return conn.execute(text("select 1, 'a'")).all()

@@ -67,13 +67,13 @@ def returning(value, annotation=...):
     return function
 
 
-def test_it_takes_the_options_of_a_handler():
+def test_a_workflow_takes_the_options_of_a_handler():
     options = set(signature(handler).parameters) - {"kind", "batch", "batch_by"}
     assert set(HandlerOptions.__annotations__) == options
 
 
 @pytest.mark.parametrize("options", [{"replay": "inferred"}, {"steps": False}, {"batch": 5}])
-def test_options_that_contradict_it_are_refused(options):
+def test_options_that_contradict_a_workflow_are_refused(options):
     with pytest.raises(InvalidHandler, match="use @handler"):
         workflow("never", **options)
 

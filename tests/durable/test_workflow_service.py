@@ -40,7 +40,7 @@ def test_the_history_keeps_the_arguments_and_results_of_a_workflow_unless_it_opt
     assert found == {"kept": (True, True), "private": (False, False), "usual": (setting, setting)}
 
 
-def test_what_is_kept_is_encrypted_and_can_be_erased(db, conn, start):
+def test_kept_arguments_and_results_are_encrypted_and_can_be_erased(db, conn, start):
     key = Fernet.generate_key().decode()
     encryption.use(key)
     try:
@@ -67,7 +67,9 @@ def test_a_cancel_in_a_step_compensates_the_others_and_asks_about_that_one(db, c
 
 
 @pytest.mark.parametrize("history_days", [7, 0])
-def test_a_step_after_the_transaction_makes_the_job_dead_without_a_retry_or_follow_up(db, conn, start, history_days):
+def test_a_step_after_the_transaction_makes_the_job_dead_without_a_retry_or_failure_handler(
+    db, conn, start, history_days
+):
     running = start(keep_history_days=history_days)
     job_id = enqueue(conn, "w.late", {"order_id": 7}).id
     becomes(db, job_id, "dead")

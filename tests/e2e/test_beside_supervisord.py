@@ -151,7 +151,7 @@ def test_without_the_hook_the_first_name_gives_the_remedy_and_all_programs_run(d
 
 
 @pytest.mark.parametrize("history", ["theirs ours", "ours theirs", "theirs ours -ours"])
-def test_supervisord_needs_nothing_that_we_need(history: str, tmp_path: Path) -> None:
+def test_supervisord_needs_none_of_our_dependencies(history: str, tmp_path: Path) -> None:
     user = Machine(tmp_path, history)
     (user.packages / "zz_borrowed.pth").unlink()
     with user.supervising("sleep 600"):

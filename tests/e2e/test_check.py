@@ -130,7 +130,7 @@ def waits(job: Job):
 """
 
 
-def test_what_cannot_be_checked_is_never_a_pass_and_has_no_effect(db, shop, tmp_path):
+def test_an_uncheckable_job_never_passes_and_has_no_effect(db, shop, tmp_path):
     enqueue(db.connect(), "waits")
     shop.write(WAITS.replace("BETWEEN", "pass"))
     shop.until_all_wait(1)
@@ -270,7 +270,7 @@ def test_a_replay_is_not_bound_by_the_timeout_of_its_handler(db, shop):
     assert shop.found(code=0)["findings"] == []
 
 
-def test_a_renamed_step_of_a_job_with_a_follow_up_is_noted(db, shop):
+def test_a_renamed_step_of_a_job_with_a_failure_handler_is_noted(db, shop):
     def release(step):
         head = "from supervisor import Ended\n@handler('undo')\ndef undo(ended: Ended): ...\n@handler("
         text = WAITS.replace('@handler("waits")', f"{head}'waits', when_dead=undo)")
@@ -394,7 +394,7 @@ def test_one_of_two_steps_with_a_computed_name_is_renamed_as_the_check_says(db, 
     db.wait_for(f"select status from supervisor.jobs where id = {job_id}", "done", 30)
 
 
-def test_a_machine_that_cannot_refuse_calls_is_told_what_to_do_about_the_check(db, shop, tmp_path):
+def test_the_check_gives_a_remedy_on_a_machine_that_cannot_block_system_calls(db, shop, tmp_path):
     enqueue(db.connect(), "waits")
     shop.write(WAITS.replace("BETWEEN", "pass"))
     shop.until_all_wait(1)
@@ -403,7 +403,7 @@ def test_a_machine_that_cannot_refuse_calls_is_told_what_to_do_about_the_check(d
     assert ("Run the check on Linux" in said, "--canary" in said) == (True, False)
 
 
-def test_a_follow_up_that_has_undone_a_step_passes(db, shop):
+def test_a_failure_handler_that_has_undone_a_step_passes(db, shop):
     undo = """from supervisor import Ended
 @handler("undo")
 def undo(job: Job, ended: Ended):
@@ -425,7 +425,7 @@ def test_a_database_without_a_queue_passes_only_if_asked_for(db, shop):
     assert shop.found("--if-migrated", code=0)["jobs"] == 0
 
 
-def test_it_says_which_handlers_and_jobs_would_not_do_as_strict(db, shop):
+def test_the_check_lists_handlers_and_jobs_that_would_fail_strict_replay(db, shop):
     shop.write(
         "import asyncio\nfrom supervisor import Job, handler\n"
         "@handler('tasks')\nasync def tasks(job: Job): await asyncio.gather(job.wait_for('go'))\n"
@@ -441,7 +441,7 @@ def test_it_says_which_handlers_and_jobs_would_not_do_as_strict(db, shop):
     assert "shop.py:4: gather" in of_handler["detail"]
 
 
-def test_it_explains_a_renamed_step_and_a_lambda_in_a_workflow(db, shop):
+def test_the_check_explains_a_renamed_step_and_a_lambda_in_a_workflow(db, shop):
     source = (
         "from supervisor import Job, workflow\n"
         "async def charge(): ...\n"

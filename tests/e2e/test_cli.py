@@ -156,7 +156,7 @@ def test_a_time_without_zone_is_local(cli: Cli) -> None:
     assert datetime.fromisoformat(run_at) == datetime(2031, 2, 3, 3, 5, 6, tzinfo=UTC)
 
 
-def test_unique_key_says_which_job_stands(cli: Cli) -> None:
+def test_a_unique_key_conflict_names_the_existing_job(cli: Cli) -> None:
     first = cli("enqueue", "t.noop", "--unique-key", "k", "--json").document
     again = cli("enqueue", "t.noop", "--unique-key", "k", "--json").document
     assert (again["id"], again["created"]) == (first["id"], False)
@@ -201,7 +201,7 @@ def test_a_missing_kind_is_named(bare: Cli) -> None:
     assert "kind" in said.err.lower()  # older releases of typer write it in capitals
 
 
-def test_a_parent_that_never_was_is_named(cli: Cli, db: Database) -> None:
+def test_an_unknown_parent_is_named(cli: Cli, db: Database) -> None:
     cli("enqueue", "t.noop", "--after", "99").refused(exit_codes.USAGE, "job refused: after: no job has the id 99")
     assert db.statuses() == {}
 
@@ -269,7 +269,7 @@ def test_stored_texts_cannot_act_on_the_terminal(cli: Cli, db: Database) -> None
         assert "[bold]x[/nope]" in ran.out
 
 
-def test_a_job_that_is_not_there(cli: Cli) -> None:
+def test_an_unknown_job_is_reported(cli: Cli) -> None:
     cli("jobs", "show", "41").refused(exit_codes.FAILED, "job 41")
 
 
@@ -293,7 +293,7 @@ def test_retry_puts_back_by_ids_and_names_those_it_cannot(cli: Cli, db: Database
     ]
 
 
-def test_a_filter_needs_a_yes_and_works_in_batches(cli: Cli, db: Database) -> None:
+def test_a_filter_needs_confirmation_and_works_in_batches(cli: Cli, db: Database) -> None:
     bury(db, 1200)
     bury(db, 5, kind="other")
     cli("jobs", "retry", "--kind", "mail").refused(exit_codes.USAGE, "1,200 jobs", "--yes")
@@ -310,7 +310,7 @@ def test_a_filter_needs_a_yes_and_works_in_batches(cli: Cli, db: Database) -> No
     assert db.statuses() == {"cancelled": 1200, "dead": 5}
 
 
-def test_cancel_tells_a_running_job(cli: Cli, db: Database, service: Callable[..., Service]) -> None:
+def test_cancel_notifies_a_running_job(cli: Cli, db: Database, service: Callable[..., Service]) -> None:
     service(processes=1)
     job_id = cli("enqueue", "t.sleep", '{"seconds": 60}', "--json").document["id"]
     db.wait_for("select count(*) from effects where job_id = %s", 1, params=[job_id])
@@ -348,7 +348,7 @@ def test_reschedule_moves_queued_jobs_and_names_the_others(
 # -- drain ------------------------------------------------------------------------------
 
 
-def test_drain_waits_for_what_runs(cli: Cli, db: Database, service: Callable[..., Service], tmp_path: Path) -> None:
+def test_drain_waits_for_running_jobs(cli: Cli, db: Database, service: Callable[..., Service], tmp_path: Path) -> None:
     served = service(processes=2, concurrency=1, run_dir=tmp_path)
     cli("enqueue", "t.sleep", '{"seconds": 1}')
     db.wait_for("select count(*) from effects", 1)
@@ -365,9 +365,7 @@ def test_drain_waits_for_what_runs(cli: Cli, db: Database, service: Callable[...
     cli("drain").refused(exit_codes.FAILED, "no supervisor runs here")
 
 
-def test_status_tells_of_a_change_at_once(
-    cli: Cli, db: Database, service: Callable[..., Service], tmp_path: Path
-) -> None:
+def test_status_shows_a_change_at_once(cli: Cli, db: Database, service: Callable[..., Service], tmp_path: Path) -> None:
     """A ready service must not be shown as `starting`, nor a drained one as `ready`."""
 
     def state() -> tuple[str, int]:
@@ -387,7 +385,7 @@ def test_drain_gives_up_in_time(cli: Cli, db: Database, service: Callable[..., S
     cli("drain", "--wait", "--timeout", "0.2").refused(exit_codes.FAILED, f"pid {served.parent_pid}", "0.2 s")
 
 
-def test_drain_leaves_a_stranger_with_the_pid_alone(bare: Cli, tmp_path: Path) -> None:
+def test_drain_does_not_signal_an_unrelated_process_with_the_same_pid(bare: Cli, tmp_path: Path) -> None:
     """A killed parent leaves its file, and another process gets its pid. SIGUSR1 would end that process."""
     with subprocess.Popen(["sleep", "60"]) as stranger:
         file = tmp_path / f"parent-{stranger.pid}.json"
@@ -400,7 +398,7 @@ def test_drain_leaves_a_stranger_with_the_pid_alone(bare: Cli, tmp_path: Path) -
             stranger.kill()
 
 
-def test_drain_asks_which_one_where_several_run(
+def test_drain_asks_which_supervisor_if_several_run(
     cli: Cli, db: Database, service: Callable[..., Service], tmp_path: Path
 ) -> None:
     """Two services of one user share a run directory: neither is drained by accident."""
@@ -411,7 +409,7 @@ def test_drain_asks_which_one_where_several_run(
     assert not second.events("supervisor.drained")
 
 
-def test_drain_is_heard_while_the_database_is_away(
+def test_drain_works_while_the_database_is_down(
     cli: Cli, db: Database, service: Callable[..., Service], tmp_path: Path
 ) -> None:
     """A preStop hook must not wait for a database that the service itself waits for."""
@@ -441,7 +439,7 @@ def test_migrate_says_what_it_did(blank_db: Database, bare: Cli) -> None:
 
 
 @pytest.mark.parametrize("words", ["status", "jobs list", "enqueue t.noop", "migrate", "jobs cancel 1", "demo --json"])
-def test_a_database_that_is_away_is_one_line(bare: Cli, words: str) -> None:
+def test_an_unreachable_database_gives_a_one_line_error(bare: Cli, words: str) -> None:
     ran = bare(*words.split(), SUPERVISOR_DATABASE_URL="postgresql://u@127.0.0.1:1/none")
     lines = [line for line in ran.err.splitlines() if line.startswith("supervisor: ")]
     assert (ran.code, ran.out, len(lines)) == (exit_codes.UNAVAILABLE, "", 1), ran
@@ -518,9 +516,7 @@ def run_with_flag(db: Database, tmp_path: Path) -> Iterator[subprocess.Popen[byt
         process.wait(20)
 
 
-def test_an_address_given_as_a_flag_leaves_the_process_title(
-    run_with_flag: subprocess.Popen[bytes], db: Database
-) -> None:
+def test_a_url_given_as_a_flag_leaves_the_process_title(run_with_flag: subprocess.Popen[bytes], db: Database) -> None:
     """`ps` shows every command line to every user of the machine."""
     db.wait_for("select count(*) from supervisor.parent", 1)
     wait_until(lambda: len(proc.in_session(run_with_flag.pid)) >= 2, 20, "it has a fork server")
@@ -564,7 +560,7 @@ def test_version_completion_and_typing_errors(bare: Cli) -> None:
     bare("status", SUPERVISOR_SCHEMA="No Such").refused(exit_codes.CONFIG, "SUPERVISOR_SCHEMA")
 
 
-def test_a_reader_that_leaves_is_no_error(cli: Cli, db: Database) -> None:
+def test_a_closed_output_pipe_is_no_error(cli: Cli, db: Database) -> None:
     db.execute("insert into supervisor.job (kind) select 'mail' from generate_series(1, 1500)")
     with warm.Popen(
         [*COMMAND, "jobs", "list", "-n", "1500"], cwd=ROOT, env=cli.env, stdout=subprocess.PIPE, stderr=subprocess.PIPE
@@ -584,7 +580,7 @@ def test_light_commands_load_nothing_of_the_service(bare: Cli) -> None:
     assert done.stdout.strip() == "[]", done.stderr
 
 
-def test_without_an_address_commands_work_on_the_embedded_server(bare: Cli, tmp_path: Path) -> None:
+def test_without_a_url_commands_work_on_the_embedded_server(bare: Cli, tmp_path: Path) -> None:
     """As root its data is shared by the machine, so the test has a schema of its own there."""
     schema = f"cli_test_{os.getpid()}"
     env = {"SUPERVISOR_SCHEMA": schema, "XDG_DATA_HOME": str(tmp_path), "HOME": str(tmp_path)}

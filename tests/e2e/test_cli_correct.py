@@ -6,7 +6,7 @@ from tests.e2e.test_cli import Cli
 HANDLERS = "tests.support.progress_handlers"
 
 
-def test_a_stalled_job_is_corrected_and_succeeds(db, service, tmp_path):
+def test_a_stalled_job_is_edited_and_succeeds(db, service, tmp_path):
     service(handlers=HANDLERS, processes=1)
     db.wait_for("select count(*) from supervisor.handler_parameters", 5, 30)
     cli = Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo)

@@ -8,7 +8,7 @@ from tests.support.database import Database
 from tests.support.service import Service
 
 
-def test_a_job_by_name_is_as_the_running_service_declares_it(
+def test_a_job_by_name_gets_the_options_that_the_running_service_declares(
     db: Database, service: Callable[..., Service], tmp_path: Path
 ) -> None:
     service(processes=1, handlers="tests.e2e.mail_handlers")
@@ -19,9 +19,7 @@ def test_a_job_by_name_is_as_the_running_service_declares_it(
     assert db.rows("select queue, max_attempts, priority::int from supervisor.jobs") == [("mail", 5, -3)]
 
 
-def test_a_kind_that_nobody_has_a_handler_for_is_told(
-    db: Database, service: Callable[..., Service], tmp_path: Path
-) -> None:
+def test_a_kind_without_a_handler_is_reported(db: Database, service: Callable[..., Service], tmp_path: Path) -> None:
     cli = Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo)
     assert cli("enqueue", "mail.sned", "--in", "1h").err == ""  # no service runs, so no kinds are known
     service(processes=1, handlers="tests.e2e.mail_handlers")

@@ -104,7 +104,7 @@ def test_every_figure_is_as_the_article_says(db: Database, demo: Start, tmp_path
     nothing_left(db)
 
 
-def test_slow_workers_do_not_fail_it_and_it_ends_with_advice(demo: Start, tmp_path: Path) -> None:
+def test_slow_workers_do_not_fail_the_demo_and_it_ends_with_advice(demo: Start, tmp_path: Path) -> None:
     (tmp_path / "sitecustomize.py").write_text(
         "import os, time; os.register_at_fork(after_in_child=lambda: time.sleep(2))"
     )
@@ -115,7 +115,7 @@ def test_slow_workers_do_not_fail_it_and_it_ends_with_advice(demo: Start, tmp_pa
     assert err.splitlines()[-4] == "What to try next:"
 
 
-def test_a_wrong_count_fails_it(demo: Start, tmp_path: Path) -> None:
+def test_a_wrong_count_fails_the_demo(demo: Start, tmp_path: Path) -> None:
     (tmp_path / "sitecustomize.py").write_text(
         "import sys\nif 'demo' in sys.argv:\n    from supervisor.demo import setup\n    setup.CALLS += 1"
     )
@@ -150,7 +150,7 @@ def test_a_service_that_ends_is_a_failure_with_its_reason(db: Database, demo: St
     nothing_left(db)
 
 
-def test_interrupted_it_leaves_nothing(db: Database, demo: Start) -> None:
+def test_an_interrupted_demo_leaves_nothing(db: Database, demo: Start) -> None:
     process = demo()
     [pid] = wait_until(lambda: services_of(db), DEADLINE_S, "the service runs")
     process.send_signal(signal.SIGINT)
@@ -171,7 +171,7 @@ def test_a_schema_that_is_not_a_demos_is_left_alone(db: Database, demo: Start) -
     assert db.value("select to_regclass('supervisor_demo.accounts') is not null")
 
 
-def test_two_demos_do_not_meet(db: Database, demo: Start) -> None:
+def test_two_demos_do_not_interfere(db: Database, demo: Start) -> None:
     with db.connect() as other:
         other.execute("select pg_advisory_lock(hashtextextended('pg-supervisor demo', 0))")
         process = demo()

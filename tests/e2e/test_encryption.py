@@ -68,7 +68,7 @@ def test_nothing_readable_is_stored_and_everything_is_read(
     assert document["steps"][0]["value"] == {"by": "4711-ann"}
 
 
-def test_a_missing_key_is_said_and_costs_no_attempt(db: Database, service: Callable[..., Service]) -> None:
+def test_a_missing_key_is_reported_and_costs_no_attempt(db: Database, service: Callable[..., Service]) -> None:
     one = service(handlers=HANDLERS, payload_keys=OTHER, processes=1)
     conn = db.connect()
     job = enqueue(conn, "t.effect", {"note": "late"}, max_attempts=1)

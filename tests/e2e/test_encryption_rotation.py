@@ -95,7 +95,7 @@ def test_after_reencrypt_no_store_needs_the_old_key(db: Database, cli: Cli, serv
     assert "12.50" in json.dumps(shown["steps"])
 
 
-def test_what_cannot_be_encrypted_anew_is_named_and_holds_up_nothing_else(db: Database, cli: Cli) -> None:
+def test_values_that_cannot_be_reencrypted_are_named_and_block_nothing_else(db: Database, cli: Cli) -> None:
     conn = db.connect()
     jobs = enqueue_many(conn, [NewJob("k", {"n": n, "more": "x" * 300}) for n in range(1500)])  # more than one range
     lost = encryption.Keyring("A" * 43 + "=")

@@ -101,7 +101,7 @@ def test_two_names_for_one_database_are_refused_and_neither_is_given(unnamed: Fl
     assert enqueue(unnamed["asia"], "t.effect")[0] in ids_of("asia")
 
 
-def test_an_address_that_leads_to_another_database_is_refused_everywhere(fleet: Fleet, tmp_path: Path) -> None:
+def test_a_url_that_leads_to_another_database_is_refused_everywhere(fleet: Fleet, tmp_path: Path) -> None:
     cli = commands(tmp_path, listed(fleet, eu=fleet["us"].conninfo, us=fleet["eu"].conninfo))
     why = "the database at the URL of eu is named us"
     for words in (("enqueue", "t.effect"), ("migrate",), ("check",)):

@@ -41,7 +41,7 @@ LAB_CALL = (
 )
 
 
-def test_report_sums_up_its_day_and_tells_when_it_is_there(db: Database, service: StartService) -> None:
+def test_report_sums_up_its_day_and_announces_its_completion(db: Database, service: StartService) -> None:
     """The webhook of a report is enqueued by the transaction that stores the report and ends the job."""
     db.execute(SHOP)
     with Receiver() as receiver:

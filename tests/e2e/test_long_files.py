@@ -54,7 +54,9 @@ def test_memory_is_bounded(db: Database, tmp_path: Path, report: Callable[[str],
 
 
 @pytest.mark.parametrize(("end", "code"), [("ctrl-c", 130), ("terminate", 69), ("cancel", 1)])
-def test_a_failure_in_a_later_part_leaves_no_job_and_says_so(db: Database, tmp_path: Path, end: str, code: int) -> None:
+def test_a_failure_in_a_later_part_is_reported_and_leaves_no_job(
+    db: Database, tmp_path: Path, end: str, code: int
+) -> None:
     env = {"SUPERVISOR_DATABASE_URL": db.conninfo, "SUPERVISOR_STATEMENT_TIMEOUT_S": "150"}
     with db.connect(autocommit=False) as holder:
         holder.execute("select supervisor.enqueue('k', unique_key => 'welcome:999')")

@@ -48,7 +48,7 @@ def run(db: Database, jobs: Jobs) -> dict[int, Rehearsed]:
     return {one.id: one for one in found}
 
 
-def test_a_rehearsal_changes_no_table_whatever_handlers_do(db: Database) -> None:
+def test_a_dry_run_changes_no_table_whatever_handlers_do(db: Database) -> None:
     kinds = ("r.dies", "r.connects", "r.commits", "r.allowed", "r.hangs", "r.unknown", "r.lacks", "r.sync")
     jobs = [dead(db, kind, '{"n": 1}' if kind in ("r.sync", "r.connects") else "{}", order="k") for kind in kinds]
     jobs.append((10**9, "r.sync"))
@@ -65,7 +65,9 @@ def test_a_rehearsal_changes_no_table_whatever_handlers_do(db: Database) -> None
 
 
 @pytest.mark.timeout(600 if FULL else 120)
-def test_what_is_said_of_jobs_that_only_write_here_comes_true(db: Database, service: Callable[..., Service]) -> None:
+def test_predictions_for_jobs_that_only_write_to_the_database_come_true(
+    db: Database, service: Callable[..., Service]
+) -> None:
     jobs = [dead(db, KINDS[n % 3], f'{{"n": {n}}}') for n in range(1, JOBS + 1)]
     before = checksums(db)
     found = run(db, jobs)
@@ -79,7 +81,7 @@ def test_what_is_said_of_jobs_that_only_write_here_comes_true(db: Database, serv
     assert ends["done"] > JOBS // 2 > ends["fails"] > JOBS // 10
 
 
-def test_the_command_says_it_in_groups_and_a_canary_stops(
+def test_the_command_groups_its_output_and_a_canary_stops(
     cli: Cli,  # noqa: F811
     db: Database,
     service: Callable[..., Service],
@@ -128,7 +130,7 @@ def test_only_a_run_that_gets_through_counts(db: Database) -> None:
     assert "ValueError: 7 is odd" in next(iter(found.values())).why
 
 
-def test_a_rehearsal_changes_no_file_but_its_temporary_ones(db: Database, tmp_path: Path) -> None:
+def test_a_dry_run_changes_no_file_but_its_temporary_ones(db: Database, tmp_path: Path) -> None:
     upload = tmp_path / "upload"
     upload.write_text("the only copy")
     before = upload.stat()
@@ -146,7 +148,7 @@ def test_a_rehearsal_changes_no_file_but_its_temporary_ones(db: Database, tmp_pa
     assert any(text.startswith(f"6 tried to change a file, which a dry run blocks: {upload} ") for text in said)
 
 
-def test_as_release_0_2_a_rehearsal_writes_files_and_says_so(db: Database, tmp_path: Path) -> None:
+def test_as_release_0_2_a_dry_run_writes_files_and_warns(db: Database, tmp_path: Path) -> None:
     db.execute("update supervisor.migration set as_release = '0.2'")
     (upload := tmp_path / "upload").write_text("before")
     [found] = run(db, [dead(db, "r.files", json.dumps({"how": "write", "path": str(upload)}))]).values()
@@ -168,7 +170,7 @@ def test_a_job_fails_if_one_of_its_commits_would(db: Database) -> None:
     assert found[0].why.startswith('at its commit, ForeignKeyViolation: insert or update on table "child"')
 
 
-def test_what_a_rehearsal_cannot_refuse_or_see_is_said(
+def test_a_dry_run_reports_effects_that_it_cannot_block_or_see(
     db: Database, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     log = tmp_path / "log"

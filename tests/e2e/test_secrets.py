@@ -37,7 +37,7 @@ ADDRESSES: Final = {
 
 
 @pytest.mark.parametrize("command", COMMANDS, ids=" ".join)
-def test_no_command_shows_the_password_of_an_address_that_does_not_work(
+def test_no_command_shows_the_password_of_a_url_that_does_not_work(
     db: Database, tmp_path: Path, command: tuple[str, ...]
 ) -> None:
     cli = Cli(tmp_path)
@@ -50,7 +50,7 @@ def test_no_command_shows_the_password_of_an_address_that_does_not_work(
         assert ran.out + ran.err
 
 
-def test_the_dashboard_says_that_the_database_is_away_without_its_password(db: Database) -> None:
+def test_the_dashboard_says_that_the_database_is_down_without_its_password(db: Database) -> None:
     """Each page it links to, its log and its process title."""
     address = ADDRESSES["wrong password"].format(role=ROLE, coded=CODED, port=db.server.port)
     with Dashboard(db, "--database-url", address, log_level="debug") as dashboard:

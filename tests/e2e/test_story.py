@@ -47,7 +47,7 @@ def test_a_job_that_failed_crashed_was_put_back_and_moved(
     assert " due" not in ended.out
 
 
-def test_a_job_that_is_done_and_one_that_never_was(
+def test_the_history_of_a_done_job_and_of_an_unknown_one(
     db: Database, service: Callable[..., Service], tmp_path: Path
 ) -> None:
     cli = Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo)

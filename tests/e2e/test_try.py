@@ -65,7 +65,7 @@ def test_a_write_that_could_not_commit_is_no_success(cli: Cli, db: Database) -> 
         (("order", "--signal", "approval"), exit_codes.UNFINISHED, "in step cool off (--skip-waits"),
     ],
 )
-def test_each_end_has_its_code(cli: Cli, db: Database, words: tuple[str, ...], code: int, said: str) -> None:
+def test_each_outcome_has_its_exit_code(cli: Cli, db: Database, words: tuple[str, ...], code: int, said: str) -> None:
     tried = cli("try", *words)
     assert (tried.code, said in tried.out + tried.err, db.statuses()) == (code, True, {}), tried
 
@@ -138,7 +138,7 @@ def test_a_commit_of_the_handler_keeps_nothing(cli: Cli, db: Database, payload: 
     assert (tried.code, said in tried.err, db.statuses(), db.effects()) == (exit_codes.FAILED, True, {}, {}), tried
 
 
-def test_a_handler_that_waits_for_its_own_lock_is_told_so(env: dict[str, str]) -> None:
+def test_a_handler_that_waits_for_its_own_lock_is_reported(env: dict[str, str]) -> None:
     with Terminal(["try", "locked out"], ROOT, env) as terminal:
         terminal.shows("a worker would have stopped it after 0.5 s")
         terminal.shows("waits for a lock of this job: select pg_advisory_xact_lock(7)")
@@ -177,7 +177,7 @@ def test_ctrl_c_stops_the_handler_and_shows_where(
     assert db.statuses() == {}
 
 
-def test_a_service_beside_it_goes_on_and_never_gets_the_job(
+def test_a_running_service_goes_on_and_never_gets_the_tried_job(
     env: dict[str, str], cli: Cli, db: Database, service: Callable[..., Service]
 ) -> None:
     service(handlers=HANDLERS, processes=1)

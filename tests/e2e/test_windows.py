@@ -179,7 +179,7 @@ def test_the_dashboard_serves_until_ctrl_c(windows: dict[str, str]) -> None:
     assert process.returncode == 0
 
 
-def test_what_needs_the_service_is_refused_in_one_line(python: Python, windows: dict[str, str]) -> None:
+def test_commands_that_need_the_service_are_refused_in_one_line(python: Python, windows: dict[str, str]) -> None:
     refused = python("-m", "supervisor", "run", code=exit_codes.CONFIG)
     assert (
         refused.stdout + refused.stderr == "supervisor: a supervisor does not run on Windows: use WSL or a container\n"

@@ -52,7 +52,7 @@ def test_pauses_longer_than_the_lease_cost_no_job_a_crash(db: Database, service:
 
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize("other", ["was there", "is new"])
-def test_an_outage_longer_than_the_lease_charges_nobody_whoever_is_back_first(
+def test_an_outage_longer_than_the_lease_charges_no_job_in_any_reconnect_order(
     db: Database, service: Start, proxy: Proxy, other: str, tmp_path: Path
 ) -> None:
     """The one that looks first may have been started during the outage, and know nothing of it."""
@@ -92,7 +92,7 @@ def test_an_outage_longer_than_the_lease_charges_nobody_whoever_is_back_first(
 
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize("how", ["silent", "refused"])
-def test_what_runs_is_stopped_before_its_lease_passes_to_others(
+def test_running_jobs_are_stopped_before_their_lease_expires(
     db: Database, service: Start, proxy: Proxy, how: str
 ) -> None:
     """A connection to the same machine is refused without a turn of the event loop. Fencing must still happen."""

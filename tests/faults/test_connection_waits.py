@@ -95,7 +95,7 @@ async def test_a_job_that_other_jobs_crowd_out_is_queued_again_without_using_an_
 
 @both_pools
 @pytest.mark.usefixtures("short_waits")
-async def test_on_its_last_attempt_it_fails_with_the_name_of_the_setting(db: Database, way: str) -> None:
+async def test_a_crowded_out_job_fails_its_last_attempt_with_the_name_of_the_setting(db: Database, way: str) -> None:
     async with worker(db.conninfo, pool_size=1) as one:
         await occupy(db, one, way)
         enqueue(db.connect(), f"waits.user.{way}", max_attempts=1)

@@ -9,7 +9,7 @@ from tests.support.proxy import Proxy
 from tests.support.waiting import wait_until_async
 
 
-async def test_what_the_database_owes_is_known_until_it_answers(db: Database) -> None:
+async def test_a_request_is_pending_until_the_database_answers(db: Database) -> None:
     """A refusal is no answer: with the table locked each try ends with one, and no job can run."""
     async with worker(db.conninfo, statement_timeout_s=2) as one:
         await wait_until_async(lambda: one.board.read().owed_ns == 0, what="the first claim is answered")
@@ -25,7 +25,9 @@ async def test_what_the_database_owes_is_known_until_it_answers(db: Database) ->
         await wait_until_async(lambda: one.board.read().owed_ns == 0, what="it has answered")
 
 
-async def test_a_silent_database_owes_an_answer_and_an_idle_worker_is_owed_none(db: Database, proxy: Proxy) -> None:
+async def test_a_silent_database_leaves_a_request_pending_and_an_idle_worker_has_none(
+    db: Database, proxy: Proxy
+) -> None:
     async with worker(proxy.conninfo) as one:
         enqueue(db.connect(), "no.such.kind")
         await wait_until_async(lambda: one.board.read().owed_ns == 0)

@@ -72,7 +72,7 @@ def test_a_batch_is_killed_for_a_deadline_only_when_none_of_its_jobs_has_time_le
     assert db.value("select count(*) from effects") == 2
 
 
-def test_a_follow_up_learns_of_the_step_that_a_crash_or_a_cancel_has_cut_off(db, service):
+def test_a_failure_handler_learns_of_the_step_that_a_crash_or_a_cancel_has_cut_off(db, service):
     conn = db.connect()
     service(handlers=HANDLERS, processes=1)
     enqueue(conn, "end.work", {"act": "segfaults"}, max_crashes=1)
@@ -84,7 +84,7 @@ def test_a_follow_up_learns_of_the_step_that_a_crash_or_a_cancel_has_cut_off(db,
     assert db.rows("select steps, unfinished from followed") == [(1, ["charge"])] * 2
 
 
-def test_jobs_that_end_while_the_first_service_starts_have_their_follow_ups(db, service):
+def test_jobs_that_end_while_the_first_service_starts_have_their_failure_handlers(db, service):
     conn = db.connect()
     cancel_jobs(conn, enqueue(conn, "end.deaf").id)  # before any start
     late = [enqueue(conn, "end.deaf", **{name: 0.001}).id for name in ("start_within", "finish_within")]
@@ -120,7 +120,7 @@ def test_the_timeout_of_a_transaction_ends_a_wait_for_a_lock_and_kills_only_a_bl
 
 
 @pytest.mark.timeout(1800 if FULL else 240)
-def test_each_bad_end_has_one_follow_up_while_workers_services_and_the_database_are_killed(db, server, service):
+def test_each_failure_or_cancellation_has_one_failure_handler_despite_kills(db, server, service):
     rng, rounds = random.Random(1), 60 if FULL else 3
     db.rows("select supervisor.pause_queue('paused')")
     running = service(handlers=HANDLERS, lease_s=2, renew_every_s=0.5)

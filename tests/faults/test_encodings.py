@@ -83,7 +83,7 @@ def test_a_character_that_the_connection_cannot_send_is_refused(db: Database, dr
 
 
 @pytest.mark.parametrize("count", [1, 3000])
-def test_an_async_connection_refuses_such_a_character_too(db: Database, count: int) -> None:
+def test_an_async_connection_refuses_a_character_that_it_cannot_send(db: Database, count: int) -> None:
     async def add() -> None:
         async with await psycopg.AsyncConnection.connect(db.conninfo, client_encoding="LATIN1") as conn:
             await enqueue(conn, "t.effect", {"note": "grüße"})

@@ -217,7 +217,7 @@ def test_ids_of_any_size_go_through_everything(db: Database, service: Start) -> 
 # -- times without end ---------------------------------------------------------------------------
 
 
-def test_the_earliest_and_the_latest_times_stop_nobody(db: Database, service: Start) -> None:
+def test_extreme_timestamps_stop_no_worker(db: Database, service: Start) -> None:
     """At the table's bounds they run or wait; what cannot be read is not taken (tests/db/test_bounds.py)."""
     one = service(handlers=MODULES, processes=1)
     insert(db, 1, "t.effect", run_at="1970-01-01 00:00:00+00", created_at="1970-01-01 00:00:00+00")

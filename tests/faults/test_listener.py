@@ -79,7 +79,7 @@ def test_a_terminated_listener_is_back_within_seconds(db: Database, service: Sta
 
 
 @pytest.mark.timeout(180)
-def test_after_a_restart_of_the_server_it_listens_again(db: Database, server: Server, service: Start) -> None:
+def test_the_listener_reconnects_after_a_server_restart(db: Database, server: Server, service: Start) -> None:
     """B24: twice, once with a crash. While it is away: readiness says polling. Afterwards it uses next to no CPU."""
     one = service(handlers=MODULES, processes=1, poll_every_s=30)
     for mode in ("fast", "immediate"):
@@ -178,7 +178,7 @@ def test_a_frozen_listener_is_found_by_its_probe(db: Database, service: Start) -
 
 
 @pytest.mark.timeout(120)
-def test_behind_a_transaction_pooler_it_says_so_and_polls(db: Database, server: Server, service: Start) -> None:
+def test_behind_a_transaction_pooler_the_listener_warns_and_polls(db: Database, server: Server, service: Start) -> None:
     """B27 in small: LISTEN is accepted there and nothing ever arrives; the self-test finds it, and jobs run."""
     with PgBouncer(server) as pooler:
         one = service(
@@ -230,7 +230,7 @@ async def test_a_listener_that_hears_nothing_leaves_no_listen_in_the_pooler(db: 
 
 
 @pytest.mark.timeout(120)
-def test_a_direct_address_for_listening_makes_wake_ups_work_behind_a_pooler(
+def test_a_direct_url_for_listening_makes_wake_ups_work_behind_a_pooler(
     db: Database, server: Server, service: Start
 ) -> None:
     """B27 in small: everything else goes through the pooler, and one direct connection is enough."""
@@ -254,7 +254,7 @@ def test_a_direct_address_for_listening_makes_wake_ups_work_behind_a_pooler(
         assert one.stop() == 0
 
 
-def test_with_the_listen_address_of_another_database_it_says_so_and_polls(db: Database, service: Start) -> None:
+def test_with_the_listen_url_of_another_database_the_listener_warns_and_polls(db: Database, service: Start) -> None:
     other = make_conninfo(db.conninfo, dbname="postgres")
     one = service(handlers=MODULES, processes=1, poll_every_s=60, poll_without_listen_s=0.2, listen_database_url=other)
     assert "points to the database postgres" in str(one.wait_event("listener.deaf", 15)["reason"])

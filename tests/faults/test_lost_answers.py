@@ -100,7 +100,7 @@ def test_jobs_of_a_lost_claim_are_back_within_seconds_untouched(db: Database, se
     assert one.metric("supervisor_leases_lost_total") == 0
 
 
-def test_jobs_of_a_lost_claim_come_back_while_every_hand_is_busy(db: Database, service: Start, proxy: Proxy) -> None:
+def test_jobs_of_a_lost_claim_come_back_while_every_slot_is_busy(db: Database, service: Start, proxy: Proxy) -> None:
     """The worker must release them without waiting for a running job to end."""
     service(**through(proxy, processes=1, concurrency=1, prefetch=1))
     conn = db.connect()

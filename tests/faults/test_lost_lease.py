@@ -42,7 +42,7 @@ def thaw(pids: list[int]) -> None:
 
 
 @pytest.mark.parametrize("kind", ["f.slow", "f.slow_sync"])
-def test_a_run_that_lost_its_lease_is_told_to_stop_and_changes_nothing(db: Database, service: Start, kind: str) -> None:
+def test_a_run_that_lost_its_lease_is_stopped_and_changes_nothing(db: Database, service: Start, kind: str) -> None:
     """B14: A is frozen until B has taken over its job. Then A goes on under a new session.
 
     A has no free slot, so it sends no claim. It must still notice the loss before its handler ends.

@@ -65,7 +65,9 @@ def test_an_outage_costs_no_attempts_and_a_bug_does(db: Database, service: Calla
     assert db.value("select max(attempts) from supervisor.history where kind = 'p.charge'") == 1
 
 
-def test_who_waits_and_who_is_charged(db: Database, service: Callable[..., Service], tmp_path: Path) -> None:
+def test_a_dependency_outage_decides_which_jobs_wait_and_which_are_charged(
+    db: Database, service: Callable[..., Service], tmp_path: Path
+) -> None:
     conn = db.connect()
     (away := tmp_path / "away").touch()
     with Provider() as provider:

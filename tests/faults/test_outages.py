@@ -277,7 +277,7 @@ def wait_settled(db: Database) -> int:
 
 
 @pytest.mark.timeout(150)
-def test_starts_while_the_database_is_down(db: Database, server: Server, service: Start) -> None:
+def test_a_service_starts_while_the_database_is_down(db: Database, server: Server, service: Start) -> None:
     """B29, B44: it waits with growing pauses, alive and not ready, and works as soon as there is a database."""
     db.grant_roles(db.schema)
     server.stop("immediate")

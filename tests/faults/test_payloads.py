@@ -125,7 +125,7 @@ def test_unreadable_payloads_are_dead_at_once_with_a_clear_text(db: Database, se
     assert one.stop() == 0
 
 
-def test_a_queue_full_of_unreadable_jobs_holds_up_nobody(db: Database, service: Start) -> None:
+def test_a_queue_full_of_unreadable_jobs_blocks_no_other_job(db: Database, service: Start) -> None:
     """B21: a faulty release has added thousands of jobs that no worker can run."""
     service(handlers=MODULES, processes=2)
     db.execute(
@@ -138,7 +138,7 @@ def test_a_queue_full_of_unreadable_jobs_holds_up_nobody(db: Database, service: 
     db.wait_for("select count(*) from supervisor.job where unknown_since is not null", 1000, 20)
 
 
-def test_what_json_can_hold_reaches_the_handler_as_it_was(db: Database, service: Start) -> None:
+def test_any_json_value_reaches_the_handler_unchanged(db: Database, service: Start) -> None:
     """B20, B26: 1 MB, 2,000 four-byte characters, controls, quotes; through enqueue and through plain SQL."""
     service(handlers=MODULES, processes=1)
     texts = {

@@ -143,7 +143,7 @@ def test_effects_in_the_jobs_transaction_happen_exactly_once_under_kills(db: Dat
 
 
 @pytest.mark.parametrize("kind", ["f.transaction", "f.transaction_sync"])
-def test_a_transaction_whose_lease_is_lost_meanwhile_is_undone(
+def test_a_transaction_whose_lease_is_lost_meanwhile_is_rolled_back(
     db: Database, service: Start, proxy: Proxy, kind: str
 ) -> None:
     """Promise 3: the lease passes while the handler writes; its commit is refused and the second run's counts."""

@@ -45,7 +45,7 @@ async def test_a_shortage_of_the_server_costs_no_result(db: Database, sqlstate: 
         ]
 
 
-async def test_a_failure_keeps_its_words_through_a_shortage(db: Database) -> None:
+async def test_a_failure_keeps_its_message_through_a_resource_shortage(db: Database) -> None:
     refuse(db, "supervisor.job", "delete on TABLE for each row", "53200")
     async with worker(db.conninfo) as one:
         enqueue(db.connect(), "o.fails", max_attempts=1)

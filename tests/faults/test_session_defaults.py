@@ -70,7 +70,7 @@ def test_the_service_needs_no_default_of_its_role(db: Database, service: Start) 
     assert one.stop() == 0
 
 
-def test_what_a_callers_session_writes_in_another_style_is_read(db: Database) -> None:
+def test_values_are_read_whatever_the_output_style_of_the_callers_session(db: Database) -> None:
     """The caller's settings stay unchanged. The answers have a form that does not depend on them."""
     default_to(db, FORMS)
     with db.connect() as conn:

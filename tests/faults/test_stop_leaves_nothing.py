@@ -67,9 +67,7 @@ def test_jobs_of_a_claim_that_was_under_way_when_its_worker_was_killed(
     assert states(db) == UNTOUCHED
 
 
-def test_a_database_that_does_not_take_them_back_shows_in_the_exit_code(
-    db: Database, service: Start, proxy: Proxy
-) -> None:
+def test_a_failure_to_release_jobs_shows_in_the_exit_code(db: Database, service: Start, proxy: Proxy) -> None:
     """The log explains what happens to the jobs."""
     one = service(processes=1, concurrency=4, drain_timeout_s=1, env={"SUPERVISOR_DATABASE_URL": proxy.conninfo})
     proxy.lose_next("work")

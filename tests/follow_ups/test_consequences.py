@@ -108,7 +108,7 @@ def test_rescheduling_a_postponed_compensation_job_says_what_it_reverses(db, sag
     assert effects(db, RescheduleJobs(), ids) == {("charge", "compensated"): 1}, "the other one is held"
 
 
-def test_the_command_line_says_it_before_it_asks_and_needs_no_new_flag(db, sagas, cli):
+def test_the_cli_shows_the_consequences_before_it_asks_and_needs_no_new_flag(db, sagas, cli):
     asked = cli("jobs", "retry", "--kind", "order")
     assert (asked.code, REPEATED in asked.err, "skipping 1 job that was rejected" in asked.err) == (
         exit_codes.USAGE,

@@ -447,7 +447,7 @@ REFUSED = {
 
 
 @pytest.mark.parametrize("refused", REFUSED)
-def test_whatever_the_engine_refuses_in_new_work_is_held(stage, shop, refused):
+def test_any_refusal_of_new_work_by_the_engine_holds_the_compensation(stage, shop, refused):
     shop.start()
     shop.break_it(lambda shop, job, order: (shop.original(job, order), REFUSED[refused](job)))
     stage.error("step")

@@ -70,7 +70,7 @@ def test_a_compensation_that_rejects_is_dead(stage):
     assert (stage.ran[-1].status, stage.ran[-1].reason) == ("dead", "cancel")
 
 
-def test_a_plain_handler_can_reject_without_a_database(stage):
+def test_a_sync_handler_can_reject_without_a_database(stage):
     ran = run(handler("declines")(decline))
     assert (ran.status, ran.reason) == ("cancelled", "rejected")
     assert run(handler("gives up")(give_up)).status == "dead"

@@ -22,7 +22,7 @@ pytestmark = shares_db
 
 @pytest.mark.parametrize("way", ["loop", "tasks", "pool", "strict loop", "strict spawned", "tasks without items"])
 @pytest.mark.parametrize("seed", range(4))
-def test_a_retry_repeats_only_the_items_that_were_undone(stage, way, seed, request):
+def test_a_retry_repeats_only_the_items_that_were_compensated(stage, way, seed, request):
     if seed % 2:
         request.getfixturevalue("key")
     undone, keys = random.Random(seed).sample("abcd", 2), {}
@@ -81,7 +81,7 @@ def reserve_box(stage):
 @pytest.mark.parametrize("replay", ["inferred", "strict"])
 @pytest.mark.parametrize("item", [None, 7])
 @pytest.mark.parametrize("ends", ["after", "during", "by its failure"])
-def test_a_gather_that_gets_other_jobs_after_an_undo_runs_them_once(stage, replay, item, ends):
+def test_a_gather_that_gets_other_jobs_after_a_compensation_runs_them_once(stage, replay, item, ends):
     async def label(job: Job, box: str) -> str:
         if box == "box 1" and ends == "by its failure":
             raise Cancel("no")
@@ -118,7 +118,7 @@ def test_a_gather_of_another_item_is_not_repeated_whatever_its_jobs_are(stage):
 
 
 @pytest.mark.parametrize("replay", ["inferred", "strict"])
-def test_a_step_that_got_the_undone_value_from_another_branch_is_repeated_with_its_key(stage, replay):
+def test_a_step_that_got_the_compensated_value_from_another_branch_is_repeated_with_its_key(stage, replay):
     keys, listed = [], []
 
     async def undo(job: Job, ended: Ended):
@@ -156,7 +156,7 @@ def test_a_step_that_got_the_undone_value_from_another_branch_is_repeated_with_i
     assert (listed[0], listed[-1]) == (["label of box 1"], ["label of box 2"])
 
 
-def test_a_step_in_a_task_keeps_its_key_when_an_undo_has_changed_its_arguments(stage):
+def test_a_step_in_a_task_keeps_its_key_when_a_compensation_has_changed_its_arguments(stage):
     keys = []
 
     async def order(job: Job):
@@ -174,7 +174,7 @@ def test_a_step_in_a_task_keeps_its_key_when_an_undo_has_changed_its_arguments(s
 
 
 @pytest.mark.parametrize("replay", ["inferred", "strict"])
-def test_no_branch_is_tried_again_after_the_handler_has_made_up_for_their_errors(stage, replay):
+def test_no_branch_is_retried_after_the_handler_has_compensated_their_errors(stage, replay):
     async def book(item):
         stage.do("book", item)
         raise ConnectionError(item)
@@ -197,7 +197,7 @@ def test_no_branch_is_tried_again_after_the_handler_has_made_up_for_their_errors
 
 
 @pytest.mark.parametrize("undone", "abc")
-def test_an_undone_step_does_not_take_that_of_a_later_branch_whose_arguments_look_alike(stage, undone):
+def test_a_compensated_step_does_not_take_that_of_a_later_branch_whose_arguments_look_alike(stage, undone):
     class Customer:
         def __init__(self, name):
             self._name = name
@@ -241,7 +241,7 @@ def test_an_error_stays_caught_if_the_attempt_ends_while_its_branch_answers_it(s
     assert sorted(stage.play(trip, replay="strict").done()) == ["book", "book failed", "charge failed", "invoice"]
 
 
-def test_the_story_keeps_undone_steps_also_when_the_job_is_done(stage):
+def test_the_event_history_keeps_compensated_steps_also_when_the_job_is_done(stage):
     async def order(job: Job):
         for name in ("charge", "mail"):
             await job.step(name, int, job.token)
@@ -262,7 +262,7 @@ def test_the_story_keeps_undone_steps_also_when_the_job_is_done(stage):
 
 
 @pytest.mark.parametrize("gather_too", [False, True])
-def test_a_follow_up_sees_gathered_jobs_and_a_retry_repeats_them_only_if_they_were_undone(stage, gather_too):
+def test_a_failure_handler_sees_child_jobs_and_a_retry_repeats_them_only_if_they_were_compensated(stage, gather_too):
     def pay() -> str:
         return stage.do("pay")
 
@@ -284,7 +284,7 @@ def test_a_follow_up_sees_gathered_jobs_and_a_retry_repeats_them_only_if_they_we
 
 @pytest.mark.parametrize("depth", [0, 1])
 @pytest.mark.parametrize("followed", [True, False])
-def test_a_follow_up_and_the_next_of_a_key_wait_until_gathered_jobs_have_stopped(stage, depth, followed):
+def test_a_failure_handler_and_the_next_of_a_key_wait_until_child_jobs_have_stopped(stage, depth, followed):
     async def part(job: Job, depth: int):
         await (job.gather("parts", [parts.new_job(depth - 1)]) if depth else job.wait_for("never"))
 
@@ -302,7 +302,7 @@ def test_a_follow_up_and_the_next_of_a_key_wait_until_gathered_jobs_have_stopped
 
 
 @pytest.mark.parametrize(("option", "others"), [("ordering_key", 0), ("unique_key", 0), ("unique_key", 30)])
-def test_the_next_job_of_a_key_waits_for_the_follow_up(stage, option, others):
+def test_the_next_job_of_a_key_waits_for_the_failure_handler(stage, option, others):
     async def undo(job: Job, ended: Ended):
         await job.wait_for("refunded")
         stage.do("undo")
@@ -319,7 +319,7 @@ def test_the_next_job_of_a_key_waits_for_the_follow_up(stage, option, others):
 
 
 @pytest.mark.parametrize("option", ["ordering_key", "unique_key"])
-def test_a_follow_up_may_gather_a_job_with_the_key_that_it_holds(stage, option):
+def test_a_failure_handler_may_gather_a_job_with_the_key_that_it_holds(stage, option):
     async def undo(job: Job, ended: Ended):
         stage.do(*await job.gather("refund", [refund.new_job()]))
 
@@ -328,7 +328,7 @@ def test_a_follow_up_may_gather_a_job_with_the_key_that_it_holds(stage, option):
 
 
 @pytest.mark.parametrize("option", ["ordering_key", "unique_key"])
-def test_a_job_that_is_retried_after_its_follow_up_leaves_no_link(stage, option):
+def test_a_job_that_is_retried_after_its_failure_handler_leaves_no_link(stage, option):
     charge = stage.failing(1)
 
     def undo(ended: Ended):
@@ -339,7 +339,7 @@ def test_a_job_that_is_retried_after_its_follow_up_leaves_no_link(stage, option)
     assert stage.conn.execute("select * from supervisor.job_after").fetchall() == []
 
 
-def test_a_retry_waits_for_a_dead_follow_up_that_may_undo_an_unfinished_step(stage):
+def test_a_retry_waits_for_a_dead_failure_handler_that_may_undo_an_unfinished_step(stage):
     charge, refund = stage.failing(1), stage.failing(1)
 
     async def undo(job: Job, ended: Ended):
@@ -353,7 +353,7 @@ def test_a_retry_waits_for_a_dead_follow_up_that_may_undo_an_unfinished_step(sta
     assert stage.go().done() == ["charge failed", "refund failed", "refund", "charge"]
 
 
-def test_a_cancel_by_filter_spares_a_follow_up_and_its_jobs_unless_it_names_their_kind(stage):
+def test_a_cancel_by_filter_spares_a_failure_handler_and_its_jobs_unless_it_names_their_kind(stage):
     async def undo(job: Job, ended: Ended):
         await job.gather("refund", [refund.at(in_=DAY).new_job()])
 
@@ -407,7 +407,7 @@ def test_changed_code_does_not_try_a_step_that_the_job_has_given_up(stage):
 @pytest.mark.parametrize(
     ("undone", "again"), [(0, ["charge 7", "line 7 a", "line 7 b", "sum 7"]), (1, ["line 7 a", "sum 7"])]
 )
-def test_an_item_and_its_parts_follow_from_each_other(stage, undone, again):
+def test_compensation_treats_an_item_and_its_sub_items_as_dependent(stage, undone, again):
     def undo(job: Job, ended: Ended):
         job.undo(ended.steps[undone], stage.effects.clear)
 
@@ -424,7 +424,7 @@ def test_an_item_and_its_parts_follow_from_each_other(stage, undone, again):
 
 
 @pytest.mark.parametrize("own", [{}, {"concurrency_key": "k", "concurrency_limit": 1}])
-def test_a_follow_up_gets_the_permit_of_its_job_before_those_in_line(stage, own):
+def test_a_failure_handler_gets_the_permit_of_its_job_before_those_in_line(stage, own):
     async def undo(job: Job, ended: Ended):
         await job.step("undo", stage.do, "undo")
         await job.gather("refund", [other.new_job("refund")])
@@ -440,7 +440,7 @@ def test_a_follow_up_gets_the_permit_of_its_job_before_those_in_line(stage, own)
 
 
 @pytest.mark.parametrize("undone_too", [False, True])
-def test_a_transaction_that_followed_keeps_its_key_and_warns_unless_it_is_undone_too(stage, undone_too):
+def test_a_transaction_that_followed_keeps_its_key_and_warns_unless_it_is_compensated_too(stage, undone_too):
     def book(conn, job):
         conn.execute("insert into booking values (%s) on conflict do nothing", [job.step_key()])
 

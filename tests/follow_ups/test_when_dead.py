@@ -91,7 +91,7 @@ UNDONE = [*ORDERED, "refund charge 1", "release"]
 
 
 @pytest.mark.parametrize("key", [None, Fernet.generate_key().decode()], ids=["plain", "encrypted"])
-def test_a_follow_up_gets_the_id_reason_error_arguments_and_steps(stage, told, keys, key):
+def test_a_failure_handler_gets_the_id_reason_error_arguments_and_steps(stage, told, keys, key):
     keys(key)
 
     async def order(job: Job, number: int, note: str):
@@ -118,7 +118,7 @@ def test_a_follow_up_gets_the_id_reason_error_arguments_and_steps(stage, told, k
         assert ring.renewed(stored).count(ring.ids[0]) == 4
 
 
-def test_a_follow_up_has_its_own_options_and_the_headers_of_the_application(stage, told):
+def test_a_failure_handler_has_its_own_options_and_the_headers_of_the_application(stage, told):
     source = declared(lambda: None, when_dead=told)
     added = source.at(in_=DAY, headers={"tenant": 3, "supervisor-round": 2}, tags=["order"]).enqueue(stage.conn)
     cancel_jobs(stage.conn, added.id)  # before the first drain
@@ -129,7 +129,7 @@ def test_a_follow_up_has_its_own_options_and_the_headers_of_the_application(stag
     assert (ended.status, ended.reason, ended.error, ended.steps) == ("cancelled", "operator", None, [])
 
 
-def test_each_bad_end_has_one_follow_up_and_no_other_end_has_any(stage, told):
+def test_only_failure_or_cancellation_adds_a_failure_handler_and_only_one(stage, told):
     async def work(job: Job, act: str):
         if act == "fails":
             raise OSError("no")
@@ -160,7 +160,7 @@ def test_each_bad_end_has_one_follow_up_and_no_other_end_has_any(stage, told):
     ]  # fmt: skip
 
 
-def test_a_cancel_that_is_rolled_back_leaves_no_follow_up(stage, told):
+def test_a_cancel_that_is_rolled_back_leaves_no_failure_handler(stage, told):
     added = declared(lambda: None, when_dead=told).at(in_=DAY).enqueue(stage.conn)
     stage.go()
     with stage.conn.transaction(force_rollback=True):
@@ -170,7 +170,7 @@ def test_a_cancel_that_is_rolled_back_leaves_no_follow_up(stage, told):
 
 
 @pytest.mark.parametrize("plain", [False, True])
-def test_steps_are_undone_in_reverse_and_a_retry_does_them_again_with_new_keys(stage, plain):
+def test_steps_are_compensated_in_reverse_and_a_retry_does_them_again_with_new_keys(stage, plain):
     shop(stage, plain=plain)
     cancel_jobs(stage.conn, stage.id)
     assert stage.go().effects == UNDONE
@@ -178,7 +178,7 @@ def test_steps_are_undone_in_reverse_and_a_retry_does_them_again_with_new_keys(s
     assert len(set(shop.keys)) == 2
 
 
-def test_a_step_that_has_timed_out_can_be_undone_and_then_gets_a_new_key(stage):
+def test_a_step_that_has_timed_out_can_be_compensated_and_then_gets_a_new_key(stage):
     keys = []
 
     async def undo(job: Job, ended: Ended):
@@ -223,7 +223,7 @@ def three_charges(stage, undone, *, together=False):
 
 @pytest.mark.parametrize("together", [False, True])
 @pytest.mark.parametrize("undone", ["a", "b", "ab", "ba"])
-def test_only_the_uses_of_a_name_that_were_undone_get_new_keys(stage, undone, together):
+def test_only_the_uses_of_a_name_that_were_compensated_get_new_keys(stage, undone, together):
     keys = three_charges(stage, undone, together=together)
     stage.signal("undone").retry().done()
     assert {item for item, used in keys.items() if len(set(used)) > 1} == set(undone)
@@ -269,7 +269,7 @@ def test_a_forgotten_item_of_a_pool_keeps_its_key_whichever_worker_takes_it(stag
     assert ("c" in dict(keys[3]), lost in [key for _, key in keys[3]]) == (True, False)
 
 
-def test_a_name_that_is_stored_as_undone_keeps_its_keys_when_one_use_is_undone_later(stage):
+def test_a_name_that_is_stored_as_compensated_keeps_its_keys_when_one_use_is_compensated_later(stage):
     keys = []
 
     async def undo(job: Job, ended: Ended):
@@ -320,7 +320,7 @@ def undoing(stage, name):
 
 
 @pytest.mark.parametrize("hotel_first", [True, False])
-def test_a_retry_repeats_only_what_began_after_an_undone_step_had_ended(stage, hotel_first):
+def test_a_retry_repeats_only_what_began_after_a_compensated_step_had_ended(stage, hotel_first):
     async def trip(job: Job):
         mailed = asyncio.Event()
 
@@ -348,7 +348,7 @@ def test_a_retry_repeats_only_what_began_after_an_undone_step_had_ended(stage, h
 
 
 @pytest.mark.parametrize("way", ["steps", "semaphore", "pool"])
-def test_an_item_that_is_undone_is_the_only_one_that_runs_again(stage, way):
+def test_an_item_that_is_compensated_is_the_only_one_that_runs_again(stage, way):
     async def undo(job: Job, ended: Ended):
         await job.undo(ended.steps[-1], stage.do, "undo")
 
@@ -380,7 +380,7 @@ def test_an_item_that_is_undone_is_the_only_one_that_runs_again(stage, way):
 
 
 @pytest.mark.parametrize("undone", ["a", "b"])
-def test_a_retry_from_a_forgotten_step_names_the_undoing(stage, undone):
+def test_a_retry_from_a_forgotten_step_names_the_compensation(stage, undone):
     async def order(job: Job):
         for name in "abc":
             await job.step(name, int)
@@ -394,7 +394,7 @@ def test_a_retry_from_a_forgotten_step_names_the_undoing(stage, undone):
 
 
 @pytest.mark.parametrize("way", ["deadline", "restart", "cancel"])
-def test_gathered_jobs_are_told_of_an_operator_only_if_there_was_one(stage, told, way):
+def test_the_cancel_reason_of_child_jobs_names_an_operator_only_if_there_was_one(stage, told, way):
     async def part(job: Job, depth: int):
         await (job.gather("parts", [parts.new_job(depth - 1)]) if depth else job.wait_for("go"))
 
@@ -416,7 +416,7 @@ def test_gathered_jobs_are_told_of_an_operator_only_if_there_was_one(stage, told
         assert stage.signal("go").retry().status == "done"
 
 
-def test_a_retry_that_comes_before_the_follow_up_waits_for_it(stage):
+def test_a_retry_that_comes_before_the_failure_handler_waits_for_it(stage):
     shop(stage)
     stage.conn.execute("select supervisor.pause_queue('default')")
     cancel_jobs(stage.conn, stage.id)
@@ -428,7 +428,7 @@ def test_a_retry_that_comes_before_the_follow_up_waits_for_it(stage):
     assert stage.signal("packed").done() == [*UNDONE, "reserve", "charge 2", "ship"]
 
 
-def test_a_retry_waits_while_the_undoing_is_dead(stage):
+def test_a_retry_waits_while_the_compensation_is_dead(stage):
     shop(stage, refund=stage.failing(1))
     cancel_jobs(stage.conn, stage.id)
     follow_up = stage.go().ran[-1]
@@ -438,7 +438,7 @@ def test_a_retry_waits_while_the_undoing_is_dead(stage):
     assert stage.go().done() == [*ORDERED, "charge 1 failed", "charge 1", "release", "reserve", "charge 2", "ship"]
 
 
-def test_a_follow_up_that_undoes_nothing_leaves_the_steps_and_the_next_end_has_another(stage, told):
+def test_a_failure_handler_that_undoes_nothing_leaves_the_steps_and_the_next_end_has_another(stage, told):
     charge = stage.failing(2)
 
     async def order(job: Job):
@@ -450,7 +450,7 @@ def test_a_follow_up_that_undoes_nothing_leaves_the_steps_and_the_next_end_has_a
     assert [[step.name for step in one.steps] for one in told.got] == [["reserve"]] * 2
 
 
-def test_steps_that_are_too_large_are_refused_only_when_the_follow_up_asks_for_them(stage, told):
+def test_steps_that_are_too_large_are_refused_only_when_the_failure_handler_asks_for_them(stage, told):
     async def order(job: Job):
         await job.step("first", int)
         await job.wait_for("never")
@@ -466,7 +466,7 @@ def test_steps_that_are_too_large_are_refused_only_when_the_follow_up_asks_for_t
         _ = told.got[0].steps
 
 
-def test_a_unit_test_gives_a_follow_up_what_it_makes_up(stage):
+def test_a_unit_test_can_pass_made_up_data_to_a_failure_handler(stage):
     async def undo(job: Job, ended: Ended):
         await job.undo(ended.steps[0], stage.do, "refund", ended.steps[0].value)
 
@@ -494,12 +494,12 @@ def several(items: Batch[Ended]): ...
         (one, {"concurrency_key": "c:{ended}", "concurrency_limit": 1}, "names an argument in its concurrency_key"),
     ],
 )
-def test_a_follow_up_that_could_be_lost_or_not_be_called_is_refused(stage, function, options, said):
+def test_a_failure_handler_that_could_be_lost_or_not_be_called_is_refused(stage, function, options, said):
     with pytest.raises(InvalidHandler, match=said):
         declared(lambda: None, when_dead=declared(function, **options))
 
 
-def test_a_function_without_the_decorator_is_no_follow_up(stage):
+def test_a_function_without_the_decorator_is_no_failure_handler(stage):
     with pytest.raises(InvalidHandler, match="when_dead must be a function with @handler, not function"):
         declared(lambda: None, when_dead=one)
 

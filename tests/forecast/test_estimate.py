@@ -148,7 +148,7 @@ def test_nine_of_ten_answers_hold_in_an_hour_of_mixed_load_with_workers_that_die
     assert sorted(vague)[len(vague) // 2] < 2, "a range that says nothing always holds"
 
 
-def test_what_cannot_be_known_has_a_reason():
+def test_a_missing_estimate_has_a_reason():
     def why(**facts):
         return forecast(
             ForecastFacts(

@@ -7,7 +7,7 @@ from tests.support.database import Database
 from tests.support.roles import Roles
 
 
-def test_a_reader_gets_it_and_only_the_end_of_the_history_is_read(db: Database, roles: Roles) -> None:
+def test_a_reader_gets_a_forecast_from_only_the_end_of_the_history(db: Database, roles: Roles) -> None:
     db.execute(
         "insert into supervisor.history (id, finished_at, started_at, run_at, created_at, claims, attempts,"
         " max_attempts, crashes, max_crashes, priority, queue, kind)"

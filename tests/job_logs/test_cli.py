@@ -16,7 +16,7 @@ TELLING = "tests.support.telling_handlers"
 LOGS = "select count(*) from supervisor.run_log"
 
 
-def test_lines_are_kept_by_run_and_seen_while_it_runs(
+def test_lines_are_kept_by_run_and_visible_while_the_job_runs(
     db: Database, roles: Roles, service: Start, tmp_path: Path
 ) -> None:
     roles.make()

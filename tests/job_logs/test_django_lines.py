@@ -17,7 +17,7 @@ def as_django(logger: str) -> None:
 
 
 @pytest.mark.parametrize("logger", ["django.tasks", "django_tasks"])
-def test_only_its_errors_are_stored(db, service, logger):
+def test_only_errors_of_djangos_task_logger_are_stored(db, service, logger):
     [job_id] = enqueue(db, "l.as_django", {"logger": logger})
     one = service(handlers=__name__, processes=1)
     wait_done(db, 1, 30)

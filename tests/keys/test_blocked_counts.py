@@ -98,7 +98,7 @@ def test_jobs_that_wait_in_steps_are_counted_by_what_they_wait_for(db: Database)
     assert seen()["signal"] == (0, 0)
 
 
-def test_a_note_that_nobody_looks_at_is_told(db: Database) -> None:
+def test_an_unprocessed_gate_note_is_reported_as_late(db: Database) -> None:
     conn = db.connect()
     gated(conn, order="a")
     bring_notes(db)
@@ -152,7 +152,7 @@ def test_counting_reads_no_more_than_its_limit_however_many_wait(db: Database, s
     assert all(one.jobs == gates_sql.MOST_COUNTED and one.oldest_s > 50 for one in counted)
 
 
-async def test_jobs_at_gates_are_told_by_queue_and_are_not_scheduled(db: Database) -> None:
+async def test_jobs_at_gates_are_counted_by_queue_and_not_as_scheduled(db: Database) -> None:
     conn = db.connect()
     for _ in range(3):
         gated(conn, order="a", queue="mail")
@@ -167,7 +167,7 @@ async def test_jobs_at_gates_are_told_by_queue_and_are_not_scheduled(db: Databas
     assert (metric.waiting, metric.scheduled, metric.due) == (2, 1, 1)
 
 
-def test_what_takes_too_long_to_count_is_not_known(db: Database) -> None:
+def test_a_count_that_times_out_is_unknown(db: Database) -> None:
     """A lock simulates endless dead rows. The answer must be "unknown", not zero."""
     gated(db.connect(), order="a")
     with db.connect(autocommit=False) as other:

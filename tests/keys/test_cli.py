@@ -58,7 +58,7 @@ def test_a_dead_job_that_holds_its_key_is_shown_and_lets_it_go(
     assert db.rows("select id, status from supervisor.dead_letter order by id") == [(first, "dead"), (third, "dead")]
 
 
-async def test_the_same_from_python_in_the_callers_transaction(db: Database, service: Callable[..., Service]) -> None:
+async def test_python_releases_a_key_in_the_callers_transaction(db: Database, service: Callable[..., Service]) -> None:
     service(processes=1)
     first, _ = blocked(db, "account:7")
     with db.connect(autocommit=False) as conn:
@@ -76,7 +76,7 @@ async def test_the_same_from_python_in_the_callers_transaction(db: Database, ser
         release_order(conn, 1, schema="nowhere")
 
 
-def test_scheduled_means_the_same_in_a_list_and_in_an_order(cli: Cli, db: Database) -> None:
+def test_scheduled_means_the_same_in_a_list_and_in_a_command(cli: Cli, db: Database) -> None:
     """A job that is due and waits at a gate is not scheduled, although it is parked; one that is due later is."""
     for _ in range(2):
         enqueue(db, "k", ordering_key="a")

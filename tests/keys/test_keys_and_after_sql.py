@@ -161,7 +161,7 @@ def test_a_job_of_a_lost_worker_keeps_its_key(db: Database, worker: Holder) -> N
     assert heir.claim(9, acks=started(heir, first)).ids == [second]
 
 
-def test_what_a_session_gives_back_unstarted_keeps_its_keys(db: Database, worker: Holder) -> None:
+def test_jobs_released_unstarted_keep_their_keys(db: Database, worker: Holder) -> None:
     first = gated(worker.conn, order="a", concurrency=("c", 1))
     second = gated(worker.conn, concurrency=("c", 1), order="b")
     for _ in range(3):
@@ -177,7 +177,7 @@ def test_what_a_session_gives_back_unstarted_keeps_its_keys(db: Database, worker
 # -- concurrency --------------------------------------------------------------------------------
 
 
-def test_as_many_of_a_key_are_let_in_as_its_limit_says(db: Database, worker: Holder) -> None:
+def test_a_key_admits_as_many_jobs_as_its_limit(db: Database, worker: Holder) -> None:
     ids = [gated(worker.conn, concurrency=("c", 2)) for _ in range(5)]
     look(worker.conn)
     jobs = started(worker, *ids[:2])
@@ -260,7 +260,7 @@ def test_a_waiting_job_can_be_given_another_time(db: Database, worker: Holder) -
     assert stored(db, late)["run_at"] < "9999"
 
 
-def test_hundreds_are_let_in_by_few_looks(db: Database, worker: Holder) -> None:
+def test_few_checks_admit_hundreds_of_jobs(db: Database, worker: Holder) -> None:
     ids = [gated(worker.conn, concurrency=("c", 1000)) for _ in range(250)]
     let = [look(worker.conn).let_in for _ in range(4)]
     assert (sum(let), let_in(db)) == (250, ids)
@@ -282,7 +282,7 @@ def rest(db: Database, key: str = "r", seconds: float = 60.0) -> None:
     bring_notes(db)
 
 
-def test_jobs_of_a_rate_start_one_by_one_and_never_sooner_than_that(db: Database, worker: Holder) -> None:
+def test_jobs_of_a_rate_key_start_one_by_one_and_never_early(db: Database, worker: Holder) -> None:
     first, second, third = (gated(worker.conn, rate=("r", 10, MINUTE)) for _ in range(3))
     look(worker.conn)
     assert let_in(db) == [first]
@@ -374,7 +374,7 @@ def test_gates_are_passed_in_their_order(db: Database, worker: Holder) -> None:
     assert db.value("select count(*)::int from supervisor.gated") == 0
 
 
-def test_one_that_waits_for_its_rate_has_its_turn_and_its_place(db: Database, worker: Holder) -> None:
+def test_a_job_at_the_rate_gate_keeps_its_ordering_key_and_its_permit(db: Database, worker: Holder) -> None:
     rate = ("r", 1, MINUTE)
     first = gated(worker.conn, order="a", concurrency=("c", 1), rate=rate)
     second = gated(worker.conn, order="a")
@@ -547,7 +547,7 @@ def pages(conn: Conn) -> int:
 # -- replacements, notifications, counts --------------------------------------------------------
 
 
-def test_a_job_that_becomes_another_leaves_its_gates(db: Database, worker: Holder) -> None:
+def test_a_replaced_job_leaves_its_gates(db: Database, worker: Holder) -> None:
     [parent] = enqueue(worker.conn)
     first, second = gated(worker.conn, order="a", after=[parent]), gated(worker.conn, order="a")
     look(worker.conn)
@@ -560,9 +560,7 @@ def test_a_job_that_becomes_another_leaves_its_gates(db: Database, worker: Holde
     assert db.value("select count(*)::int from supervisor.job_after") == 0
 
 
-def test_waiting_supervisors_are_told_once_of_gates_and_not_of_jobs_nobody_can_claim(
-    db: Database, worker: Holder
-) -> None:
+def test_supervisors_are_notified_once_of_gates_and_not_of_unclaimable_jobs(db: Database, worker: Holder) -> None:
     listener = db.connect()
     listener.execute("listen supervisor")
     gated(worker.conn, order="a")
@@ -576,7 +574,7 @@ def test_waiting_supervisors_are_told_once_of_gates_and_not_of_jobs_nobody_can_c
     assert list(listener.notifies(timeout=0.1)) == []
 
 
-def test_what_waits_is_no_next_job_for_anybody(db: Database, worker: Holder) -> None:
+def test_a_gated_job_does_not_count_as_the_next_due_job(db: Database, worker: Holder) -> None:
     gated(worker.conn, order="a")
     claim = worker.claim(5)
     assert (claim.jobs, claim.next_s) == ([], None)
@@ -586,7 +584,7 @@ def test_what_waits_is_no_next_job_for_anybody(db: Database, worker: Holder) -> 
     assert (due, next_s) == (False, None)
 
 
-def test_one_look_at_a_time(db: Database, worker: Holder) -> None:
+def test_only_one_gate_check_runs_at_a_time(db: Database, worker: Holder) -> None:
     gated(worker.conn, order="a")
     other = db.connect(autocommit=False)
     look(other)
@@ -602,7 +600,7 @@ def test_a_transaction_with_one_snapshot_is_refused(db: Database) -> None:
         look(conn)
 
 
-async def test_the_typed_function_says_the_same(db: Database) -> None:
+async def test_the_python_wrapper_returns_the_result_of_pass_gates(db: Database) -> None:
     async with await db.aconnect() as conn:
         gated(db.connect(), order="a")
         passed = await parent_sql.pass_gates(conn, "supervisor", since=0.0, most=10)
@@ -628,7 +626,7 @@ def fill(db: Database, waiting: int) -> None:
 
 
 @own_db
-def test_a_hundred_thousand_that_wait_cost_claims_nothing(db: Database, worker: Holder) -> None:
+def test_a_hundred_thousand_gated_jobs_do_not_slow_claims(db: Database, worker: Holder) -> None:
     def costs() -> tuple[int, int]:
         enqueue(worker.conn, 6)
         claim = buffers(worker.conn, lambda to: work(to, worker.session, 5))
@@ -698,7 +696,7 @@ def test_no_statement_of_gates_scans_or_sorts(db: Database, statistics: str) -> 
     assert wrong == []
 
 
-def test_a_look_over_what_an_old_snapshot_keeps_starts_at_its_mark(db: Database, worker: Holder) -> None:
+def test_a_gate_check_under_an_old_snapshot_starts_at_its_mark(db: Database, worker: Holder) -> None:
     """Deleted notes stay in the index. A gatekeeper that has read them does not read them again."""
     pin = db.connect(autocommit=False)
     pin.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ

@@ -92,7 +92,7 @@ def test_an_ack_commits_while_a_producer_is_not_committed(db: Database, keys: di
 
 
 @pytest.mark.parametrize("keys", KEYS, ids=["order", "concurrency"])
-def test_an_ack_while_the_gatekeeper_has_looked_and_not_committed(db: Database, keys: dict[str, object]) -> None:
+def test_an_ack_during_an_uncommitted_gate_check(db: Database, keys: dict[str, object]) -> None:
     """Its look saw the key held; the ack cannot have the key's lock. It hands an ordering_key on all the same, and
     for a permit it leaves a note for the next look."""
     worker, job = held(db, **keys)  # type: ignore[arg-type]
@@ -105,7 +105,7 @@ def test_an_ack_while_the_gatekeeper_has_looked_and_not_committed(db: Database, 
 
 
 @pytest.mark.parametrize("keys", KEYS, ids=["order", "concurrency"])
-def test_an_ack_that_is_rolled_back_has_let_nobody_in(db: Database, keys: dict[str, object]) -> None:
+def test_a_rolled_back_ack_admits_no_job(db: Database, keys: dict[str, object]) -> None:
     worker, job = held(db, **keys)  # type: ignore[arg-type]
     gated(worker.conn, **keys)  # type: ignore[arg-type]
     worker.conn.autocommit = False
@@ -226,7 +226,7 @@ def test_a_child_is_added_while_its_parents_ack_is_not_committed(db: Database) -
 
 @pytest.mark.pg("15", "16", "18")
 @pytest.mark.parametrize("end", ["cancelled", "dead", "replaced and cancelled", "rescheduled and cancelled", "swept"])
-def test_nobody_waits_for_a_parents_end_that_is_not_committed(db: Database, end: str) -> None:
+def test_an_uncommitted_end_of_a_parent_blocks_nothing(db: Database, end: str) -> None:
     """The server follows the versions of a row that was updated and then deleted, and may wait despite SKIP LOCKED.
     A check of the gates and the end of a job must not deadlock there."""
     worker = Holder(db)
@@ -260,7 +260,7 @@ def test_nobody_waits_for_a_parents_end_that_is_not_committed(db: Database, end:
     assert settled(db) == [child]
 
 
-def test_nobody_waits_for_a_look_that_cancels_a_child(db: Database) -> None:
+def test_a_gate_check_that_cancels_a_child_blocks_nothing(db: Database) -> None:
     worker = Holder(db)
     [parent] = enqueue(worker.conn)
     child = gated(worker.conn, after=[parent], failed="cancel")
@@ -357,7 +357,7 @@ create trigger note_at_once after update on supervisor.job for each row
 
 @pytest.mark.pg("15", "18")
 @pytest.mark.timeout(600 if FULL else 120)
-def test_whatever_overlaps_nothing_is_stranded_and_nothing_exceeded(db: Database) -> None:
+def test_concurrent_operations_strand_no_job_and_exceed_no_limit(db: Database) -> None:
     """Producers, workers, gatekeepers and an operator from threads; keys of all kinds, few of each."""
     db.execute(AT_ONCE)
     jobs, producers, workers = (4000, 6, 6) if FULL else (180, 3, 4)

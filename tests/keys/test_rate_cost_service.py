@@ -12,7 +12,7 @@ from tests.support.service import Service
 KINDS = ("c.done", "c.done_sync", "c.result", "c.fail", "c.transaction", "c.transaction_sync")
 
 
-def test_what_a_run_says_it_cost_is_owed_by_its_key(db: Database, service: Callable[..., Service]) -> None:
+def test_the_reported_cost_of_a_run_is_charged_to_its_key(db: Database, service: Callable[..., Service]) -> None:
     service(processes=1, handlers="tests.keys.cost_handlers")
     conn = db.connect()
     enqueue(conn, "c.done", {"cost": 5})  # it has no key, so there is nothing to count

@@ -50,7 +50,7 @@ def spend(worker: Holder, held: Held, cost: int) -> None:
     note_spent_sync(worker.conn, "supervisor", worker.session, [(held.id, held.token, cost)])
 
 
-def test_the_next_start_waits_for_what_the_last_one_cost(db: Database, worker: Holder) -> None:
+def test_the_next_start_is_delayed_by_the_cost_of_the_last(db: Database, worker: Holder) -> None:
     jobs = [gated(worker.conn, rate=RATE, cost=cost) for cost in (50_000, 1, 100_000)]
     first = start(worker, jobs[0])
     assert wait_s(db, worker) == pytest.approx(30, abs=0.5)
@@ -63,7 +63,7 @@ def test_the_next_start_waits_for_what_the_last_one_cost(db: Database, worker: H
     [(20_000, 12.0), (10_000, 6.0), (5_000, 3.0), (0, None), (500_000, 300.0), (2**62, 600.0)],
 )
 @pytest.mark.parametrize("end", ["ack", "failed"])
-def test_what_a_run_really_cost_counts_from_its_end(
+def test_the_actual_cost_of_a_run_counts_from_its_end(
     db: Database, worker: Holder, spent: int, waits_s: float | None, end: str
 ) -> None:
     first, second = (gated(worker.conn, rate=RATE, cost=10_000) for _ in range(2))

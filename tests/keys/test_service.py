@@ -102,7 +102,7 @@ def out_of_order(db: Database) -> int:
 
 
 @pytest.mark.timeout(1800 if FULL else 240)
-def test_jobs_of_a_key_run_in_order_and_one_at_a_time_whoever_adds_them_and_whoever_dies(
+def test_jobs_of_a_key_run_serially_in_order_despite_many_producers_and_crashes(
     db: Database, service: Start, report: Report
 ) -> None:
     """Many processes, 50 keys, two supervisors, SIGKILLs of workers; some transactions stay open, some are undone."""
@@ -212,7 +212,7 @@ def test_starts_of_a_key_are_never_closer_than_its_rate(db: Database, service: S
     report(f"starts {starts} in {took:.1f} s, {len(killed)} kills; least gaps {[row[:2] for row in gaps]}")
 
 
-def test_what_waits_is_let_in_at_once_on_an_idle_system(db: Database, service: Start, report: Report) -> None:
+def test_gated_jobs_are_admitted_at_once_on_an_idle_system(db: Database, service: Start, report: Report) -> None:
     """A notification admits the job. It waits for no poll and no tick."""
     service(processes=1, poll_every_s=60.0)
     db.wait_for("select count(*)::int from supervisor.waiting", 1)

@@ -94,7 +94,7 @@ def test_every_way_in_sql_fills_every_key_or_refuses(db: Database, sync: Handler
 
 
 @pytest.mark.usefixtures("stored_as")
-def test_keys_of_a_single_job_are_filled_too_and_each_job_of_a_bulk_has_its_own(db: Database) -> None:
+def test_keys_of_a_single_job_are_filled_too_and_each_job_of_a_bulk_enqueue_has_its_own(db: Database) -> None:
     @handler("keys.plain")
     def plain(account: int, region: str = "eu") -> None: ...
 
@@ -107,7 +107,7 @@ def test_keys_of_a_single_job_are_filled_too_and_each_job_of_a_bulk_has_its_own(
     assert keys(db) == made_of("1/eu", "2/eu", "3/x", "4/x", "5/eu")
 
 
-def test_a_large_bulk_with_all_four_options_keeps_the_keys_of_its_handler(db: Database) -> None:
+def test_a_large_bulk_enqueue_with_all_four_options_keeps_the_keys_of_its_handler(db: Database) -> None:
     declare(db, {"one": {"unique_key": "one"}})
     enqueue_many(db.connect(), [NewJob("one", **USUAL)] * (COPY_ABOVE + 1))
     assert db.value("select count(*) from supervisor.job") == 1
@@ -179,7 +179,7 @@ def test_arguments_of_a_call_are_found_by_position_name_or_default(db: Database,
     )
 
 
-def test_what_cannot_be_filled_is_refused_when_it_is_declared_or_scheduled(db: Database, sync: Handler[...]) -> None:
+def test_an_unfillable_template_is_refused_when_declared_or_scheduled(db: Database, sync: Handler[...]) -> None:
     def takes(account: int) -> None: ...
 
     for key in ("{account}:{regoin}", "{account.id}", "{account:05d}"):

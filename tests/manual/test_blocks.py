@@ -236,7 +236,7 @@ def test_a_test_that_a_block_names_asks_for_the_blocks_of_its_page() -> None:
         assert f'"{page}"' in source, f"{test} does not name {page}"
 
 
-def test_what_can_be_checked_without_running_it_is_right() -> None:
+def test_blocks_pass_the_static_checks() -> None:
     found = []
     for name, page in PAGES.items():
         found += [f"{name}: {one}" for one in block_checks.in_prose(prose(page.read_text(encoding="utf-8")))]

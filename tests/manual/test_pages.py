@@ -25,7 +25,7 @@ def test_the_word_count_covers_the_written_pages_only() -> None:
 
 
 @pytest.mark.parametrize("name", GENERATED)
-def test_a_generated_page_says_what_writes_it(name: str) -> None:
+def test_a_generated_page_names_its_generator(name: str) -> None:
     assert re.search(r"`(make|python -m) [^`]+`[^.]* (writes|wrote)", (DOCS / name).read_text(encoding="utf-8"))
 
 

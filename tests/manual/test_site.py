@@ -166,7 +166,7 @@ def test_the_search_finds_a_page_without_another_host(chromium: Browser, address
         ("operations.html#supervisorabsent", "operations.html#supervisorabsent"),
     ],
 )
-def test_an_old_address_leads_to_its_section(chromium: Browser, address: str, old: str, new: str) -> None:
+def test_an_old_url_leads_to_its_section(chromium: Browser, address: str, old: str, new: str) -> None:
     chromium.fresh()
     chromium.open(address + old)
     chromium.wait(lambda: chromium.driver.current_url == address + new, 30, new)

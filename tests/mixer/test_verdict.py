@@ -42,12 +42,14 @@ def broken(options: dict[str, Any], second: tuple[float, float], kind: str = "mi
         ("parents", {"after": [1]}, (10.5, 12)),
     ],
 )
-def test_a_job_at_the_wrong_time(rule: str, options: dict[str, Any], second: tuple[float, float]) -> None:
+def test_a_job_that_ran_at_the_wrong_time_is_found(
+    rule: str, options: dict[str, Any], second: tuple[float, float]
+) -> None:
     assert broken(options, second) == {rule}
     assert broken(options, (21, 22)) == set()
 
 
-def test_wrong_keys_and_ends() -> None:
+def test_wrong_keys_and_outcomes_are_found() -> None:
     later = (11.1, 11.2)
     assert broken({"fair_key": "t:{account}"}, later) == {"keys"}
     assert broken({}, later, kind="mix.once") == {"unique"}

@@ -29,7 +29,7 @@ def orders(db, numbers, kind="outage.order"):
 
 
 @pytest.mark.parametrize("kind", ["outage.order", "outage.group", "outage.between", "outage.long"])
-def test_jobs_that_call_and_do_not_end_end_an_outage(db, away, kind):
+def test_successful_calls_end_an_outage_even_if_their_jobs_do_not_finish(db, away, kind):
     away.touch()
     orders(db, range(40), kind)
     db.wait_for(STATE, "closed")
@@ -123,7 +123,7 @@ def test_probes_are_not_stuck_on_jobs_that_can_show_nothing(db):
     assert state(db) == "opening"
 
 
-def test_sites_are_kept_while_their_need_is_away(db):
+def test_call_sites_are_kept_while_their_dependency_is_unavailable(db):
     closed(db, Holder(db))
     db.execute("insert into supervisor.need_site values ('gone', 'order', 'charge')")
     db.execute("update supervisor.need_site set at = at - interval '2 hours'")
@@ -144,7 +144,7 @@ def test_numbers_in_a_name_do_not_make_another_site():
 
 
 @pytest.mark.parametrize("error", [ConnectionError(), ExceptionGroup("", [Unavailable("bank")]), ValueError()])
-def test_a_need_is_lacked_in_the_step_that_failed_and_not_in_those_beside_it(error):
+def test_an_outage_is_attributed_only_to_the_step_that_failed(error):
     calls = StepCalls()
     assert calls.lacked_at(math.inf) == BETWEEN_STEPS
     calls.ended("handled", int, 0.0, KeyError())

@@ -15,7 +15,7 @@ def cli(db: Database, tmp_path: Path) -> Cli:
     return Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo)
 
 
-def test_an_outage_is_seen_and_steered(cli: Cli, db: Database) -> None:
+def test_an_outage_is_shown_and_controlled_from_the_cli(cli: Cli, db: Database) -> None:
     assert cli("needs", "list").out == "no dependency is unavailable\n"
     worker = Holder(db)
     job_id = db.value("select id from supervisor.enqueue('mail', fair_key => 'tenant:7')")

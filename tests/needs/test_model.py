@@ -37,7 +37,7 @@ def _while_handling(by: BaseException) -> Exception:
         urllib.error.URLError(ConnectionRefusedError()), ExceptionGroup("two", [ValueError(), TimeoutError()]),
     ],
 )  # fmt: skip
-def test_the_provider_is_away(error: Exception) -> None:
+def test_provider_errors_count_as_an_outage(error: Exception) -> None:
     assert says_away(error)
 
 
@@ -46,7 +46,7 @@ def test_the_provider_is_away(error: Exception) -> None:
     [KeyError("amount"), FileNotFoundError(errno.ENOENT, "no file"), _http(404), httpx.UnsupportedProtocol("x:"),
      _while_handling(ConnectionResetError())],
 )  # fmt: skip
-def test_the_handler_is_to_blame(error: Exception) -> None:
+def test_handler_errors_do_not_count_as_an_outage(error: Exception) -> None:
     assert not says_away(error)
 
 
@@ -76,7 +76,7 @@ def _declare(needs: str) -> None:
     def bad(text: str) -> None: ...
 
 
-def test_a_run_in_a_test_says_what_it_lacks() -> None:
+def test_a_run_in_a_test_names_its_unavailable_dependency() -> None:
     @handler("n.told", max_attempts=1)
     def told(number: int) -> None:
         raise Unavailable("stripe", reason="maintenance")

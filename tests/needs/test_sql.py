@@ -40,7 +40,7 @@ def state(db: Database) -> str | None:
     return found[0].state if found else None
 
 
-def test_three_failures_without_a_success_close_it_and_one_job_probes(db: Database) -> None:
+def test_three_failures_in_a_row_close_a_dependency_and_one_job_probes(db: Database) -> None:
     holder = Holder(db)
     enqueue(holder.conn, 5, max_attempts=1)
     held = holder.claim(limit=5).jobs
@@ -99,7 +99,7 @@ def test_a_second_outage_costs_nothing_either(db: Database) -> None:
         assert db.value("select count(*) from supervisor.need_job where waits") == 0
 
 
-def test_operators_close_it_for_a_time_and_open_it(db: Database) -> None:
+def test_operators_close_a_dependency_for_a_time_and_open_it(db: Database) -> None:
     holder = Holder(db)
     conn = db.connect()
     assert close_need(conn, "mail", for_=timedelta(hours=2), by="ann")
@@ -203,7 +203,7 @@ def test_jobs_are_held_together_exactly_as_one_by_one(db: Database) -> None:
     ) == [(48,)]
 
 
-def test_a_need_that_was_closed_for_a_time_is_forgotten_if_no_job_comes(db: Database) -> None:
+def test_a_dependency_closed_for_a_time_is_forgotten_if_no_job_comes(db: Database) -> None:
     close_need(db.connect(), "mail", for_=7200)
     for seconds, expected in ((7000, "closed"), (3000, "closed"), (1000, None)):
         later(db, seconds)

@@ -65,7 +65,7 @@ def run_jobs(db: Database, count: int, already: int) -> None:
 
 
 @pytest.mark.timeout(400 if FULL else 120)
-def test_a_database_that_is_away_takes_readiness_and_nothing_else(
+def test_a_database_outage_fails_only_readiness(
     db: Database, server: Server, service: Start, report: Callable[[str], None]
 ) -> None:
     one = service(handlers=MODULES, processes=2, concurrency=5, lease_s=600, renew_every_s=1, connect_timeout_s=2)
@@ -119,7 +119,7 @@ def test_a_database_that_is_away_takes_readiness_and_nothing_else(
 
 
 @pytest.mark.timeout(120)
-def test_a_pool_that_is_used_up_takes_neither_readiness_nor_the_figures(db: Database, service: Start) -> None:
+def test_an_exhausted_pool_affects_neither_readiness_nor_metrics(db: Database, service: Start) -> None:
     """The handlers' connections are theirs alone: probes, figures, acks and claims have others."""
     one = service(handlers=f"{MODULES},tests.support.fault_handlers", processes=1, concurrency=6, pool_size=1)
     conn = db.connect()
@@ -141,7 +141,7 @@ def test_a_pool_that_is_used_up_takes_neither_readiness_nor_the_figures(db: Data
     assert one.stop() == 0
 
 
-def test_what_ended_before_a_stop_is_in_the_tally_after_it(db: Database, service: Start) -> None:
+def test_jobs_that_ended_before_a_stop_are_in_the_tally_after_it(db: Database, service: Start) -> None:
     """The periodic write is an hour away, so only the write at the stop can store the counts."""
     one = service(handlers=MODULES, processes=2, watch_every_s=3600)
     enqueue(db.connect(), "o.unlike", {"text": "x"})
@@ -178,9 +178,7 @@ def test_degraded_states_have_names(db: Database, service: Start) -> None:
 
 
 @pytest.mark.parametrize(("table", "where"), [("dead_letter", "watch"), ("tally", "tally")])
-def test_a_look_that_is_stuck_delays_no_renewal_and_no_job(
-    db: Database, service: Start, table: str, where: str
-) -> None:
+def test_a_stuck_query_delays_no_renewal_and_no_job(db: Database, service: Start, table: str, where: str) -> None:
     """Reading figures and writing the tally have a connection of their own, and a limit of time."""
     one = service(handlers=MODULES, processes=1, lease_s=3, statement_timeout_s=1)
     run_jobs(db, 5, 0)

@@ -39,7 +39,7 @@ def wait_well(service: Service) -> None:
 
 
 @pytest.mark.timeout(120)
-def test_a_locked_job_table_takes_readiness(db: Database, service: Start) -> None:
+def test_a_locked_job_table_fails_readiness(db: Database, service: Start) -> None:
     """No job can be claimed, although the database answers other statements."""
     one = service(**SETTINGS, processes=1)
     assert reasons(one) == []
@@ -57,7 +57,7 @@ def test_a_locked_job_table_takes_readiness(db: Database, service: Start) -> Non
 
 
 @pytest.mark.timeout(120)
-def test_results_that_cannot_be_stored_take_readiness(db: Database, service: Start) -> None:
+def test_results_that_cannot_be_stored_fail_readiness(db: Database, service: Start) -> None:
     """Looks and sweeps go on; the worker's own statement has no answer, so it takes no further job."""
     one = service(**SETTINGS, processes=1)
     holder = db.connect(autocommit=False)
@@ -71,7 +71,7 @@ def test_results_that_cannot_be_stored_take_readiness(db: Database, service: Sta
 
 
 @pytest.mark.timeout(120)
-def test_stopped_workers_take_readiness(db: Database, service: Start) -> None:
+def test_stopped_workers_fail_readiness(db: Database, service: Start) -> None:
     """Their processes exist and say that they are ready, and nothing runs."""
     one = service(**SETTINGS, processes=2)
     pids = one.wait_workers(2)
@@ -87,7 +87,7 @@ def test_stopped_workers_take_readiness(db: Database, service: Start) -> None:
 
 
 @pytest.mark.timeout(120)
-def test_a_reaper_that_fails_each_round_takes_readiness(db: Database, service: Start) -> None:
+def test_a_reaper_that_fails_each_round_fails_readiness(db: Database, service: Start) -> None:
     """Jobs of lost machines would stay where they are for ever."""
     one = service(**SETTINGS, processes=1)
     db.execute("alter function supervisor.reap(timestamptz, bigint[], bigint[]) rename to reap_elsewhere")

@@ -65,7 +65,7 @@ def test_each_outcome_is_counted_once_under_its_name(db: Database, service: Star
     assert one.stop() == 0
 
 
-def test_what_a_killed_worker_held_is_counted_by_what_became_of_it(db: Database, service: Start) -> None:
+def test_jobs_of_a_killed_worker_are_counted_by_outcome(db: Database, service: Start) -> None:
     """One running alone crashes; those that waited behind it are given back."""
     one = service(handlers=MODULES, processes=1, concurrency=1, prefetch=5, retry_base_s=0.02)
     conn = db.connect()
@@ -99,7 +99,7 @@ def test_jobs_taken_from_a_lost_holder_are_counted(db: Database, service: Start)
     assert one.stop() == 0
 
 
-def test_a_first_death_is_an_increase_of_what_was_shown_before(db: Database, service: Start) -> None:
+def test_the_first_death_increases_an_existing_series(db: Database, service: Start) -> None:
     """Prometheus sees no increase in a series that begins at 1, so the alert on dead jobs would stay silent."""
     one = service(handlers=MODULES, queues="default,orders", processes=1, retry_base_s=3600)
 
@@ -115,7 +115,7 @@ def test_a_first_death_is_an_increase_of_what_was_shown_before(db: Database, ser
     assert one.stop() == 0
 
 
-def test_each_step_is_counted_once_and_what_waits_is_shown(db: Database, service: Start) -> None:
+def test_each_step_is_counted_once_and_waiting_jobs_are_shown(db: Database, service: Start) -> None:
     db.execute("create table stock (job_id bigint)")
     one = service(handlers=DURABLE, processes=2, retry_base_s=0.02)
     conn = db.connect()

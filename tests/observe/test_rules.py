@@ -61,7 +61,7 @@ def run(*command: str) -> str:
     return done.stdout
 
 
-def test_the_page_on_metrics_is_what_the_metrics_say() -> None:
+def test_the_metrics_page_matches_the_metrics() -> None:
     assert (ROOT / "docs" / "metrics.md").read_text() == document(), "run `python -m supervisor.metrics`"
 
 

@@ -106,7 +106,7 @@ async def test_an_event_that_the_database_fails_to_store_is_stored_later_and_is_
     assert db.rows("select payload ->> 'id' from supervisor.job") == [("a",)]
 
 
-async def test_a_consumer_that_stops_while_the_database_is_away_acknowledges_nothing(db, broker):
+async def test_a_consumer_that_stops_while_the_database_is_down_acknowledges_nothing(db, broker):
     broker.add("a")
     with db.connect(autocommit=False) as blocker:
         blocker.execute("lock table supervisor.job in exclusive mode")

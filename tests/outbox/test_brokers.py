@@ -65,7 +65,7 @@ async def test_an_outage_parks_nothing_and_everything_arrives_in_order(
     assert keyed == sorted(keyed)
 
 
-async def test_what_the_broker_refuses_is_parked_and_nothing_else_waits(
+async def test_an_event_that_the_broker_refuses_is_parked_and_blocks_no_other(
     db: Database, broker: Broker, name: str, role: Starter
 ) -> None:
     place = ground(broker, name)
@@ -91,7 +91,7 @@ async def test_what_the_broker_refuses_is_parked_and_nothing_else_waits(
     assert {one.payload["n"] for one in await place.arrived()} == set(range(100))
 
 
-async def test_what_a_broker_would_hang_up_over_holds_up_nothing(
+async def test_an_event_that_would_drop_the_broker_connection_blocks_nothing(
     db: Database, broker: Broker, name: str, role: Starter
 ) -> None:
     """Written past publish(), which refuses it. The events behind it arrive, and odd texts do where they can."""
@@ -127,7 +127,7 @@ async def test_what_a_broker_would_hang_up_over_holds_up_nothing(
     assert sorted(one.payload["n"] for one in await place.arrived()) == [*range(len(odd)), 99]
 
 
-async def test_what_makes_the_server_close_the_channel_is_found_among_others(
+async def test_the_event_that_closes_the_channel_is_found_among_others(
     db: Database, rabbit_server: Rabbit, name: str, role: Starter
 ) -> None:
     """RabbitMQ reads the headers CC and BCC itself, and closes the channel over a text, whatever else is on its way."""

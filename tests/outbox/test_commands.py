@@ -59,7 +59,7 @@ def test_parked_events_are_listed_replayed_and_dropped(db: Database) -> None:
     assert answer(db, "outbox", "list", "--sent")["events"] == []
 
 
-def test_orders_that_name_nothing_or_too_much_are_refused(db: Database) -> None:
+def test_commands_that_name_nothing_or_too_much_are_refused(db: Database) -> None:
     for words in (["replay"], ["drop", "1", "--all"], ["replay", "1", "--topic", "a"], ["list", "--sent", "--pending"]):
         assert command(db, "outbox", *words)[0] == 2, words
 

@@ -256,7 +256,7 @@ async def test_a_consumer_of_an_exchange_has_a_queue_of_its_own(
     db.wait_for("select count(*)::int from supervisor.job", 3, 20)
 
 
-async def test_while_the_database_is_away_nothing_is_acknowledged(
+async def test_while_the_database_is_down_nothing_is_acknowledged(
     db: Database, nats: Nats, name: str, role: Starter
 ) -> None:
     client = await nats_client.connect(nats.url)

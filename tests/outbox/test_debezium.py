@@ -148,7 +148,7 @@ def test_a_consumer_gets_the_headers_that_a_relay_would_send(db: Database, slot:
         assert unpacked({PACKED: foreign}) == {PACKED: foreign}
 
 
-def test_what_would_stop_the_connector_never_reaches_the_log(db: Database, slot: Slot) -> None:
+def test_an_event_that_would_stop_the_connector_never_reaches_the_log(db: Database, slot: Slot) -> None:
     conn = db.connect()
     publish(conn, "a/b")
     with pytest.raises(SwitchRefused, match="waiting event: 'a/b' is not a valid Kafka topic"):

@@ -28,7 +28,7 @@ WHERE = "SUPERVISOR_OUTBOX_URL"
         ("amqp://user:s3cr3tword@h/?heartbeat=soon", "heartbeat must be a number of seconds from 1 to 3600"),
     ],
 )
-def test_an_address_that_cannot_be_used_is_refused_without_its_password(url: str, said: str) -> None:
+def test_a_url_that_cannot_be_used_is_refused_without_its_password(url: str, said: str) -> None:
     with pytest.raises(BrokerRefused) as refused:
         address = Address.parse(url, WHERE)
         find_driver(address).publisher(address, source="/s")
@@ -36,7 +36,7 @@ def test_an_address_that_cannot_be_used_is_refused_without_its_password(url: str
     assert "s3cr3tword" not in str(refused.value)
 
 
-def test_an_address_in_parts() -> None:
+def test_a_url_is_parsed_into_its_parts() -> None:
     found = Address.parse("nats://us%40er:p%3Aw@a:1,b,[::1]:3/v%2Fh?x=1", WHERE)
     assert found.hosts == (("a", 1), ("b", None), ("::1", 3))
     assert (found.user, found.password, found.path, dict(found.options)) == ("us@er", "p:w", "/v/h", {"x": "1"})

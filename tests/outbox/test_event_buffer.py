@@ -76,7 +76,7 @@ def ids(events: list[Event]) -> list[int]:
     return [event.id for event in events]
 
 
-def test_one_of_a_key_is_in_flight_and_many_keys_are() -> None:
+def test_one_event_per_key_is_in_flight_across_many_keys() -> None:
     world = World()
     world.rows = {1: "a", 2: "b", 3: "a", 4: None, 5: None}
     world.look()
@@ -99,7 +99,7 @@ def test_a_late_event_waits_while_its_key_has_one_in_flight_and_is_sent_next() -
     assert ids(world.take_all()) == [1]
 
 
-def test_an_event_read_again_is_in_hand_once() -> None:
+def test_an_event_read_twice_is_buffered_once() -> None:
     world = World()
     world.rows = {1: "a", 2: None}
     world.look()
@@ -109,7 +109,7 @@ def test_an_event_read_again_is_in_hand_once() -> None:
     assert world.take_all() == []
 
 
-def test_what_leaves_while_it_is_read_again_is_not_sent_again() -> None:
+def test_an_event_removed_during_a_read_is_not_sent_again() -> None:
     world = World()
     world.rows = {1: None}
     world.look()
@@ -158,7 +158,7 @@ def test_a_parked_event_holds_its_key_until_it_is_released() -> None:
     assert second.id == 2
 
 
-def test_where_nothing_is_held_the_key_goes_on() -> None:
+def test_a_key_goes_on_if_parked_events_do_not_hold_it() -> None:
     world = World(hold=False)
     world.rows = {1: "a", 2: "a"}
     world.look()
@@ -168,7 +168,7 @@ def test_where_nothing_is_held_the_key_goes_on() -> None:
     assert ids(world.take_all()) == [2]
 
 
-def test_a_hot_key_does_not_fill_the_hand() -> None:
+def test_a_hot_key_does_not_fill_the_buffer() -> None:
     world = World()
     world.rows |= dict.fromkeys(range(1000), "hot") | {1000: "cold"}
     world.look(5000)
@@ -176,7 +176,7 @@ def test_a_hot_key_does_not_fill_the_hand() -> None:
     assert world.buffer.in_hand == MOST_OF_A_KEY + 1
 
 
-def test_what_a_look_brings_from_behind_a_key_that_was_set_back_meanwhile_waits_for_the_next() -> None:
+def test_events_read_after_skipped_rows_of_their_key_wait_for_the_next_read() -> None:
     """Its rows come after skipped rows that will be read again. If they were sent now, they would overtake those."""
     world = World()
     world.rows |= dict.fromkeys(range(MOST_OF_A_KEY + 10), "a")
@@ -192,7 +192,7 @@ def test_what_a_look_brings_from_behind_a_key_that_was_set_back_meanwhile_waits_
     assert ids(world.take_all()) == [MOST_OF_A_KEY]
 
 
-def test_a_lost_part_gives_everything_back() -> None:
+def test_losing_a_part_drops_its_buffered_events() -> None:
     world = World()
     world.rows = {1: "a", 2: None, 3: "a"}
     world.look()
@@ -225,7 +225,7 @@ async def test_an_event_refused_after_its_part_was_lost_and_led_again_is_not_ove
     assert ids(world.take_all()) == [1]
 
 
-def test_what_was_read_for_a_former_lead_is_not_sent() -> None:
+def test_events_read_under_a_former_leadership_are_not_sent() -> None:
     """Another relay may have led the part in between, and published it."""
     world = World()
     world.rows = {1: "k", 2: None}
@@ -238,7 +238,7 @@ def test_what_was_read_for_a_former_lead_is_not_sent() -> None:
     assert ids(world.take_all()) == [2]
 
 
-def test_a_key_parked_while_it_is_asked_which_are_held_stays_held() -> None:
+def test_a_key_parked_during_the_query_for_held_keys_stays_held() -> None:
     """The answer was read before the event was parked."""
     world = World()
     world.rows = {1: "a", 2: "a"}
@@ -253,7 +253,7 @@ def test_a_key_parked_while_it_is_asked_which_are_held_stays_held() -> None:
     assert world.buffer.released([], world.buffer.held()) == 1
 
 
-def test_what_is_said_of_a_former_lead_frees_no_key() -> None:
+def test_an_answer_for_a_former_leadership_frees_no_key() -> None:
     world = World()
     before = world.buffer.held()
     world.lead_again(held=["a"])
@@ -263,7 +263,7 @@ def test_what_is_said_of_a_former_lead_frees_no_key() -> None:
     assert world.take_all() == []
 
 
-def test_whatever_happens_order_per_key_holds_and_everything_goes_out() -> None:
+def test_any_history_keeps_the_order_per_key_and_sends_every_event() -> None:
     """Random histories: refusals, outages, late commits, sweeps, small looks, parked and replayed events."""
     for seed in range(1000 if FULL else 150):
         rng = random.Random(seed)

@@ -20,7 +20,7 @@ def delivery(body: Any, headers: dict[str, Any] | None = None) -> Delivery:
 
 
 @pytest.mark.parametrize("headers", [STRUCTURED, {}, {"traceparent": "00-a-b-01"}])
-def test_an_envelope_is_opened_also_without_a_header_that_says_so(headers: dict[str, str]) -> None:
+def test_an_envelope_is_unwrapped_even_without_its_header(headers: dict[str, str]) -> None:
     """NATS's binding knows no header for it."""
     one = delivery({**EVENT, "data": {"n": 1}}, headers)
     assert content(one) == ('{"n": 1}', EVENT)
@@ -37,7 +37,7 @@ def test_an_envelope_is_opened_also_without_a_header_that_says_so(headers: dict[
         (["specversion"], {}),
     ],
 )
-def test_what_only_looks_like_an_envelope_is_the_payload(body: Any, headers: dict[str, str]) -> None:
+def test_data_that_only_resembles_an_envelope_is_the_payload(body: Any, headers: dict[str, str]) -> None:
     one = delivery(body, headers)
     assert json.loads(content(one)[0]) == body
     assert one.event_id == "stream:1"

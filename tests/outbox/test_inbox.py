@@ -14,7 +14,7 @@ from tests.support.waiting import wait_until
 EVENT = uuid.UUID("4a4f34a1-0000-4000-8000-000000000001")
 
 
-def test_the_second_time_is_not_fresh_and_other_consumers_have_their_own(db: Database) -> None:
+def test_duplicates_are_detected_per_consumer(db: Database) -> None:
     conn = db.connect()
     seen = []
     for consumer in ("a", "a", "b"):
@@ -25,7 +25,7 @@ def test_the_second_time_is_not_fresh_and_other_consumers_have_their_own(db: Dat
     assert seen == [True, False, True, False]
 
 
-async def test_the_same_on_an_async_connection(db: Database) -> None:
+async def test_duplicates_are_detected_on_an_async_connection(db: Database) -> None:
     async with await db.aconnect(autocommit=False) as conn:
         async with inbox(conn, "a", "e1") as fresh:
             assert fresh
@@ -37,7 +37,7 @@ async def test_the_same_on_an_async_connection(db: Database) -> None:
 
 
 @pytest.mark.parametrize("autocommit", [True, False])
-def test_a_block_that_raises_takes_its_note_and_its_writes_back_and_only_them(db: Database, autocommit: bool) -> None:
+def test_a_block_that_raises_rolls_back_only_its_inbox_entry_and_writes(db: Database, autocommit: bool) -> None:
     conn = db.connect(autocommit=autocommit)
     row = "insert into effects (job_id, kind, attempt, pid) values (%s, 'x', 1, 1)"
     conn.execute(row, [1])
@@ -54,7 +54,7 @@ def test_a_block_that_raises_takes_its_note_and_its_writes_back_and_only_them(db
 
 
 @pytest.mark.parametrize("commits", [True, False])
-def test_one_that_handles_the_same_event_at_once_waits_for_the_other(db: Database, commits: bool) -> None:
+def test_concurrent_handlers_of_one_event_are_serialized(db: Database, commits: bool) -> None:
     first, second = db.connect(autocommit=False), db.connect()
     seen: list[bool] = []
 
@@ -78,7 +78,7 @@ def test_one_that_handles_the_same_event_at_once_waits_for_the_other(db: Databas
     assert seen == [not commits]
 
 
-def test_what_cannot_be_noted_is_refused_before_any_statement(db: Database) -> None:
+def test_an_invalid_inbox_entry_is_refused_before_any_statement(db: Database) -> None:
     cases: list[tuple[str, Any, str]] = [
         ("", "e", "consumer"), ("x" * 129, "e", "consumer"), ("c", "", "event_id"), ("c", "e" * 513, "event_id"),
         ("c", "\x00", "event_id"), ("c", 7, "event_id"),

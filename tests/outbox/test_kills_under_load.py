@@ -70,7 +70,7 @@ async def disturb(start: Callable[[], Role], broker: Broker, until: float) -> in
 
 
 @pytest.mark.timeout(400)
-async def test_what_is_committed_is_published_and_handled_once(
+async def test_committed_events_are_published_and_handled_once(
     db: Database, broker: Broker, role: Callable[..., Role]
 ) -> None:
     place = ground(broker, db.name)
@@ -161,7 +161,7 @@ async def test_an_event_of_a_transaction_that_was_open_for_long_is_found_promptl
     assert time.monotonic() - began < within(1, busy_s=4)
 
 
-def test_the_database_refuses_what_no_relay_could_read(db: Database) -> None:
+def test_the_database_refuses_events_that_no_relay_could_read(db: Database) -> None:
     with pytest.raises(psycopg.errors.CheckViolation):
         db.execute("insert into supervisor.outbox (topic, retry_at) values ('t', 'infinity')")
     with pytest.raises(psycopg.errors.CheckViolation):

@@ -154,7 +154,7 @@ async def test_attributes_are_encoded_in_headers_where_that_is_asked_for(nats: N
             await subscriber.close()
 
 
-async def test_with_tls_in_the_address_nothing_is_sent_in_clear() -> None:
+async def test_with_tls_in_the_url_nothing_is_sent_in_clear() -> None:
     """To a server that does not ask for TLS; the same address with nats:// sends the password."""
     heard: list[bytes] = []
 
@@ -242,7 +242,7 @@ def test_a_subject_of_the_servers_own_is_no_topic(db: Database, nats: Nats, name
     assert asyncio.run(messages()) == 1
 
 
-async def test_several_may_ask_the_server_the_same_at_one_time(nats: Nats, name: str) -> None:
+async def test_identical_concurrent_requests_to_the_server_work(nats: Nats, name: str) -> None:
     """Each of several equal requests gets its answer."""
     async with connected(nats.url) as client:
         await client.jetstream().add_stream(name=name, subjects=[name])
@@ -254,7 +254,7 @@ async def test_several_may_ask_the_server_the_same_at_one_time(nats: Nats, name:
         await connection.close()
 
 
-async def test_a_refused_connection_is_reported_as_that_and_not_retried_until_a_time_limit():
+async def test_a_refused_connection_is_reported_as_that_and_not_retried_until_a_timeout():
     with socket.socket() as unheard:
         unheard.bind(("127.0.0.1", 0))
         connection = NatsConnection(Address.parse(f"nats://127.0.0.1:{unheard.getsockname()[1]}", "URL"))

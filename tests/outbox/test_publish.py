@@ -46,7 +46,7 @@ async def test_async_and_sync_do_the_same(db: Database) -> None:
 
 
 @pytest.mark.pg("15", "18")
-def test_a_bulk_is_that_many_single_calls(db: Database) -> None:
+def test_a_bulk_publish_equals_single_calls(db: Database) -> None:
     conn = db.connect()
     mine = uuid.uuid4()
     answers = publish_many(
@@ -100,7 +100,7 @@ REFUSED: list[tuple[dict[str, Any], str]] = [
 ]
 
 
-def test_what_cannot_be_stored_is_refused_before_any_statement(db: Database) -> None:
+def test_an_unstorable_event_is_refused_before_any_statement(db: Database) -> None:
     """The caller's transaction can still commit what it has."""
     conn = db.connect(autocommit=False)
     conn.execute("insert into effects (job_id, kind, attempt, pid) values (1, 'x', 1, 1)")
@@ -112,7 +112,7 @@ def test_what_cannot_be_stored_is_refused_before_any_statement(db: Database) -> 
     assert db.value("select count(*)::int from effects") == 1
 
 
-def test_the_function_refuses_in_words(db: Database) -> None:
+def test_the_sql_function_refuses_with_a_clear_message(db: Database) -> None:
     for call, said in [
         ("publish('', '{}')", "topic must be 1 to 255 bytes long, not 0"),
         ("publish('t', '[]')", "payload must be a JSON object, not array"),
@@ -223,7 +223,7 @@ async def test_writers_at_once_do_not_wait_for_each_other(db: Database) -> None:
     assert db.value("select count(distinct xid)::int from supervisor.outbox") == 2
 
 
-def test_what_is_published_is_partitioned_by_day_and_goes_by_age(db: Database) -> None:
+def test_published_events_are_partitioned_by_day_and_expire(db: Database) -> None:
     tidy = "select supervisor.tidy_outbox(interval '1 day', interval '2 days', interval '3 days', 100)"
     assert db.value(tidy) == 0
     today = datetime.now(UTC).strftime("%Y%m%d")

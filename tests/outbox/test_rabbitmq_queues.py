@@ -167,9 +167,7 @@ async def test_equal_messages_without_ids_are_a_job_each(
         assert db.value(JOBS) == 3
 
 
-async def test_a_message_without_an_id_that_was_not_acknowledged_comes_again_under_the_same(
-    rabbit: Rabbit, name: str
-) -> None:
+async def test_a_redelivered_message_without_an_id_gets_the_same_id(rabbit: Rabbit, name: str) -> None:
     """After a lost connection the id is the same, so the inbox recognises a message that it has stored."""
     async with owner(rabbit) as channel:
         subscriber = RabbitSubscriber(Address.parse(rabbit.url, "URL"), [name], "c")
@@ -196,7 +194,7 @@ async def test_a_message_without_an_id_that_was_not_acknowledged_comes_again_und
         await subscriber.close()
 
 
-def test_only_what_the_broker_delivers_again_can_be_a_repetition() -> None:
+def test_only_a_redelivered_message_can_be_a_duplicate() -> None:
     def named(*redelivered: bool) -> list[str]:
         batch = [Delivery("t", b"{}", {}, {"x-delivery-count": str(n)}, None) for n in range(len(redelivered))]
         unnamed.name(list(zip(batch, redelivered, strict=True)))
@@ -234,6 +232,6 @@ def test_a_name_that_the_protocol_cannot_carry_is_refused_with_its_setting(
         RabbitSubscriber(Address.parse(url, "URL"), [topic], consumer)
 
 
-def test_a_relay_refuses_such_an_exchange_too() -> None:
+def test_a_relay_refuses_an_exchange_name_that_the_protocol_cannot_carry() -> None:
     with pytest.raises(BrokerRefused, match="is not a valid name"):
         RabbitPublisher(Address.parse("amqp://h/?exchange=caf%C3%A9", "URL"), "/s")

@@ -20,7 +20,7 @@ def receive(db: Database, *events: tuple[str | None, str]) -> Any:
     return db.value(AT, [[event_id for _, event_id in events], json.dumps(jobs)])
 
 
-def test_sources_may_count_alike_and_what_comes_again_is_dropped(db: Database) -> None:
+def test_sources_may_share_ids_and_duplicates_are_dropped(db: Database) -> None:
     assert receive(db, ("/a", "1"), ("/b", "1"), ("/a", "1"), (None, "1")) == 3
     assert receive(db, ("/a", "1"), ("/b", "1"), (None, "1"), ("/a", "2")) == 1
     sources = db.rows("select headers -> 'event' ->> 'source' from supervisor.job order by id")
@@ -30,7 +30,7 @@ def test_sources_may_count_alike_and_what_comes_again_is_dropped(db: Database) -
     assert receive(db, (long, "1"), (long + "x", "1")) == 0
 
 
-def test_what_was_noted_by_its_id_alone_counts_for_every_source(db: Database) -> None:
+def test_an_event_recorded_without_a_source_counts_for_every_source(db: Database) -> None:
     """Rows from before an upgrade have no source: what was handled then must not be handled again."""
     db.execute("insert into supervisor.inbox (consumer, event_id) values ('c', 'old'), ('other', 'new')")
     assert receive(db, ("/a", "old"), ("/b", "old"), (None, "old"), ("/a", "new")) == 1

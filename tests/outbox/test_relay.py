@@ -95,7 +95,7 @@ async def test_an_event_committed_after_later_ones_went_out_is_published(
     assert [payload["who"] for _, payload, _ in await arrived(nats.url, name)] == ["B", "A"]
 
 
-async def test_whoever_waited_for_anothers_commit_is_published_after_it(
+async def test_an_event_that_waited_for_another_commit_is_published_after_it(
     db: Database, nats: Nats, name: str, role: Starter
 ) -> None:
     """Order of a key is that of its transactions, whichever of them had begun to write first."""
@@ -169,9 +169,7 @@ async def test_a_dropped_event_lets_its_key_go_on(db: Database, nats: Nats, name
     assert [payload["n"] for _, payload, _ in await arrived(nats.url, name)] == list(range(200))
 
 
-async def test_where_it_is_so_set_a_parked_event_holds_nothing_back(
-    db: Database, nats: Nats, name: str, role: Starter
-) -> None:
+async def test_a_setting_lets_events_pass_a_parked_one(db: Database, nats: Nats, name: str, role: Starter) -> None:
     await make_stream(nats.url, name)
     publish_many(db.connect(), [NewEvent("no stream", key="k"), NewEvent(f"{name}.a", {"n": 1}, key="k")])
     role("relay", outbox_url=nats.url, outbox_max_attempts=1, outbox_after_parking="pass")
@@ -179,7 +177,9 @@ async def test_where_it_is_so_set_a_parked_event_holds_nothing_back(
     assert await count(nats.url, name) == 1
 
 
-async def test_what_the_broker_refuses_is_that_events_fault(db: Database, nats: Nats, name: str, role: Starter) -> None:
+async def test_a_refusal_by_the_broker_is_charged_to_its_event(
+    db: Database, nats: Nats, name: str, role: Starter
+) -> None:
     await make_stream(nats.url, name)
     conn = db.connect()
     publish(conn, f"{name}.first")
@@ -304,7 +304,7 @@ def test_a_relay_that_is_stopped_for_long_changes_nothing_afterwards(
     db.wait_for(second_holds, 32, 30, [first.pid])
 
 
-def test_an_address_that_cannot_be_used_ends_it_at_the_start(db: Database, role: Starter) -> None:
+def test_an_unusable_url_stops_the_relay_at_startup(db: Database, role: Starter) -> None:
     relay = role("relay", outbox_url="mqtt://user:s3cr3tword@127.0.0.1")
     assert relay.process is not None
     assert relay.process.wait(20) == 78

@@ -93,7 +93,7 @@ async def test_a_relay_that_cannot_read_the_outbox_is_not_ready(
     assert relay.stop() == 0
 
 
-async def test_a_consumer_says_the_same_and_counts_what_came_twice(
+async def test_a_consumer_reports_its_health_and_counts_duplicates(
     db: Database, nats: Nats, name: str, role: Starter
 ) -> None:
     other = f"{name}b"  # another stream, or the server itself would drop what it has just had
@@ -173,7 +173,7 @@ async def test_a_broker_that_hangs_is_seen_while_nothing_goes_or_comes(
 
 
 @pytest.mark.parametrize(("page", "relay", "consumer"), [("auto", 5, 2), ("off", 4, 1)])
-async def test_it_has_the_connections_that_the_manual_counts(
+async def test_the_number_of_connections_matches_the_manual(
     db: Database, nats: Nats, name: str, role: Starter, page: str, relay: int, consumer: int
 ) -> None:
     """docs/service.md, Sizing: alone, and without a page as they are beside the workers of a service."""
@@ -207,7 +207,7 @@ def cable(server: Server) -> Iterator[Cable]:
 
 
 @pytest.mark.parametrize("command", ["relay", "consume"])
-def test_a_database_that_is_away_makes_it_unready_and_restarts_nothing(
+def test_a_database_outage_fails_readiness_and_restarts_nothing(
     db: Database, nats: Nats, name: str, role: Starter, cable: Cable, command: str
 ) -> None:
     address = make_conninfo(db.conninfo, host="127.0.0.1", port=cable.port)
@@ -256,7 +256,7 @@ def test_an_idle_consumer_is_ready_again_after_an_outage_that_met_its_tidying(db
     assert one.stop() == 0
 
 
-def test_a_port_that_is_taken_is_told_at_the_start(db: Database, nats: Nats, role: Starter) -> None:
+def test_a_port_that_is_taken_is_reported_at_the_start(db: Database, nats: Nats, role: Starter) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         relay = role("relay", outbox_url=nats.url, health_port=port)

@@ -70,7 +70,7 @@ REPLACED = """
 """
 
 
-def test_without_a_job_only_the_starts_of_programs_are_wrapped_and_two_hooks_set(look):
+def test_without_a_job_only_the_starts_of_subprocesses_are_wrapped_and_two_hooks_set(look):
     one, seen = look(REPLACED)
     assert seen == [
         *("multiprocessing.util.spawnv_passfds", "os.posix_spawn", "os.system"),
@@ -137,7 +137,7 @@ def test_wrappers_take_what_their_functions_take(look):
     assert seen == [1 << 8, 5 << 8, 0, True]
 
 
-def test_signals_hooks_and_seeds_stay(look):
+def test_the_applications_signal_handlers_hooks_and_seeds_are_kept(look):
     _, seen = look("""
         import ctypes, numpy.random, random, signal, sys, threading
 
@@ -171,7 +171,7 @@ def test_signals_hooks_and_seeds_stay(look):
 
 
 @pytest.mark.parametrize("when", ["import", "import in the worker", "start hook"])
-def test_what_the_application_hides_reaches_neither_the_log_nor_the_database(db, look, when):
+def test_data_that_the_application_redacts_reaches_neither_log_nor_database(db, look, when):
     one, _ = look(f"""
         import logging, socket, structlog
 
@@ -204,7 +204,7 @@ def test_what_the_application_hides_reaches_neither_the_log_nor_the_database(db,
 @pytest.mark.parametrize(
     ("release", "method", "left"), [("0.2", "forkserver", 3), ("0.3", None, 0), ("0.3-via-0.4", None, 1), ("", None, 1)]
 )
-def test_a_program_in_a_session_of_its_own_outlives_the_worker_except_as_release_0_3(look, release, method, left):
+def test_a_subprocess_in_a_session_of_its_own_outlives_the_worker_except_as_release_0_3(look, release, method, left):
     code = """
         import multiprocessing
         from subprocess import DEVNULL, Popen, check_output

@@ -48,7 +48,7 @@ def ran(db: Database, kind: str = "t.effect") -> None:
 
 
 @pytest.mark.usefixtures("forked")
-def test_it_runs_jobs_inside_the_block_and_leaves_the_process_as_it_was(db: Database) -> None:
+def test_the_service_runs_jobs_inside_the_block_and_leaves_the_process_unchanged(db: Database) -> None:
     handlers = [signal.getsignal(number) for number in SIGNALS]
     with supervisor_service() as service:
         assert service.database_url == db.conninfo
@@ -90,7 +90,7 @@ def test_a_fork_that_leaves_the_block_touches_neither_the_service_nor_its_own_fi
     assert {path.read_bytes() for path in tmp_path.glob("own-*")} == {b"mine"}
 
 
-def test_it_finds_python_in_a_server_that_embeds_it(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_service_finds_python_in_a_server_that_embeds_it(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "executable", "/usr/bin/uwsgi_python3")
     with supervisor_service():
         ran(db)
@@ -112,7 +112,7 @@ async def test_a_cancelled_start_leaves_nothing(db: Database) -> None:
     await wait_until_async(lambda: not services_of(os.getpid()), 40, "the service has left")
 
 
-def test_it_can_be_turned_off(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_service_can_be_turned_off(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SUPERVISOR_APPLICATION_SERVICE", "off")
     with supervisor_service(handlers="nowhere") as service:
         assert service.database_url == db.conninfo
@@ -126,7 +126,7 @@ def taken_port() -> Iterator[int]:
 
 
 @pytest.mark.usefixtures("forked")
-def test_what_keeps_it_from_starting_is_raised_at_the_start(db: Database, taken_port: int) -> None:
+def test_startup_errors_are_raised_at_the_start(db: Database, taken_port: int) -> None:
     causes: list[tuple[dict[str, object], type[SupervisorError], str]] = [
         ({"handlers": "no.such.module"}, HandlersFailed, "No module named 'no'"),
         ({"schema": "elsewhere"}, SchemaMissing, "supervisor migrate"),
@@ -147,7 +147,7 @@ def test_what_keeps_it_from_starting_is_raised_at_the_start(db: Database, taken_
     assert services_of(os.getpid()) == []
 
 
-def test_the_processes_of_a_web_server_share_one_and_it_ends_with_them(db: Database) -> None:
+def test_the_processes_of_a_web_server_share_one_service_that_ends_with_them(db: Database) -> None:
     words = [sys.executable, "-m", "uvicorn", "tests.support.lifespan_app:app", "--workers=2", "--port=0"]
     with subprocess.Popen(words, cwd=ROOT, stdout=subprocess.PIPE, start_new_session=True, text=True) as server:
         try:

@@ -63,7 +63,7 @@ def test_eight_workers_handle_a_thousand_jobs_exactly_once_each(db: Database, se
     assert db.statuses() == {"done": len(ids)}
 
 
-def test_a_lease_that_passed_returns_its_job(db: Database, service: Start, tmp_path: Path) -> None:
+def test_an_expired_lease_returns_its_job(db: Database, service: Start, tmp_path: Path) -> None:
     """A supervisor and its workers vanish at once, as a machine does: another machine runs the job after the lease."""
     [job_id] = enqueue(db, "t.sleep", {"seconds": 600})
     lost = service(processes=1, lease_s=2)

@@ -9,7 +9,7 @@ from tests.support.service import Service
 COUNT = 300
 
 
-def test_jobs_come_together_and_end_on_their_own(db: Database, service: Callable[..., Service]) -> None:
+def test_jobs_run_in_one_batch_and_have_separate_outcomes(db: Database, service: Callable[..., Service]) -> None:
     jobs = [
         {"kind": kind, "payload": {"number": number, "end": "fail" if number % 100 == 7 else "well"}, "queue": "bulk"}
         for kind in ("c.async", "c.plain")

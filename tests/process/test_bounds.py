@@ -56,7 +56,7 @@ def test_deploys_use_no_attempt_nor_do_replacements_while_steps_get_done(db, err
     assert job(db, job_id)["attempts"] == 0
 
 
-def test_a_sigterm_to_all_processes_neither_charges_nor_completes_a_job_with_programs(db, service, tmp_path):
+def test_a_sigterm_to_all_processes_neither_charges_nor_completes_a_job_with_subprocesses(db, service, tmp_path):
     kinds = ["awaited", "own_code", "plain_step", "pool", "step", "unchecked"]
     one = service(**SETTINGS, drain_timeout_s=20)
     for kind in kinds:

@@ -26,9 +26,7 @@ def cli(db: Database, tmp_path: Path) -> Cli:
     return Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo)
 
 
-def test_force_ends_what_does_not_stop_within_grace_and_leaves_its_neighbours_alone(
-    db: Database, service: Start
-) -> None:
+def test_force_kills_a_job_that_outlasts_the_grace_and_spares_its_neighbours(db: Database, service: Start) -> None:
     """A plain handler ignores the cancellation, so its worker is killed. No job is charged for that."""
     one = service(processes=1, concurrency=5)
     [deaf] = enqueue(db, "t.stubborn_sync", {"seconds": 60})
@@ -65,7 +63,9 @@ def test_force_kills_nobody_when_the_handler_stops_in_time(db: Database, service
     assert db.effects("start")[stays] == 1
 
 
-def test_without_force_a_deaf_handler_runs_to_its_end(db: Database, service: Start, tmp_path: Path) -> None:
+def test_without_force_a_handler_that_ignores_the_cancel_runs_to_its_end(
+    db: Database, service: Start, tmp_path: Path
+) -> None:
     one = service(processes=1, concurrency=5)
     [deaf] = enqueue(db, "t.wait_sync", {"file": str(tmp_path / "end"), "then_s": 1.5})
     db.wait_for("select count(*)::int from effects where note = 'start'", 1)
@@ -76,7 +76,7 @@ def test_without_force_a_deaf_handler_runs_to_its_end(db: Database, service: Sta
     assert one.events("worker.exited") == []
 
 
-def test_a_cancel_that_nobody_heard_of_is_found(db: Database, service: Start) -> None:
+def test_a_cancel_is_found_without_its_notification(db: Database, service: Start) -> None:
     """Without notifications, supervisors poll for cancellations, and force still works."""
     one = service(processes=1, concurrency=5, wake="false")
     [deaf] = enqueue(db, "t.stubborn_sync", {"seconds": 60})
@@ -87,7 +87,7 @@ def test_a_cancel_that_nobody_heard_of_is_found(db: Database, service: Start) ->
     assert one.events("worker.exited", caused="cancel")
 
 
-def test_what_was_claimed_and_has_not_started_never_does(db: Database, service: Start, tmp_path: Path) -> None:
+def test_a_cancelled_prefetched_job_never_starts(db: Database, service: Start, tmp_path: Path) -> None:
     """On a slow machine, the worker may have released the jobs before they are cancelled."""
     enqueue(db, "t.wait", {"file": str(tmp_path / "end")})
     waiting = enqueue(db, "t.effect", count=5)
@@ -101,7 +101,7 @@ def test_what_was_claimed_and_has_not_started_never_does(db: Database, service: 
 
 
 @pytest.mark.timeout(300)
-def test_ten_thousand_by_filter_queued_and_running(cli: Cli, db: Database, service: Start) -> None:
+def test_a_filter_cancels_ten_thousand_queued_and_running_jobs(cli: Cli, db: Database, service: Start) -> None:
     """By kind, across statuses: in batches, counted before and after, and nothing else is touched."""
     one = service(processes=2, concurrency=10)
     others = enqueue_all(db, [{"kind": "t.noop", "run_at": "2999-01-01T00:00:00Z"}] * 100)
@@ -139,7 +139,7 @@ def test_ten_thousand_by_filter_queued_and_running(cli: Cli, db: Database, servi
     assert set(queued).isdisjoint(db.effects("done"))
 
 
-def test_a_filter_names_by_age_and_by_key(cli: Cli, db: Database) -> None:
+def test_a_filter_selects_by_age_and_by_key(cli: Cli, db: Database) -> None:
     [old, young] = [*enqueue(db, "k"), *enqueue(db, "k")]
     db.execute("update supervisor.job set created_at = created_at - interval '2 hours' where id = %s", [old])
     keyed = enqueue(db, "k", unique_key="u")

@@ -61,7 +61,7 @@ def slow(*values):
         slow("prometheus_client", r"\._buckets", set()),
     ],
 )
-def test_jobs_run_without_what_has_changed(db, service, tmp_path, package, name, broken):
+def test_jobs_run_without_the_library_internals_that_have_changed(db, service, tmp_path, package, name, broken):
     for kind in ("plain", "plain", "steps"):
         enqueue(db, kind)
     one = service(**with_renamed(tmp_path, package, name))

@@ -88,7 +88,7 @@ def test_workers_killed_while_they_drain_leave_nothing_running(db: Database, ser
         assert db.value("select count(*)::int from supervisor.session where closed_at is null") == 0
 
 
-def test_what_ends_during_the_drain_is_recorded(db: Database, service: Start, tmp_path: Path) -> None:
+def test_jobs_that_end_during_the_drain_are_recorded(db: Database, service: Start, tmp_path: Path) -> None:
     """B09: 20 jobs that end at random times of a drain are done when the process has exited; none runs again."""
     rng, end = random.Random(), tmp_path / "end"
     ids = enqueue_all(
@@ -129,7 +129,7 @@ def test_no_prefetched_job_starts_during_a_drain(db: Database) -> None:
     assert db.rows("select id, lease, attempts from supervisor.job order by id") == [(id_, None, 0) for id_ in waiting]
 
 
-def test_the_metric_says_what_was_completed(db: Database, service: Start) -> None:
+def test_the_metric_counts_completed_jobs(db: Database, service: Start) -> None:
     """B09: the counter of done jobs includes those that ended during the drain."""
     enqueue(db, "t.sleep", {"seconds": 1.0}, count=20)
     one = service(processes=2, concurrency=10, health_port="auto")
@@ -143,7 +143,7 @@ def test_the_metric_says_what_was_completed(db: Database, service: Start) -> Non
 
 
 @pytest.mark.parametrize("kind", ["t.stubborn", "t.stubborn_sync"])
-def test_at_the_deadline_what_does_not_stop_is_queued_again_uncharged(kind: str, db: Database, service: Start) -> None:
+def test_at_the_deadline_jobs_that_do_not_stop_are_requeued_uncharged(kind: str, db: Database, service: Start) -> None:
     """The exit code says that something was cut. A handler that ignores cancellation cannot hold up the exit."""
     ids = enqueue(db, kind, {"seconds": 60}, count=3)
     one = service(processes=1, concurrency=2, drain_timeout_s=1)
@@ -158,7 +158,7 @@ def test_at_the_deadline_what_does_not_stop_is_queued_again_uncharged(kind: str,
 
 
 @pytest.mark.parametrize("kind", ["t.block", "t.gil"])
-def test_at_the_deadline_a_worker_that_does_not_even_hear_is_killed(kind: str, db: Database, service: Start) -> None:
+def test_at_the_deadline_an_unresponsive_worker_is_killed(kind: str, db: Database, service: Start) -> None:
     """Its loop is blocked, so only the parent can end it. None of its jobs is charged."""
     [busy] = enqueue(db, kind, {"seconds": 60}, priority=-1)
     waiting = enqueue(db, "t.effect", count=5)
@@ -170,7 +170,7 @@ def test_at_the_deadline_a_worker_that_does_not_even_hear_is_killed(kind: str, d
     assert len(one.events("worker.killed")) == 1
 
 
-def test_a_shutdown_requeues_even_a_job_that_is_better_lost_than_repeated(db: Database, service: Start) -> None:
+def test_a_shutdown_requeues_even_an_at_most_once_job(db: Database, service: Start) -> None:
     enqueue(db, "t.sleep", {"seconds": 600}, max_attempts=1, max_crashes=0)
     one = service(processes=1, drain_timeout_s=0.2)
     db.wait_for("select count(*)::int from effects where note = 'start'", 1)
@@ -299,7 +299,7 @@ def test_a_stopped_worker_of_a_killed_parent_loses_its_lease(db: Database, servi
     assert db.rows("select id, attempts, crashes from supervisor.history") == [(job_id, 1, 1)]
 
 
-def test_a_start_with_less_grace_than_a_drain_needs_says_so(service: Start) -> None:
+def test_a_start_with_less_grace_than_a_drain_needs_warns(service: Start) -> None:
     """B07: the service warns at its start if a drain may take longer than the platform's grace period."""
     one = service(processes=1, drain_timeout_s=25, termination_grace_s=30)
     assert "kills the supervisor after 30 s" in one.wait_event("grace.short")["reason"]

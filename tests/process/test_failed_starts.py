@@ -84,7 +84,7 @@ def test_a_worker_whose_session_never_opens_is_replaced(db: Database, service: S
 
 
 @pytest.mark.timeout(120)
-def test_handlers_that_hang_while_they_are_imported_are_told_of(db: Database) -> None:
+def test_handlers_that_hang_at_import_are_reported(db: Database) -> None:
     """Nothing can be forked meanwhile; a stop is heard all the same."""
     env = {"STILLBORN": "import", **LIMITS}
     with Service(db, processes=2, handlers="tests.process.stillborn_handlers", env=env) as one:

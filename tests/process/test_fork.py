@@ -198,7 +198,9 @@ class Flood:
 
 
 @pytest.mark.timeout(300)
-def test_workers_born_in_a_flood_are_whole(db: Database, service: Start, report: Callable[[str], None]) -> None:
+def test_workers_started_during_a_flood_work_normally(
+    db: Database, service: Start, report: Callable[[str], None]
+) -> None:
     """B04: workers are replaced during a flood of notifications, signals and requests. The new ones run jobs, sleep
     when idle and obey SIGTERM. No page and no log line appears twice."""
     rounds = 200 if FULL else 16

@@ -106,7 +106,9 @@ def test_each_thing_that_a_fork_breaks_is_found_and_named(db: Database, start: S
     assert one.stop() == exit_codes.OK
 
 
-def test_what_can_be_shared_or_is_closed_again_is_imported_once(db: Database, start: Start, tmp_path: Path) -> None:
+def test_handlers_with_shareable_or_closed_resources_are_imported_once(
+    db: Database, start: Start, tmp_path: Path
+) -> None:
     one = start(processes=2, env={"OPENS": "nothing", "OPENS_AT": str(tmp_path / "log")})
     enqueue(db, "o.asks", count=10)
     wait_done(db, 10, 30)
@@ -115,7 +117,7 @@ def test_what_can_be_shared_or_is_closed_again_is_imported_once(db: Database, st
     assert one.stop() == exit_codes.OK
 
 
-def test_a_server_that_only_one_process_can_be_stays_where_it_is(db: Database, start: Start) -> None:
+def test_handlers_that_bind_a_port_at_import_are_imported_once(db: Database, start: Start) -> None:
     """A second import would find its address taken, and no worker but the first would start."""
     port = free_port()
     one = start(processes=2, env={"OPENS": "server", "OPENS_AT": str(port)})
@@ -144,7 +146,7 @@ def test_handlers_that_do_not_import_stop_the_service_wherever_they_are_imported
 
 
 @pytest.mark.parametrize("opens", ["away", "thread,away"])
-def test_an_outage_of_what_an_import_needs_does_not_end_a_service_that_ran(
+def test_an_outage_of_an_import_dependency_does_not_end_a_running_service(
     db: Database, start: Start, tmp_path: Path, opens: str
 ) -> None:
     """The handlers could be imported before; a worker that is replaced meanwhile waits, and the service goes on."""

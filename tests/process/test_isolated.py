@@ -79,7 +79,7 @@ def test_a_cancellation_reaches_the_run(db, service):
 
 
 @pytest.mark.parametrize("in_child", [False, True])
-def test_a_run_that_exceeds_its_memory_limit_fails_with_an_error_that_says_so(db, service, tmp_path, in_child):
+def test_a_run_that_exceeds_its_memory_limit_fails_with_a_clear_error(db, service, tmp_path, in_child):
     start(service)
     end = {"file": str(tmp_path / "end")}
     wait_started(db, modest := enqueue(db, "a.grow", {"mib": 20, **end}))

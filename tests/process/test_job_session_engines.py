@@ -45,7 +45,7 @@ def test_a_row_is_written_once_and_where_the_engine_says(db: Database, run: Run,
     assert (status, db.rows(PAYMENTS)) == ("done", [(schema, job)]), error
 
 
-def test_the_same_in_an_async_handler(db: Database, run: Run) -> None:
+def test_an_async_handler_writes_a_row_once_and_where_the_engine_says(db: Database, run: Run) -> None:
     job, status, error = run("write_async")
     assert (status, db.rows(PAYMENTS)) == ("done", [("tenant", job)]), error
 
@@ -60,7 +60,7 @@ def test_the_same_in_an_async_handler(db: Database, run: Run) -> None:
         ("repeatable", "isolation level REPEATABLE READ"),
     ],
 )
-def test_what_cannot_commit_with_the_job_is_refused(db: Database, run: Run, case: str, cause: str) -> None:
+def test_an_engine_that_cannot_commit_with_the_job_is_refused(db: Database, run: Run, case: str, cause: str) -> None:
     _, status, error = run("write", case=case)
     assert (status, db.rows(PAYMENTS)) == ("dead", [])
     assert error.startswith("NotExactlyOnce")
@@ -104,7 +104,7 @@ def test_no_listener_is_called_if_nothing_is_committed(db: Database, run: Run, t
     assert error.startswith(cause)
 
 
-def test_what_was_collected_for_a_listener_outlasts_a_later_rollback(db: Database, run: Run) -> None:
+def test_data_collected_for_a_listener_outlasts_a_later_rollback(db: Database, run: Run) -> None:
     run("collect")
     wait_until(lambda: db.rows(RECEIPTS), 20, "the listener has run")
     assert db.rows(RECEIPTS) == [(1,), (3,)]

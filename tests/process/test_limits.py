@@ -100,7 +100,7 @@ def test_full_slots_with_nothing_waiting_are_no_reason_to_warn(db: Database, ser
     assert one.stop() == exit_codes.OK
 
 
-def test_limits_that_make_no_sense_are_told_with_their_numbers() -> None:
+def test_limits_that_make_no_sense_are_reported_with_their_numbers() -> None:
     """B10: the service warns if the kernel would kill a worker before it reaches its limit."""
     gib = 2**30
     settings = Settings(processes=4, concurrency=10, max_rss_mb=400)
@@ -120,7 +120,7 @@ def _own_mb(one: Service) -> float:
     return sum(max(0.0, worker.rss_bytes / 2**20 - DATA_MB) for worker in workers)
 
 
-def test_a_worker_that_cannot_hear_is_replaced_by_force(db: Database, service: Start) -> None:
+def test_an_unresponsive_worker_is_replaced_by_force(db: Database, service: Start) -> None:
     """A handler holds the interpreter for ever. Its worker is logged and killed at the drain limit, so that other
     workers can be recycled. The job is not charged."""
     [busy] = enqueue(db, "t.gil", {"seconds": 600}, priority=-1)

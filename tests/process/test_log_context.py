@@ -40,7 +40,7 @@ def test_each_line_written_while_a_handler_runs_names_its_job(db: Database, serv
     assert [line for line in one.log if line["event"].startswith("told.") and "job_id" not in line] == []
 
 
-def test_what_one_job_binds_the_next_does_not_see(db: Database, service: Start) -> None:
+def test_log_context_does_not_leak_to_the_next_job(db: Database, service: Start) -> None:
     """A job must not start in the logging context of the job before it."""
     one = service(handlers=TELLING, processes=1, concurrency=1)
     ids = [enqueue(db, kind)[0] for kind in ("l.async", "l.sync", "l.async", "l.sync", "l.async")]
@@ -54,7 +54,7 @@ def test_what_one_job_binds_the_next_does_not_see(db: Database, service: Start) 
     assert not any("left_by" in line for line in one.log)
 
 
-def test_jobs_that_run_at_once_do_not_lend_each_other_their_names(db: Database, service: Start) -> None:
+def test_concurrent_jobs_do_not_share_log_context(db: Database, service: Start) -> None:
     one = service(handlers=TELLING, processes=1, concurrency=10)
     ids = enqueue(db, "l.together", count=10)
     wait_done(db, 10)
@@ -96,7 +96,7 @@ def test_a_failure_is_one_line_and_a_flood_of_them_a_line_a_second(db: Database,
         assert sum(("job_id" in line) + line.get("suppressed", 0) for line in lines) == count
 
 
-def test_at_debug_a_job_is_told_from_start_to_end(db: Database, service: Start) -> None:
+def test_at_debug_level_a_job_is_logged_from_start_to_end(db: Database, service: Start) -> None:
     one = service(handlers=TELLING, processes=1, log_level="debug")
     [async_id] = enqueue(db, "l.together")
     [failing] = enqueue(db, "l.fails", max_attempts=2)

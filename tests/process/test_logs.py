@@ -153,7 +153,7 @@ UNREACHABLE = {
     ],
 )
 @shares_service
-def test_an_address_that_does_not_connect_is_told_without_its_password(
+def test_a_url_that_does_not_connect_is_reported_without_its_password(
     case: str, way: str, db: Database, tmp_path: Path
 ) -> None:
     """B41: the service waits for the database, says why, and hides the password in what the driver says."""
@@ -182,7 +182,7 @@ def test_an_address_that_does_not_connect_is_told_without_its_password(
         hides(everything_said(one), PIECES)
 
 
-def test_a_listening_address_that_does_not_connect_is_told_without_its_password(db: Database, service: Start) -> None:
+def test_a_listening_url_that_does_not_connect_is_reported_without_its_password(db: Database, service: Start) -> None:
     """B41: the second address there is. The service polls meanwhile and works."""
     address = f"postgresql://{ROLE}:{quote(SECRET, safe='')}@127.0.0.1:{db.server.port}/{db.name}"
     one = service(processes=1, listen_database_url=address, poll_without_listen_s=0.2, log_level="debug")
@@ -204,7 +204,7 @@ MALFORMED = {
 
 @pytest.mark.parametrize("case", MALFORMED)
 @shares_service
-def test_a_malformed_address_is_refused_without_its_password(case: str, db: Database) -> None:
+def test_a_malformed_url_is_refused_without_its_password(case: str, db: Database) -> None:
     """B41: in one line, with the exit code for wrong settings."""
     with Service(db, processes=1, database_url=MALFORMED[case]) as one:
         assert one.wait_exit(15) == exit_codes.CONFIG
@@ -214,7 +214,7 @@ def test_a_malformed_address_is_refused_without_its_password(case: str, db: Data
         hides(everything_said(one), PIECES)
 
 
-def test_what_handlers_say_of_the_address_hides_its_password(db: Database, service: Start) -> None:
+def test_a_url_that_handlers_log_has_its_password_hidden(db: Database, service: Start) -> None:
     """B41: in their log lines, in uncaught errors, and in the errors that the database keeps and every view
     shows: drivers quote addresses."""
     one = service(handlers="tests.process.leaky_handlers", processes=1, env={"LEAKED_ADDRESS": db.conninfo})

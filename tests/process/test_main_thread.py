@@ -22,7 +22,7 @@ def begun(db, payload=None, **options):
     return job
 
 
-def test_they_run_one_at_a_time_with_signals_while_other_handlers_keep_their_slots(db, service):
+def test_main_thread_jobs_run_serially_with_signals_while_others_keep_their_slots(db, service):
     conn = db.connect()
     enqueue(conn, "m.long")
     jobs = [enqueue(conn, kind) for kind in ["m.alarm", "m.alarm", "m.meet"] * 3]
@@ -66,7 +66,7 @@ def test_a_busy_worker_leaves_jobs_to_others_and_finishes_its_own_after_sigterm(
     assert db.effects("began") == {long.id: 1, short.id: 1}
 
 
-def test_an_async_handler_cannot_ask_for_it():
+def test_an_async_handler_cannot_request_the_main_thread():
     async def fetch() -> None: ...
 
     with pytest.raises(InvalidHandler, match="main_thread is for synchronous handlers"):

@@ -37,7 +37,7 @@ def test_the_first_burst_of_computing_jobs_is_spread_over_the_workers(db, servic
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("kind", ["p.sync", "p.async"])
-def test_so_are_later_bursts_over_several_supervisors_however_they_become_due(db, service, open_dir, kind):
+def test_later_bursts_are_spread_over_supervisors_however_they_become_due(db, service, open_dir, kind):
     for _ in range(2):
         service(handlers=HANDLERS, processes=1)
 

@@ -77,7 +77,7 @@ RUDE: list[tuple[str, dict[str, Any], str | None]] = [
 
 
 @pytest.mark.timeout(120)
-def test_rude_handlers_cost_nobody_anything(db: Database, service: Start) -> None:
+def test_misbehaving_handlers_harm_neither_the_worker_nor_other_jobs(db: Database, service: Start) -> None:
     """All run in one worker, one after the other. The worker is never replaced, and still works and drains.
 
     If stopping the loop ended the worker, the job would not be charged and would come back for ever.
@@ -106,7 +106,7 @@ def test_rude_handlers_cost_nobody_anything(db: Database, service: Start) -> Non
 
 
 @pytest.mark.parametrize("kind", ["p.fork", "p.fork_sync", "p.background"])
-def test_children_that_hold_all_descriptors_hide_no_death_and_stop_no_stop(
+def test_children_that_hold_all_descriptors_hide_no_death_and_block_no_shutdown(
     kind: str, db: Database, service: Start
 ) -> None:
     """They keep sockets and pipes open, so the parent sees no end of file. Orphans are reaped when they end."""
@@ -200,7 +200,7 @@ def test_a_handler_that_cancels_every_task_costs_its_worker_and_no_more(db: Data
 
 
 @pytest.mark.timeout(120)
-def test_a_handler_that_breaks_the_workers_own_code_is_found_and_buried(db: Database, service: Start) -> None:
+def test_a_job_that_breaks_the_workers_own_code_is_found_and_made_dead(db: Database, service: Start) -> None:
     """The worker fails by itself, not by a signal: what ran is suspect, and only what repeats it alone is charged."""
     one = service(handlers=MODULES, processes=2, retry_base_s=0.01, restart_budget=1000)
     good = enqueue(db, "t.sleep", {"seconds": 0.2}, count=10)

@@ -98,7 +98,7 @@ def test_the_facilities_are_really_gone() -> None:
     assert found(*launcher()) == []
 
 
-def test_a_worker_is_no_fork_and_its_death_ends_its_programs(db: Database, service: Start, tmp_path: Path) -> None:
+def test_a_worker_is_no_fork_and_its_death_ends_its_subprocesses(db: Database, service: Start, tmp_path: Path) -> None:
     (tmp_path / "looking.py").write_text(HANDLERS)
     one = service(handlers="looking", processes=1, under=launcher(), env={"PYTHONPATH": str(tmp_path)})
     facts, pids = tmp_path / "facts", tmp_path / "pids"
@@ -154,7 +154,7 @@ def test_a_worker_that_starts_after_an_extra_worker_can_fill_its_slots(db, servi
     assert one.events("worker.failed") == []
 
 
-def test_a_rehearsal_that_cannot_refuse_connections_says_so() -> None:
+def test_a_dry_run_warns_if_it_cannot_block_connections() -> None:
     code = "from supervisor.rehearsal.outside_calls import refuse_outside_calls; refuse_outside_calls()"
     said = subprocess.run([*launcher(), sys.executable, "-c", code], capture_output=True, text=True)
     assert said.returncode == 1
@@ -162,7 +162,9 @@ def test_a_rehearsal_that_cannot_refuse_connections_says_so() -> None:
     assert "--canary" in said.stderr
 
 
-def test_the_programs_of_a_process_of_multiprocessing_end_with_it(db: Database, service: Start, tmp_path: Path) -> None:
+def test_the_subprocesses_of_a_process_of_multiprocessing_end_with_it(
+    db: Database, service: Start, tmp_path: Path
+) -> None:
     (tmp_path / "looking.py").write_text(HANDLERS)
     one = service(handlers="looking", processes=1, under=launcher(), env={"PYTHONPATH": str(tmp_path)})
 
@@ -190,7 +192,7 @@ def test_the_programs_of_a_process_of_multiprocessing_end_with_it(db: Database, 
             proc.reap(pid)
 
 
-def test_a_worker_that_finds_other_files_than_the_first_says_so(service: Start, tmp_path: Path) -> None:
+def test_a_worker_warns_if_its_files_differ_from_those_of_the_first(service: Start, tmp_path: Path) -> None:
     (tmp_path / "looking.py").write_text(f"import prices\n{HANDLERS}")
     prices = tmp_path / "prices.py"
     prices.write_text("TAX = 7")
@@ -209,7 +211,7 @@ def test_a_worker_that_finds_other_files_than_the_first_says_so(service: Start, 
     assert one.wait_event("worker.code_changed", 30, count=2)["files"] == [str(prices)]
 
 
-def test_the_metrics_tell_of_the_process(tmp_path: Path) -> None:
+def test_the_metrics_include_process_statistics(tmp_path: Path) -> None:
     code = (
         "import os, sys; from supervisor import metrics; held = [os.pipe() for _ in range(50)];"
         "print(metrics.render(sys.argv[1]).decode())"

@@ -47,7 +47,7 @@ def test_a_kind_whose_jobs_never_run_again_after_a_crash_is_quarantined_but_not_
     assert [event["kind"] for event in one.events("kind.quarantined")] == ["a.fragile"]
 
 
-def test_an_operator_ends_a_quarantine_and_is_not_told_to_isolate_an_isolated_kind(db, service, tmp_path):
+def test_an_operator_ends_a_quarantine_and_an_isolated_kind_gets_no_advice_to_isolate(db, service, tmp_path):
     cli = Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo)
     db.execute("insert into supervisor.quarantine values ('a.alone', 'crash', 600, now() + '600 s')")
     supervisor = start(service)
@@ -169,7 +169,7 @@ def test_without_extra_workers_nothing_is_quarantined(db, service):
     assert one.events("kind.quarantined") == []
 
 
-def test_if_a_start_hook_binds_a_port_the_supervisor_says_so_once_and_goes_on(db, service):
+def test_if_a_start_hook_binds_a_port_the_supervisor_warns_once_and_goes_on(db, service):
     one = start(service, env={"BIND_PORT": str(free_port())})
     quarantine(db, one)
 

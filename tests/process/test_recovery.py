@@ -19,7 +19,7 @@ def proxy(db):
         yield made
 
 
-def test_each_job_of_a_dead_worker_gets_what_the_scoreboard_says_although_the_database_was_away(
+def test_each_job_of_a_dead_worker_gets_what_the_scoreboard_says_although_the_database_was_down(
     db, service, proxy, tmp_path
 ):
     """One handler has returned, and the other job is the only one that still runs. It has a single attempt."""

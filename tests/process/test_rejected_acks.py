@@ -24,7 +24,7 @@ create trigger no_end before {moment} on supervisor.job for each row when ({what
         ("t.fail", {"times": 99}, "update", "dead", 2),  # the retry is refused
     ],
 )
-def test_others_go_on_beside_it(
+def test_other_jobs_go_on_beside_a_rejected_ack(
     kind: str,
     payload: dict[str, object],
     moment: str,

@@ -53,7 +53,7 @@ def document(address: str, *words: str) -> Any:
 
 
 @pytest.mark.pg("15", "18")
-def test_a_service_does_all_its_work_as_a_worker(db: Database, roles: Roles, service: Start) -> None:
+def test_a_service_does_all_its_work_with_the_worker_role(db: Database, roles: Roles, service: Start) -> None:
     """Every ending of a job, a crash, a lost supervisor's jobs, retention and drain; no refusal is logged."""
     worker, producer = roles.login("worker"), roles.login("producer")
     db.execute("grant insert on effects to public")
@@ -119,7 +119,7 @@ def _lane(queue: str) -> Any:
     return Lane(queue, 0)
 
 
-def test_commands_do_what_their_roles_may_and_say_what_they_may_not(db: Database, roles: Roles, tmp_path: Path) -> None:
+def test_commands_work_within_their_roles_and_report_missing_rights(db: Database, roles: Roles, tmp_path: Path) -> None:
     producer, operator, reader = (roles.login(purpose) for purpose in ("producer", "operator", "reader"))
     added = document(producer, "enqueue", "k", "{}")
     for look in (["status"], ["jobs", "list"], ["jobs", "show", str(added["id"])]):
@@ -164,7 +164,7 @@ def test_migrate_says_which_roles_it_granted_and_prints_what_it_would_run(db: Da
 
 
 @pytest.mark.parametrize("purpose", ["operator", "reader"])
-def test_the_dashboard_works_with_a_role_that_may_only_look_or_also_act(
+def test_the_dashboard_works_with_a_reader_or_operator_role(
     db: Database, roles: Roles, service: Start, purpose: str
 ) -> None:
     """Every page and every command works. A reader's command is refused with a reason and changes nothing."""

@@ -53,7 +53,7 @@ def notes(db: Database, job_id: int) -> list[str]:
         ("l.program_batch", ""),
     ],
 )
-def test_a_stopped_run_ends_its_programs_and_no_others(db: Database, service: Start, kind: str, way: str) -> None:
+def test_a_stopped_run_ends_its_subprocesses_and_no_others(db: Database, service: Start, kind: str, way: str) -> None:
     """The job is not done although its handler ignores the exit code, and the worker need not be killed."""
     one = service(**ONE)
     [stopped], [neighbour] = enqueue(db, kind, {"way": way}), enqueue(db, "l.program", {"way": "system"})
@@ -69,7 +69,7 @@ def test_a_stopped_run_ends_its_programs_and_no_others(db: Database, service: St
 
 
 @shares_service
-def test_a_program_that_ignores_sigterm_is_killed_within_a_second(db: Database, service: Start) -> None:
+def test_a_subprocess_that_ignores_sigterm_is_killed_within_a_second(db: Database, service: Start) -> None:
     one = service(**ONE)
     [stopped] = enqueue(db, "l.program", {"way": "deaf"})
     program = started(one, stopped)
@@ -80,7 +80,7 @@ def test_a_program_that_ignores_sigterm_is_killed_within_a_second(db: Database, 
 
 
 @shares_service
-def test_a_retry_never_meets_the_program_of_the_run_that_timed_out(db: Database, service: Start) -> None:
+def test_a_retry_never_meets_the_subprocess_of_the_run_that_timed_out(db: Database, service: Start) -> None:
     one = service(**ONE)
     [job_id] = enqueue(db, "l.program_async", {"way": "deaf"}, timeout=0.5, max_attempts=2)
     first = started(one, job_id)
@@ -92,7 +92,7 @@ def test_a_retry_never_meets_the_program_of_the_run_that_timed_out(db: Database,
 
 @shares_service
 @pytest.mark.parametrize("way", ["step", "step with a fork"])
-def test_a_step_whose_program_was_ended_runs_again(db: Database, service: Start, way: str) -> None:
+def test_a_step_whose_subprocess_was_ended_runs_again(db: Database, service: Start, way: str) -> None:
     one = service(**ONE)
     [job_id] = enqueue(db, "l.program", {"way": way}, timeout=1, max_attempts=2)
     started(one, job_id, 2)
@@ -100,7 +100,9 @@ def test_a_step_whose_program_was_ended_runs_again(db: Database, service: Start,
     assert notes(db, job_id) == []
 
 
-def test_at_the_deadline_of_a_drain_programs_end_and_their_jobs_are_not_charged(db: Database, service: Start) -> None:
+def test_at_the_deadline_of_a_drain_subprocesses_end_and_their_jobs_are_not_charged(
+    db: Database, service: Start
+) -> None:
     one = service(**ONE, drain_timeout_s=0.1)
     jobs = [*enqueue(db, "l.program", {"way": "deaf"}), *enqueue(db, "l.program_async", {"way": "deaf"})]
     pids = [started(one, job_id) for job_id in jobs]
@@ -110,7 +112,7 @@ def test_at_the_deadline_of_a_drain_programs_end_and_their_jobs_are_not_charged(
 
 
 @shares_service
-def test_a_run_whose_program_was_ended_commits_nothing(db: Database, service: Start) -> None:
+def test_a_run_whose_subprocess_was_ended_commits_nothing(db: Database, service: Start) -> None:
     one = service(**ONE)
     [job_id] = enqueue(db, "l.program", {"way": "transaction"})
     started(one, job_id)
@@ -183,7 +185,7 @@ def test_a_fork_that_leaves_the_handler_exits(db: Database, service: Start, kind
 
 
 @pytest.mark.parametrize("end", ["stop", "worker killed", "parent killed", "all killed"])
-def test_programs_end_with_their_worker_unless_they_say_so(db: Database, service: Start, end: str) -> None:
+def test_subprocesses_end_with_their_worker_unless_they_opt_out(db: Database, service: Start, end: str) -> None:
     one = service(**ONE)
     [left], [helper], [daemon] = (
         enqueue(db, "l.leave", {"outlives": outlives, "wait": outlives is not None})

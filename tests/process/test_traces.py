@@ -101,7 +101,7 @@ def test_a_run_is_linked_to_what_enqueued_it(
     assert "trace_id" not in one.wait_event("supervisor.ready")
 
 
-def test_as_a_child_where_that_is_asked_for(db: Database, traced: Traced, file: Path) -> None:
+def test_a_run_is_a_child_span_on_request(db: Database, traced: Traced, file: Path) -> None:
     one = traced(trace_relation="parent")
     [job_id] = enqueue(db, "o.async", headers={"traceparent": SENDER})
     wait_done(db, 1)
@@ -142,7 +142,7 @@ def test_each_attempt_is_a_span_with_its_error_and_without_its_payload(
     assert "swordfish" not in file.read_text()
 
 
-def test_what_a_handler_enqueues_is_part_of_its_trace(db: Database, traced: Traced, file: Path) -> None:
+def test_jobs_that_a_handler_enqueues_are_part_of_its_trace(db: Database, traced: Traced, file: Path) -> None:
     one = traced()
     [job_id] = enqueue(db, "o.enqueues")
     wait_done(db, 2)
@@ -238,7 +238,7 @@ def test_a_killed_worker_loses_only_what_it_had_not_exported(db: Database, trace
     assert [span["pid"] for span in of_job(file, held)] in ([], [extra]), "the killed run has no span"
 
 
-def test_what_is_left_is_exported_when_a_worker_leaves(db: Database, traced: Traced, file: Path) -> None:
+def test_remaining_spans_are_exported_when_a_worker_exits(db: Database, traced: Traced, file: Path) -> None:
     """The exporter runs only once an hour. A recycled worker and a drained one must both flush it."""
     one = traced("late", max_jobs=10)
     first = enqueue(db, "o.sync", count=15)
@@ -297,7 +297,7 @@ def test_a_broken_processor_harms_no_job(db: Database, traced: Traced, provider:
         ("on", "no exporter 'otlp_proto_grpc'", "exporter"),
     ],
 )
-def test_traces_that_cannot_be_set_up_are_told_and_the_jobs_run(
+def test_traces_that_cannot_be_set_up_are_reported_and_the_jobs_run(
     db: Database, service: Traced, traces: str, reason: str, remedy: str
 ) -> None:
     one = service(handlers=TRACED, processes=1, traces=traces, env={"OTEL_EXPORTER_OTLP_PROTOCOL": "grpc"})
@@ -309,7 +309,7 @@ def test_traces_that_cannot_be_set_up_are_told_and_the_jobs_run(
     assert one.stop() == exit_codes.OK
 
 
-def test_a_provider_by_the_usual_variables(db: Database, service: Traced) -> None:
+def test_the_standard_variables_configure_a_provider(db: Database, service: Traced) -> None:
     """The SDK's console exporter prints the spans when the worker leaves."""
     env = {"OTEL_TRACES_EXPORTER": "console", "OTEL_SERVICE_NAME": "shop", "OTEL_BSP_SCHEDULE_DELAY": "60000"}
     one = service(handlers=TRACED, processes=1, traces="on", env=env)
@@ -320,7 +320,7 @@ def test_a_provider_by_the_usual_variables(db: Database, service: Traced) -> Non
     assert '"service.name": "shop"' in one.stdout()
 
 
-def test_off_is_off(db: Database, service: Traced) -> None:
+def test_tracing_can_be_turned_off(db: Database, service: Traced) -> None:
     one = service(handlers=TRACED, processes=1)
     enqueue(db, "o.async", headers={"traceparent": SENDER})
     wait_done(db, 1)

@@ -79,7 +79,7 @@ def test_jobs_of_a_service_that_has_gone_are_unknown_until_it_is_back(db: Databa
     db.wait_for("select status from supervisor.jobs where id = %s", "done", 10, [job])
 
 
-def test_a_service_that_starts_leaves_alone_what_waits_for_the_other(db: Database, service: Start) -> None:
+def test_a_starting_service_leaves_the_jobs_of_the_other_alone(db: Database, service: Start) -> None:
     """It asks before its first claim."""
     service(handlers=ONE, processes=1, concurrency=1)
     enqueue(db, "t.sleep", {"seconds": 3600})

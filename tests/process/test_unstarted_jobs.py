@@ -19,7 +19,7 @@ ENDED = "select count(*)::int from supervisor.history"
 
 @pytest.mark.timeout(150)
 @pytest.mark.parametrize("before", [0, 7])
-def test_others_run_what_a_blocked_worker_has_not_started(before: int, db: Database, service: Start) -> None:
+def test_other_workers_run_the_unstarted_jobs_of_a_blocked_worker(before: int, db: Database, service: Start) -> None:
     """A handler blocks its loop while another worker is idle. With jobs *before* it, a claim may be under way at
     that moment. Its answer stays unread, so its jobs are on no scoreboard."""
     one = service(processes=2, concurrency=2, prefetch=8, lease_s=60)
@@ -38,7 +38,7 @@ def test_others_run_what_a_blocked_worker_has_not_started(before: int, db: Datab
 
 
 @pytest.mark.timeout(150)
-def test_a_stopped_process_keeps_only_what_it_runs(db: Database, service: Start) -> None:
+def test_a_stopped_process_keeps_only_its_running_jobs(db: Database, service: Start) -> None:
     one = service(processes=2, concurrency=2, prefetch=8, lease_s=60)
     enqueue_many(db.connect(), [NewJob("t.effect") for _ in range(3000)])
     db.wait_for(f"select ({ENDED}) > 100", True)

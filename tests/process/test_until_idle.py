@@ -8,7 +8,7 @@ from tests.support.jobs import enqueue
 from tests.support.service import Service
 
 
-def test_it_leaves_when_no_job_can_be_claimed_or_runs(db: Database, service: Callable[..., Service]) -> None:
+def test_the_service_exits_when_no_job_is_claimable_or_running(db: Database, service: Callable[..., Service]) -> None:
     db.execute("select supervisor.pause_queue('paused')")
     [first] = enqueue(db, "t.sleep", {"seconds": 1.5})  # longer than the service waits
     [child] = enqueue(db, "t.effect", after=[first])

@@ -63,7 +63,7 @@ def test_a_rate_is_set_shown_and_taken_away_by_itself(cli: Cli, db: Database) ->
     assert db.rows("select * from supervisor.queue") == []
 
 
-def test_a_name_that_nobody_has_used_is_told_and_set_all_the_same(cli: Cli, db: Database) -> None:
+def test_an_unused_queue_name_is_reported_and_still_set(cli: Cli, db: Database) -> None:
     ran = cli("queues", "pause", "emial")
     assert (ran.code, ran.out) == (0, "queue emial paused\n")
     assert "no job of queue 'emial' is known yet" in ran.err
@@ -105,7 +105,7 @@ def test_a_limit_from_the_shell_holds_in_a_running_service(
     assert (line["max_running"], line["running"]) == (3, 3)
 
 
-async def test_orders_from_python_belong_to_the_callers_transaction(db: Database) -> None:
+async def test_commands_from_python_belong_to_the_callers_transaction(db: Database) -> None:
     with db.connect(autocommit=False) as conn:
         assert pause_queue(conn, "q", by="ann") is True
         set_queue(conn, "q", max_running=4)

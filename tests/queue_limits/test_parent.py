@@ -47,7 +47,7 @@ def heard(**settings: Any) -> dict[str, Any]:
     return {"paused": False, "max_running": None, "counted": True, **settings}
 
 
-def test_each_change_has_its_consequence_once(queues: KnownQueues, told: Told) -> None:
+def test_each_change_of_a_queue_is_acted_on_once(queues: KnownQueues, told: Told) -> None:
     queues.heard("q", heard(paused=True))
     assert (told.take(), queues.paused("q"), queues.paused("other")) == (["paused q"], True, False)
     queues.heard("q", heard(paused=True))
@@ -66,7 +66,7 @@ def test_each_change_has_its_consequence_once(queues: KnownQueues, told: Told) -
     assert told.take() == ["opened q"]
 
 
-def test_a_rate_that_changes_lets_somebody_look_at_once(queues: KnownQueues, told: Told) -> None:
+def test_a_changed_rate_triggers_a_claim_at_once(queues: KnownQueues, told: Told) -> None:
     """A timer for the next start at the old rate would fire too late."""
     queues.heard("q", heard(rate_limit=1, rate_period=3600.0))
     assert told.take() == []
@@ -78,7 +78,7 @@ def test_a_rate_that_changes_lets_somebody_look_at_once(queues: KnownQueues, tol
     assert told.take() == ["opened q"]
 
 
-def test_what_no_notification_told_the_table_tells(queues: KnownQueues, told: Told) -> None:
+def test_a_refresh_finds_changes_that_had_no_notification(queues: KnownQueues, told: Told) -> None:
     queues.refresh([row(paused=True)], asked_at=0.0)
     assert (told.take(), queues.paused("q")) == (["paused q"], True)
     queues.refresh([row(most=2)], asked_at=0.0)

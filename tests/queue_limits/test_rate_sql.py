@@ -125,7 +125,9 @@ def test_each_limit_is_set_and_taken_away_without_the_other(db: Database) -> Non
 @pytest.mark.parametrize(
     ("most", "period_s"), [(1, 1), (3, 1), (10, 1), (50, 1), (51, 1), (400, 1), (3000, 10), (7, 3600)]
 )
-def test_under_saturation_no_period_has_more_and_each_has_nearly_all(db: Database, most: int, period_s: int) -> None:
+def test_under_saturation_each_period_nearly_reaches_the_rate_and_never_exceeds_it(
+    db: Database, most: int, period_s: int
+) -> None:
     """Each claimer is up to 20 ms late, and starts the allowed number of jobs or fewer."""
     rate(db, most, period_s)
     clockwork, rng = Clockwork(db.connect()), random.Random(most)
@@ -258,7 +260,7 @@ def test_a_paused_queue_with_a_rate_gives_nothing(db: Database) -> None:
     assert len(worker.claim(5, lanes=Q).jobs) == 1
 
 
-def test_a_claim_that_is_undone_has_started_nothing(db: Database) -> None:
+def test_a_claim_that_is_rolled_back_has_started_nothing(db: Database) -> None:
     worker = Holder(db)
     enqueue(worker.conn, 1, queue="q")
     rate(db, 1, 60.0)
@@ -268,7 +270,7 @@ def test_a_claim_that_is_undone_has_started_nothing(db: Database) -> None:
     assert len(worker.claim(5, lanes=Q).jobs) == 1
 
 
-def test_whoever_finds_another_claim_in_the_queue_looks_again_soon(db: Database) -> None:
+def test_a_claim_that_meets_another_in_the_queue_is_retried_soon(db: Database) -> None:
     one, two = Holder(db), Holder(db)
     enqueue(one.conn, 9, queue="q")
     rate(db, 100)
@@ -348,7 +350,7 @@ def test_eight_claimers_never_exceed_a_rate_and_reach_it(db: Database, most: int
         assert admin.execute("select count(*) from supervisor.job where lease is not null").fetchone() == (0,)
 
 
-def test_counting_what_runs_does_not_hold_up_a_queue_that_has_a_rate_only(db: Database) -> None:
+def test_counting_running_jobs_does_not_block_a_queue_with_only_a_rate(db: Database) -> None:
     worker = Holder(db)
     enqueue(worker.conn, 1, queue="q")
     rate(db, 5)

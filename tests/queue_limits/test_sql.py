@@ -106,7 +106,7 @@ def test_bad_settings_are_refused_before_any_write(db: Database, call: str, text
     assert settings(db) == []
 
 
-def test_each_order_says_whether_it_changed_something_and_leaves_no_row_behind(db: Database) -> None:
+def test_each_command_reports_whether_it_changed_something_and_leaves_no_row(db: Database) -> None:
     def ask(call: str) -> Any:
         return db.value(f"select supervisor.{call}")
 
@@ -123,7 +123,7 @@ def test_each_order_says_whether_it_changed_something_and_leaves_no_row_behind(d
     assert db.value("select count(*)::int from supervisor.place") == 0
 
 
-def test_an_order_is_told_when_its_transaction_commits(db: Database) -> None:
+def test_a_command_notifies_when_its_transaction_commits(db: Database) -> None:
     """Older releases take it for a wake-up: queue, priorities and at are what they read."""
     listening = db.connect()
     listening.execute("listen supervisor")
@@ -272,7 +272,7 @@ def test_suspects_and_ordinary_jobs_share_the_places(db: Database) -> None:
     assert low_water(worker.conn, Q[1])[0] is False, "nobody is to become quiet for a suspect that has no place"
 
 
-def test_a_worker_takes_no_more_than_it_has_hands_for_and_says_that_there_are_more(db: Database) -> None:
+def test_a_claim_takes_no_more_than_its_free_slots_and_reports_remaining_jobs(db: Database) -> None:
     worker, other = Holder(db), Holder(db)
     enqueue(worker.conn, 10, queue="q")
     plain = enqueue(worker.conn, 10, queue="other")
@@ -370,7 +370,7 @@ def test_an_operators_open_transaction_stops_its_queue_and_nothing_else(db: Data
     assert len(worker.claim(5, lanes=Q).jobs) == 3
 
 
-def test_what_the_release_before_sends_obeys_the_settings_too(db: Database) -> None:
+def test_claims_of_the_previous_release_obey_the_settings_too(db: Database) -> None:
     """A worker of the published release must not exceed a limit or run what is paused."""
     worker = Holder(db)
     enqueue(worker.conn, 5, queue="q")

@@ -17,7 +17,7 @@ def cli(db: Database, tmp_path: Path) -> Cli:
     return Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo)
 
 
-def test_show_tells_progress_and_result(cli: Cli, db: Database, service: Callable[..., Service]) -> None:
+def test_show_prints_progress_and_result(cli: Cli, db: Database, service: Callable[..., Service]) -> None:
     service(processes=1, handlers="tests.support.result_handlers")
     [running] = enqueue(db, "r.progress", {"steps": 100_000, "pause": 0.01})
     [done] = enqueue(db, "r.add", {"a": 1, "b": 2})
@@ -34,7 +34,7 @@ def test_show_tells_progress_and_result(cli: Cli, db: Database, service: Callabl
     assert "expired (result_for)" in cli("jobs", "show", str(brief)).out
 
 
-def test_show_tells_what_a_job_waits_for(cli: Cli, db: Database) -> None:
+def test_show_prints_what_a_job_waits_for(cli: Cli, db: Database) -> None:
     [first] = enqueue(db, "k", ordering_key="invoice 7")
     shown = cli("jobs", "show", str(first))
     assert "invoice 7" in shown.out

@@ -50,7 +50,7 @@ def count_calls(db: Database) -> None:
 
 
 @pytest.mark.pg("15", "18")
-async def test_every_end_has_its_answer(db: Database, service: Start) -> None:
+async def test_every_outcome_reaches_the_waiting_caller(db: Database, service: Start) -> None:
     service(processes=1, handlers=HANDLERS)
     async with await db.aconnect() as conn:
 
@@ -115,7 +115,7 @@ def test_the_timeout_of_the_caller_holds_on_a_pool_without_a_free_connection(db:
     asyncio.run(awaited())
 
 
-def test_each_kind_of_connection_does(db: Database, service: Start) -> None:
+def test_every_kind_of_connection_can_wait_for_a_result(db: Database, service: Start) -> None:
     """Sync and async connections and pools, an address, Results; not in a transaction, where it would wait for ever."""
     service(processes=1, handlers=HANDLERS)
     [done, slow] = [*add(db, "r.add_sync", {"a": 1, "b": 2}), *add(db, "r.sleep", {"seconds": 1.0})]
@@ -199,7 +199,7 @@ async def test_two_hundred_waiters_are_woken_at_once_and_ask_nothing_meanwhile(d
     assert db.rows("select * from supervisor.awaited") == []
 
 
-async def test_a_waiter_of_its_own_asks_twice(db: Database, service: Start) -> None:
+async def test_a_waiter_with_its_own_connection_queries_twice(db: Database, service: Start) -> None:
     count_calls(db)
     service(processes=1, handlers=HANDLERS, concurrency=20)
     ids = add(db, "r.sleep", {"seconds": 1.0}, count=10)
@@ -213,7 +213,7 @@ async def test_a_waiter_of_its_own_asks_twice(db: Database, service: Start) -> N
     assert 20 <= calls(db) <= 40
 
 
-async def test_what_ends_at_once_is_not_missed(db: Database, service: Start) -> None:
+async def test_a_job_that_ends_at_once_is_not_missed(db: Database, service: Start) -> None:
     """Jobs end while their waiters register. No waiter may need the slow poll to get its result."""
     service(processes=2, handlers=HANDLERS, concurrency=10)
     longest = 0.0

@@ -96,7 +96,7 @@ def test_a_result_of_a_run_that_lost_its_lease_is_not_kept(db: Database) -> None
     assert db.value("select count(*)::int from supervisor.result") == 1
 
 
-def test_in_a_transaction_that_is_undone_nothing_is_kept(db: Database) -> None:
+def test_in_a_transaction_that_is_rolled_back_nothing_is_kept(db: Database) -> None:
     one = Holder(db)
     enqueue(one.conn)
     [job] = one.claim().jobs
@@ -107,7 +107,7 @@ def test_in_a_transaction_that_is_undone_nothing_is_kept(db: Database) -> None:
     assert db.rows("select * from supervisor.result") == []
 
 
-def test_results_and_waiters_past_their_time_go(db: Database) -> None:
+def test_expired_results_and_waiters_are_pruned(db: Database) -> None:
     one = Holder(db)
     enqueue(one.conn, 3)
     brief, long, other = one.claim(3).jobs
@@ -121,7 +121,7 @@ def test_results_and_waiters_past_their_time_go(db: Database) -> None:
 
 
 @own_db
-def test_progress_is_fenced_and_hot(db: Database) -> None:
+def test_progress_writes_are_fenced_hot_updates(db: Database) -> None:
     one, other = Holder(db), Holder(db)
     enqueue(one.conn)
     [job] = one.claim().jobs
@@ -168,7 +168,7 @@ def cancelled(one: Holder, job: Held) -> None:
 
 
 @pytest.mark.parametrize("end", [acked, with_result, settled_done, dead, cancelled])
-def test_every_end_tells_those_who_wait_for_it_and_only_them(db: Database, end: Callable[[Holder, Held], None]) -> None:
+def test_every_outcome_notifies_only_its_waiters(db: Database, end: Callable[[Holder, Held], None]) -> None:
     one = Holder(db)
     enqueue(one.conn, 2)
     job, other = one.claim(2).jobs
@@ -187,7 +187,7 @@ def test_every_end_tells_those_who_wait_for_it_and_only_them(db: Database, end: 
     assert db.rows("select waiter from supervisor.awaited") == [("w2",)]
 
 
-def test_nobody_is_told_where_nobody_waits(db: Database) -> None:
+def test_no_notification_is_sent_without_a_waiter(db: Database) -> None:
     """Ends of runs send nothing: writers of the notification queue meet at one lock of the whole server."""
     one = Holder(db)
     enqueue(one.conn, 20)
@@ -215,7 +215,7 @@ def test_more_ids_than_a_notification_holds_come_in_parts(db: Database) -> None:
     assert sorted(told) == [job.id for job in jobs]
 
 
-def test_whoever_registers_while_the_end_is_under_way_is_told_to_ask_again(db: Database) -> None:
+def test_a_waiter_that_registers_while_the_job_ends_must_query_again(db: Database) -> None:
     """The end is written but not committed. Its transaction has found no waiters."""
     one = Holder(db)
     enqueue(one.conn)
@@ -228,7 +228,7 @@ def test_whoever_registers_while_the_end_is_under_way_is_told_to_ask_again(db: D
     assert db.rows("select status, busy from supervisor.await_results('w', %s, 60)", [[job.id]]) == [("done", False)]
 
 
-def test_an_end_waits_for_one_who_registers_and_then_sees_it(db: Database) -> None:
+def test_an_ending_job_waits_for_a_registering_waiter_and_then_sees_it(db: Database) -> None:
     """The registration is not yet committed when the job ends. The ack waits for it, and then notifies."""
     one = Holder(db)
     enqueue(one.conn)
@@ -345,7 +345,7 @@ def test_a_producer_may_wait_and_see_no_table(db: Database, roles: Roles) -> Non
 # -- orders by filter ----------------------------------------------------------------------------------
 
 
-def test_the_sql_function_goes_on_from_its_edge(db: Database) -> None:
+def test_cancel_jobs_continues_from_its_cursor(db: Database) -> None:
     """For every language: a batch at a time, counted."""
     enqueue(db.connect(), 25, kind="a")
     enqueue(db.connect(), 5, kind="b")
@@ -384,7 +384,7 @@ def test_no_statement_reads_more_than_its_window(db: Database) -> None:
     assert cancel_jobs(db.connect(), kind="rare") == (0, 0)
 
 
-async def test_orders_from_python_on_every_connection(db: Database) -> None:
+async def test_commands_from_python_on_every_connection(db: Database) -> None:
     conn = db.connect()
     ids = enqueue(conn, 4, kind="a", queue="q")
     assert cancel_jobs(conn, ids[0]) == (1, 0)
@@ -423,7 +423,7 @@ def test_retry_leaves_a_job_whose_key_is_taken(db: Database) -> None:
     assert stored(db, old)["status"] == "cancelled"
 
 
-def test_an_address_that_cannot_be_read_leaves_no_thread() -> None:
+def test_a_url_that_cannot_be_read_leaves_no_thread() -> None:
     with pytest.raises(psycopg.ProgrammingError), Results("nonsense"):
         pass
     assert "supervisor-results" not in {thread.name for thread in threading.enumerate()}

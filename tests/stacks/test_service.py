@@ -102,7 +102,7 @@ def test_each_job_of_a_worker_is_shown_at_its_own_line(
 
 
 @pytest.mark.parametrize(("kind", "place"), [("plain", "c"), ("async", "computation"), ("to_thread", "c")])
-def test_c_code_that_holds_the_interpreter_is_told_from_jobs_of_the_same_kind(
+def test_c_code_that_holds_the_gil_is_distinguished_from_jobs_of_the_same_kind(
     service: Start, hangs: Hangs, kind: str, place: str
 ) -> None:
     one = service(handlers=HANDLERS, processes=1, concurrency=5)
@@ -121,7 +121,7 @@ def test_c_code_that_holds_the_interpreter_is_told_from_jobs_of_the_same_kind(
     one.kill()
 
 
-def test_all_jobs_of_a_batch_are_where_their_call_is(
+def test_all_jobs_of_a_batch_show_the_stack_of_their_call(
     db: Database, service: Start, hangs: Hangs, tmp_path: Path
 ) -> None:
     note = tmp_path / "reached"
@@ -132,7 +132,7 @@ def test_all_jobs_of_a_batch_are_where_their_call_is(
     one.kill()
 
 
-def test_a_question_cuts_no_system_call_short_and_needs_no_notification(
+def test_a_stack_request_interrupts_no_system_call_and_needs_no_notification(
     db: Database, service: Start, hangs: Hangs
 ) -> None:
     service(handlers=HANDLERS, processes=1, wake=False, poll_without_listen_s=0.1)

@@ -40,7 +40,7 @@ def declare() -> None:
             raise how_else[how]
 
 
-def test_each_run_becomes_what_run_foretells(conn: psycopg.Connection[Any], shop: Database) -> None:
+def test_each_outcome_matches_that_of_the_run_helper(conn: psycopg.Connection[Any], shop: Database) -> None:
     declare()
     jobs = [NewJob("d.ends", {"how": how}, max_attempts=2) for how in ("ok", "retry", "snooze", "cancel", "fail")]
     jobs += [NewJob("d.ends", {"how": 1}), NewJob("d.nobody"), NewJob("d.ends", {"how": "fail"}, max_attempts=1)]
@@ -64,7 +64,7 @@ def test_each_run_becomes_what_run_foretells(conn: psycopg.Connection[Any], shop
     assert nothing_is_left(shop)
 
 
-def test_the_last_attempt_as_run_foretells(conn: psycopg.Connection[Any]) -> None:
+def test_the_last_attempt_matches_that_of_the_run_helper(conn: psycopg.Connection[Any]) -> None:
     declare()
     job = NewJob("d.ends", {"how": "fail"}, max_attempts=2)
     enqueue_many(conn, [job])
@@ -83,7 +83,7 @@ def test_a_done_job_has_no_reason_even_if_it_keeps_a_result(conn: psycopg.Connec
     assert [(ran.status, ran.reason) for ran in (*drain(conn), run_job(add.new_job(1, 2)))] == [("done", None)] * 2
 
 
-def test_what_is_later_stays_unless_asked_for_and_queues_are_kept_apart(conn: psycopg.Connection[Any]) -> None:
+def test_later_jobs_run_only_on_request_and_queues_are_kept_apart(conn: psycopg.Connection[Any]) -> None:
     seen: list[int] = []
 
     @handler("d.seen")
@@ -259,7 +259,7 @@ async def test_a_jobs_own_transaction_on_the_other_sort_of_connection(
 # -- other libraries -------------------------------------------------------------------------------
 
 
-def test_a_block_reads_as_in_a_worker_and_django_as_ever(django_conn: Any) -> None:
+def test_a_block_decodes_rows_as_in_a_worker_without_affecting_django(django_conn: Any) -> None:
     query = "select '[1]'::jsonb, pg_typeof(%s)::text"
     seen = []
 
@@ -283,7 +283,7 @@ def test_a_block_reads_as_in_a_worker_and_django_as_ever(django_conn: Any) -> No
 
 
 @pytest.mark.parametrize("autocommit", [False, True])
-def test_what_a_block_sets_on_its_connection_ends_with_it(shop: Database, autocommit: bool) -> None:
+def test_connection_settings_of_a_block_end_with_it(shop: Database, autocommit: bool) -> None:
     query = "select '[1]'::jsonb as one"
     seen = []
 
@@ -492,7 +492,7 @@ def drained_blocks(conn: psycopg.Connection[Any], blocks: list[str], *, is_async
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-def test_what_a_transaction_sets_and_opens_ends_with_it(conn: psycopg.Connection[Any], is_async: bool) -> None:
+def test_settings_and_cursors_of_a_transaction_end_with_it(conn: psycopg.Connection[Any], is_async: bool) -> None:
     conn.execute("set local app.tenant = 'of the test'; set local lock_timeout = '7s'; create temp table mine ()")
     conn.execute("create function log_in() returns text language sql as $$select set_config('app.who', 'x', true)$$")
     opens = "create temp table stage () on commit drop; declare reader cursor for select from stage"
@@ -511,7 +511,7 @@ def test_what_a_transaction_sets_and_opens_ends_with_it(conn: psycopg.Connection
 
 @pytest.mark.parametrize("autocommit", [False, True])
 @pytest.mark.parametrize("is_async", [False, True])
-def test_what_a_transaction_leaves_in_the_session_does_not_reach_the_next(
+def test_session_state_of_a_transaction_does_not_reach_the_next(
     shop: Database, is_async: bool, autocommit: bool
 ) -> None:
     leaves = (

@@ -107,7 +107,7 @@ def test_a_run_without_a_database_ends_where_the_job_waits() -> None:
     assert run(waits, "past").status == "done"
 
 
-def test_a_plain_handler_without_a_database() -> None:
+def test_a_sync_handler_without_a_database() -> None:
     @handler("s.plain")
     def plain(job: Job) -> None:
         assert job.step("ship", ship, "book") == "BOOK"
@@ -172,7 +172,7 @@ def test_waits_that_begin_in_a_drain_end_in_it_if_their_time_comes(conn: psycopg
     assert ends(drain(conn, ahead=timedelta(days=41))) == [("waiting", "queued")] * 2 + [("done", "done")]
 
 
-def test_gathered_jobs_run_in_the_same_drain(conn: psycopg.Connection[Any]) -> None:
+def test_child_jobs_run_in_the_same_drain(conn: psycopg.Connection[Any]) -> None:
     @handler("s.child", max_attempts=1)
     def child(number: int) -> Paid:
         if number < 0:
@@ -262,7 +262,7 @@ def test_an_autocommit_connection_commits_each_step(shop: Database) -> None:
 
 
 @pytest.mark.parametrize("kind", ["s.order", "s.order_sync"])
-def test_below_other_libraries(django_conn: Any, engine: Engine, kind: str) -> None:
+def test_steps_run_on_connections_of_other_libraries(django_conn: Any, engine: Engine, kind: str) -> None:
     with transaction.atomic():
         enqueue(django_conn, kind, {"order_id": 7})
         signal(django_conn, "rating:7", "good")

@@ -21,7 +21,9 @@ def conn(shop: Database) -> psycopg.Connection[Any]:
     return shop.connect(autocommit=False)
 
 
-def test_it_finds_what_the_transaction_sees(conn: psycopg.Connection[Any], shop: Database) -> None:
+def test_assert_enqueued_finds_the_jobs_that_the_transaction_sees(
+    conn: psycopg.Connection[Any], shop: Database
+) -> None:
     enqueue(conn, "mail", {"user_id": 7, "opts": {"lang": "en", "cc": [1, 2]}}, queue="email", unique_key="k")
     enqueue(conn, "mail", {"user_id": 8})
     [job] = assert_enqueued(conn, "mail", {"user_id": 7}, count=1, queue="email", unique_key="k")
@@ -70,7 +72,7 @@ def test_values_are_compared_as_they_are_stored(conn: psycopg.Connection[Any]) -
     assert_enqueued(conn, values, {"flag": 1}, count=0)
 
 
-def test_what_it_says(conn: psycopg.Connection[Any]) -> None:
+def test_the_failure_message_lists_expected_and_found_jobs(conn: psycopg.Connection[Any]) -> None:
     with pytest.raises(AssertionError) as nothing:
         assert_enqueued(conn, "mail", {"user_id": 7})
     assert str(nothing.value).splitlines() == [
@@ -89,7 +91,7 @@ def test_what_it_says(conn: psycopg.Connection[Any]) -> None:
         assert_enqueued("nothing", "mail")  # type: ignore[call-overload]
 
 
-async def test_on_other_connections(engine: Engine, open_async: Async, django_conn: Any) -> None:
+async def test_assert_enqueued_works_on_other_connections(engine: Engine, open_async: Async, django_conn: Any) -> None:
     with engine.begin() as sa:
         enqueue(sa, "mail", {"user_id": 1})
         assert len(assert_enqueued(sa, "mail", {"user_id": 1})) == 1
@@ -101,7 +103,7 @@ async def test_on_other_connections(engine: Engine, open_async: Async, django_co
         await assert_enqueued(conn, "mail", count=1)
 
 
-def test_on_djangos(django_conn: Any) -> None:
+def test_assert_enqueued_works_on_djangos_connection(django_conn: Any) -> None:
     enqueue(django_conn, "mail", {"user_id": 1})
     assert_enqueued(django_conn, "mail", {"user_id": 1}, count=1)
 
@@ -134,7 +136,7 @@ def test_a_celery_task_is_found_by_the_names_of_its_parameters(conn: psycopg.Con
     assert_enqueued(conn, refund, {"order": 7}, count=1)
 
 
-def test_an_enqueue_without_a_connection_says_so() -> None:
+def test_an_enqueue_without_a_connection_gets_a_clear_error() -> None:
     @handler("e.unconnected")
     def ship(order: int) -> None: ...
 

@@ -46,7 +46,7 @@ def test_an_agent_goes_on_where_its_process_died(db: Database, service: Callable
     assert not running.events("handlers.not_shared"), "an import that workers cannot share makes their start slow"
 
 
-def test_a_plain_handler_is_told_what_it_needs(db: Database) -> None:
+def test_an_agent_in_a_sync_handler_is_refused_with_the_remedy(db: Database) -> None:
     import tests.testing.agent_handlers  # noqa: F401
 
     with db.connect(autocommit=False) as conn:
@@ -63,7 +63,7 @@ async def greet(job: AsyncJob) -> None:
         await greeter.run("Hello")
 
 
-def test_an_agent_in_a_workflow_is_told_which_decorator_it_needs() -> None:
+def test_the_error_for_an_agent_in_a_workflow_names_the_right_decorator() -> None:
     """Tests and `check` find the mistake in the source, and a worker finds it when the agent starts."""
     remedy = '`@handler(..., replay="inferred")` (see docs/streams.md#use-pydantic-ai)'
     with pytest.raises(InvalidHandler, match=re.escape(remedy)):

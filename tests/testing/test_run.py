@@ -13,7 +13,7 @@ from supervisor.inline import own_loop
 from supervisor.testing import run, run_async, run_job, run_job_async
 
 
-def test_what_the_handler_gets_has_been_through_json() -> None:
+def test_the_handlers_arguments_have_been_through_json() -> None:
     seen: list[Any] = []
 
     @handler("t.codec")
@@ -93,7 +93,7 @@ def test_the_job_a_handler_sees() -> None:
     assert "use drain(conn)" in str(run(in_transaction).error)
 
 
-def test_async_handlers_run_from_both_worlds_and_time_out() -> None:
+def test_async_handlers_run_from_sync_and_async_tests_and_time_out() -> None:
     @handler("t.async", timeout=0.05)
     async def waits(long: bool) -> None:
         await asyncio.sleep(60 if long else 0)
@@ -110,7 +110,7 @@ def test_async_handlers_run_from_both_worlds_and_time_out() -> None:
     asyncio.run(inside())
 
 
-def test_the_time_of_a_handler_begins_when_its_event_loop_is_there(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_handlers_timeout_starts_when_its_event_loop_is_ready(monkeypatch: pytest.MonkeyPatch) -> None:
     @handler("t.late_loop", timeout=0.05)
     async def brief() -> None:
         await asyncio.sleep(0)
@@ -123,7 +123,7 @@ def test_the_time_of_a_handler_begins_when_its_event_loop_is_there(monkeypatch: 
     assert run(brief).status == "done"
 
 
-def test_a_plain_handlers_timeout() -> None:
+def test_a_sync_handlers_timeout() -> None:
     @handler("t.plain", timeout=0.01)
     def looks(job: Job) -> None:
         while True:

@@ -206,7 +206,7 @@ async def test_branches(shop: Database, bank: Bank, is_async: bool) -> None:
         await conn.rollback()
 
 
-def test_what_cannot_be_compared_is_said(conn: psycopg.Connection[Any]) -> None:
+def test_values_that_cannot_be_compared_are_reported(conn: psycopg.Connection[Any]) -> None:
     @handler("v.fails", max_attempts=2)
     def fails(job: Job) -> None:
         raise ValueError("always")
@@ -235,7 +235,7 @@ def test_an_autocommit_connection(shop: Database, bank: Bank) -> None:
     assert deaths == ORDER
 
 
-def test_it_takes_a_handler_and_its_arguments(conn: psycopg.Connection[Any], bank: Bank) -> None:
+def test_survives_takes_a_handler_and_its_arguments(conn: psycopg.Connection[Any], bank: Bank) -> None:
     @handler("v.pay")
     async def pay(job: Job, key: str) -> None:
         await job.step("charge", bank.charge, key)

@@ -238,7 +238,7 @@ class Login(BaseModel):
         (str | date, date(2026, 2, 3), "payload.value", "would arrive as str"),
     ],
 )
-def test_what_would_arrive_changed_is_refused_with_its_field(
+def test_a_value_that_would_arrive_changed_is_refused_with_its_field(
     annotation: Any, value: Any, field: str, reason: str
 ) -> None:
     with pytest.raises(InvalidJob, match=reason) as refused:
@@ -282,10 +282,10 @@ class Shown(BaseModel):
         (Any, (1, {"a": Event(id=1)}), [1, {"a": {"id": 1}}]),
     ],
 )  # fmt: skip
-def test_what_loses_nothing_is_taken(annotation: Any, value: Any, received: Any) -> None:
+def test_a_lossless_conversion_is_accepted(annotation: Any, value: Any, received: Any) -> None:
     assert sent_and_received(annotation, value) == received
 
 
-def test_what_a_model_keeps_for_itself_is_not_part_of_the_payload() -> None:
+def test_private_state_of_a_model_is_not_part_of_the_payload() -> None:
     received = sent_and_received(Cached, Cached(name="a", seen={"x": 1}))
     assert (received.name, received.seen) == ("a", {})

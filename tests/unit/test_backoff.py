@@ -72,14 +72,14 @@ def _raises(attempt: int) -> float:
         lambda: 5,
     ],
 )
-def test_a_bad_answer_of_a_function_is_a_problem_and_no_wait(function: Callable[..., Any]) -> None:
+def test_an_invalid_result_of_a_backoff_function_is_an_error(function: Callable[..., Any]) -> None:
     seconds, problem = evaluate(function, 3)
     assert seconds is None
     assert problem is not None
     assert problem.startswith("backoff function ")
 
 
-def test_a_function_is_asked_with_the_attempt() -> None:
+def test_a_backoff_function_is_called_with_the_attempt() -> None:
     assert evaluate(lambda attempt: attempt * 2, 3) == (6.0, None)
     assert evaluate(lambda attempt: timedelta(minutes=attempt), 2) == (120.0, None)
     assert evaluate(lambda _: 0, 1) == (0.0, None)

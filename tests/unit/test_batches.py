@@ -77,7 +77,7 @@ def test_an_item_is_the_payload_and_comes_back_equal(which, item, payload) -> No
     assert back == item
 
 
-def test_what_does_not_fit_is_named() -> None:
+def test_an_invalid_item_is_named() -> None:
     for payload, reason in (
         ({"id": "x", "day": "2026-01-02"}, r"payload\.id: does not fit"),
         ({"id": 1}, r"payload\.day: is missing"),
@@ -96,7 +96,7 @@ def test_what_does_not_fit_is_named() -> None:
         orders.bind('{"id": 1, "day": "2026-01-02", "more": 1}')
 
 
-def test_what_cannot_be_a_batch_handler_is_refused_at_import() -> None:
+def test_an_invalid_batch_handler_is_refused_at_import() -> None:
     def one(items: Batch[Order]) -> None: ...
     def plain(items: list[Order]) -> None: ...
     def two(job: Job, items: Batch[Order]) -> None: ...
@@ -148,7 +148,7 @@ def test_the_example_of_the_page_works_as_it_is_printed() -> None:
     assert run(names["update"], names["Document"](7)).due_in_s == 60
 
 
-def test_it_may_take_what_start_hooks_make(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_batch_handler_may_take_values_of_start_hooks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(hooks(), "life", [])
 
     @on_worker_start

@@ -201,7 +201,7 @@ def test_too_many_set_backs_become_one_for_all_lanes_that_loses_none(run: Run) -
     run(main())
 
 
-def test_lanes_keep_their_last_word_and_come_in_pieces(run: Run) -> None:
+def test_lane_updates_keep_the_latest_value_and_arrive_in_chunks(run: Run) -> None:
     async def main() -> None:
         ends = Ends(listen=False)
         fill(ends)
@@ -221,7 +221,7 @@ def test_lanes_keep_their_last_word_and_come_in_pieces(run: Run) -> None:
     run(main())
 
 
-def test_control_is_bounded_and_says_what_it_does_not_take(run: Run) -> None:
+def test_the_control_queue_is_bounded_and_reports_refused_messages(run: Run) -> None:
     async def main() -> None:
         ends = Ends(listen=False)
         fill(ends)
@@ -253,7 +253,7 @@ def test_a_long_message_comes_in_pieces_and_arrives_whole(run: Run) -> None:
     run(main())
 
 
-def test_noise_is_counted_and_what_follows_is_read(run: Run) -> None:
+def test_garbage_is_counted_and_later_messages_are_read(run: Run) -> None:
     async def main() -> None:
         ends = Ends()
         for packet in (b".nonsense", b"x", b'.{"t":"of tomorrow"}', b"+half a mess", b".age", b"." + encode(More())):
@@ -315,7 +315,7 @@ def test_flush_waits_for_the_kernel_to_take_all(run: Run) -> None:
     run(main())
 
 
-def test_last_words_are_heard_before_the_eof_though_the_dead_left_mail_unread(run: Run) -> None:
+def test_final_messages_arrive_before_eof_even_if_the_dead_peer_left_input_unread(run: Run) -> None:
     """If the dead peer had unread messages, the kernel reports a reset first. `Drained` must still be read after it."""
 
     async def main() -> None:
@@ -336,7 +336,7 @@ def test_last_words_are_heard_before_the_eof_though_the_dead_left_mail_unread(ru
     run(main())
 
 
-def test_sending_to_the_dead_is_refused_and_not_an_error(run: Run) -> None:
+def test_sending_to_a_dead_peer_is_refused_without_an_error(run: Run) -> None:
     async def main() -> None:
         ends = Ends(listen=False)
         fill(ends)

@@ -124,18 +124,18 @@ def test_an_unknown_option_is_a_type_error(conn: Untouched) -> None:
 
 
 @pytest.mark.parametrize("wrong", [None, "postgresql://x", object()])
-def test_what_is_no_connection_is_named(wrong: Any) -> None:
+def test_a_non_connection_is_named_in_the_error(wrong: Any) -> None:
     with pytest.raises(InvalidJob, match=f"conn: must be a psycopg Connection.*{type(wrong).__name__}"):
         enqueue(wrong, "mail")
 
 
-def test_a_bad_schema_setting_is_a_setting(conn: Untouched, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_bad_schema_setting_is_a_settings_error(conn: Untouched, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SUPERVISOR_SCHEMA", "a-b")
     with pytest.raises(SettingsInvalid, match="SUPERVISOR_SCHEMA"):
         enqueue(conn, "mail")
 
 
-def test_a_job_is_what_it_was_when_made() -> None:
+def test_a_new_job_keeps_the_values_that_it_was_created_with() -> None:
     payload = {"n": [1]}
     job = NewJob("mail", payload)
     payload["n"].append(2)
@@ -143,7 +143,7 @@ def test_a_job_is_what_it_was_when_made() -> None:
     assert "payload" not in repr(job)
 
 
-def test_an_element_of_a_bulk_holds_all_that_was_chosen() -> None:
+def test_an_element_of_a_bulk_enqueue_holds_all_that_was_chosen() -> None:
     job = NewJob(
         'ma"il',
         {"n": 1e300, "s": 'a"\\'},
@@ -182,7 +182,7 @@ def test_jobs_that_are_alike_are_those_made_one_by_one() -> None:
     assert (len(alike), alike[-1].payload_json, alike[1].more) == (3, '{"n":2}', {"unique_for": 5.0})
 
 
-def test_what_is_as_usual_is_not_sent() -> None:
+def test_default_options_are_not_sent() -> None:
     assert jsonb(NewJob("mail").element("skip")) == {"kind": "mail", "payload": {}}
     assert single(NewJob("mail"), EMPTY, "raise")[1] == ("mail", "{}")
     text, args = single(NewJob("mail", priority=1, unique_key="k", on_dead="hold", ordering_key="o"), EMPTY, "skip")

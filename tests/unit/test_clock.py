@@ -60,7 +60,7 @@ def test_a_clock_that_was_set_is_followed_at_once() -> None:
     assert abs(clock.now() - 1_999_000.25) < 0.01
 
 
-def test_nonsense_is_not_learnt() -> None:
+def test_invalid_samples_are_ignored() -> None:
     clock, _ = make()
     assert not clock.observe(math.nan, sent=1.0, received=2.0)
     assert not clock.observe(5.0, sent=2.0, received=1.0)

@@ -76,7 +76,7 @@ def test_a_death_the_parent_caused_charges_nobody(caused: str) -> None:
     assert culprit(settled) is None
 
 
-def test_a_fault_of_the_worker_charges_only_what_repeats_it_alone() -> None:
+def test_a_worker_fault_charges_only_a_job_that_repeats_it_alone() -> None:
     """Without a charge, a handler that breaks the worker's own code would be retried for ever."""
     fault = Death("worker 1 (pid 7): it failed with an internal error (exit code 70)", "fault")
     assert events(after(fault, entry(1, Phase.STARTED), entry(2, Phase.CLAIMED))) == {1: "suspect", 2: "released"}
@@ -87,7 +87,7 @@ def test_a_fault_of_the_worker_charges_only_what_repeats_it_alone() -> None:
     assert "failed with an internal error" in (again[0].outcome.error or "")
 
 
-def test_what_had_returned_keeps_its_own_outcome() -> None:
+def test_a_job_that_had_returned_keeps_its_outcome() -> None:
     """A worker that dies between a handler's end and the ack costs that job nothing."""
     settled = after(
         BY_ITSELF,
@@ -118,7 +118,7 @@ def test_every_settlement_carries_the_token_of_its_run() -> None:
         (3, False, "3"),
     ],
 )
-def test_a_death_is_said_with_its_cause(code: int, oom: bool, words: str) -> None:
+def test_a_death_is_reported_with_its_cause(code: int, oom: bool, words: str) -> None:
     text = say_death(2, 4711, code, oom=oom)
     assert words in text
     assert "worker 2 (pid 4711)" in text

@@ -35,7 +35,7 @@ from supervisor.settings import is_loopback
         ("\ud800", "\\ud800"),
     ],
 )
-def test_what_cannot_be_seen_is_spelled_out(text: str, shown: str) -> None:
+def test_invisible_characters_are_spelled_out(text: str, shown: str) -> None:
     assert visible(text) == shown
 
 
@@ -49,7 +49,7 @@ def test_only_markup_of_our_own_passes_unescaped() -> None:
         )
 
 
-def test_a_sparkline_is_numbers_and_our_words() -> None:
+def test_a_sparkline_contains_only_numbers_and_fixed_text() -> None:
     drawn = spark([0, 1, 5, 0, 2], "good", "done per <minute>")
     assert "done per &lt;minute&gt;: 2 in the current minute, 5 at most in 5 minutes" in drawn
     assert drawn.count("M") == 3 + 1, "a bar for each minute with jobs, and the base line"
@@ -95,7 +95,7 @@ def test_json_is_contained_and_anything_else_is_text(text: str, holds: bool) -> 
 @pytest.mark.parametrize(
     "words", ["status=x", "before=x", "after=-1", f"before={2**63}", "q=%00", f"kind={'x' * 1001}"]
 )
-def test_what_cannot_be_asked_is_refused(words: str) -> None:
+def test_invalid_query_parameters_are_refused(words: str) -> None:
     with pytest.raises(RequestRefused) as refused:
         Asked.read(QueryParams(words))
     assert refused.value.status_code == 400
@@ -118,7 +118,7 @@ def test_lines_are_added_up_and_what_is_out_of_range_is_left_out() -> None:
     assert hour({})["done_line"] == [0] * MINUTES
 
 
-def test_what_became_of_an_order_travels_as_numbers() -> None:
+def test_the_result_of_a_command_is_passed_as_numbers_in_the_url() -> None:
     done = Done("retry", done=2, taken=1)
     again = Done.read(QueryParams({name: str(value) for name, value in done.query().items()}))
     assert again == done
@@ -134,7 +134,7 @@ def test_times_of_a_form() -> None:
     assert actions.when({"in": " 1.5 ", "unit": "h"}) == {"delay_s": 5400.0}
 
 
-def test_problems_hide_what_is_nobodys_business() -> None:
+def test_error_pages_hide_passwords_and_internal_details() -> None:
     away = problem(DatabaseUnavailable("cannot connect to postgresql://u:secret-word@h/db"))
     assert (away.status, "secret-word" in str(away.data)) == (503, False)
     assert problem(StatementRefused("canceling statement", "57014")).status == 503

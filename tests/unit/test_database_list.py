@@ -58,7 +58,7 @@ def test_a_wrong_list_is_refused_without_its_passwords(given: dict[str, str], wh
     assert "-secret" not in str(refused.value)
 
 
-def test_the_chosen_database_has_its_own_addresses_and_none_of_the_others() -> None:
+def test_the_chosen_database_has_its_own_urls_and_none_of_the_others() -> None:
     listed = {"databases": f"eu={EU},us={US}", "listen_databases": "us=postgresql://direct/shop"}
     assert "-secret" not in repr(Settings.load(**listed)) + str(Settings.load(**listed).redacted())
     eu, us = (Settings.load(**listed, database_name=name) for name in ("eu", "us"))

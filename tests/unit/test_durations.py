@@ -12,13 +12,13 @@ LENGTHS = {"10s": 10, "5m": 300, "5 min": 300, "1h30m": 5400, "1.5H": 5400, "2d"
 
 
 @pytest.mark.parametrize(("text", "wanted"), LENGTHS.items())
-def test_all_read_it_alike(text, wanted):
+def test_all_parsers_read_a_duration_alike(text, wanted):
     assert (seconds(text), float(amount(text, "lease_s")), read_rate(f"3/{text}")) == (wanted, wanted, (3, wanted))
     assert seconds(length(wanted)) == wanted
 
 
 @pytest.mark.parametrize("text", ["5M", "5x", "1h and 2m", "-5s", "1,5h", "1.2.3s"])
-def test_all_refuse_it_alike(text):
+def test_all_parsers_refuse_a_bad_duration_alike(text):
     with pytest.raises(ValueError, match="not a duration"):
         seconds(text)
     with pytest.raises(ValueError, match="with a valid unit"):

@@ -21,7 +21,7 @@ def _no_keys(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("text", ['{"a": 1}', "null", '"é\\u0000"', json.dumps({"long": "text " * 1000})])
-def test_a_value_goes_there_and_back_by_any_of_the_keys(text: str) -> None:
+def test_a_value_round_trips_with_any_of_the_keys(text: str) -> None:
     encryption.use(OLD)
     old = encryption.seal(text)
     assert len(old) < 2 * len(text) + 250
@@ -64,7 +64,7 @@ def test_a_job_whose_key_is_missing_is_put_back_and_a_damaged_one_is_dead() -> N
     assert (ran.event, ran.status, ran.reason) == ("unknown", "queued", "no_key")
 
 
-def test_payloads_that_only_look_like_it_are_the_users() -> None:
+def test_payloads_that_only_look_encrypted_are_left_alone() -> None:
     for text in ('{"key_id": "x", "encrypted": "y"}', '{"key_id": "0123abcd"}'):
         assert encryption.open_(text) == text
 

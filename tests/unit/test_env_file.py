@@ -63,7 +63,7 @@ def test_a_value_is_what_its_writer_meant(tmp_path: Path, line: str, value: str)
         ("A=hush\r\n".encode("utf-16-le"), "mixes encodings"),
     ],
 )
-def test_what_is_unclear_is_refused(tmp_path: Path, line: bytes, words: str) -> None:
+def test_an_ambiguous_line_is_refused(tmp_path: Path, line: bytes, words: str) -> None:
     with pytest.raises(SettingsInvalid) as refused:
         read(tmp_path, b"# caf\xe9\n" + line)
     assert words in str(refused.value)

@@ -148,7 +148,7 @@ async def test_a_job_that_cannot_be_started_fails_alone(board: Scoreboard) -> No
     assert slots.running == {}
 
 
-async def test_a_timeout_without_end_is_none(board: Scoreboard) -> None:
+async def test_an_infinite_timeout_means_no_timeout(board: Scoreboard) -> None:
     sink = Returned()
     slots = executor(board, sink)
     slots.take([claimed(1, "x.short", timeout_s=float("inf"))])
@@ -156,7 +156,7 @@ async def test_a_timeout_without_end_is_none(board: Scoreboard) -> None:
     assert sink.events() == [(1, "done")]
 
 
-async def test_a_suspect_that_nobody_knows_leaves_room_for_others(board: Scoreboard) -> None:
+async def test_a_suspect_of_an_unknown_kind_leaves_room_for_others(board: Scoreboard) -> None:
     sink = Returned()
     slots = executor(board, sink)
     await reserve(slots, empty=True)
@@ -316,9 +316,7 @@ async def test_a_job_for_which_there_is_no_thread_is_given_back_and_never_runs(
     assert threads_ran in ([3, 4, 5], [3, 5, 4]), "the last two run side by side"
 
 
-async def test_what_fails_at_a_start_fails_before_the_handler_is_called(
-    board: Scoreboard, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_failed_start_never_calls_the_handler(board: Scoreboard, monkeypatch: pytest.MonkeyPatch) -> None:
     """An error after the call was handed to a thread would record the job as failed while it runs."""
 
     def refused(*_: object) -> None:
@@ -337,7 +335,7 @@ async def test_what_fails_at_a_start_fails_before_the_handler_is_called(
     assert len(sink.runs) == 3
 
 
-async def test_jobs_of_limited_queues_start_first_and_are_no_more_than_there_are_hands(board: Scoreboard) -> None:
+async def test_jobs_of_limited_queues_start_first_and_never_exceed_the_slots(board: Scoreboard) -> None:
     """Such a job holds a permit from its claim on, so it must not wait in a backlog."""
     back = Returned()
     slots = executor(board, back, slots=3)
@@ -401,7 +399,7 @@ async def test_short_jobs_are_claimed_in_large_batches_and_the_excess_goes_back_
     await wait_until_async(lambda: not slots.running)
 
 
-async def test_a_number_that_was_set_is_the_most_that_waits(board: Scoreboard) -> None:
+async def test_an_explicit_prefetch_limits_the_backlog(board: Scoreboard) -> None:
     slots = executor(board, Returned(), prefetch=4)
     for number in range(40):
         slots.take([claimed(4 * number + n, "x.short") for n in range(4)])
@@ -519,7 +517,7 @@ async def patient() -> None:
 
 
 @pytest.mark.parametrize(("kind", "grace_s"), [("x.wait", 7.0), ("x.patient", 40.0)])
-async def test_a_job_is_killed_after_what_its_handler_or_the_service_says(
+async def test_the_kill_delay_comes_from_the_handler_or_the_service(
     board: Scoreboard, kind: str, grace_s: float
 ) -> None:
     slots = executor(board, Returned(), kill_after_s=7.0)
@@ -528,7 +526,7 @@ async def test_a_job_is_killed_after_what_its_handler_or_the_service_says(
     assert entry.deadline_ns - entry.started_ns == pytest.approx((10 + grace_s) * 1e9, abs=1e9)
 
 
-async def test_what_the_parent_has_withdrawn_does_not_start(board: Scoreboard) -> None:
+async def test_jobs_that_the_parent_has_withdrawn_do_not_start(board: Scoreboard) -> None:
     """The parent takes back the jobs that a blocked worker has not started. The worker finds out when it resumes."""
     sink = Returned()
     slots = executor(board, sink, slots=1)
@@ -539,7 +537,7 @@ async def test_what_the_parent_has_withdrawn_does_not_start(board: Scoreboard) -
     assert sink.events() == [(1, "done"), (2, "released"), (3, "done")]
 
 
-async def test_what_comes_of_a_claim_that_was_made_void_does_not_start(board: Scoreboard) -> None:
+async def test_jobs_of_a_voided_claim_do_not_start(board: Scoreboard) -> None:
     sink = Returned()
     slots = executor(board, sink)
     asked = time.monotonic()
@@ -735,7 +733,7 @@ def test_a_batch_by_that_cannot_work_is_refused(options: dict[str, Any], why: st
         handler("x.refused", **options)(by_tenant.fn)
 
 
-async def test_what_a_batch_handler_raises_or_returns_wrongly_counts_for_all(board: Scoreboard) -> None:
+async def test_an_error_or_invalid_result_of_a_batch_handler_applies_to_all_its_jobs(board: Scoreboard) -> None:
     sink = Returned()
     slots = executor(board, sink)
     slots.take([item(1, "raise"), item(2, "a"), item(3, "later")])
@@ -760,7 +758,7 @@ async def test_a_stop_of_one_job_leaves_its_call_alone_and_a_stop_of_all_ends_it
     assert dict(sink.events()) == {1: "interrupted", 2: "failed", 3: "interrupted"}
 
 
-async def test_a_worker_claims_more_the_more_comes_in_batches(board: Scoreboard) -> None:
+async def test_a_worker_claims_more_jobs_when_they_run_in_batches(board: Scoreboard) -> None:
     sink = Returned()
     slots = executor(board, sink, slots=2, prefetch=4)
     assert room(slots) == 6

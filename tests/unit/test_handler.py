@@ -110,7 +110,7 @@ def test_an_async_handler_is_called_as_the_coroutine_function_it_is() -> None:
         ({"unique_key": ""}, "unique_key"),
     ],
 )
-def test_an_option_that_cannot_be_is_refused_at_import(options: dict[str, Any], reason: str) -> None:
+def test_an_invalid_option_is_refused_at_import(options: dict[str, Any], reason: str) -> None:
     def work() -> None: ...
 
     with pytest.raises(InvalidHandler, match=reason):
@@ -199,7 +199,7 @@ def test_the_same_function_declared_again_replaces_itself_and_its_aliases() -> N
 # -- payloads ------------------------------------------------------------------------------
 
 
-def test_only_what_was_given_is_stored_and_defaults_are_those_of_the_run() -> None:
+def test_only_explicit_arguments_are_stored_and_defaults_apply_at_run_time() -> None:
     @handler("k")
     def work(user_id: int, lang: str = "en", tags: list[str] = []) -> None: ...  # noqa: B006
 
@@ -211,7 +211,7 @@ def test_only_what_was_given_is_stored_and_defaults_are_those_of_the_run() -> No
     assert work.bind(b'{"user_id": 7}')["tags"] == []
 
 
-def test_rich_types_go_there_and_back() -> None:
+def test_rich_types_round_trip() -> None:
     @handler("k")
     def work(
         at: datetime, day: date, wait: timedelta, who: UUID, where: Address, blob: bytes, n: Annotated[int, Field(gt=0)]
@@ -265,7 +265,7 @@ class Word(str):
     )
 )  # fmt: skip
 @settings(max_examples=500, deadline=None, suppress_health_check=[HealthCheck.too_slow])
-def test_what_is_taken_without_the_model_is_what_the_model_would_take(values: dict[str, Any]) -> None:
+def test_the_fast_path_accepts_only_arguments_that_the_model_accepts(values: dict[str, Any]) -> None:
     def fn(
         n: int,
         text: str,
@@ -359,7 +359,7 @@ def test_a_type_that_does_not_read_back_what_it_writes_is_refused_at_enqueue() -
         ("nope", "payload (Invalid JSON: expected ident at line 1 column 2)"),
     ],
 )
-def test_a_stored_payload_that_does_not_fit_is_told_without_its_values(text: str, reason: str) -> None:
+def test_a_stored_payload_that_does_not_fit_is_reported_without_its_values(text: str, reason: str) -> None:
     """B21: what an older release left behind must end with a clear text, and secrets stay out of it."""
 
     @handler("k")

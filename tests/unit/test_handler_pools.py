@@ -7,7 +7,7 @@ import pytest
 from supervisor.db.connections import handler_pools
 
 
-def test_a_failed_try_of_each_connection_is_told_once_a_second(caplog: pytest.LogCaptureFixture) -> None:
+def test_failed_connection_attempts_are_logged_once_a_second(caplog: pytest.LogCaptureFixture) -> None:
     assert handler_pools.HandlerPools
     pools = logging.getLogger("psycopg.pool")
     for reason in ("refused", "refused", "read-only", "refused"):

@@ -74,7 +74,7 @@ def test_tools_are_used_and_their_results_go_to_the_model(model: Model) -> None:
         ("ask_person", {"text": "?"}, "Missing required argument"),  # no person is asked, so the job does not wait
     ],
 )
-def test_the_model_is_told_about_its_mistakes(model: Model, tool: str, arguments: object, why: str) -> None:
+def test_the_model_gets_feedback_on_its_mistakes(model: Model, tool: str, arguments: object, why: str) -> None:
     model.messages = (wants((tool, arguments)), says("I give up"))
     assert asked().event == "done"
     [answer] = told(model)
@@ -93,7 +93,9 @@ def test_the_model_is_told_about_its_mistakes(model: Model, tool: str, arguments
         (404, {}, "dead", None),
     ],
 )
-def test_a_refusal(model: Model, code: int, headers: dict[str, str], event: str, due_s: float | None) -> None:
+def test_an_api_refusal_keeps_its_reason_without_the_key(
+    model: Model, code: int, headers: dict[str, str], event: str, due_s: float | None
+) -> None:
     """Its reason is kept, without the key that it quotes."""
     model.odd = [status(code, headers, BROKEN)]
     ran = asked()
@@ -166,7 +168,7 @@ def test_a_key_with_odd_characters_is_not_quoted(monkeypatch: pytest.MonkeyPatch
     assert model.requests == []
 
 
-def test_a_model_without_an_end(model: Model) -> None:
+def test_a_model_that_never_finishes_is_stopped_after_20_calls(model: Model) -> None:
     model.messages = (wants(("days_until", FRIDAY)),) * 100
     ran = asked()
     again = "To preview a new start, tools included: supervisor jobs retry 0 --dry-run --from model"
@@ -174,7 +176,7 @@ def test_a_model_without_an_end(model: Model) -> None:
     assert model.calls.total() == 20
 
 
-def test_a_person_is_asked(model: Model) -> None:
+def test_a_question_to_a_person_suspends_the_job(model: Model) -> None:
     model.messages = (wants(("ask_person", {"question": "Is Friday fine?"})), says("fine"))
     ran = asked()
     assert (ran.event, ran.due_in_s) == ("waiting", None)

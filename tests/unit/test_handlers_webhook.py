@@ -89,7 +89,7 @@ async def test_the_key_may_be_in_a_file_and_in_the_standard_form(
 
 
 @pytest.mark.parametrize("written", ["plain", "whsec", "unpadded"])
-async def test_receivers_with_the_usual_libraries_take_it(
+async def test_the_usual_libraries_verify_the_signature(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch, written: str
 ) -> None:
     """They decode the secret from base64, with or without its prefix and padding, and take any signature that fits."""
@@ -115,7 +115,7 @@ async def test_without_a_key_nothing_is_sent(receiver: Receiver, monkeypatch: py
 
 
 @pytest.mark.parametrize("code", [400, 404, 408, 409, 423, 425, 429, 500, 502, 503, 504, 302, 307])
-async def test_what_may_pass_is_tried_again(receiver: Receiver, code: int) -> None:
+async def test_transient_failures_are_retried(receiver: Receiver, code: int) -> None:
     receiver.answer = status(code, {"location": "/elsewhere"})
     with pytest.raises(Retry) as caught:
         await send(receiver)
@@ -412,5 +412,5 @@ def test_the_id_survives_a_restore_and_older_jobs_keep_theirs(db, service, recei
     assert delivered_id("attempts = 0") != delivered_id("attempts = 0")
 
 
-def test_it_can_be_tested_without_a_database(receiver):
+def test_the_webhook_can_be_tested_without_a_database(receiver):
     assert run(deliver, url=receiver.url, event="order.paid", data={}).status == "done"

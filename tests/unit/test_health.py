@@ -81,7 +81,7 @@ def test_live_means_that_the_loop_turned_lately(served: Served) -> None:
     assert served.get("/livez")[0] == 200
 
 
-def test_a_database_that_is_away_takes_readiness_and_not_life(served: Served) -> None:
+def test_a_database_outage_fails_readiness_but_not_liveness(served: Served) -> None:
     """A restart would not bring the database back, and would interrupt the running jobs."""
     served.state.set_state(ServiceState.READY)
     served.state.set_workers(ready=2, total=2)
@@ -165,7 +165,7 @@ def test_clients_that_never_finish_asking_cannot_keep_probes_out(served: Served)
         client.close()
 
 
-def test_clients_that_never_read_cannot_either(served: Served) -> None:
+def test_clients_that_never_read_cannot_block_probes(served: Served) -> None:
     served.page = b"x" * 5_000_000
     slow = [served.connect() for _ in range(10)]
     for client in slow:
@@ -177,7 +177,7 @@ def test_clients_that_never_read_cannot_either(served: Served) -> None:
 
 
 @pytest.mark.parametrize("noise", [b"\r\n\r\n", b"\x16\x03\x01" + b"\0" * 200, b"GET\r\n\r\n", b"x" * 100_000])
-def test_noise_harms_nothing(served: Served, noise: bytes) -> None:
+def test_garbage_requests_do_no_harm(served: Served, noise: bytes) -> None:
     client = served.connect()
     with contextlib.suppress(OSError):
         client.sendall(noise)
@@ -187,7 +187,7 @@ def test_noise_harms_nothing(served: Served, noise: bytes) -> None:
     assert served.get("/livez")[0] == 200
 
 
-def test_it_answers_while_the_parents_loop_is_stuck(served: Served) -> None:
+def test_the_server_answers_while_the_parents_loop_is_stuck(served: Served) -> None:
     """In the thread of a blocked loop, as the kubelet would find it."""
 
     async def parent() -> None:
@@ -201,7 +201,7 @@ def test_it_answers_while_the_parents_loop_is_stuck(served: Served) -> None:
     asyncio.run(parent())
 
 
-def test_a_port_in_use_is_told_with_the_name_of_the_setting(served: Served) -> None:
+def test_a_port_in_use_is_reported_with_the_name_of_the_setting(served: Served) -> None:
     another = HealthServer(HealthState(), lambda: b"", host="127.0.0.1", port=served.server.port)
     with pytest.raises(SettingsInvalid) as caught:
         another.start()
@@ -213,13 +213,13 @@ def test_a_port_in_use_is_told_with_the_name_of_the_setting(served: Served) -> N
 
 
 @pytest.mark.parametrize("host", ["no.such.host.invalid", "203.0.113.7", "x" * 300])
-def test_an_address_that_is_not_here_is_told_too(host: str) -> None:
+def test_a_non_local_address_is_reported(host: str) -> None:
     with pytest.raises(SettingsInvalid, match="SUPERVISOR_HEALTH_HOST="):
         HealthServer(HealthState(), lambda: b"", host=host, port=0).start()
 
 
 @pytest.mark.parametrize("host", ["::1", "::"])
-def test_it_binds_ipv6_and_on_the_any_address_both(host: str) -> None:
+def test_the_server_binds_ipv6_and_both_families_on_the_wildcard_address(host: str) -> None:
     try:
         served = Served(host)
     except SettingsInvalid:

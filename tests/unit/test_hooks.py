@@ -41,7 +41,7 @@ def _own_hooks() -> Iterator[None]:
 # -- declaring -----------------------------------------------------------------------------
 
 
-def test_what_a_hook_makes_is_no_part_of_the_payload() -> None:
+def test_the_value_of_a_hook_is_not_part_of_the_payload() -> None:
     @on_worker_start
     def client() -> Client:
         return Client()
@@ -77,7 +77,7 @@ def test_a_forgotten_parameter_says_what_fills_it() -> None:
         helper()
 
 
-def test_what_cannot_be_a_hook_is_refused_at_import() -> None:
+def test_an_invalid_hook_is_refused_at_import() -> None:
     with pytest.raises(InvalidHook, match="nothing provides 'url'"):
 
         @on_worker_start
@@ -137,7 +137,7 @@ async def test_hooks_start_in_order_and_stop_in_reverse() -> None:
     assert told[2:] == ["bye pool model", "model ends, pool open: True", "pool ends"]
 
 
-async def test_a_failed_start_ends_what_had_started_and_a_failed_end_stops_no_other() -> None:
+async def test_a_failed_start_stops_the_started_hooks_and_a_failed_stop_skips_none() -> None:
     told: list[str] = []
 
     @on_worker_start

@@ -20,7 +20,7 @@ def made(listening: Callable[[], bool] = lambda: True) -> tuple[IdleBackoff, Clo
     return IdleBackoff(listening=listening, now=clock), clock
 
 
-async def test_it_rests_after_a_while_without_work_and_only_while_it_hears() -> None:
+async def test_a_supervisor_rests_after_a_time_without_work_and_only_while_listening() -> None:
     hears = {"now": True}
     rest, clock = made(lambda: hears["now"])
     seen = [rest.resting]
@@ -34,7 +34,7 @@ async def test_it_rests_after_a_while_without_work_and_only_while_it_hears() -> 
     assert seen == [False, True, False, False]
 
 
-async def test_awake_the_short_wait_is_all() -> None:
+async def test_an_active_supervisor_uses_the_short_wait() -> None:
     rest, _ = made()
     async with asyncio.timeout(10):
         await rest.wait(asyncio.Event(), 0.01, FAR_S)

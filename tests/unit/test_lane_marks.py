@@ -45,7 +45,7 @@ def test_a_claim_moves_the_mark_of_the_lanes_it_read() -> None:
     assert where(marks) == {A: at(50), C: at(0)}
 
 
-def test_a_dry_claim_moves_all_marks_up_to_the_look_back_and_no_further() -> None:
+def test_an_empty_claim_moves_all_marks_up_to_the_lookback_and_no_further() -> None:
     marks = LaneMarks({"*": 1})
     marks.publish([(A, at(0))])
     lanes, _, lookback = marks.plan()
@@ -55,7 +55,7 @@ def test_a_dry_claim_moves_all_marks_up_to_the_look_back_and_no_further() -> Non
     assert asked == [at(1000 - LOOKBACK_S)]
 
 
-def test_a_word_to_look_back_outlives_the_claim_that_was_under_way() -> None:
+def test_a_mark_lowered_during_a_claim_stays_lowered() -> None:
     """The answer of a claim is older than a set-back that arrived while it ran: the lower mark stands."""
     marks = LaneMarks({"*": 1})
     marks.publish([(A, at(0))])
@@ -66,7 +66,7 @@ def test_a_word_to_look_back_outlives_the_claim_that_was_under_way() -> None:
     assert asked == [at(3)]
 
 
-def test_a_full_claim_leaves_nothing_behind_what_it_took() -> None:
+def test_a_full_claim_moves_the_marks_up_to_its_last_job() -> None:
     """Lanes before the last that gave a job were read to their end; that one up to the last job taken."""
     marks = LaneMarks({"*": 1})
     marks.publish([(A, at(0)), (B, at(0)), (C, at(0))])
@@ -143,7 +143,7 @@ def test_an_empty_queue_of_great_weight_takes_nothing_from_the_shares_of_the_oth
     assert 0.62 < second.count("a") / len(second) < 0.71
 
 
-def test_every_tenth_claim_reads_what_has_waited_longest_first() -> None:
+def test_every_tenth_claim_reads_the_longest_waiting_jobs_first() -> None:
     marks = LaneMarks({"*": 1}, ageing_s=60)
     lanes = [Lane("q", 0), Lane("q", 5), Lane("q", 9)]
     marks.publish([(lanes[0], at(990)), (lanes[1], at(900)), (lanes[2], at(800))])

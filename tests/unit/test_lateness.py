@@ -37,7 +37,7 @@ def test_a_round_without_an_end_is_late(parts: Lateness, clock: Clock) -> None:
     assert parts.reasons() == []
 
 
-def test_failures_count_from_the_first_try_and_not_one_alone(parts: Lateness, clock: Clock) -> None:
+def test_lateness_counts_from_the_first_failure_and_needs_a_second(parts: Lateness, clock: Clock) -> None:
     """For a part that runs hourly, the next try is an hour away."""
     for late in (False, True):
         with pytest.raises(ValueError), parts.round("reap"):
@@ -47,7 +47,7 @@ def test_failures_count_from_the_first_try_and_not_one_alone(parts: Lateness, cl
     assert parts.trying() == {"reap": 40}
 
 
-def test_between_two_tries_that_take_long_it_stays_late(parts: Lateness, clock: Clock) -> None:
+def test_a_part_stays_late_between_two_slow_attempts(parts: Lateness, clock: Clock) -> None:
     """Readiness must not come back for the pause after a statement has run into its time limit."""
     parts.begin("reap")
     clock.at += 15
@@ -55,7 +55,7 @@ def test_between_two_tries_that_take_long_it_stays_late(parts: Lateness, clock: 
     assert parts.trying() == {"reap": 15}
 
 
-def test_a_part_without_a_limit_takes_no_readiness(parts: Lateness, clock: Clock) -> None:
+def test_a_part_without_a_limit_never_fails_readiness(parts: Lateness, clock: Clock) -> None:
     parts.begin("vacuum")
     clock.at += 5000
     assert (parts.reasons(), parts.trying()) == ([], {"vacuum": 5000})

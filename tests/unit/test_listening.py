@@ -51,7 +51,7 @@ def test_a_pooler_is_named_once_and_then_ever_more_rarely(listening: ListenStatu
     assert 4 <= said_in(listening, clock, 7 * 24) <= 8
 
 
-async def test_one_that_comes_back_is_named_at_once(listening: ListenStatus, clock: Clock) -> None:
+async def test_a_pooler_that_comes_back_is_reported_at_once(listening: ListenStatus, clock: Clock) -> None:
     assert said_in(listening, clock, 24) > 1
     await listening._hears()
     assert said_in(listening, clock, 0.15) == 1

@@ -73,7 +73,7 @@ def test_a_record_is_one_json_line_with_its_facts(pipe: Pipe) -> None:
     }
 
 
-def test_auto_is_json_where_no_one_watches_and_console_is_plain(pipe: Pipe) -> None:
+def test_auto_format_is_json_without_a_terminal_and_console_is_plain(pipe: Pipe) -> None:
     log.configure("auto", stream=pipe.stream)
     log.get_logger("x").info("job.released", job_id=1)
     assert len(pipe.records()) == 1
@@ -149,7 +149,7 @@ def test_passwords_are_hidden_in_any_shape(password: str) -> None:
         "at 12:30 mail went to a@b.example",
     ],
 )
-def test_what_is_no_secret_stays_readable(text: str) -> None:
+def test_text_without_secrets_stays_readable(text: str) -> None:
     assert secrets.mask(text) == text
 
 
@@ -302,7 +302,7 @@ def test_a_forked_child_writes_its_own_lines_once(pipe: Pipe) -> None:
     assert [record["event"] for record in pipe.records()] == ["parent.before", "child.inside", "parent.after"]
 
 
-def test_repeats_are_told_once_a_second_with_their_number() -> None:
+def test_repeats_are_logged_once_a_second_with_their_count() -> None:
     now = 100.0
     repeats = log.LogThrottle(now=lambda: now, keys=2)
     told: list[tuple[str, dict[str, Any]]] = []
@@ -325,7 +325,7 @@ def test_repeats_are_told_once_a_second_with_their_number() -> None:
     assert len(repeats._seen) <= 2
 
 
-def test_an_outage_is_told_when_it_begins_once_a_minute_and_when_it_is_over() -> None:
+def test_an_outage_is_logged_at_its_start_each_minute_and_at_its_end() -> None:
     now, told = [0.0], []
     outage = log.Outage(now=lambda: now[0])
 
@@ -347,7 +347,7 @@ def test_an_outage_is_told_when_it_begins_once_a_minute_and_when_it_is_over() ->
     ]
 
 
-def test_repeats_that_stop_still_owe_their_number() -> None:
+def test_the_count_of_repeats_is_logged_after_they_stop() -> None:
     now = 100.0
     repeats = log.LogThrottle(now=lambda: now)
     for _ in range(5):
@@ -400,7 +400,7 @@ def test_a_line_for_which_no_thread_can_be_started_hurts_nobody_and_comes_later(
     os.close(writing)
 
 
-def test_a_number_that_leads_elsewhere_now_gets_no_line() -> None:
+def test_a_reused_file_descriptor_gets_no_log_line() -> None:
     """A handler may close fd 2; the next database connection gets its number, and must not get the log."""
     reading, writing = os.pipe()
     writer = LogWriter(writing)
@@ -443,7 +443,7 @@ class HidingHandler(logging.StreamHandler):
 @pytest.mark.parametrize("logger", ["", "hiding"])
 @pytest.mark.parametrize("output", ["stderr", "file", "queue"])
 @pytest.mark.parametrize("way", ["filter", "formatter"])
-def test_what_a_handler_of_the_application_hides_stays_hidden(pipe, tmp_path, monkeypatch, logger, output, way):
+def test_redaction_by_a_log_handler_of_the_application_applies(pipe, tmp_path, monkeypatch, logger, output, way):
     own = logging.StreamHandler() if output == "stderr" else logging.FileHandler(tmp_path / "log")
     if output == "queue":
         own.close()
@@ -461,7 +461,7 @@ def test_what_a_handler_of_the_application_hides_stays_hidden(pipe, tmp_path, mo
 
 
 @pytest.mark.parametrize("way", ["filter", "formatter"])
-def test_what_is_hidden_behind_a_queue_stays_hidden(pipe, way):
+def test_redaction_behind_a_queue_handler_applies(pipe, way):
     front, own = logging.handlers.QueueHandler(queue.Queue()), logging.StreamHandler()
     front.listener = logging.handlers.QueueListener(front.queue, own)
     if way == "filter":
@@ -474,7 +474,7 @@ def test_what_is_hidden_behind_a_queue_stays_hidden(pipe, way):
     assert [record["event"] for record in pipe.records()] == ["pin [gone]"]
 
 
-def test_a_class_of_handler_hides_in_tracebacks_too(pipe):
+def test_redaction_by_a_handler_class_applies_to_tracebacks_too(pipe):
     logging.getLogger().handlers[:] = [HidingHandler()]
     log.configure("json", stream=pipe.stream)
     logging.getLogger("shop").error("failed", exc_info=ValueError("hush"), extra={"pin": "hush"})

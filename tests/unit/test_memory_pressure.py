@@ -89,7 +89,7 @@ def test_page_cache_does_not_count(tmp_path: Path, version: int) -> None:
 
 
 @pytest.mark.parametrize(("name", "none"), [("memory.max", "max"), ("memory.limit_in_bytes", "9223372036854771712")])
-def test_no_limit_is_no_limit(tmp_path: Path, name: str, none: str) -> None:
+def test_an_unlimited_cgroup_has_no_memory_limit(tmp_path: Path, name: str, none: str) -> None:
     (tmp_path / name).write_text(none + "\n")
     assert memory([tmp_path]) is None
     assert watch(tmp_path).look() >= 1
@@ -140,7 +140,7 @@ def test_no_neighbour_is_ended_while_a_killed_worker_gives_its_memory_back(
     assert (thin.state, fat.state) == (ProcessState.READY, ProcessState.KILLED)
 
 
-def test_no_worker_is_ended_for_memory_that_was_freed_during_the_look(
+def test_no_worker_is_ended_for_memory_that_was_freed_during_the_check(
     tmp_path: Path, workers: Callable[..., Worker]
 ) -> None:
     thin = workers(40)
@@ -153,7 +153,7 @@ def test_no_worker_is_ended_for_memory_that_was_freed_during_the_look(
     assert thin.state is ProcessState.READY
 
 
-def test_a_program_that_a_handler_started_counts_and_ends_with_its_worker(
+def test_a_subprocess_that_a_handler_started_counts_and_ends_with_its_worker(
     tmp_path: Path, workers: Callable[..., Worker]
 ) -> None:
     thin, parent = workers(40), workers(120, START)

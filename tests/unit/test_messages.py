@@ -86,13 +86,13 @@ def test_an_endless_traceback_is_cut_and_keeps_its_end() -> None:
         (b"[" * 100_000, False),
     ],
 )
-def test_what_is_no_message_is_unreadable_and_nothing_else(data: bytes, unknown: bool) -> None:
+def test_an_invalid_message_raises_only_unreadable(data: bytes, unknown: bool) -> None:
     with pytest.raises(Unreadable) as caught:
         decode(data)
     assert caught.value.unknown is unknown
 
 
-def test_random_bytes_never_raise_anything_else() -> None:
+def test_random_bytes_raise_only_unreadable() -> None:
     generator = random.Random(3)
     good = [encode(message) for message in ALL]
     for _ in range(3_000):

@@ -101,7 +101,7 @@ def test_a_slot_goes_on_counting_where_a_killed_worker_stopped(directory: Path) 
     assert metrics.totals(directory, "supervisor_jobs_total", writer="w1") == {(): 5}
 
 
-def test_what_a_dead_worker_was_doing_is_over_when_its_slot_is_taken_or_cleared(directory: Path) -> None:
+def test_gauges_of_a_dead_worker_are_reset_when_its_slot_is_taken_or_cleared(directory: Path) -> None:
     count(directory, "w0", 1, kill=True)
     count(directory, "w0", 1, kill=True)
     assert page(directory)["supervisor_slots_busy"] == 7
@@ -289,7 +289,7 @@ def test_a_page_of_many_slots_is_made_quickly(directory: Path) -> None:
     assert time.perf_counter() - began < within(0.2, busy_s=5.0)
 
 
-def test_the_page_tells_of_the_parent_process(directory: Path) -> None:
+def test_the_page_has_metrics_of_the_parent_process(directory: Path) -> None:
     assert page(directory)["process_resident_memory_bytes"] > 0
 
 

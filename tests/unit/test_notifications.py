@@ -52,7 +52,7 @@ def test_a_job_wakes_a_worker_once_its_lane_is_known() -> None:
     assert Heard().of(queue="q", priorities=[0], at=NOW) == [("lanes", [lane]), ("job", "q", [lane], NOW, None)]
 
 
-def test_of_more_priorities_than_a_notification_holds_the_known_lanes_are_looked_at() -> None:
+def test_too_many_priorities_for_a_notification_make_all_known_lanes_be_checked() -> None:
     told = Heard().of(queue="q", priorities=[], at=NOW)
     assert told == [("lanes", []), ("poll",), ("job", "q", [Lane("q", 3)], NOW, None)]
 
@@ -68,7 +68,7 @@ def test_only_jobs_that_may_have_waited_for_each_other_count_as_a_flood(added_be
     assert len(heard.counted) == counted
 
 
-def test_the_timers_of_waits_are_told_apart_from_others() -> None:
+def test_the_timers_of_waits_are_distinguished_from_others() -> None:
     assert Heard().of(queue="", priorities=[], at=NOW, gate=True, wait=True) == [("waits", NOW)]
 
 
@@ -87,7 +87,7 @@ def test_jobs_of_a_kind_that_others_run_are_theirs_and_new_kinds_are_asked_about
     assert heard.of(kinds=True, cancel=0, session=0, claims=0) == [("kinds",)]
 
 
-def test_an_operators_commands_reach_who_carries_them_out() -> None:
+def test_operator_commands_are_routed_to_their_receivers() -> None:
     heard = Heard()
     assert heard.of(cancel=5, session=6, claims=7) == [("cancel", 5, 6, 7, None, False)]
     assert heard.of(cancel=5, session=6, claims=7, kill=2) == [("cancel", 5, 6, 7, 2.0, False)]
@@ -96,13 +96,13 @@ def test_an_operators_commands_reach_who_carries_them_out() -> None:
     assert paused == [("settings", "q", {"paused": False})]
 
 
-def test_other_groups_hear_of_gates_and_of_people_who_look() -> None:
+def test_gate_and_viewer_notifications_are_forwarded() -> None:
     heard = Heard()
     assert heard.of(queue="", priorities=[], at=NOW, gate=True) == [("gates", NOW)]
     assert heard.of(look=5, cancel=0, session=0, claims=0) == [("look", 5.0)]
 
 
-def test_nonsense_is_counted_and_ignored() -> None:
+def test_malformed_notifications_are_counted_and_ignored() -> None:
     heard, before = Heard(), metrics().notices._value.get()
     for text in ("", "null", "[]", "{", '{"queue": "q"}', '{"queue": "q", "at": "x", "priorities": []}', "[" * 50_000):
         heard.notifications.heard(text)

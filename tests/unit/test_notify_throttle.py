@@ -57,7 +57,7 @@ async def test_a_few_notifications_are_always_wanted() -> None:
     assert flooded.changes == []
 
 
-async def test_a_flood_is_looked_through_and_each_pause_of_it_is_longer() -> None:
+async def test_a_flood_switches_to_polling_for_ever_longer_periods() -> None:
     flooded = Flooded()
     running = asyncio.get_running_loop().create_task(flooded.floods.run())
     lengths = []
@@ -75,7 +75,7 @@ async def test_a_flood_is_looked_through_and_each_pause_of_it_is_longer() -> Non
     running.cancel()
 
 
-async def test_looks_that_find_nothing_become_rare_and_one_that_finds_a_job_makes_them_frequent(
+async def test_empty_polls_back_off_and_a_found_job_resets_the_interval(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     flooded, found, slept = Flooded(), [False] * 6 + [True] + [False] * 2, list[float]()

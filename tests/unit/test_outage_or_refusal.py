@@ -27,5 +27,5 @@ STARTING = "FATAL:  the database system is starting up"
         (f'{STARTING}; {AT}FATAL:  role "web" does not exist', False),
     ],
 )
-def test_only_what_passes_by_itself_is_an_outage(said: str, expected: bool) -> None:
+def test_only_transient_errors_are_an_outage(said: str, expected: bool) -> None:
     assert is_outage(DatabaseUnavailable(AT + said)) is expected

@@ -56,7 +56,7 @@ def test_done_and_timeout() -> None:
 
 
 @pytest.mark.parametrize("after", [-1, math.nan, math.inf, timedelta(days=-1), timedelta(days=100_000)])
-def test_a_delay_that_is_none_is_the_authors_error(after: Any) -> None:
+def test_an_invalid_delay_raises_value_error(after: Any) -> None:
     """The job then fails like any other, with the reason, and is not lost in the far future (B36)."""
     for verb in (Retry, Snooze):
         with pytest.raises(ValueError, match="after must be"):
@@ -64,12 +64,12 @@ def test_a_delay_that_is_none_is_the_authors_error(after: Any) -> None:
 
 
 @pytest.mark.parametrize("after", ["5", True, [1]])
-def test_a_delay_of_another_type_is_the_authors_error(after: Any) -> None:
+def test_a_delay_of_the_wrong_type_is_refused(after: Any) -> None:
     with pytest.raises(TypeError, match="after must be"):
         Snooze(after)
 
 
-def test_a_field_spoilt_later_is_a_plain_failure() -> None:
+def test_a_delay_made_invalid_later_is_a_plain_failure() -> None:
     exc = Snooze(1)
     exc.after = math.nan
     assert Outcome.from_exception(exc).event == "failed"

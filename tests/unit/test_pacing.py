@@ -90,7 +90,7 @@ def test_jobs_that_only_compute_run_one_at_a_time():
     assert max(one.ended - one.started for one in jobs) <= 0.2
 
 
-def test_they_return_to_that_after_jobs_of_the_same_kind_that_waited():
+def test_computing_jobs_run_serially_again_after_waiting_jobs_of_the_same_kind():
     simulate(jobs := [job("render", 0.06, 1.0) for _ in range(20)] + [job("render", 0.06) for _ in range(60)], 10)
     assert max(one.ended - one.started for one in jobs[-10:]) <= 0.06
 
@@ -151,7 +151,7 @@ def test_a_kind_changes_its_class_after_several_unusual_runs_but_not_after_one(b
     assert (seen[0], seen[-1]) == (was_light, not was_light)
 
 
-def test_a_light_kind_is_measured_anew_only_if_a_run_clearly_exceeds_its_mean(busy):
+def test_a_light_kind_is_measured_again_only_if_a_run_clearly_exceeds_its_mean(busy):
     busy.doubt_light("mail", 0.02)
     assert "mail" in busy.light
     busy.doubt_light("mail", 0.03)

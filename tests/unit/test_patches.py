@@ -101,7 +101,7 @@ def test_no_other_code_changes_a_package_or_looks_at_frames():
         "function.__code__.co_code",
     ],
 )
-def test_each_way_is_found(source):
+def test_each_way_of_patching_is_detected(source):
     assert reaches(source) == [1]
 
 
@@ -141,7 +141,7 @@ def test_a_probe_notices_that_its_library_has_changed(monkeypatch, name, needed)
     assert not patch.works()
 
 
-def test_a_rehearsal_notices_that_it_no_longer_sees_caught_errors():
+def test_a_dry_run_notices_that_it_no_longer_sees_caught_errors():
     code = """
 import sys
 from supervisor.patches.caught_errors import patch, report_to

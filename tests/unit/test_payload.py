@@ -60,7 +60,7 @@ def nested(depth: int) -> dict[str, Any]:
         ("{}", "payload", "must be a mapping"),
     ],
 )
-def test_what_cannot_be_stored_is_refused_with_its_path(payload: Any, field: str, reason: str) -> None:
+def test_an_unstorable_value_is_refused_with_its_path(payload: Any, field: str, reason: str) -> None:
     with pytest.raises(InvalidJob) as caught:
         encode(payload)
     assert caught.value.field == field
@@ -135,7 +135,7 @@ json_values = st.recursive(
 
 @settings(deadline=None)
 @given(st.dictionaries(keys, json_values, max_size=6))
-def test_what_is_stored_reads_back_equal(payload: dict[str, Any]) -> None:
+def test_a_stored_payload_reads_back_equal(payload: dict[str, Any]) -> None:
     text = encode(payload)
     assert json.loads(text) == payload
     assert jsonb(text) == payload
@@ -218,6 +218,6 @@ def test_a_name_is_one_short_line(bad: str) -> None:
 @pytest.mark.parametrize(
     "good", ["a'b", 'a"b', "a;b", "a--b", "$$a$$", "a\\b", "a.b", "50%", "%s", "{x}", "select", "UPPER", "é" * 64]
 )
-def test_odd_names_are_names(good: str) -> None:
+def test_unusual_names_are_accepted(good: str) -> None:
     assert check_name("queue", good) == good
     assert check_key("unique_key", f" {good}\n") == f" {good}\n"

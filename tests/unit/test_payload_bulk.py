@@ -44,7 +44,7 @@ def test_the_order_of_names_does_not_matter() -> None:
     assert list(made) == ['{"n":1,"note":"a"}', '{"n":2,"note":"b"}']
 
 
-def test_what_the_caller_does_to_its_payloads_later_changes_nothing() -> None:
+def test_later_changes_to_the_callers_payloads_have_no_effect() -> None:
     payloads = [{"n": 1, "note": "a"}, {"n": 2, "note": "b"}]
     made = columns(payloads, TYPES)
     payloads[0]["note"] = "\x00"
@@ -75,14 +75,14 @@ class Text(str):
     ],
     ids=lambda payload: str(payload)[:30].encode("ascii", "backslashreplace").decode(),
 )
-def test_one_that_is_not_plain_sends_all_the_longer_way(payload: dict[str, Any]) -> None:
+def test_one_non_plain_payload_disables_the_fast_path_for_all(payload: dict[str, Any]) -> None:
     usual: dict[str, Any] = {"n": 1, "note": "a"}
     assert columns([usual, usual], TYPES) is not None
     assert columns([usual, payload], TYPES) is None
     assert columns([payload, usual], TYPES) is None
 
 
-def test_a_handler_says_of_a_bulk_what_it_says_of_one_job() -> None:
+def test_a_handler_validates_a_bulk_enqueue_like_a_single_job() -> None:
     @handler("columns.said")
     async def said(n: int, note: str = "") -> None: ...
 

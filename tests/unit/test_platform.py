@@ -127,7 +127,9 @@ def test_without_a_boot_clock_a_jump_forward_of_the_wall_clock_is_a_suspension(m
 
 
 @pytest.mark.parametrize("with_proc", [True, False], ids=["proc", "ps"])
-def test_a_process_is_known_by_its_start_and_its_words(monkeypatch: pytest.MonkeyPatch, with_proc: bool) -> None:
+def test_a_process_is_identified_by_its_start_time_and_arguments(
+    monkeypatch: pytest.MonkeyPatch, with_proc: bool
+) -> None:
     """The `ps` of Linux reads /proc, so this cannot be tested where that is taken away."""
     if not with_proc:
         tools.require("ps", "procps")

@@ -33,11 +33,11 @@ def past(outcome: str, wait_s: float, ago_s: float) -> Past:
         (past("failed", DAY, 1), "done", HOUR),
     ],
 )
-def test_an_index_that_brought_little_waits_ever_longer(before: Past | None, outcome: str, expected: float) -> None:
+def test_rebuilds_that_save_little_back_off(before: Past | None, outcome: str, expected: float) -> None:
     assert next_wait(before, outcome) == expected
 
 
-def test_young_transactions_are_met_and_all_else_is_waited_for() -> None:
+def test_every_obstacle_but_a_young_transaction_postpones_a_rebuild() -> None:
     def transaction(age_s: float | None) -> Obstacle:
         return Obstacle("transaction", "3/17", "app", 1, age_s)
 
@@ -62,7 +62,7 @@ def test_young_transactions_are_met_and_all_else_is_waited_for() -> None:
         (Rights(18_00_01, False, "jobs", True, True), True, None),
     ],
 )
-def test_what_server_and_role_do_not_let_be_done_has_a_remedy(found: Rights, drops: bool, words: str | None) -> None:
+def test_a_rebuild_that_the_server_or_role_prevents_has_a_remedy(found: Rights, drops: bool, words: str | None) -> None:
     why = problem(found, IndexFigures("job", "job_lane", 2**27, 2**26, True, 2**26), "supervisor", drops=drops)
     if words is None:
         assert why is None

@@ -8,7 +8,9 @@ import pytest
 from supervisor.cli.reload import places, sources
 
 
-def test_it_watches_the_sources_here_and_those_of_the_handlers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reload_watches_local_sources_and_those_of_the_handlers(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     here, elsewhere = tmp_path / "here", tmp_path / "elsewhere"
     for path in (
         here / "app.py",

@@ -90,7 +90,7 @@ def test_the_jobs_own_timeout_is_a_timeout_error() -> None:
         ({Retry: None}, "Retry already decides what happens"),
     ],
 )
-def test_what_cannot_be_is_refused_when_the_handler_is_declared(retry_on: Any, reason: str) -> None:
+def test_an_invalid_retry_on_is_refused_when_the_handler_is_declared(retry_on: Any, reason: str) -> None:
     with pytest.raises(InvalidHandler, match=reason):
 
         @handler("t.refused", retry_on=retry_on)

@@ -149,7 +149,7 @@ def test_a_run_whose_lease_was_lost_is_not_counted() -> None:
     board.close()
 
 
-def test_what_the_parent_settles_is_counted_by_what_became_of_the_job() -> None:
+def test_jobs_that_the_parent_settles_are_counted_by_outcome() -> None:
     board = Scoreboard.create(8)
     entry(board, 1, "done")
     entry(board, 2, "failed")
@@ -170,7 +170,7 @@ def test_what_the_parent_settles_is_counted_by_what_became_of_the_job() -> None:
     board.close()
 
 
-def test_a_death_is_one_of_few_words() -> None:
+def test_worker_deaths_have_few_distinct_labels() -> None:
     words = {death_word(code) for code in (*range(-64, 256), None)}
     assert {"SIGKILL", "SIGSEGV", "exit", "exit 70", "unknown"} <= words
     assert len(words) < 80
@@ -216,13 +216,13 @@ def test_queues_that_nobody_named_are_added_up_and_of_ages_the_greatest_counts()
     assert not {queue for queue, _ in found["queue_jobs"]} - {"mail", "default", "other"}
 
 
-def test_what_took_too_long_to_count_is_missing_and_not_zero() -> None:
+def test_a_count_that_timed_out_is_missing_and_not_zero() -> None:
     found = of_queues(Depths((Depth("mail", due=3, running=None), Depth("default", running=2))))
     assert not [key for key in (*found["queue_jobs"], *found["queue_oldest_seconds"]) if key[1] == "running"]
     assert found["queue_jobs"]["mail", "due"] == 3
 
 
-def test_a_paused_queue_is_told_and_a_limit_shown() -> None:
+def test_a_paused_queue_is_reported_and_a_limit_shown() -> None:
     settings = [
         QueueSettings("mail", datetime.now(UTC), "me", None, None, False, None, paused_s=70.0),
         QueueSettings("default", None, None, 7, datetime.now(UTC), True, 3, 120, 60.0, rate_free=0),
@@ -242,7 +242,7 @@ def test_a_paused_queue_is_told_and_a_limit_shown() -> None:
     }  # fmt: skip
 
 
-def test_of_gates_nothing_is_told_while_counting_takes_too_long() -> None:
+def test_gate_metrics_are_missing_while_counting_takes_too_long() -> None:
     assert of_gates(None) == {}
     steps = {"sleep": Gate(9, 80.0), "signal": Gate(2, 60.0), "jobs": Gate(0, 0.0)}
     found = of_gates(Gates({"order": Gate(3, 7.5), "rate": Gate(0, 0.0)}, steps, 1.5))
@@ -263,7 +263,7 @@ def holder(kind: HolderKind, age_s: float | None, name: str = "psql", xids: int 
     return SnapshotHolder(kind, name, 1, "u", "active", None, age_s, xids)
 
 
-def test_snapshots_are_told_by_what_holds_them_never_by_pid_or_name() -> None:
+def test_snapshots_are_labelled_by_type_of_holder_and_never_by_pid_or_name() -> None:
     found = of_tables(
         health(
             holder(HolderKind.SESSION, 30.0),
@@ -283,7 +283,7 @@ def test_an_age_that_the_role_may_not_see_is_missing_and_not_zero() -> None:
     assert found["oldest_snapshot_transactions"]["session",] == 5
 
 
-def test_figures_that_are_older_than_they_are_good_for_are_left_off() -> None:
+def test_stale_figures_are_omitted() -> None:
     now = [100.0]
     facts = Gauges(now=lambda: now[0])
     facts.ask(lambda: {"refresh_age_seconds": {("queues",): now[0] - 100.0}})
@@ -298,7 +298,7 @@ def test_figures_that_are_older_than_they_are_good_for_are_left_off() -> None:
     assert samples(facts.collect())["supervisor_queue_lanes", ()] == 4.0
 
 
-def test_only_what_is_described_can_be_shown() -> None:
+def test_only_described_metrics_can_be_shown() -> None:
     facts = Gauges()
     facts.put("x", {"nobody_described": {(): 1.0}}, good_for_s=30)
     with pytest.raises(KeyError):

@@ -93,7 +93,7 @@ def test_long_texts_are_cut_between_characters(board: Scoreboard) -> None:
     assert entry.error == "x" + "€" * 41 + "..."
 
 
-def test_events_are_the_words_that_settle_a_run() -> None:
+def test_scoreboard_events_are_those_that_settle_a_run() -> None:
     assert {EVENTS[index] for index in EVENT_INDEX.values()} == {
         "done", "failed", "dead", "snoozed", "waiting", "released", "interrupted", "crashed", "suspect", "unknown",
         "expired",
@@ -118,7 +118,7 @@ def test_a_full_board_is_an_error_and_not_an_overwrite(board: Scoreboard) -> Non
     assert [entry.job_id for entry in board.read().entries] == list(range(16))
 
 
-def test_overdue_jobs_and_the_mark_of_the_killer(board: Scoreboard) -> None:
+def test_overdue_jobs_are_listed_and_marked_as_killed(board: Scoreboard) -> None:
     entries = [board.claim(number, 1, "a") for number in range(3)]
     board.start(entries[0], deadline_ns=1_000)
     board.start(entries[1], deadline_ns=0)
@@ -132,7 +132,7 @@ def test_overdue_jobs_and_the_mark_of_the_killer(board: Scoreboard) -> None:
     assert [entry.job_id for entry in board.overdue(9_000)] == [0]
 
 
-def test_header_words(board: Scoreboard) -> None:
+def test_header_fields_round_trip(board: Scoreboard) -> None:
     board.set_header(pid=812, session=-5, state=WorkerState.DRAINING, running=2, next_session=2**62, ended=9)
     board.tick()
     board.set_lease_until(2**63)
@@ -144,7 +144,7 @@ def test_header_words(board: Scoreboard) -> None:
     assert (board.lease_until_ns, board.flags) == (2**63, 5)
 
 
-def test_what_is_owed_stands_since_it_was_first_asked_for(board: Scoreboard) -> None:
+def test_the_pending_time_is_that_of_the_first_unanswered_request(board: Scoreboard) -> None:
     assert board.read().owed_ns == 0
     before = time.monotonic_ns()
     board.note_request()
@@ -156,7 +156,7 @@ def test_what_is_owed_stands_since_it_was_first_asked_for(board: Scoreboard) -> 
     assert board.read().owed_ns == 0
 
 
-def test_it_travels_to_a_process_of_the_fork_server_and_nowhere_else() -> None:
+def test_the_scoreboard_can_be_passed_only_to_a_process_of_the_fork_server() -> None:
     board = Scoreboard.create(8)
     context = multiprocessing.get_context("forkserver")
     child = context.Process(target=Scoreboard.claim, args=(board, 41, 7, "email.welcome"))
@@ -196,7 +196,7 @@ def test_scribbled_memory_reads_as_nonsense_and_not_as_an_error(board: Scoreboar
 
 
 @needs_seals
-def test_last_words_are_found_and_cannot_grow_the_page(board: Scoreboard) -> None:
+def test_a_fatal_traceback_is_readable_and_cannot_grow_the_scoreboard(board: Scoreboard) -> None:
     """If a fatal error's traceback went to the log's pipe, a full pipe would keep the worker from dying."""
     assert board.fault() == ""
     os.write(board.fault_fd(), b"Fatal Python error: Segmentation fault\n")

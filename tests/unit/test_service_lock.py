@@ -9,7 +9,7 @@ from tests.support.forking import in_new_interpreter
 from tests.support.waiting import wait_until
 
 
-def test_one_has_the_lock_and_the_next_takes_it(tmp_path: Path) -> None:
+def test_one_process_holds_the_lock_and_the_next_takes_it_over(tmp_path: Path) -> None:
     settings = Settings(run_dir=tmp_path)
     first, second = ServiceLock(settings), ServiceLock(settings)
 
@@ -65,7 +65,7 @@ def test_a_forked_child_does_not_hold_the_lock(tmp_path: Path) -> None:
         os.waitpid(child, 0)
 
 
-def test_without_a_place_for_the_file_each_has_a_service(tmp_path: Path) -> None:
+def test_without_a_place_for_the_lock_file_each_process_has_a_service(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     settings = Settings(run_dir=tmp_path / "file" / "below")
     assert ServiceLock(settings).take()

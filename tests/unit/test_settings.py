@@ -51,7 +51,7 @@ def quoted(password: str) -> str:
     return f"'{escaped}'"
 
 
-def test_defaults_hold_together() -> None:
+def test_the_defaults_are_consistent() -> None:
     settings = Settings.load()
     assert settings.database_url is None
     assert settings.schema_ == "supervisor"
@@ -81,7 +81,7 @@ def test_an_empty_variable_counts_as_unset_but_not_for_the_database(monkeypatch:
     assert problems() == ["SUPERVISOR_DATABASE_URL is set but empty: unset it or give a URL"]
 
 
-def test_all_problems_are_told_at_once_one_line_each(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_all_problems_are_reported_at_once_one_line_each(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SUPERVISOR_CONCURRENCY", "0")
     monkeypatch.setenv("SUPERVISOR_LEASE_S", "soon")
     monkeypatch.setenv("SUPERVISOR_SCHEMA", 'a"b')
@@ -116,7 +116,7 @@ def test_lengths_of_time_are_finite_and_sane(monkeypatch: pytest.MonkeyPatch, ba
     assert line.startswith(f"SUPERVISOR_DRAIN_TIMEOUT_S={bad}: ")
 
 
-def test_health_port_words() -> None:
+def test_the_health_port_accepts_off_none_and_auto() -> None:
     assert [Settings.load(health_port=port).health_port for port in (0, "off", "none", "auto", "8080")] == [
         None,
         None,
@@ -133,14 +133,14 @@ def test_a_variable_that_kubernetes_set_is_recognised(monkeypatch: pytest.Monkey
     assert "enableServiceLinks: false" in line
 
 
-def test_the_variables_that_the_service_sets_itself_are_not_told() -> None:
+def test_the_variables_that_the_service_sets_itself_are_not_reported() -> None:
     own = [value for name, value in vars(preload_names).items() if name.endswith("_VARIABLE")]
     assert own
     assert unknown_variables(dict.fromkeys(own, "[]")) == []
     assert len(unknown_variables({"_SUPERVISOR_LEASE_S": "5"})) == 1
 
 
-def test_misspelt_variables_are_told_and_strangers_are_not() -> None:
+def test_misspelt_variables_are_reported_and_unrelated_ones_are_not() -> None:
     lines = unknown_variables({"SUPERVISOR_CONCURENCY": "4", "SUPERVISOR_PORT": "tcp://1.2.3.4:1", "PATH": "/bin"})
     assert lines == ["SUPERVISOR_CONCURENCY is not a setting and has no effect: did you mean SUPERVISOR_CONCURRENCY?"]
 
@@ -156,7 +156,7 @@ def test_queues() -> None:
 @pytest.mark.parametrize(
     "around", ["{}", '"{}"', "'{}'", "{}\r", "\ufeff{}", "{} \n", '"{}"\r\n', "\u201c{}\u201d", "\u00a0{} "]
 )
-def test_what_tools_leave_around_a_value_is_not_a_part_of_it(monkeypatch: pytest.MonkeyPatch, around: str) -> None:
+def test_quotes_and_whitespace_around_a_value_are_stripped(monkeypatch: pytest.MonkeyPatch, around: str) -> None:
     """One reader parses every setting, whether it comes from a variable or from the command line."""
     given = {
         "database_url": "postgresql://bob:s3cretPart@db/shop",
@@ -251,7 +251,7 @@ def test_units_are_taken_where_they_can_be_meant_in_one_way() -> None:
 
 
 @pytest.mark.parametrize("way", ["variable", "file"])
-def test_a_password_keeps_what_belongs_to_it(monkeypatch: pytest.MonkeyPatch, tmp_path: Path, way: str) -> None:
+def test_a_password_keeps_its_quotes_and_spaces(monkeypatch: pytest.MonkeyPatch, tmp_path: Path, way: str) -> None:
     monkeypatch.setenv("SUPERVISOR_DASHBOARD_USER", "ann")
     for given, password in (("pass word ", "pass word "), ('"quoted"', '"quoted"'), ("plain1\r\n", "plain1")):
         if way == "file":
@@ -331,7 +331,7 @@ def test_any_password_reaches_the_driver_whole(password: str, form: str) -> None
         ("'host=db user=bob password=pw dbname=shop'", {"host": "db"}),
     ],
 )
-def test_addresses_of_psql_sqlalchemy_and_django_are_taken(text: str, known: dict[str, str]) -> None:
+def test_urls_of_psql_sqlalchemy_and_django_are_taken(text: str, known: dict[str, str]) -> None:
     url = Settings.load(database_url=text).database_url
     assert url is not None
     found = conninfo_to_dict(url.get_secret_value())
@@ -365,7 +365,7 @@ def test_an_option_of_another_client_is_named(option: str) -> None:
     ],
 )
 @pytest.mark.parametrize("way", ["flag", "environment", "file"])
-def test_a_malformed_address_is_refused_without_a_word_of_it(
+def test_a_malformed_url_is_refused_without_quoting_it(
     text: str, way: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     flags = {}
@@ -419,7 +419,7 @@ def test_a_start_names_the_settings_that_are_not_as_usual(monkeypatch: pytest.Mo
     assert found == {"database_url": "postgresql://bob:***@db/shop", "queues": "mail*2,sms", "processes": 3}
 
 
-def test_settings_travel_to_workers_and_take_the_hiding_along() -> None:
+def test_settings_reach_workers_with_their_secrets_still_hidden() -> None:
     settings = Settings.load(database_url="postgresql://bob:tr4vellingS3cret@db/shop", queues="a*2,b", lease_s=9)
     data = pickle.dumps(settings)
     secrets._known.clear()

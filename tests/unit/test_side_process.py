@@ -11,7 +11,7 @@ from supervisor.parent.workers.processes.side_process import SideProcess
 from supervisor.settings import Settings
 
 
-async def test_one_that_never_begins_its_work_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_side_process_that_never_begins_its_work_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(side_process, "START_S", 0.3)
     # It reads its input to an end that does not come.
     one = SideProcess(Settings.load(restart_budget=100), "postgresql://nowhere", what="relay", program=("json.tool",))
@@ -27,7 +27,7 @@ async def test_one_that_never_begins_its_work_is_replaced(monkeypatch: pytest.Mo
 
 
 @pytest.mark.parametrize("loop", [uvloop.new_event_loop, asyncio.new_event_loop], ids=["uvloop", "asyncio"])
-def test_one_that_works_is_left_alone(loop: Callable[[], asyncio.AbstractEventLoop]) -> None:
+def test_a_working_side_process_is_left_alone(loop: Callable[[], asyncio.AbstractEventLoop]) -> None:
     """Under uvloop too, the parent must notice that the process has started. Otherwise it replaces it each minute."""
 
     async def main() -> None:

@@ -5,17 +5,17 @@ import pytest
 from supervisor.runtime.stop_budget import needed_s, shortage
 
 
-def test_what_is_needed_grows_with_the_drain_and_is_more_than_it() -> None:
+def test_the_needed_grace_grows_with_the_drain_timeout_and_exceeds_it() -> None:
     assert needed_s(25) > 25
     assert needed_s(60) - needed_s(25) == 35
 
 
-def test_enough_or_unknown_is_no_shortage() -> None:
+def test_a_sufficient_or_unknown_grace_is_no_shortage() -> None:
     assert shortage(25, None) is None
     assert shortage(25, needed_s(25)) is None
 
 
-def test_a_shortage_is_told_with_its_numbers_and_both_remedies() -> None:
+def test_a_shortage_is_reported_with_its_numbers_and_both_remedies() -> None:
     text = shortage(25, 30)
     assert text is not None
     assert "after 30 s" in text

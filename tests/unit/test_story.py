@@ -75,7 +75,7 @@ def test_a_job_that_runs() -> None:
     assert story.steps[3].to_come
 
 
-def test_a_job_with_a_past() -> None:
+def test_a_job_with_earlier_attempts() -> None:
     """Failed, crashed, moved and put back by operators, and done at last: each with its time and its length."""
     errors = [
         entry(1, "failed", attempt=1, claims=1, error="ValueError: no\nTraceback ..."),
@@ -119,12 +119,12 @@ def test_a_job_with_a_past() -> None:
         ("something new", "something new"),
     ],
 )
-def test_a_job_that_died_says_of_what(reason: str, words: str) -> None:
+def test_a_dead_job_shows_its_cause(reason: str, words: str) -> None:
     story = tell(row(status="dead", reason=reason, finished_at=at(9), claims=0), at(10))
     assert words in story.steps[-1].text
 
 
-def test_what_left_no_entry_is_counted() -> None:
+def test_claims_without_an_entry_are_counted() -> None:
     """Released and snoozed runs; and entries beyond the last ten."""
     story = tell(row(claims=3, errors=[entry(1, "failed", attempt=1, claims=2, error="x")]), at(5))
     assert "Not shown: 2 of the job's 3 runs" in story.unknown[0]
@@ -184,7 +184,7 @@ def of_handler(name: str, state: str, **changed: Any) -> dict[str, Any]:
         ),
     ],
 )  # fmt: skip
-def test_a_step_of_a_handler_is_told_in_words(step: dict[str, Any], state: str, line: str, sentence: str) -> None:
+def test_a_step_of_a_handler_is_described_in_words(step: dict[str, Any], state: str, line: str, sentence: str) -> None:
     dead = {**row(status="dead", finished_at=at(9), reason="attempts"), "steps": [step]}
     [shown] = steps_of(dead)
     assert (shown.state, shown.line) == (state, line)

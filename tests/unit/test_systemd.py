@@ -22,7 +22,7 @@ async def heard(listener: socket.socket) -> list[str]:
     return (await asyncio.wait_for(asyncio.get_running_loop().sock_recv(listener, 4096), 30)).decode().splitlines()
 
 
-def test_what_could_not_be_sent_is_sent_later(listener: socket.socket) -> None:
+def test_an_unsent_notification_is_sent_later(listener: socket.socket) -> None:
     async def run() -> None:
         name = uuid.uuid4()
         systemd = Systemd(f"@{name}")

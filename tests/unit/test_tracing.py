@@ -35,7 +35,7 @@ class Freeing(Returned):
         self._board.free(*[run.entry for run in runs])
 
 
-async def test_a_run_that_is_not_traced_costs_what_it_did(board: Scoreboard) -> None:
+async def test_an_untraced_run_has_no_overhead(board: Scoreboard) -> None:
     """Both measured here and now, the best of several."""
     per_job = []
     for _ in range(5):

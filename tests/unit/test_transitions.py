@@ -28,7 +28,7 @@ def test_a_done_job_takes_no_event() -> None:
         apply(Status.DONE, JobEvent.RETRY)
 
 
-def test_every_event_is_used_and_every_word_a_run_reports_is_a_move_of_running() -> None:
+def test_every_event_is_used_and_every_outcome_is_a_transition_from_running() -> None:
     assert {event for _, event in TRANSITIONS} == set(JobEvent)
     assert all((Status.RUNNING, event) in TRANSITIONS for event in RUN_ENDS)
 

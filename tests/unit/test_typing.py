@@ -94,7 +94,7 @@ def test_mypy_knows_each_handlers_parameters(tmp_path: Path) -> None:
     assert notes == REVEALED, done.stdout
 
 
-def test_what_pyright_reads_uses_every_public_name() -> None:
+def test_the_pyright_sample_uses_every_public_name() -> None:
     """`make check` runs pyright. It reports what it does not know, but only of names that are used."""
     used = "".join((ROOT / "tests" / path).read_text() for path in ("support/typed_application.py", "durable/typed.py"))
     assert [name for name in supervisor.__all__ if not re.search(rf"\b{name}\b", used)] == ["__version__"]

@@ -31,5 +31,5 @@ def test_nothing_leaves_exited_and_nothing_undoes_a_kill() -> None:
         (None, None, Restart.WITHIN_BUDGET),
     ],
 )
-def test_what_an_end_asks_for(code: int | None, caused: str | None, what: Restart) -> None:
+def test_the_exit_code_and_cause_decide_the_restart(code: int | None, caused: str | None, what: Restart) -> None:
     assert restart(code, caused) is what

@@ -132,7 +132,7 @@ def test_an_enqueue_adds_the_job_that_it_would_have_added_before(old, across_the
 
 
 @pytest.mark.parametrize("release", ["0.2.0"])
-def test_a_bulk_adds_all_of_its_jobs_or_fails_and_adds_none(old, across_the_migration):
+def test_a_bulk_enqueue_adds_all_of_its_jobs_or_fails_and_adds_none(old, across_the_migration):
     """The text of the published release lists the columns of `gated` for a bulk with further options."""
     bulks = {
         "plain": [{}, {}],

@@ -135,7 +135,7 @@ class Signed(Receipt):
 
 
 @pytest.mark.parametrize("value", [Signed(id=4, by="ann"), Receipt(id=4, token="t"), Receipt(id=4, raw="r")])
-def test_a_value_is_stored_without_what_json_loses_and_one_warning_names_the_handler(kept, value):
+def test_a_lossy_value_is_stored_and_one_warning_names_the_handler(kept, value):
     def pay() -> Receipt:
         return value
 
@@ -164,7 +164,7 @@ def test_the_variable_applies_in_a_test_without_a_database(stage, monkeypatch):
 
 
 @pytest.mark.parametrize("caught", [InDoubt, ()])
-def test_a_handler_may_catch_a_doubt(kept, caught):
+def test_a_handler_may_catch_a_step_in_doubt(kept, caught):
     charge = kept.failing(1)
 
     def find(what):
@@ -234,7 +234,7 @@ def test_a_large_payload_from_sql_reaches_its_handler(kept):
     ],
     ids=["size", "depth", "delay", "name"],
 )
-def test_sql_warns_of_what_is_beyond_a_limit(kept, call):
+def test_sql_warns_of_values_beyond_a_limit(kept, call):
     warnings = []
     kept.conn.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
     kept.conn.execute(f"select supervisor.{call}")

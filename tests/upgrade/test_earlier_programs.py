@@ -101,7 +101,7 @@ def test_a_value_that_meant_something_else_in_0_4_gets_a_warning(blank_db, store
 
 
 @pytest.mark.parametrize("option", ["ordering_key", "unique_key"])
-def test_a_follow_up_of_0_3_holds_no_key(stage, as_0_3, option):
+def test_a_failure_handler_of_0_3_holds_no_key(stage, as_0_3, option):
     stage.start(fail, when_dead=waiting_follow_up(), **{option: "k"})
     declared(lambda: stage.do("next"), **{option: "k"}).enqueue(stage.conn)
     assert stage.go().effects == ["next"] * as_0_3
@@ -114,7 +114,7 @@ def test_a_handler_with_a_later_option_has_the_later_rules(stage):
     assert stage.go().effects == []
 
 
-def test_a_follow_up_of_0_3_takes_no_concurrency_key(stage, as_0_3):
+def test_a_failure_handler_of_0_3_takes_no_concurrency_key(stage, as_0_3):
     stage.start(fail, when_dead=waiting_follow_up(), concurrency_key="k", concurrency_limit=1)
     assert len(list(list_jobs(stage.conn, key="k", status="queued"))) == (not as_0_3)
 
@@ -137,7 +137,7 @@ def test_child_jobs_of_0_3_go_on_without_the_tags_of_their_dead_parent(stage, as
 
 
 @pytest.mark.parametrize("has_run", [False, True])
-def test_a_delete_by_tag_leaves_a_follow_up_of_0_3_that_has_yet_to_run(stage, has_run):
+def test_a_delete_by_tag_leaves_a_failure_handler_of_0_3_that_has_yet_to_run(stage, has_run):
     def refund(job: Job, ended: Ended):
         job.wait_for("bank")
         stage.do("refunded")
@@ -154,7 +154,7 @@ def test_a_delete_by_tag_leaves_a_follow_up_of_0_3_that_has_yet_to_run(stage, ha
     assert stage.effects == ["refunded"]
 
 
-def test_a_cancel_by_filter_reaches_a_follow_up_of_0_3(stage, as_0_3):
+def test_a_cancel_by_filter_reaches_a_failure_handler_of_0_3(stage, as_0_3):
     stage.start(fail, when_dead=waiting_follow_up())
     cancel_jobs(stage.conn, queue="alerts")
     assert [one.status for one in list_jobs(stage.conn, queue="alerts")] == ["cancelled" if as_0_3 else "queued"]

@@ -26,7 +26,7 @@ def superuser(blank_db):
 
 @pytest.mark.parametrize("as_script", [False, True])
 @pytest.mark.parametrize("release", [None, "0.1.0"])
-def test_what_a_superuser_adds_belongs_to_the_owner(blank_db, superuser, release, as_script):
+def test_objects_that_a_superuser_adds_belong_to_the_owner(blank_db, superuser, release, as_script):
     if release:
         restore(blank_db, release)
     else:
@@ -41,7 +41,7 @@ def test_what_a_superuser_adds_belongs_to_the_owner(blank_db, superuser, release
     assert blank_db.rows(OF_OTHERS, [ROLE]) == []
 
 
-def test_what_an_earlier_migration_left_to_a_superuser_is_handed_over_and_nothing_else(blank_db, superuser):
+def test_only_objects_that_an_earlier_migration_left_to_a_superuser_are_handed_over(blank_db, superuser):
     restore(blank_db, "0.3.0")
     with psycopg.connect(superuser) as conn:
         for one in ("function supervisor.enqueue", "table supervisor.message", "domain supervisor.job_name"):

@@ -117,7 +117,7 @@ def upgrade(db, release, as_script):
 
 
 @pytest.mark.parametrize("as_script", [False, True])
-def test_a_right_on_everything_of_a_kind_covers_what_is_new(stored, release, as_script):
+def test_a_right_on_all_objects_of_a_kind_covers_new_ones(stored, release, as_script):
     stored.execute("grant select on all tables in schema supervisor to pg_monitor with grant option")
     stored.execute("grant usage on all sequences in schema supervisor to pg_monitor")
     stored.execute("grant execute on all functions in schema supervisor to pg_monitor")

@@ -72,7 +72,7 @@ def test_a_migration_gets_through_beside_transactions_that_overlap(blank_db, rel
 
 @pytest.mark.pg("18")
 @pytest.mark.parametrize("release", releases.SCHEMAS)
-def test_every_call_that_has_waited_at_the_door_is_made_by_the_new_release(blank_db, release):
+def test_calls_blocked_by_a_migration_run_on_the_new_release(blank_db, release):
     """Old texts list the columns of a table, and call functions that are gone. A session with plans waits elsewhere."""
     db = blank_db
     releases.restore(db, release)

@@ -86,7 +86,7 @@ def measured(servers):
     return found, called
 
 
-def test_no_cost_grows_with_what_is_stored(measured):
+def test_no_cost_grows_with_the_stored_data(measured):
     over = {}
     for (statistics, plans), costs in measured[0].items():
         for case, young, aged in zip(CASES, *costs, strict=True):
