@@ -98,12 +98,13 @@ def next_runs(entry: Schedule, count: int) -> list[datetime]:
     if entry.retired_at is not None:
         return []
     try:
-        zone, table = check_zone(entry.tz), Timetable(entry.cron, entry.tz)
+        zone = check_zone(entry.tz)
+        timetable = Timetable(entry.cron, entry.tz)
     except InvalidSchedule:
         return []
-    planned = entry.next_at if entry.state == "open" else None
-    begin = entry.now if planned is None else planned.astimezone(UTC) - timedelta(seconds=1)
-    return [tick.astimezone(zone) for tick in table.upcoming(begin, count)]
+    next_at = entry.next_at if entry.state == "open" else None
+    start = entry.now if next_at is None else next_at.astimezone(UTC) - timedelta(seconds=1)
+    return [tick.astimezone(zone) for tick in timetable.upcoming(start, count)]
 
 
 def next_ticks(
@@ -123,14 +124,14 @@ def next_ticks(
     Raises:
         InvalidSchedule: An argument is invalid.
     """
-    typed = cron
+    raw_cron = cron
     cron, tz = read_timing(cron, every, tz)
     ticks = Timetable(cron, tz or "UTC").upcoming(after.astimezone(UTC) if after else datetime.now(UTC), count)
     if (reason := misleading_step(cron)) is not None:
         warnings.warn(f"cron {reason}", RuntimeWarning, stacklevel=2)
-    if (reason := year_field(typed)) is not None:
-        warn(f"cron {typed!r} {reason}")
-    warn_of_schedule(typed or cron, typed, cron, tz)
+    if (reason := year_field(raw_cron)) is not None:
+        warn(f"cron {raw_cron!r} {reason}")
+    warn_of_schedule(raw_cron or cron, raw_cron, cron, tz)
     return [tick.astimezone(check_zone(tz or "UTC")) for tick in ticks]
 
 
@@ -190,11 +191,13 @@ def add_schedule(
             sent. Also raised if a handler declares a schedule with this name, which aborts your transaction.
         SchemaMissing: The database has not been migrated. This error aborts your transaction.
     """
-    typed, most = cron, check_missed(missed)
+    raw_cron = cron
+    max_missed = check_missed(missed)
     cron, tz = read_timing(cron, every, tz)
-    zone, jitter_s = tz or "UTC", check_jitter(jitter)
+    zone = tz or "UTC"
+    jitter_s = check_jitter(jitter)
     check_command(name, cron=cron, tz=zone)
-    warn_of_schedule(name, typed, cron, tz)
+    warn_of_schedule(name, raw_cron, cron, tz)
     if not isinstance(kind, str) and not hasattr(kind, "kind"):
         raise InvalidJob(
             "kind",
@@ -202,29 +205,29 @@ def add_schedule(
             "handler itself, and its options as keywords of add_schedule",
         )
     # Omitted options are not stored but come from the handler, so a later deploy can change them.
-    named = kind if isinstance(kind, str) else kind.kind
+    kind_name = kind if isinstance(kind, str) else kind.kind
     content = payload if isinstance(kind, str) else str(kind.from_payload(payload or {}).payload_json)
-    job = NewJob(named, content, **job_options(options))
+    job = NewJob(kind_name, content, **job_options(options))
     if not isinstance(kind, str):  # the database knows only some of the defaults
         job = job.filled({"arguments": kind.arguments})
     check_text("payload", job.payload_json, max_bytes=MAX_PAYLOAD_BYTES)
-    where = queue_schema(schema)
+    schema_name = queue_schema(schema)
 
     def operation() -> Operation[bool]:
-        timing = yield from _timing(where, name, typed, cron)
-        chosen = job.chosen("skip")
+        timing = yield from _timing_params(schema_name, name, raw_cron, cron)
+        stored_options = job.chosen("skip")
         if encryption.keyring() is not None:  # the database cannot derive keys from an encrypted payload
-            declared = (yield from enqueue_sql.declared(where, [job.kind])).get(job.kind, {})
-            chosen = job.filled({"arguments": declared.get("arguments", {})}).chosen("skip")
-            chosen["filled"] = filled_for_schedule(declared, job.keys, job.payload_json)
-        chosen.pop("on_conflict", None)
+            declared = (yield from enqueue_sql.declared(schema_name, [job.kind])).get(job.kind, {})
+            stored_options = job.filled({"arguments": declared.get("arguments", {})}).chosen("skip")
+            stored_options["filled"] = filled_for_schedule(declared, job.keys, job.payload_json)
+        stored_options.pop("on_conflict", None)
         if job.headers_json != EMPTY:
-            chosen["headers"] = json.loads(job.headers_json)
+            stored_options["headers"] = json.loads(job.headers_json)
         row = yield from schedules_sql.command(
-            where, "add_schedule", name=name, kind=job.kind, payload=job.sealed().payload_json, tz=zone,
-            missed=most, options=json.dumps(chosen), jitter_s=jitter_s, **timing,
+            schema_name, "add_schedule", name=name, kind=job.kind, payload=job.sealed().payload_json, tz=zone,
+            missed=max_missed, options=json.dumps(stored_options), jitter_s=jitter_s, **timing,
         )  # fmt: skip
-        return _first(row)
+        return _first_as_bool(row)
 
     return adapters.of(conn, InvalidSchedule).run(operation())
 
@@ -239,7 +242,7 @@ def remove_schedule(
     but you can pause it. Raises the same errors as `pause_schedule`.
     """
     check_command(name)
-    return _send(conn, schema, _first, "remove_schedule", name=name)
+    return _run_command(conn, schema, _first_as_bool, "remove_schedule", name=name)
 
 
 @sync_or_async
@@ -277,7 +280,7 @@ def pause_schedule(
         SchemaMissing: The database has not been migrated. This error aborts your transaction.
     """
     check_command(name, by=by)
-    return _send(conn, schema, _first, "pause_schedule", name=name, by=by)
+    return _run_command(conn, schema, _first_as_bool, "pause_schedule", name=name, by=by)
 
 
 @sync_or_async
@@ -289,7 +292,7 @@ def resume_schedule(
     Raises the same errors as `pause_schedule`.
     """
     check_command(name)
-    return _send(conn, schema, _first, "resume_schedule", name=name)
+    return _run_command(conn, schema, _first_as_bool, "resume_schedule", name=name)
 
 
 @sync_or_async
@@ -301,7 +304,7 @@ def run_schedule(
     Raises the same errors as `pause_schedule`.
     """
     check_command(name, by=by)
-    return _send(conn, schema, _added, "run_schedule", name=name, by=by)
+    return _run_command(conn, schema, _as_added, "run_schedule", name=name, by=by)
 
 
 @sync_or_async
@@ -339,18 +342,20 @@ def set_schedule(
     """
     if all(option is None for option in (cron, every, jitter, tz, missed)):
         raise InvalidSchedule("cron", "or tz or missed must be given, or every or jitter: there is nothing to set")
-    typed, most = cron, None if missed is None else check_missed(missed)
+    raw_cron = cron
+    max_missed = None if missed is None else check_missed(missed)
     if cron is not None or every is not None:
         cron, tz = read_timing(cron, every, tz)
-    check_command(name, by=by, cron=cron, tz=tz, missed=most)
+    check_command(name, by=by, cron=cron, tz=tz, missed=max_missed)
     if cron is not None:
-        warn_of_schedule(name, typed, cron, tz)
-    where, jitter_s = queue_schema(schema), None if jitter is None else check_jitter(jitter)
+        warn_of_schedule(name, raw_cron, cron, tz)
+    schema_name = queue_schema(schema)
+    jitter_s = None if jitter is None else check_jitter(jitter)
 
     def operation() -> Operation[None]:
-        timing = yield from _timing(where, name, typed, cron)
+        timing = yield from _timing_params(schema_name, name, raw_cron, cron)
         yield from schedules_sql.command(
-            where, "set_schedule", name=name, tz=tz, missed=most, by=by, jitter_s=jitter_s, **timing
+            schema_name, "set_schedule", name=name, tz=tz, missed=max_missed, by=by, jitter_s=jitter_s, **timing
         )
 
     return adapters.of(conn, InvalidSchedule).run(operation())
@@ -365,38 +370,40 @@ def unset_schedule(
     Returns True if there was an override. Raises the same errors as `pause_schedule`.
     """
     check_command(name)
-    return _send(conn, schema, _first, "unset_schedule", name=name)
+    return _run_command(conn, schema, _first_as_bool, "unset_schedule", name=name)
 
 
-def _first(row: Row) -> bool:
+def _first_as_bool(row: Row) -> bool:
     return bool(row[0])
 
 
-def _added(row: Row) -> Added:
+def _as_added(row: Row) -> Added:
     return Added(*row)
 
 
-def _timing(schema: str, name: str, typed: str | None, cron: str | None) -> Operation[dict[str, object]]:
+def _timing_params(schema: str, name: str, raw_cron: str | None, cron: str | None) -> Operation[dict[str, object]]:
     """Build the `cron` and `every_s` parameters. An error raised here leaves the caller's transaction usable."""
     if (seconds := interval_of(cron)) is not None:
         return {"cron": None, "every_s": float(seconds)}
-    if cron is not None and (reason := year_field(typed) or misleading_step(cron)) is not None:
-        if not _first((yield from schedules_sql.command(schema, "cron_in_use", cron=cron))):
+    if cron is not None and (reason := year_field(raw_cron) or misleading_step(cron)) is not None:
+        if not _first_as_bool((yield from schedules_sql.command(schema, "cron_in_use", cron=cron))):
             raise InvalidSchedule("cron", reason)
-        if year_field(typed):
-            warn(f"schedule {name!r}: cron {typed!r} {reason}. It is accepted because a schedule has {cron!r} already")
+        if year_field(raw_cron):
+            warn(
+                f"schedule {name!r}: cron {raw_cron!r} {reason}. It is accepted because a schedule has {cron!r} already"
+            )
         if (step := misleading_step(cron)) is not None:
             warnings.warn(f"cron {step}", RuntimeWarning, stacklevel=1)
     return {"cron": cron, "every_s": None}
 
 
-def _send(
-    conn: UserConn | AsyncUserConn, schema: str | None, read: Callable[[Row], T], name: str, /, **arguments: object
+def _run_command(
+    conn: UserConn | AsyncUserConn, schema: str | None, parse_row: Callable[[Row], T], name: str, /, **arguments: object
 ) -> T | Coroutine[Any, Any, T]:
     """Send the command *name*, and return *read* applied to the resulting row."""
-    where = queue_schema(schema)
+    schema_name = queue_schema(schema)
 
     def operation() -> Operation[T]:
-        return read((yield from schedules_sql.command(where, name, **arguments)))
+        return parse_row((yield from schedules_sql.command(schema_name, name, **arguments)))
 
     return adapters.of(conn, InvalidSchedule).run(operation())

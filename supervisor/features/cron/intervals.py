@@ -9,9 +9,9 @@ from typing import Final
 from supervisor.errors import InvalidJob, InvalidSchedule
 from supervisor.model.job_options import check_seconds
 
-_MOST_S: Final = 366 * 86_400.0
-_UNITS: Final = {"d": 86_400, "h": 3600, "m": 60, "s": 1}
-_STORED: Final = re.compile(r"every ([1-9][0-9]{0,7})([dhms])")
+_MAX_INTERVAL_S: Final = 366 * 86_400.0
+_UNIT_SECONDS: Final = {"d": 86_400, "h": 3600, "m": 60, "s": 1}
+_STORED_INTERVAL: Final = re.compile(r"every ([1-9][0-9]{0,7})([dhms])")
 
 
 def interval_text(every: object) -> str:
@@ -19,13 +19,13 @@ def interval_text(every: object) -> str:
     seconds = _seconds("every", every, zero=False)
     if seconds % 1:
         raise InvalidSchedule("every", "must be whole seconds, from 1 second to 366 days")
-    return next(f"every {int(seconds) // size}{unit}" for unit, size in _UNITS.items() if seconds % size == 0)
+    return next(f"every {int(seconds) // size}{unit}" for unit, size in _UNIT_SECONDS.items() if seconds % size == 0)
 
 
 def interval_of(text: object) -> int | None:
     """Parse the output of `interval_text` into seconds. Return None for anything else, such as a cron expression."""
-    found = _STORED.fullmatch(text) if isinstance(text, str) else None
-    return None if found is None else int(found[1]) * _UNITS[found[2]]
+    match = _STORED_INTERVAL.fullmatch(text) if isinstance(text, str) else None
+    return None if match is None else int(match[1]) * _UNIT_SECONDS[match[2]]
 
 
 def check_jitter(jitter: object) -> float:
@@ -35,6 +35,6 @@ def check_jitter(jitter: object) -> float:
 
 def _seconds(field: str, value: object, *, zero: bool) -> float:
     try:
-        return check_seconds(field, value, _MOST_S, zero=zero)
+        return check_seconds(field, value, _MAX_INTERVAL_S, zero=zero)
     except InvalidJob as error:
         raise InvalidSchedule(error.field, error.reason) from None

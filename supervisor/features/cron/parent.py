@@ -30,7 +30,14 @@ from supervisor.db.connections.link import DatabaseError, first_line
 from supervisor.db.connections.shared_links import Caller
 from supervisor.errors import CannotDecrypt, InvalidJob, InvalidSchedule
 from supervisor.features.cron import queries as schedules_sql
-from supervisor.features.cron.queries import MOST_OPEN, REFUSED, Fired, NextDue, Open, Unfilled
+from supervisor.features.cron.queries import (
+    INVALID_PARAMETER_VALUE,
+    MAX_SCHEDULES_PER_POLL,
+    Fired,
+    NextDue,
+    Open,
+    UnfilledSchedule,
+)
 from supervisor.features.cron.timetable import Due, Timetable
 from supervisor.metrics import bounded_label, metrics
 from supervisor.metrics.gauges import Values
@@ -42,17 +49,17 @@ from supervisor.runtime import encryption
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.settings import Settings
 
-_LOOK_S: Final = 1.0
-_LOOK_WITHOUT_ENTRIES_S: Final = 5.0
-_LOOK_AT_REST_S: Final = 30.0
-_LEAST_S: Final = 0.002
-_AGAIN_S: Final = 0.02
-_TELL_AGAIN_S: Final = 600.0
-_FILL_S: Final = 30.0
-_TOGETHER: Final = 100  # maximum schedules per statement
-_MOST_TICKS: Final = MAX_MISSED  # maximum jobs per statement, when catching up on missed ticks
+_POLL_S: Final = 1.0
+_POLL_WITHOUT_ENTRIES_S: Final = 5.0
+_IDLE_POLL_S: Final = 30.0
+_MIN_WAIT_S: Final = 0.002
+_RECHECK_S: Final = 0.02
+_LOG_EVERY_S: Final = 600.0
+_FILL_KEYS_EVERY_S: Final = 30.0
+_MAX_BATCH_SIZE: Final = 100  # maximum schedules per statement
+_MAX_TICKS: Final = MAX_MISSED  # maximum jobs per statement, when catching up on missed ticks
 _LATE_S: Final = 60.0  # a schedule is late if it should have fired more than this long ago
-_CORRECT_IT: Final = "correct it with `supervisor schedules set`, or install the time zone's data"
+_DEFAULT_REMEDY: Final = "correct it with `supervisor schedules set`, or install the time zone's data"
 
 log = get_logger("cron")
 
@@ -64,7 +71,7 @@ class CronRunner:
         self, link: Caller, settings: Settings, *, periodic: Periodic, idle: IdleBackoff, kinds_stored: asyncio.Event
     ) -> None:
         self._kinds_stored = kinds_stored
-        self._fill_at = 0.0
+        self._fill_keys_at = 0.0
         self._link = link
         self._schema = settings.schema_
         self._renew_s = settings.renew_every_s
@@ -73,19 +80,19 @@ class CronRunner:
         self._idle = idle
         self._kinds: tuple[str, ...] = ()
         self._entries: tuple[CronEntry, ...] = ()
-        self._declared: set[str] = set()
+        self._declared_kinds: set[str] = set()
         self._declare_at = 0.0
-        self._now = asyncio.Event()
-        self._wait_s = _LOOK_WITHOUT_ENTRIES_S
-        self._any = self._without_entries = False
-        self._repeats = LogThrottle(_TELL_AGAIN_S)
+        self._wakeup = asyncio.Event()
+        self._wait_s = _POLL_WITHOUT_ENTRIES_S
+        self._found_entries = self._without_entries = False
+        self._log_throttle = LogThrottle(_LOG_EVERY_S)
 
     def declare(self, kinds: Sequence[str], entries: Sequence[CronEntry]) -> None:
         """Set the kinds and schedules that the workers have reported."""
         if (self._kinds, self._entries) != (tuple(kinds), tuple(entries)):
             self._kinds, self._entries = tuple(kinds), tuple(entries)
             self._declare_at = 0.0
-            self._now.set()
+            self._wakeup.set()
 
     def forget(self) -> None:
         """Stop declaring schedules, because the workers no longer claim jobs."""
@@ -93,48 +100,49 @@ class CronRunner:
 
     async def withdraw(self) -> None:
         """End this supervisor's declarations before they expire, so that its successor does not fire them."""
-        if self._declared:
-            await self._link.call(lambda conn: schedules_sql.withdraw(conn, self._schema, sorted(self._declared)))
+        if self._declared_kinds:
+            await self._link.call(lambda conn: schedules_sql.withdraw(conn, self._schema, sorted(self._declared_kinds)))
 
     async def run(self) -> None:
         """Poll and fire schedules until cancelled."""
         await self._kinds_stored.wait()  # schedules added at run time take their job options from the stored kinds
         while True:
-            self._wait_s, self._without_entries = _LOOK_S, False
-            await self._periodic.run(self._turn, "cron")
-            await self._idle.wait(self._now, self._wait_s, _LOOK_AT_REST_S if self._without_entries else 0.0)
-            self._now.clear()
+            self._wait_s = _POLL_S
+            self._without_entries = False
+            await self._periodic.run(self._poll, "cron")
+            await self._idle.wait(self._wakeup, self._wait_s, _IDLE_POLL_S if self._without_entries else 0.0)
+            self._wakeup.clear()
 
-    async def _turn(self) -> None:
-        if self._kinds and (self._entries or self._any) and time.monotonic() >= self._declare_at:
+    async def _poll(self) -> None:
+        if self._kinds and (self._entries or self._found_entries) and time.monotonic() >= self._declare_at:
             await self._declare()
-        if encryption.keyring() is not None and time.monotonic() >= self._fill_at:
+        if encryption.keyring() is not None and time.monotonic() >= self._fill_keys_at:
             await self._periodic.run(self._fill_all_keys, "cron")
-        found = await self._link.call(lambda conn: schedules_sql.open_entries(conn, self._schema))
-        self._any = bool(found)
-        if found and self._kinds and not self._declared:  # its handlers may no longer have these schedules
-            self._look_in(_LEAST_S)
+        entries = await self._link.call(lambda conn: schedules_sql.open_entries(conn, self._schema))
+        self._found_entries = bool(entries)
+        if entries and self._kinds and not self._declared_kinds:  # its handlers may no longer have these schedules
+            self._poll_within(_MIN_WAIT_S)
             return
-        self._without_entries = not (found or self._entries)
-        self._wait_s = _LOOK_WITHOUT_ENTRIES_S if self._without_entries else _LOOK_S
-        mine = [entry for entry in found if entry.defined]  # otherwise the handler is gone, or not declared yet
-        new = [entry for entry in mine if entry.next_at is None]
-        due = [entry for entry in mine if entry.next_at is not None and entry.next_at <= entry.now]
-        for some in _parts(new):
-            await self._periodic.run(partial(self._plan, some), "cron")
-        for some in _parts(due):
-            await self._fire_all(some)
-        if len(new) >= MOST_OPEN or len(due) >= MOST_OPEN:
-            self._look_in(_LEAST_S)
-        for entry in mine:
+        self._without_entries = not (entries or self._entries)
+        self._wait_s = _POLL_WITHOUT_ENTRIES_S if self._without_entries else _POLL_S
+        defined = [entry for entry in entries if entry.defined]  # otherwise the handler is gone, or not declared yet
+        unplanned = [entry for entry in defined if entry.next_at is None]
+        due = [entry for entry in defined if entry.next_at is not None and entry.next_at <= entry.now]
+        for batch in _parts(unplanned):
+            await self._periodic.run(partial(self._plan, batch), "cron")
+        for batch in _parts(due):
+            await self._fire_all(batch)
+        if len(unplanned) >= MAX_SCHEDULES_PER_POLL or len(due) >= MAX_SCHEDULES_PER_POLL:
+            self._poll_within(_MIN_WAIT_S)
+        for entry in defined:
             if entry.next_at is not None and entry.next_at > entry.now:
-                self._look_in((entry.next_at - entry.now).total_seconds())
+                self._poll_within((entry.next_at - entry.now).total_seconds())
 
-    def _look_in(self, seconds: float) -> None:
-        self._wait_s = max(_LEAST_S, min(self._wait_s, seconds))
+    def _poll_within(self, seconds: float) -> None:
+        self._wait_s = max(_MIN_WAIT_S, min(self._wait_s, seconds))
 
     async def _declare(self) -> None:
-        self._declared.update(self._kinds)
+        self._declared_kinds.update(self._kinds)
         changed = await self._link.call(
             lambda conn: schedules_sql.declare(conn, self._schema, self._kinds, self._entries, ttl_s=self._ttl_s)
         )
@@ -145,12 +153,12 @@ class CronRunner:
 
     async def _plan(self, entries: Sequence[Open]) -> None:
         # There may be thousands of new schedules, so compute this off the event loop.
-        plans = await asyncio.to_thread(lambda: [_planned(entry) for entry in entries])
+        plans = await asyncio.to_thread(lambda: [_next_due(entry) for entry in entries])
         for plan in plans:
             if plan.problem is not None:
-                self._say_broken(plan.entry, plan.problem)
+                self._log_broken(plan.entry, plan.problem)
         if await self._link.call(lambda conn: schedules_sql.plan(conn, self._schema, plans)):
-            self._look_in(_LEAST_S)
+            self._poll_within(_MIN_WAIT_S)
 
     async def _fire_all(self, entries: Sequence[Open]) -> None:
         """Fire *entries* in one statement, or individually if that fails."""
@@ -165,7 +173,7 @@ class CronRunner:
         try:
             await self._fire([entry])
         except DatabaseError as error:
-            if error.sqlstate != REFUSED:
+            if error.sqlstate != INVALID_PARAMETER_VALUE:
                 raise
             try:
                 if await self._fill_keys(entry):
@@ -174,57 +182,58 @@ class CronRunner:
             except (InvalidJob, CannotDecrypt) as cause:
                 reason = str(cause)
             broken = NextDue(entry, None, f"its job is rejected: {reason}")
-            self._say_broken(
+            self._log_broken(
                 entry, broken.problem or "", "add the schedule again with a payload and options that match its handler"
             )
             await self._link.call(lambda conn: schedules_sql.plan(conn, self._schema, [broken]))
 
     async def _fill_keys(self, entry: Open) -> bool:
         """Recompute the job keys of *entry* if its handler has changed them. Return False if none were outdated."""
-        found = await self._link.call(lambda conn: schedules_sql.unfilled(conn, self._schema, name=entry.name))
-        if not found:
+        outdated = await self._link.call(lambda conn: schedules_sql.unfilled(conn, self._schema, name=entry.name))
+        if not outdated:
             return False
-        made = [(schedule, _filled(schedule)) for schedule in found]
-        await self._link.call(lambda conn: schedules_sql.store_keys(conn, self._schema, made))
-        self._look_in(_AGAIN_S)
+        new_keys = [(schedule, _job_keys(schedule)) for schedule in outdated]
+        await self._link.call(lambda conn: schedules_sql.store_keys(conn, self._schema, new_keys))
+        self._poll_within(_RECHECK_S)
         return True
 
     async def _fill_all_keys(self) -> None:
         """Recompute the outdated keys of all schedules, so that an operator can run them before their next tick."""
         after = ""
-        while found := await self._link.call(partial(schedules_sql.unfilled, schema=self._schema, after=after)):
-            made = []
-            for schedule in found:
+        while outdated := await self._link.call(partial(schedules_sql.unfilled, schema=self._schema, after=after)):
+            new_keys = []
+            for schedule in outdated:
                 with suppress(InvalidJob, CannotDecrypt):  # its next tick stores and logs the reason
-                    made.append((schedule, _filled(schedule)))
-            await self._link.call(partial(schedules_sql.store_keys, schema=self._schema, made=made))
-            after = found[-1].name
-        self._fill_at = time.monotonic() + _FILL_S
+                    new_keys.append((schedule, _job_keys(schedule)))
+            await self._link.call(partial(schedules_sql.store_keys, schema=self._schema, new_keys=new_keys))
+            after = outdated[-1].name
+        self._fill_keys_at = time.monotonic() + _FILL_KEYS_EVERY_S
 
     async def _fire(self, entries: Sequence[Open]) -> None:
         # Thousands of ticks may have been missed, so compute this off the event loop.
-        found = await asyncio.to_thread(lambda: [(entry, _due(entry)) for entry in entries])
-        broken = [NextDue(entry, None, due) for entry, due in found if isinstance(due, str)]
+        computed = await asyncio.to_thread(lambda: [(entry, _due_ticks(entry)) for entry in entries])
+        broken = [NextDue(entry, None, due) for entry, due in computed if isinstance(due, str)]
         if broken:
             for plan in broken:
-                self._say_broken(plan.entry, plan.problem or "")
+                self._log_broken(plan.entry, plan.problem or "")
             await self._link.call(lambda conn: schedules_sql.plan(conn, self._schema, broken))
-        known = [(entry, due) for entry, due in found if isinstance(due, Due)]
-        fired = await self._link.call(lambda conn: schedules_sql.fire(conn, self._schema, known)) if known else {}
-        self._look_in(_AGAIN_S)
-        for entry, due in known:
+        fireable = [(entry, due) for entry, due in computed if isinstance(due, Due)]
+        fired = await self._link.call(lambda conn: schedules_sql.fire(conn, self._schema, fireable)) if fireable else {}
+        self._poll_within(_RECHECK_S)
+        for entry, due in fireable:
             if entry.name in fired:  # else another supervisor has fired it, or is firing it
-                self._fired(entry, due, fired[entry.name])
+                self._report_fired(entry, due, fired[entry.name])
 
-    def _fired(self, entry: Open, due: Due, fired: Fired) -> None:
+    def _report_fired(self, entry: Open, due: Due, fired: Fired) -> None:
         """Count and log what was fired."""
-        kind, numbers = bounded_label("kind", entry.kind), metrics()
+        kind = bounded_label("kind", entry.kind)
+        counters = metrics()
         if len(due.fire) > fired.held:
-            numbers.schedule_fired.labels(kind).inc(len(due.fire) - fired.held)
-            numbers.schedule_late_seconds.observe(max(0.0, fired.late_s))
+            counters.schedule_fired.labels(kind).inc(len(due.fire) - fired.held)
+            counters.schedule_late_seconds.observe(max(0.0, fired.late_s))
         if fired.held:
-            numbers.schedule_skipped.labels(kind).inc(fired.held)
-            if self._repeats.allow(f"{entry.name} held") is not None:
+            counters.schedule_skipped.labels(kind).inc(fired.held)
+            if self._log_throttle.allow(f"{entry.name} held") is not None:
                 log.info(
                     "schedule.held",
                     name=entry.name,
@@ -235,7 +244,7 @@ class CronRunner:
                     did="enqueued no job",
                 )
         if due.skipped:
-            numbers.schedule_skipped.labels(kind).inc(due.skipped)
+            counters.schedule_skipped.labels(kind).inc(due.skipped)
             log.warning(
                 "schedule.skipped",
                 name=entry.name,
@@ -246,8 +255,8 @@ class CronRunner:
                 remedy="to catch up on more missed runs, raise the schedule's option `missed`",
             )
 
-    def _say_broken(self, entry: Open, problem: str, remedy: str = _CORRECT_IT) -> None:
-        if self._repeats.allow(f"{entry.name} {problem}") is not None:
+    def _log_broken(self, entry: Open, problem: str, remedy: str = _DEFAULT_REMEDY) -> None:
+        if self._log_throttle.allow(f"{entry.name} {problem}") is not None:
             log.error(
                 "schedule.broken",
                 name=entry.name,
@@ -257,7 +266,7 @@ class CronRunner:
             )
 
 
-def _filled(entry: Unfilled) -> dict[str, Any]:
+def _job_keys(entry: UnfilledSchedule) -> dict[str, Any]:
     """The keys for the jobs of *entry*. Raises InvalidJob, CannotDecrypt."""
     return filled_for_schedule(entry.declared, (), encryption.open_(entry.payload))
 
@@ -267,21 +276,23 @@ def _parts(entries: Sequence[Open]) -> Iterator[Sequence[Open]]:
 
     A schedule whose jobs have a unique key is fired separately, because its enqueue may wait for another transaction.
     """
-    part: list[Open] = []
+    batch: list[Open] = []
     ticks = 0
     for entry in (entry for entry in entries if not entry.keyed or entry.next_at is None):
-        most = min(entry.missed, 1 + int((entry.now - (entry.next_at or entry.now)).total_seconds()))  # one a second
-        if len(part) == _TOGETHER or ticks + most > _MOST_TICKS:
-            yield part
-            part, ticks = [], 0
-        part.append(entry)
-        ticks += most
-    if part:
-        yield part
+        max_ticks = min(
+            entry.missed, 1 + int((entry.now - (entry.next_at or entry.now)).total_seconds())
+        )  # one a second
+        if len(batch) == _MAX_BATCH_SIZE or ticks + max_ticks > _MAX_TICKS:
+            yield batch
+            batch, ticks = [], 0
+        batch.append(entry)
+        ticks += max_ticks
+    if batch:
+        yield batch
     yield from ([entry] for entry in entries if entry.keyed and entry.next_at is not None)
 
 
-def _planned(entry: Open) -> NextDue:
+def _next_due(entry: Open) -> NextDue:
     """When *entry* is due next, or why that cannot be computed."""
     try:
         next_at = _timetable(entry.cron, entry.tz).after(entry.plan_from or entry.now)
@@ -290,7 +301,7 @@ def _planned(entry: Open) -> NextDue:
     return NextDue(entry, next_at, "cron: is never due within fifty years" if next_at is None else None)
 
 
-def _due(entry: Open) -> Due | str:
+def _due_ticks(entry: Open) -> Due | str:
     """Which ticks of *entry* are due, or why that cannot be computed."""
     assert entry.next_at is not None
     try:

@@ -11,7 +11,7 @@ from typing import Final
 from supervisor.features.cron.intervals import interval_of
 from supervisor.runtime.advice import warn
 
-_STEPPED: Final = (("second", 60), ("minute", 60), ("hour", 24))
+_TIME_FIELD_SIZES: Final = (("second", 60), ("minute", 60), ("hour", 24))
 _WEEKDAYS: Final = ("Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday")
 
 
@@ -23,11 +23,11 @@ def year_field(line: str | None) -> str | None:
     fields = _fields(line)
     if len(fields) != 6 or fields.count("?") != 1 or fields.index("?") not in (2, 4) or fields[5] != "*":
         return None
-    five = " ".join(fields[:5]).replace("?", "*")
+    without_year = " ".join(fields[:5]).replace("?", "*")
     weekdays = ", with names such as MON for the weekdays" if re.search("[0-9]", fields[4]) else ""
     return (
         "seems to end with a year, as in AWS, but the first of six fields is the second here. "
-        f'Leave out the year: "{five}"{weekdays}'
+        f'Leave out the year: "{without_year}"{weekdays}'
     )
 
 
@@ -54,14 +54,14 @@ def pitfalls(line: str | None, stored: str, zone: str | None) -> Iterator[str]:
     if zone is not None and (offset := re.fullmatch("Etc/GMT([+-])([1-9][0-9]?)", zone)):
         meaning = f"UTC{'-' if offset[1] == '+' else '+'}{offset[2]}"
         yield f"the time zone {zone} is {meaning}, because these names invert the sign. Use a name such as Europe/Paris"
-    typed = _fields(line)
-    if typed[-3:-2] == ["?"] and year_field(line) is None and (number := re.match("[0-7]", typed[-1])):
+    raw_fields = _fields(line)
+    if raw_fields[-3:-2] == ["?"] and year_field(line) is None and (number := re.match("[0-7]", raw_fields[-1])):
         yield (
             f"the weekday {number[0]} is {_WEEKDAYS[int(number[0])]} here, but Quartz and AWS count from Sunday as 1. "
             "Use names such as MON"
         )
-    times = stored.split()[:-3]
-    for field, (name, size) in zip(times, _STEPPED[-len(times) :], strict=True):
+    time_fields = stored.split()[:-3]
+    for field, (name, size) in zip(time_fields, _TIME_FIELD_SIZES[-len(time_fields) :], strict=True):
         step = re.fullmatch("[*0]/([0-9]+)", field)
         if step and size / 3 < int(step[1]) < size and size % int(step[1]):
             values = ", ".join(map(str, range(0, size, int(step[1]))))

@@ -29,10 +29,10 @@ if TYPE_CHECKING:
     from supervisor.model.connections import SyncConn
 
 
-REFUSED: Final = "22023"  # invalid_parameter_value
-_TIMES: Final = ("set_at", "paused_at", "retired_at", "next_at", "last_tick", "last_at", "now", "added_at")
+INVALID_PARAMETER_VALUE: Final = "22023"  # invalid_parameter_value
+_TIMESTAMP_FIELDS: Final = ("set_at", "paused_at", "retired_at", "next_at", "last_tick", "last_at", "now", "added_at")
 
-MOST_OPEN: Final = 1000
+MAX_SCHEDULES_PER_POLL: Final = 1000
 """The maximum number of schedules that a supervisor fires, and plans, per poll."""
 
 
@@ -111,7 +111,9 @@ class Schedule(NamedTuple):
         """One of `open` (active), `paused`, `retired` and `broken` (the next scheduled time cannot be computed)."""
         if self.retired_at is not None:
             return "retired"
-        return "paused" if self.paused_at is not None else "broken" if self.problem is not None else "open"
+        if self.paused_at is not None:
+            return "paused"
+        return "broken" if self.problem is not None else "open"
 
     @property
     def overdue_s(self) -> float:
@@ -157,9 +159,9 @@ async def withdraw(conn: AsyncConnection, schema: str, kinds: Sequence[str]) -> 
     await rows(conn, schema, "withdraw_schedules", kinds=list(kinds))
 
 
-async def open_entries(conn: AsyncConnection, schema: str, *, most: int = MOST_OPEN) -> list[Open]:
-    """Return up to *most* due schedules, up to *most* unplanned ones, and the one that is due next."""
-    return [Open(*row) for row in await rows(conn, schema, "open_schedules", most=most)]
+async def open_entries(conn: AsyncConnection, schema: str, *, limit: int = MAX_SCHEDULES_PER_POLL) -> list[Open]:
+    """Return up to *limit* due schedules, up to *limit* unplanned ones, and the one that is due next."""
+    return [Open(*row) for row in await rows(conn, schema, "open_schedules", most=limit)]
 
 
 class NextDue(NamedTuple):
@@ -174,12 +176,12 @@ async def plan(conn: AsyncConnection, schema: str, plans: Iterable[NextDue]) -> 
     """Store *plans*. Return how many of them were new."""
     documents = [
         {
-            "name": planned.entry.name,
-            "revision": planned.entry.revision,
-            "next_at": _text(planned.next_at),
-            "problem": planned.problem,
+            "name": next_due.entry.name,
+            "revision": next_due.entry.revision,
+            "next_at": _isoformat(next_due.next_at),
+            "problem": next_due.problem,
         }
-        for planned in plans
+        for next_due in plans
     ]
     return int(await value(conn, schema, "plan_schedules", plans=json.dumps(documents)))
 
@@ -193,18 +195,18 @@ async def fire(conn: AsyncConnection, schema: str, due: Iterable[tuple[Open, Due
         {
             "name": entry.name,
             "revision": entry.revision,
-            "at": _text(entry.next_at),
+            "at": _isoformat(entry.next_at),
             "ticks": [tick.isoformat() for tick in ticks.fire],
             "skipped": ticks.skipped,
-            "following": _text(ticks.next),
+            "following": _isoformat(ticks.next),
         }
         for entry, ticks in due
     ]
-    found = await rows(conn, schema, "fire_schedules", due=json.dumps(documents))
-    return {name: Fired(*fired) for name, *fired in found}
+    fired_rows = await rows(conn, schema, "fire_schedules", due=json.dumps(documents))
+    return {name: Fired(*fired) for name, *fired in fired_rows}
 
 
-class Unfilled(NamedTuple):
+class UnfilledSchedule(NamedTuple):
     """A schedule with an encrypted payload, and the handler's key templates that must be filled in from it."""
 
     name: str
@@ -213,18 +215,22 @@ class Unfilled(NamedTuple):
     declared: dict[str, Any]
 
 
-async def unfilled(conn: AsyncConnection, schema: str, *, name: str | None = None, after: str = "") -> list[Unfilled]:
+async def unfilled(
+    conn: AsyncConnection, schema: str, *, name: str | None = None, after: str = ""
+) -> list[UnfilledSchedule]:
     """The next page of schedules with outdated keys, ordered by name, or only the schedule *name*."""
-    return [Unfilled(*row) for row in await rows(conn, schema, "unfilled_schedules", name=name, after=after)]
+    return [UnfilledSchedule(*row) for row in await rows(conn, schema, "unfilled_schedules", name=name, after=after)]
 
 
-async def store_keys(conn: AsyncConnection, schema: str, made: Sequence[tuple[Unfilled, Mapping[str, Any]]]) -> None:
+async def store_keys(
+    conn: AsyncConnection, schema: str, new_keys: Sequence[tuple[UnfilledSchedule, Mapping[str, Any]]]
+) -> None:
     """Store the result of `filled_for_schedule` for each schedule."""
-    given = [{"name": entry.name, "revision": entry.revision, "filled": filled} for entry, filled in made]
-    await rows(conn, schema, "store_schedule_keys", made=json.dumps(given))
+    documents = [{"name": entry.name, "revision": entry.revision, "filled": filled} for entry, filled in new_keys]
+    await rows(conn, schema, "store_schedule_keys", made=json.dumps(documents))
 
 
-def _text(at: datetime | None) -> str | None:
+def _isoformat(at: datetime | None) -> str | None:
     return None if at is None else at.isoformat()
 
 
@@ -251,26 +257,26 @@ def counts_sync(conn: SyncConn, schema: str, *, late_s: float) -> Counts:
     return Counts(*row)
 
 
-def entries(schema: str, prefix: str | None = None, most: int | None = None) -> Operation[list[Schedule]]:
-    """List up to *most* schedules whose names start with *prefix*, with retired ones last."""
-    return read_schedules((yield from ask(schema, "schedules", prefix=prefix, most=most)))
+def entries(schema: str, prefix: str | None = None, limit: int | None = None) -> Operation[list[Schedule]]:
+    """List up to *limit* schedules whose names start with *prefix*, with retired ones last."""
+    return read_schedules((yield from ask(schema, "schedules", prefix=prefix, most=limit)))
 
 
 def listed(conn: SyncConn, schema: str, *, prefix: str | None = None, most: int | None = None) -> list[Schedule]:
-    """Run `entries` on one of our own connections."""
+    """List up to *most* schedules, as `entries` does, on one of our own connections."""
     return PsycopgAdapter(conn).run(entries(schema, prefix, most))
 
 
-def read_schedules(found_rows: Iterable[Sequence[Any]]) -> list[Schedule]:
+def read_schedules(schedule_rows: Iterable[Sequence[Any]]) -> list[Schedule]:
     """Turn the rows of the statement `schedules` into objects."""
-    times = [Schedule._fields.index(name) for name in _TIMES]
-    found = []
-    for row in found_rows:
+    time_indexes = [Schedule._fields.index(name) for name in _TIMESTAMP_FIELDS]
+    schedules = []
+    for row in schedule_rows:
         values = list(row)
-        for index in times:
+        for index in time_indexes:
             values[index] = moment(values[index])
-        found.append(Schedule._make(values))
-    return found
+        schedules.append(Schedule._make(values))
+    return schedules
 
 
 def command(schema: str, name: str, /, **arguments: object) -> Operation[Row]:
@@ -284,7 +290,7 @@ def command(schema: str, name: str, /, **arguments: object) -> Operation[Row]:
     except SchemaMissing:
         raise
     except Exception as error:
-        if sqlstate(error) != REFUSED:
+        if sqlstate(error) != INVALID_PARAMETER_VALUE:
             raise
         # The message of the SQL function begins with the name of the field.
         field, _, reason = refusal(error).partition(" ")

@@ -87,15 +87,15 @@ select s.name, s.revision, s.payload::text, k.declared
 --
 -- Params   made: a JSON array of objects with name, revision, filled.
 -- Locks    these entries. It skips those that are locked.
-with free as materialized (
+with locked_rows as materialized (
     select s.name, m.filled
       from jsonb_to_recordset(%(made)s::jsonb) as m (name text, revision bigint, filled jsonb)
       join {schema}.schedule s on s.name = m.name and s.revision = m.revision
        for no key update of s skip locked)
 update {schema}.schedule s
-   set options = s.options || jsonb_build_object('filled', free.filled)
-  from free
- where s.name = free.name
+   set options = s.options || jsonb_build_object('filled', locked_rows.filled)
+  from locked_rows
+ where s.name = locked_rows.name
 returning s.name
 
 

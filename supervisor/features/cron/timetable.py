@@ -42,10 +42,11 @@ SKIP_AFTER_S: Final = 60.0
 """With missed="skip", a tick that is more than this many seconds late is not fired."""
 
 FORM: Final = "minute hour day month weekday, optionally a second before them"
-_HOURS: Final = 24
-_MOST_COUNTED: Final = 10_000
-_EPOCH: Final = datetime(2001, 1, 1)  # noqa: DTZ001 - only for parsing
-_ORIGIN: Final = datetime(1970, 1, 1, tzinfo=UTC)
+"""Describes the fields of a cron expression, for error messages."""
+_HOURS_PER_DAY: Final = 24
+_MAX_COUNTED_TICKS: Final = 10_000
+_PARSE_START: Final = datetime(2001, 1, 1)  # noqa: DTZ001 - only for parsing
+_UNIX_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _LONG_NAME: Final = re.compile(r"(SUN|MON|TUE|WED|THU|FRI|SAT|JAN|FEB|MAR|APR|MAY|JUN|JUL|AUG|SEP|OCT|NOV|DEC)[A-Z]")
 _FIELDS: Final = (("second", 60), ("minute", 60), ("hour", 24), ("day-of-month", 31), ("month", 12), ("day-of-week", 7))
 _SECOND: Final = timedelta(seconds=1)
@@ -77,23 +78,23 @@ class Timetable:
 
     def __init__(self, expression: str, zone: str = "UTC") -> None:
         self._every_s = interval_of(expression)
-        self.expression = expression if self._every_s else _checked(expression)
+        self.expression = expression if self._every_s else _check_expression(expression)
         self._zone: tzinfo = check_zone(zone)
         if self._every_s:
             return
-        self._six = self.expression if len(self.expression.split()) == 6 else f"0 {self.expression}"
+        self._six_fields = self.expression if len(self.expression.split()) == 6 else f"0 {self.expression}"
         try:
-            parsed = CronSim(self._six, _EPOCH)
-            self._by_wall = len(parsed.hours) < _HOURS
+            parsed = CronSim(self._six_fields, _PARSE_START)
+            self._follows_wall_clock = len(parsed.hours) < _HOURS_PER_DAY
             next(parsed)
         except (CronSimError, ValueError, AssertionError, RecursionError) as error:
             problem = str(error).lower() or "cannot be read"
-            named = dict(zip((f"bad {name}" for name, _ in _FIELDS), self._six.split(), strict=True))
-            if problem == "bad day-of-month" and _has_valid_days(self._six):
+            field_by_problem = dict(zip((f"bad {name}" for name, _ in _FIELDS), self._six_fields.split(), strict=True))
+            if problem == "bad day-of-month" and _has_valid_days(self._six_fields):
                 problem += "; the chosen months have no such day, so the schedule would never be due"
-            if long_name := _LONG_NAME.search(named.get(problem, "")):
+            if long_name := _LONG_NAME.search(field_by_problem.get(problem, "")):
                 problem += f"; names have three letters, as in {long_name[1]}"
-            elif "-" in named.get(problem, ""):
+            elif "-" in field_by_problem.get(problem, ""):
                 problem += "; a range must go upwards within its field, as in 22-23,0-2"
             if problem.startswith("bad month") and _is_followed_by_year(self.expression):
                 problem = "it seems to end with a year, as in AWS. Leave out the last field"
@@ -115,97 +116,101 @@ class Timetable:
             if self._every_s:
                 yield from _multiples(timedelta(seconds=self._every_s), moment)
             else:
-                yield from (self._by_the_wall if self._by_wall else self._by_elapsed_time)(moment.astimezone(UTC))
+                yield from (self._ticks_by_wall_clock if self._follows_wall_clock else self._ticks_by_elapsed_time)(
+                    moment.astimezone(UTC)
+                )
         except OverflowError:
             return  # after the year 9999
 
-    def _by_the_wall(self, last: datetime) -> Iterator[datetime]:
-        for wall in CronSim(self._six, _plain(last.astimezone(self._zone))):
-            tick = self._moment(wall)
+    def _ticks_by_wall_clock(self, last: datetime) -> Iterator[datetime]:
+        for wall_time in CronSim(self._six_fields, _naive(last.astimezone(self._zone))):
+            tick = self._wall_time_to_utc(wall_time)
             if tick > last:
                 last = tick
                 yield tick
 
-    def _by_elapsed_time(self, last: datetime) -> Iterator[datetime]:
+    def _ticks_by_elapsed_time(self, last: datetime) -> Iterator[datetime]:
         """Yield ticks by elapsed time.
 
         The UTC offset is fixed between two clock changes, so this handles one such period at a time.
         """
         offset: timedelta | None = self._offset(last)
         while offset is not None:
-            here, offset = offset, None
-            for wall in CronSim(self._six, _plain(last + here)):
-                tick = wall.replace(tzinfo=UTC) - here
+            period_offset, offset = offset, None
+            for wall_time in CronSim(self._six_fields, _naive(last + period_offset)):
+                tick = wall_time.replace(tzinfo=UTC) - period_offset
                 if tick - last > 2 * _DAY:
                     # The offset may have changed twice in this gap. It has no ticks, so resume a day before its end.
                     last = tick - _DAY
                     offset = self._offset(last)
                     break
-                if self._offset(tick) != here:
-                    change = self._change(last, tick)
+                if self._offset(tick) != period_offset:
+                    change = self._find_offset_change(last, tick)
                     last, offset = change - _SECOND, self._offset(change)
                     break
                 last = tick
                 yield tick
 
-    def due(self, first: datetime, now: datetime, most: int) -> Due:
-        """Return the newest *most* ticks between the tick *first* and *now*, which are the ones to fire.
+    def due(self, first: datetime, now: datetime, max_missed: int) -> Due:
+        """Return the newest *max_missed* ticks between the tick *first* and *now*, which are the ones to fire.
 
-        If *most* is 0, the newest tick is fired only if it is at most SKIP_AFTER_S late.
+        If *max_missed* is 0, the newest tick is fired only if it is at most SKIP_AFTER_S late.
         """
         if first > now:
             return Due((), 0, first)
-        keep = max(1, most)
+        keep = max(1, max_missed)
         newest: list[datetime] = []
-        count, following, exact = 0, None, True
+        count = 0
+        next_tick = None
+        exact = True
         for tick in self.ticks(first - _SECOND):
             if tick > now:
-                following = tick
+                next_tick = tick
                 break
             count += 1
             newest.append(tick)
-            if count == _MOST_COUNTED:
+            if count == _MAX_COUNTED_TICKS:
                 exact = False
                 break
             if len(newest) > 2 * keep:
                 del newest[:-keep]
         if not exact:
-            newest, following = self._newest(now, keep)
+            newest, next_tick = self._newest_ticks(now, keep)
         newest = newest[-keep:]
-        if most == 0:
+        if max_missed == 0:
             newest = [tick for tick in newest if (now - tick).total_seconds() <= SKIP_AFTER_S]
-        return Due(tuple(newest), count - len(newest), following, exact)
+        return Due(tuple(newest), count - len(newest), next_tick, exact)
 
-    def _newest(self, now: datetime, keep: int) -> tuple[list[datetime], datetime | None]:
+    def _newest_ticks(self, now: datetime, keep: int) -> tuple[list[datetime], datetime | None]:
         """Return the newest *keep* ticks until *now*, and the one after. There must be many more than *keep*."""
-        back = timedelta(seconds=keep)
+        lookback = timedelta(seconds=keep)
         while True:
-            found: list[datetime] = []
-            for tick in self.ticks(now - back):
+            ticks: list[datetime] = []
+            for tick in self.ticks(now - lookback):
                 if tick > now:
-                    if len(found) >= keep:
-                        return found[-keep:], tick
+                    if len(ticks) >= keep:
+                        return ticks[-keep:], tick
                     break
-                found.append(tick)
-            back *= 2
+                ticks.append(tick)
+            lookback *= 2
 
-    def _moment(self, wall: datetime) -> datetime:
-        """Return when the local clock first shows *wall*, or would have shown it."""
-        first = wall.replace(tzinfo=self._zone, fold=0)
+    def _wall_time_to_utc(self, wall_time: datetime) -> datetime:
+        """Return when the local clock first shows *wall_time*, or would have shown it."""
+        first = wall_time.replace(tzinfo=self._zone, fold=0)
         moment = first.astimezone(UTC)
-        if moment.astimezone(self._zone).replace(tzinfo=None) == wall:
+        if moment.astimezone(self._zone).replace(tzinfo=None) == wall_time:
             return moment
         # This local time does not exist. With fold=1 the later offset applies, which gives a moment before the change.
-        return self._change(wall.replace(tzinfo=self._zone, fold=1).astimezone(UTC), moment)
+        return self._find_offset_change(wall_time.replace(tzinfo=self._zone, fold=1).astimezone(UTC), moment)
 
-    def _change(self, early: datetime, late: datetime) -> datetime:
+    def _find_offset_change(self, early: datetime, late: datetime) -> datetime:
         """Bisect for the first second whose UTC offset differs from that of *early*. The offset at *late*
         must differ.
         """
-        early, before = early.replace(microsecond=0), self._offset(early)
+        early, early_offset = early.replace(microsecond=0), self._offset(early)
         while late - early > _SECOND:
             middle = early + (late - early) // (2 * _SECOND) * _SECOND
-            if self._offset(middle) == before:
+            if self._offset(middle) == early_offset:
                 early = middle
             else:
                 late = middle
@@ -223,25 +228,25 @@ def misleading_step(expression: str) -> str | None:
             values, *steps = term.split("/")
             first, _, last = values.partition("-")
             if len(steps) > 1:
-                why = "a range can have only one step"
+                reason = "a range can have only one step"
             elif steps and (first in ("L", "LW") or first == last):
-                why = "a step needs a range of several values"
+                reason = "a step needs a range of several values"
             elif steps and steps[0].isdecimal() and int(steps[0]) > size:
-                why = f"that field begins anew after {size} values: for a longer interval, use every"
+                reason = f"that field begins anew after {size} values: for a longer interval, use every"
             else:
                 continue
-            return f"has {term} as its {name}, but {why}"
+            return f"has {term} as its {name}, but {reason}"
     return None
 
 
 def _multiples(interval: timedelta, moment: datetime) -> Iterator[datetime]:
-    tick = _ORIGIN + (moment - _ORIGIN) // interval * interval
+    tick = _UNIX_EPOCH + (moment - _UNIX_EPOCH) // interval * interval
     while True:
         tick += interval
         yield tick
 
 
-def _plain(moment: datetime) -> datetime:
+def _naive(moment: datetime) -> datetime:
     return moment.replace(tzinfo=None, fold=0)
 
 
@@ -259,10 +264,10 @@ def check_zone(zone: object) -> tzinfo:
     raise InvalidSchedule("tz", f"{zone[:60]!r} is not a known time zone (names are as in Europe/Paris)")
 
 
-def _has_valid_days(six: str) -> bool:
-    """Whether the day-of-month field of *six* is valid for at least one month."""
+def _has_valid_days(six_fields: str) -> bool:
+    """Whether the day-of-month field of *six_fields* is valid for at least one month."""
     try:
-        CronSim(f"0 0 {six.split()[3]} * *", _EPOCH)
+        CronSim(f"0 0 {six_fields.split()[3]} * *", _PARSE_START)
     except (CronSimError, ValueError, AssertionError, RecursionError):
         return False
     return True
@@ -270,17 +275,17 @@ def _has_valid_days(six: str) -> bool:
 
 def _is_followed_by_year(expression: str) -> bool:
     """Whether *expression* consists of five valid fields and a `*`."""
-    *five, last = expression.split()
-    if len(five) != 5 or last != "*":
+    *fields, last = expression.split()
+    if len(fields) != 5 or last != "*":
         return False
     try:
-        CronSim(" ".join(five), _EPOCH)
+        CronSim(" ".join(fields), _PARSE_START)
     except (CronSimError, ValueError, AssertionError, RecursionError):
         return False
     return True
 
 
-def _checked(expression: object) -> str:
+def _check_expression(expression: object) -> str:
     if not isinstance(expression, str):
         raise InvalidSchedule("cron", f"must be a cron expression, not {type(expression).__name__}")
     if len(expression.encode("utf-8", "replace")) > MAX_EXPRESSION_BYTES:

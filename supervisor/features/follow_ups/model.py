@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from supervisor.model.declared_handler import Handler
 
 POINT: Final = "follow_ups"
+"""The name of this behaviour in compatibility.py."""
 
 
 def keeps_follow_ups(handler: Handler[...]) -> bool:

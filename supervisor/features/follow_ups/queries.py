@@ -15,7 +15,7 @@ from supervisor.db.statements import render
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation, Rows
 
-_UNDECLARED: Final = """
+_UNDECLARED_KINDS_SQL: Final = """
 select array(select unnest(%s::text::text[])
              except select kind from {schema}.follow_up where job -> 'job' is not null)::text"""
 
@@ -31,14 +31,14 @@ def declare(schema: str, kinds: Mapping[str, Mapping[str, Any] | None]) -> Opera
 
     Jobs that the test cancelled before its first drain get their follow-ups now.
     """
-    [(new,)] = yield from send(schema, _UNDECLARED, array(kind for kind in kinds if kinds[kind]))
+    [(undeclared_kinds,)] = yield from send(schema, _UNDECLARED_KINDS_SQL, array(kind for kind in kinds if kinds[kind]))
     yield from send(schema, "select {schema}.declare_follow_ups(%s::text::jsonb)", json.dumps(kinds))
-    yield from send(schema, "select {schema}.catch_up_follow_ups(%s::text::text[], '-infinity')", new)
+    yield from send(schema, "select {schema}.catch_up_follow_ups(%s::text::text[], '-infinity')", undeclared_kinds)
 
 
-def child_jobs(schema: str, job_id: int, most: int) -> Operation[Rows]:
-    """Up to *most* child jobs of each status, as described in queries.sql."""
-    return ask(schema, "child_jobs", id=job_id, most=most)
+def child_jobs(schema: str, job_id: int, limit: int) -> Operation[Rows]:
+    """Up to *limit* child jobs of each status, as described in queries.sql."""
+    return ask(schema, "child_jobs", id=job_id, most=limit)
 
 
 def workflow_fate(schema: str, job_id: int) -> Operation[Rows]:
@@ -46,5 +46,7 @@ def workflow_fate(schema: str, job_id: int) -> Operation[Rows]:
 
     A custom role may lack the right to ask, and gets no rows.
     """
-    [(may_ask,)] = yield from send(schema, "select has_function_privilege('{schema}.workflow_fate(bigint)', 'execute')")
-    return (yield from ask(schema, "workflow_fate", id=job_id)) if may_ask else []
+    [(has_privilege,)] = yield from send(
+        schema, "select has_function_privilege('{schema}.workflow_fate(bigint)', 'execute')"
+    )
+    return (yield from ask(schema, "workflow_fate", id=job_id)) if has_privilege else []

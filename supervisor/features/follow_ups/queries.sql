@@ -68,8 +68,8 @@ members as materialized (
            coalesce((select d.status::text from {schema}.dead_letter d where d.id = m.id),
                     (select 'queued' from {schema}.job j where j.id = m.id), 'done') as status
       from gathers g, unnest(g.jobs) as m (id) order by m.id, g.past is true)
-select x.id, x.label, x.undone, x.past, x.status, x.alike
-  from (select m.*, count(*) over (partition by m.status) as alike, row_number() over (partition by m.status order by m.past, m.id) as nth
+select x.id, x.label, x.undone, x.past, x.status, x.status_count
+  from (select m.*, count(*) over (partition by m.status) as status_count, row_number() over (partition by m.status order by m.past, m.id) as nth
           from members m) x
  where x.nth <= %(most)s::integer
  order by x.past, array_position(array['dead', 'cancelled', 'queued', 'done'], x.status), x.id

@@ -1,7 +1,7 @@
 """The public function `forecast`, which estimates when a job will run.
 
-    found = await forecast(conn, job)
-    found.start, found.end        # ranges of time; None if unknown, and then found.unknown says why
+    estimate = await forecast(conn, job)
+    estimate.start, estimate.end  # ranges of time; None if unknown, and then estimate.unknown says why
 
 The function accepts the same connections as `enqueue`, and is awaited only with an async one.
 

@@ -23,12 +23,12 @@ from supervisor.model.forecast import Forecast, Range
 from supervisor.runtime.formatting import length
 
 _WAKE_S: Final = 2.0  # for notifications, polls and claims
-_EARLY: Final = 0.7
-_LATE: Final = 1.6
-_GAPS: Final = 1.5  # allows for a dead worker being replaced and its jobs rerun
-_LEAST_SHARE: Final = 0.1
-_FEW: Final = 5
-_LONG: Final = 2.0  # a small sample underestimates the longest run
+_EARLY_FACTOR: Final = 0.7  # this and the next one widen an expected wait into a range
+_LATE_FACTOR: Final = 1.6
+_SLOT_WAIT_FACTOR: Final = 1.5  # allows for a dead worker being replaced and its jobs rerun
+_MIN_SLOT_SHARE: Final = 0.1
+_MIN_SAMPLE_SIZE: Final = 5
+_SMALL_SAMPLE_FACTOR: Final = 2.0  # a small sample underestimates the longest run
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,21 +100,21 @@ class ForecastFacts:
 def forecast(facts: ForecastFacts) -> Forecast:
     """Estimate when the job of these *facts* will run."""
     if facts.status == "running" and facts.started_at is not None:
-        return _running(facts, facts.started_at)
+        return _forecast_running(facts, facts.started_at)
     if facts.status != "queued":
         start = None if facts.started_at is None else _range(facts.started_at, facts.started_at)
         end = None if facts.finished_at is None else _range(facts.finished_at, facts.finished_at)
         return Forecast(start, end, None if start and end else f"the job is {facts.status}")
-    if (reason := _held(facts)) is not None:
+    if (reason := _no_estimate_reason(facts)) is not None:
         return Forecast(unknown=reason)
-    early_s, late_s = _wait(facts)
+    early_s, late_s = _wait_range(facts)
     start = _range(facts.now + early_s, facts.now + late_s)
     if not facts.runs_s:
         return Forecast(start, None, f"no job of kind {facts.kind} has finished recently")
-    return Forecast(start, _range(facts.now + early_s + facts.runs_s[0], facts.now + late_s + _longest(facts)))
+    return Forecast(start, _range(facts.now + early_s + facts.runs_s[0], facts.now + late_s + _longest_run_s(facts)))
 
 
-def _held(facts: ForecastFacts) -> str | None:
+def _no_estimate_reason(facts: ForecastFacts) -> str | None:
     """The reason why the job's start cannot be estimated, or None."""
     if facts.waits_for is not None:
         return f"the job waits for {facts.waits_for}"
@@ -129,7 +129,7 @@ def _held(facts: ForecastFacts) -> str | None:
     return None
 
 
-def _wait(facts: ForecastFacts) -> tuple[float, float]:
+def _wait_range(facts: ForecastFacts) -> tuple[float, float]:
     """The shortest and the longest time from now until the job starts."""
     runs = sum(load.runs for load in facts.load)
     mean_s = sum(load.took_s for load in facts.load) / runs if runs else 0.0
@@ -137,30 +137,37 @@ def _wait(facts: ForecastFacts) -> tuple[float, float]:
     for load in facts.load:
         count, took_s = by_kind.get(load.kind, (0, 0.0))
         by_kind[load.kind] = count + load.runs, took_s + load.took_s
-    means = {kind: took_s / count for kind, (count, took_s) in by_kind.items()}
+    mean_s_by_kind = {kind: took_s / count for kind, (count, took_s) in by_kind.items()}
 
-    others = sum(load.took_s for load in facts.load if _goes_first(load, facts)) / max(facts.seen_s, 1.0)
-    mine = sum(load.took_s for load in facts.load if not _goes_first(load, facts)) / max(facts.seen_s, 1.0)
-    free = max(facts.slots - others, min(mine, facts.slots), _LEAST_SHARE * facts.slots)
-    most = min(free, facts.most_running or free)
+    other_slots = sum(load.took_s for load in facts.load if _is_competing_load(load, facts)) / max(facts.seen_s, 1.0)
+    own_slots = sum(load.took_s for load in facts.load if not _is_competing_load(load, facts)) / max(facts.seen_s, 1.0)
+    free_slots = max(facts.slots - other_slots, min(own_slots, facts.slots), _MIN_SLOT_SHARE * facts.slots)
+    usable_slots = min(free_slots, facts.most_running or free_slots)
     all_slots = min(facts.slots, facts.most_running or facts.slots)  # if it had them to itself
-    observed_s, early_s, late_s = _observed_wait(facts), 0.0, 0.0
+    observed_s = _observed_wait(facts)
+    early_s = 0.0
+    late_s = 0.0
     for kind, count in facts.before.items():
-        capacity, is_own = facts.capacities.get(kind, KindCapacity(facts.slots)), kind == facts.kind
-        work_s, calls = count * means.get(kind, mean_s), max(1, capacity.calls)
+        capacity = facts.capacities.get(kind, KindCapacity(facts.slots))
+        is_own = kind == facts.kind
+        work_s = count * mean_s_by_kind.get(kind, mean_s)
+        calls = max(1, capacity.calls)
         is_at_limit = capacity.is_isolated and calls < all_slots
         if is_own or not (is_at_limit or facts.is_paced):  # otherwise the job may pass these
-            early_s += _EARLY * work_s / capacity.batch / min(all_slots, calls)
+            early_s += _EARLY_FACTOR * work_s / capacity.batch / min(all_slots, calls)
         if is_own or not is_at_limit or (facts.kind in facts.capacities and facts.capacities[facts.kind].is_isolated):
-            together = capacity.batch if is_own and observed_s else 1  # recent batches may have been small
-            late_s += _LATE * work_s / together / min(most, calls) + count / capacity.batch * capacity.start_s
-    if observed_s > _EARLY * late_s:
-        late_s = _LATE * observed_s
+            batch_size = capacity.batch if is_own and observed_s else 1  # recent batches may have been small
+            late_s += (
+                _LATE_FACTOR * work_s / batch_size / min(usable_slots, calls)
+                + count / capacity.batch * capacity.start_s
+            )
+    if observed_s > _EARLY_FACTOR * late_s:
+        late_s = _LATE_FACTOR * observed_s
     if facts.rate:
-        paced_s = sum(facts.before.values()) / facts.rate
-        early_s, late_s = max(early_s, _EARLY * paced_s), max(late_s, _LATE * paced_s)
-    busy = (others + mine) / facts.slots  # if all slots are busy, the job must wait for one
-    late_s += _WAKE_S + _GAPS * busy * max(means.values(), default=0.0)
+        rate_limited_s = sum(facts.before.values()) / facts.rate
+        early_s, late_s = max(early_s, _EARLY_FACTOR * rate_limited_s), max(late_s, _LATE_FACTOR * rate_limited_s)
+    utilization = (other_slots + own_slots) / facts.slots  # if all slots are busy, the job must wait for one
+    late_s += _WAKE_S + _SLOT_WAIT_FACTOR * utilization * max(mean_s_by_kind.values(), default=0.0)
     due_s = max(0.0, facts.run_at - facts.now)
     return max(due_s, early_s), max(due_s + _WAKE_S, late_s)
 
@@ -171,42 +178,42 @@ def _observed_wait(facts: ForecastFacts) -> float:
     for load in facts.load:
         if (load.queue, load.kind) == (facts.queue, facts.kind) and load.priority <= facts.priority:
             share, age_s = next(((share, age_s) for share, age_s in load.latest if age_s <= facts.backlog_s), (0, 0))
-            rate += share * load.runs / age_s if share * load.runs >= _FEW and age_s > 0 else 0.0
+            rate += share * load.runs / age_s if share * load.runs >= _MIN_SAMPLE_SIZE and age_s > 0 else 0.0
     return facts.before.get(facts.kind, 0) / rate if rate else 0.0
 
 
-def _goes_first(one: Load, facts: ForecastFacts) -> bool:
-    return one.queue != facts.queue or one.priority < facts.priority
+def _is_competing_load(load: Load, facts: ForecastFacts) -> bool:
+    return load.queue != facts.queue or load.priority < facts.priority
 
 
-def _running(facts: ForecastFacts, started_at: float) -> Forecast:
+def _forecast_running(facts: ForecastFacts, started_at: float) -> Forecast:
     start = _range(started_at, started_at)
     ran_s = facts.now - started_at
-    longer = [took_s for took_s in facts.runs_s if took_s > ran_s]
-    if not longer:
+    longer_runs_s = [took_s for took_s in facts.runs_s if took_s > ran_s]
+    if not longer_runs_s:
         if not facts.runs:
             return Forecast(start, None, "no job of this kind has finished recently")
         return Forecast(start, None, "it has already run longer than any recent job of its kind")
-    return Forecast(start, _range(max(facts.now, started_at + longer[0]), started_at + _longest(facts)))
+    return Forecast(start, _range(max(facts.now, started_at + longer_runs_s[0]), started_at + _longest_run_s(facts)))
 
 
-def _longest(facts: ForecastFacts) -> float:
-    return facts.runs_s[-1] * (_LONG if facts.runs < _FEW else 1.0) + _WAKE_S
+def _longest_run_s(facts: ForecastFacts) -> float:
+    return facts.runs_s[-1] * (_SMALL_SAMPLE_FACTOR if facts.runs < _MIN_SAMPLE_SIZE else 1.0) + _WAKE_S
 
 
 def _range(earliest: float, latest: float) -> Range:
     return Range(datetime.fromtimestamp(earliest, UTC), datetime.fromtimestamp(latest, UTC))
 
 
-def words(found: Forecast, now: datetime) -> str:
+def words(estimate: Forecast, now: datetime) -> str:
     """Format the forecast of an unfinished job as text."""
     parts = []
-    for word, expected in (("starts", found.start), ("finishes", found.end)):
+    for verb, expected in (("starts", estimate.start), ("finishes", estimate.end)):
         if expected is not None and expected.latest > now:
             first, last = (max(0.0, (at - now).total_seconds()) for at in expected)
             parts.append(
-                f"{word} within {length(last)}" if first < 1 else f"{word} in {length(first)} to {length(last)}"
+                f"{verb} within {length(last)}" if first < 1 else f"{verb} in {length(first)} to {length(last)}"
             )
-    if found.unknown:
-        parts.append(f"{'no estimate of when it finishes' if found.start else 'no estimate'}: {found.unknown}")
+    if estimate.unknown:
+        parts.append(f"{'no estimate of when it finishes' if estimate.start else 'no estimate'}: {estimate.unknown}")
     return "; ".join(parts)

@@ -38,16 +38,16 @@ def of_wanted(recent: Recent, settings: Iterable[QueueSettings], depths: Depths,
         runs[load.queue] = count + load.runs, took_s + load.took_s
     due = {depth.queue: depth.due for depth in depths.queues}
     running = {depth.queue: depth.running or 0 for depth in depths.queues}
-    wanted: dict[tuple[str, ...], float] = {(queue,): 0.0 for queue in known_labels("queue")}
+    workers_wanted: dict[tuple[str, ...], float] = {(queue,): 0.0 for queue in known_labels("queue")}
     for name in {*runs, *due} - paused:
         count, took_s = runs.get(name, (0, 0.0))
         waiting = due.get(name, 0)
-        busy = max(took_s / max(recent.seen_s, 1.0), 2 * waiting * took_s / count / target_s if count else 0.0)
+        busy_slots = max(took_s / max(recent.seen_s, 1.0), 2 * waiting * took_s / count / target_s if count else 0.0)
         if (limit := limits.get(name)) is not None:
-            busy = min(busy, limit.max_running or math.inf)
+            busy_slots = min(busy_slots, limit.max_running or math.inf)
             if limit.rate_limit and limit.rate_period_s and count:
-                busy = min(busy, limit.rate_limit / limit.rate_period_s * took_s / count)
-        busy = max(busy, running.get(name, 0))
+                busy_slots = min(busy_slots, limit.rate_limit / limit.rate_period_s * took_s / count)
+        busy_slots = max(busy_slots, running.get(name, 0))
         queue = bounded_label("queue", name)
-        wanted[queue,] = wanted.get((queue,), 0.0) + max(math.ceil(busy / slots), min(waiting, 1))
-    return {"workers_wanted": wanted}
+        workers_wanted[queue,] = workers_wanted.get((queue,), 0.0) + max(math.ceil(busy_slots / slots), min(waiting, 1))
+    return {"workers_wanted": workers_wanted}

@@ -23,10 +23,10 @@ if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
     from supervisor.model.connections import SyncConn
 
-_MOST_PAGES: Final = 250
-_MOST_BEFORE: Final = 50_000
+_MAX_HISTORY_PAGES: Final = 250
+_MAX_JOBS_AHEAD: Final = 50_000
 _LATEST_SHARES: Final = (1, 0.5, 0.2, 0.1, 0.03, 0.01)  # as in the statement recent_runs
-_PACED_BY: Final = frozenset({"processor", "connections", "server_connections"})
+_PACING_BOTTLENECKS: Final = frozenset({"processor", "connections", "server_connections"})
 
 
 class Recent(NamedTuple):
@@ -45,7 +45,7 @@ class Recent(NamedTuple):
 
 def recent(schema: str) -> Operation[Recent]:
     """Read the statistics of the recently finished runs."""
-    rows = yield from look_up(schema, "recent_runs", pages=_MOST_PAGES)
+    rows = yield from look_up(schema, "recent_runs", pages=_MAX_HISTORY_PAGES)
     load = [
         Load(queue, priority, kind, runs, took_s, tuple(zip(_LATEST_SHARES, json.loads(ages), strict=True)))
         for queue, priority, kind, runs, took_s, *_, ages in rows
@@ -68,25 +68,29 @@ def of_job(schema: str, job_id: int) -> Operation[Forecast]:
     job = ForecastFacts(now, status, queue, priority, kind, run_at, started_at, finished_at)
     if status not in ("queued", "running"):
         return forecast(job)
-    found = yield from recent(schema)
-    mine = [at for at, load in enumerate(found.load) if load.kind == kind]
-    typical = max(mine, key=lambda at: found.load[at].runs, default=None)
-    before: dict[str, int] = {}
+    stats = yield from recent(schema)
+    kind_indexes = [index for index, load in enumerate(stats.load) if load.kind == kind]
+    typical_index = max(kind_indexes, key=lambda index: stats.load[index].runs, default=None)
+    jobs_ahead: dict[str, int] = {}
     backlog_s = 0.0
-    held = most_running = rate = None
+    blocked_reason = max_running = rate = None
     if status == "queued" and waits_for is None:
-        counts = yield from ask(schema, "jobs_before", id=job_id, most=_MOST_BEFORE)
-        before = {row[0]: row[1] for row in counts}
+        counts = yield from ask(schema, "jobs_before", id=job_id, most=_MAX_JOBS_AHEAD)
+        jobs_ahead = {row[0]: row[1] for row in counts}
         backlog_s = next((row[2] for row in counts if row[0] == kind), 0.0)
-        for stored in (yield from queues_sql.listed(schema)):
-            if stored.name == queue:
-                held = f"queue {queue} is paused" if stored.paused else None
-                most_running = stored.max_running
-                rate = stored.rate_limit / stored.rate_period_s if stored.rate_limit and stored.rate_period_s else None
+        for settings in (yield from queues_sql.listed(schema)):
+            if settings.name == queue:
+                blocked_reason = f"queue {queue} is paused" if settings.paused else None
+                max_running = settings.max_running
+                rate = (
+                    settings.rate_limit / settings.rate_period_s
+                    if settings.rate_limit and settings.rate_period_s
+                    else None
+                )
     if supervisors and all(cause == "failed_starts" for *_, cause in supervisors):
-        held = "the processes for its kind fail to start"
+        blocked_reason = "the processes for its kind fail to start"
     if suspect:
-        held = "the job will run in isolation, when a worker is idle"
+        blocked_reason = "the job will run in isolation, when a worker is idle"
     return forecast(
         ForecastFacts(
             now,
@@ -96,34 +100,34 @@ def of_job(schema: str, job_id: int) -> Operation[Forecast]:
             kind,
             run_at,
             started_at,
-            waits_for=_WAITS.get(waits_for, waits_for),
-            held=held,
-            before=before,
-            uncounted=sum(before.values()) >= _MOST_BEFORE,
+            waits_for=_WAIT_DESCRIPTIONS.get(waits_for, waits_for),
+            held=blocked_reason,
+            before=jobs_ahead,
+            uncounted=sum(jobs_ahead.values()) >= _MAX_JOBS_AHEAD,
             slots=slots,
-            most_running=most_running,
+            most_running=max_running,
             rate=rate,
-            seen_s=found.seen_s,
-            load=found.load,
-            runs_s=[] if typical is None else found.times[typical],
-            runs=0 if typical is None else found.load[typical].runs,
-            capacities=_added_up([capacities or {} for capacities, *_ in supervisors]),
-            is_paced=any(_PACED_BY.intersection(bottlenecks or ()) for _, bottlenecks, _ in supervisors),
+            seen_s=stats.seen_s,
+            load=stats.load,
+            runs_s=[] if typical_index is None else stats.times[typical_index],
+            runs=0 if typical_index is None else stats.load[typical_index].runs,
+            capacities=_sum_capacities([capacities or {} for capacities, *_ in supervisors]),
+            is_paced=any(_PACING_BOTTLENECKS.intersection(bottlenecks or ()) for _, bottlenecks, _ in supervisors),
             backlog_s=backlog_s,
         )
     )
 
 
-def _added_up(reports: list[dict[str, dict[str, Any]]]) -> dict[str, KindCapacity]:
+def _sum_capacities(reports: list[dict[str, dict[str, Any]]]) -> dict[str, KindCapacity]:
     total: dict[str, KindCapacity] = {}
     for report in reports:
         for kind, fields in report.items():
-            known = KindCapacity(**{name: fields[name] for name in KindCapacity._fields if name in fields})
-            total[kind] = known._replace(calls=known.calls + (total[kind].calls if kind in total else 0))
+            capacity = KindCapacity(**{name: fields[name] for name in KindCapacity._fields if name in fields})
+            total[kind] = capacity._replace(calls=capacity.calls + (total[kind].calls if kind in total else 0))
     return total
 
 
-_WAITS: Final = {
+_WAIT_DESCRIPTIONS: Final = {
     "parents": "other jobs",
     "order": "earlier jobs with its ordering key",
     "concurrency": "a free slot in its concurrency limit",

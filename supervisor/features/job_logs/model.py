@@ -20,10 +20,12 @@ from json.encoder import encode_basestring_ascii
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
-MOST_LINES: Final = 200
+MAX_LINES: Final = 200
 MOST_BYTES: Final = 64 * 1024
+"""The maximum size of one run's stored log."""
 LEAST_BYTES: Final = 4 * 1024
-_HALF: Final = MOST_LINES // 2
+"""The minimum share of that size for each job of a batch."""
+_LINES_PER_END: Final = MAX_LINES // 2
 
 
 class LogLine(NamedTuple):
@@ -45,78 +47,87 @@ class LogLine(NamedTuple):
 
 
 class Excerpt:
-    """Collects the lines of one run, in at most *most_bytes*. A single line may use a quarter of that."""
+    """Collects the lines of one run, in at most *max_bytes*. A single line may use a quarter of that."""
 
-    __slots__ = ("_lines", "_most_bytes", "_numbers")
+    __slots__ = ("_lines", "_max_bytes", "_numbers")
 
-    def __init__(self, most_bytes: int = MOST_BYTES) -> None:
-        self._most_bytes = most_bytes
+    def __init__(self, max_bytes: int = MOST_BYTES) -> None:
+        self._max_bytes = max_bytes
         self._numbers = itertools.count(1)
         self._lines: dict[int, tuple[int, str]] = {}  # keys <= 0 form a ring buffer for the last lines
 
     def add(self, line: Mapping[str, Any]) -> None:
         """Add a line of the log, whose values are JSON data."""
         number = next(self._numbers)
-        place = number if number <= _HALF else -(number % _HALF)
-        self._lines[place] = number, _written(number, line, self._most_bytes // 4)
+        slot = number if number <= _LINES_PER_END else -(number % _LINES_PER_END)
+        self._lines[slot] = number, _encode_line(number, line, self._max_bytes // 4)
 
     def text(self) -> tuple[int, str]:
         """Return the number of lines added, and the kept lines as a JSON array."""
         lines = sorted(self._lines.copy().values())
         texts = list(map(itemgetter(1), lines))
-        if lines and len(whole := ",".join(texts)) < self._most_bytes // 2:  # most runs log little
-            return lines[-1][0], f"[{whole}]"
-        first = _fitting(texts, self._most_bytes // 2)
-        last = _fitting(reversed(texts[len(first) :]), self._most_bytes - len(",".join(first)) - 2)
+        if lines and len(joined := ",".join(texts)) < self._max_bytes // 2:  # most runs log little
+            return lines[-1][0], f"[{joined}]"
+        first = _take_within(texts, self._max_bytes // 2)
+        last = _take_within(reversed(texts[len(first) :]), self._max_bytes - len(",".join(first)) - 2)
         return lines[-1][0] if lines else 0, f"[{','.join(first + last[::-1])}]"
 
 
-def _fitting(texts: Iterable[str], room: int) -> list[str]:
-    """The first of *texts* that fit into *room* bytes, with a comma for each."""
-    taken = []
+def _take_within(texts: Iterable[str], bytes_left: int) -> list[str]:
+    """The first of *texts* that fit into *bytes_left* bytes, with a comma for each."""
+    kept_texts = []
     for text in texts:
-        room -= len(text) + 1
-        if room < 0:
+        bytes_left -= len(text) + 1
+        if bytes_left < 0:
             break
-        taken.append(text)
-    return taken
+        kept_texts.append(text)
+    return kept_texts
 
 
-def _written(number: int, line: Mapping[str, Any], most_bytes: int) -> str:
-    """A line as JSON of at most *most_bytes*. If it is longer, its parts are cut until it fits."""
+def _encode_line(number: int, line: Mapping[str, Any], max_bytes: int) -> str:
+    """A line as JSON of at most *max_bytes*. If it is longer, its parts are cut until it fits."""
     fields = dict(line)
-    take = fields.pop
-    take("timestamp", None)
-    texts = str(take("level", "")), str(take("logger", "")), str(take("event", "")), str(take("exception", ""))
+    pop_field = fields.pop
+    pop_field("timestamp", None)
+    texts = (
+        str(pop_field("level", "")),
+        str(pop_field("logger", "")),
+        str(pop_field("event", "")),
+        str(pop_field("exception", "")),
+    )
     head = f"{number}, {time.time_ns() // 1_000_000}e-3"
-    written, chars = _array(head, texts, fields), most_bytes
-    if len(written) > most_bytes:
-        as_text = json.dumps(fields, ensure_ascii=False)
-        while len(written) > most_bytes:
-            chars //= 2
-            short = fields if len(as_text) <= chars else {"fields": _cut(as_text, chars)}
-            written = _array(head, [_cut(text, chars) for text in texts], short)
-    return written
+    encoded = _json_array(head, texts, fields)
+    max_chars = max_bytes
+    if len(encoded) > max_bytes:
+        fields_json = json.dumps(fields, ensure_ascii=False)
+        while len(encoded) > max_bytes:
+            max_chars //= 2
+            short_fields = fields if len(fields_json) <= max_chars else {"fields": _shorten(fields_json, max_chars)}
+            encoded = _json_array(head, [_shorten(text, max_chars) for text in texts], short_fields)
+    return encoded
 
 
-def _array(head: str, texts: Iterable[str], fields: Mapping[str, Any]) -> str:
+def _json_array(head: str, texts: Iterable[str], fields: Mapping[str, Any]) -> str:
     return f"[{head}, {', '.join(map(encode_basestring_ascii, texts))}, {json.dumps(fields) if fields else '{}'}]"
 
 
-def _cut(text: str, chars: int) -> str:
+def _shorten(text: str, max_chars: int) -> str:
     """Shorten *text* in the middle, because the important part of a traceback is its end."""
-    if len(text) <= chars:
+    if len(text) <= max_chars:
         return text
-    half = chars // 2
+    half = max_chars // 2
     return f"{text[:half]} [{len(text) - 2 * half} characters left out] {text[len(text) - half :]}"
 
 
 def read_lines(text: str) -> list[LogLine]:
     """Parse the *text* of an excerpt. To make it printable, NaN becomes a string and a lone surrogate becomes "?"."""
     printable = json.dumps(json.loads(text, parse_constant=str), ensure_ascii=False).encode(errors="replace")
-    lines, before = [], 0
+    lines = []
+    previous_number = 0
     for number, at, level, logger, message, exception, fields in json.loads(printable):
-        when = datetime.fromtimestamp(at, UTC)
-        lines.append(LogLine(number, when, level, logger, message, fields, exception or None, number - before - 1))
-        before = number
+        logged_at = datetime.fromtimestamp(at, UTC)
+        lines.append(
+            LogLine(number, logged_at, level, logger, message, fields, exception or None, number - previous_number - 1)
+        )
+        previous_number = number
     return lines

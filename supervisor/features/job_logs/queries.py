@@ -57,8 +57,8 @@ async def store_logs(
     conn: AsyncConnection[Any], schema: str, notes: Sequence[LogNote], *, worker: str, for_s: float
 ) -> None:
     """Store the non-empty *notes* for *for_s* seconds, encrypted if this process has keys. Safe to retry."""
-    ids, tokens, attempts, logged, lines, shared = zip(*notes, strict=True)
-    calls = dict(filter(None, shared))
+    ids, tokens, attempts, logged, lines, shared_calls = zip(*notes, strict=True)
+    calls = dict(filter(None, shared_calls))
     await rows(
         conn,
         schema,
@@ -71,7 +71,7 @@ async def store_logs(
         attempts=numbers(attempts),
         logged=numbers(logged),
         lines=quoted(map(seal, lines)),
-        calls=numbers(call and call.id for call in shared) if calls else None,
+        calls=numbers(call and call.id for call in shared_calls) if calls else None,
         members=numbers(job for jobs in calls.values() for job in jobs),
         member_calls=numbers(call for call, jobs in calls.items() for _ in jobs),
     )
@@ -81,9 +81,9 @@ def job_logs(conn: Connection[Any], schema: str, job_id: int, *, decrypt: bool =
     """The logs of a job's runs, the oldest first. With *decrypt* it may raise CannotDecrypt."""
     if not 0 < job_id < 2**63:
         return []
-    found = []
+    logs = []
     for token, attempt, worker, logged, stored in rows_sync(conn, schema, "job_logs", id=job_id, most=MOST_RUNS):
         text = open_(stored) if decrypt else stored
         key_id = key_of(json.loads(text))
-        found.append(RunLog(token, attempt, worker, logged, key_id, [] if key_id else read_lines(text)))
-    return found[::-1]
+        logs.append(RunLog(token, attempt, worker, logged, key_id, [] if key_id else read_lines(text)))
+    return logs[::-1]

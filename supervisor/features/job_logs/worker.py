@@ -28,14 +28,14 @@ from supervisor.runtime.log import LogThrottle, get_logger
 if TYPE_CHECKING:
     from supervisor.worker.run import Run, RunKey
 
-_EVERY_S: Final = 1.0
+_STORE_EVERY_S: Final = 1.0
 _BYTES_PER_S: Final = 16 * 1024  # each write replaces the whole log of a run, so long logs are written less often
 _STATEMENT_BYTES: Final = 256 * 1024
 _WAITING_BYTES: Final = 16 * 1024 * 1024
 _NOTE_BYTES: Final = 400  # the memory of a note without its lines
-_UNUSED_S: Final = 10.0
+_CLOSE_IDLE_AFTER_S: Final = 10.0
 # Django logs the start and the success of each task here. The job has both, so they are not worth a row for each task.
-_LOGGERS_OF_STATES: Final = ("django.tasks", "django_tasks")
+_TASK_STATE_LOGGERS: Final = ("django.tasks", "django_tasks")
 
 log = get_logger("worker")
 
@@ -56,7 +56,7 @@ class _Call:
         self.due = 0.0
 
 
-def _ended(runs: Sequence[Run]) -> bool:
+def _all_ended(runs: Sequence[Run]) -> bool:
     return runs[0].outcome is not None and (len(runs) == 1 or all(run.outcome is not None for run in runs))
 
 
@@ -71,15 +71,15 @@ class LogStore:
         self._waiting_bytes = 0
         self._dropped = 0
         self._task: asyncio.Task[None] | None = None
-        self._again_at = 0.0
-        self._repeats = LogThrottle(60.0)
+        self._retry_at = 0.0
+        self._log_throttle = LogThrottle(60.0)
 
     def keep(self, run: Run, line: Mapping[str, Any]) -> None:
         """Keep a *line* that was logged for *run*. Threads may call this."""
-        if line.get("logger") in _LOGGERS_OF_STATES and line.get("level") == "info":
+        if line.get("logger") in _TASK_STATE_LOGGERS and line.get("level") == "info":
             return
         runs = run.together or (run,)
-        if _ended(runs):  # a task that outlives its handler may work for other jobs by now
+        if _all_ended(runs):  # a task that outlives its handler may work for other jobs by now
             return
         call = self._calls.get(run.key) or self._calls.setdefault(run.key, _Call(runs))
         call.excerpt.add(line)
@@ -89,41 +89,41 @@ class LogStore:
         """Start storing the logs that are due. Call it a few times a second."""
         now = time.monotonic()
         self._collect(now)
-        if self._dropped and self._repeats.allow("dropped") is not None:
+        if self._dropped and self._log_throttle.allow("dropped") is not None:
             self._report_dropped()
         if self._task is not None and not self._task.done():
             return
-        if self._waiting and now >= self._again_at:
+        if self._waiting and now >= self._retry_at:
             self._task = asyncio.create_task(self._send())
-        elif self._link.open and now - self._link.used_at > _UNUSED_S:
+        elif self._link.open and now - self._link.used_at > _CLOSE_IDLE_AFTER_S:
             self._task = asyncio.create_task(self._link.close())
 
-    async def close(self, patience_s: float) -> None:
-        """Store all remaining logs within *patience_s*. Call it before the process exits."""
+    async def close(self, timeout_s: float) -> None:
+        """Store all remaining logs within *timeout_s*. Call it before the process exits."""
         self._collect(float("inf"))
         self._task = asyncio.create_task(self._finish(self._task))
-        await asyncio.wait([self._task], timeout=patience_s)
+        await asyncio.wait([self._task], timeout=timeout_s)
         self._task.cancel()
         self._dropped += len(self._waiting)
         if self._dropped:
             self._report_dropped()
 
-    async def _finish(self, under_way: asyncio.Task[None] | None) -> None:
-        if under_way is not None:
-            await asyncio.wait([under_way])
+    async def _finish(self, previous_task: asyncio.Task[None] | None) -> None:
+        if previous_task is not None:
+            await asyncio.wait([previous_task])
         await self._send()
         await self._link.close()
 
     def _collect(self, now: float) -> None:
         """Queue a note for each changed log, and forget the calls that have finished."""
         for key, call in self._calls.copy().items():
-            if ended := _ended(call.runs):
+            if ended := _all_ended(call.runs):
                 del self._calls[key]
             if call.changed and (ended or now >= call.due):
                 call.changed = False  # reset first, because a thread may add a line at any moment
                 logged, lines = call.excerpt.text()
                 if not ended:
-                    call.due = now + max(_EVERY_S, len(lines) * len(call.runs) / _BYTES_PER_S)
+                    call.due = now + max(_STORE_EVERY_S, len(lines) * len(call.runs) / _BYTES_PER_S)
                 for run in call.runs:
                     job = run.job
                     self._add(run.key, LogNote(job.id, job.token, job.attempt, logged, lines, call.shared))
@@ -141,23 +141,27 @@ class LogStore:
         self._waiting_bytes -= _size(self._waiting.pop(key))
 
     async def _send(self) -> None:
-        while notes := self._oldest():
+        while notes := self._next_batch():
             try:
                 await self._link.call(partial(self._store, notes=list(notes.values())))
             except (DatabaseUnavailable, DatabaseError) as error:
-                self._again_at = time.monotonic() + _EVERY_S
-                self._repeats.tell(log.warning, "job_logs.delayed", reason=first_line(error), runs=len(self._waiting))
+                self._retry_at = time.monotonic() + _STORE_EVERY_S
+                self._log_throttle.tell(
+                    log.warning, "job_logs.delayed", reason=first_line(error), runs=len(self._waiting)
+                )
                 return
             for key, note in notes.items():
                 if self._waiting.get(key) is note:  # else the run has logged more meanwhile
                     self._remove(key)
 
-    def _oldest(self) -> dict[RunKey, LogNote]:
+    def _next_batch(self) -> dict[RunKey, LogNote]:
         """The notes of the next statement."""
-        notes, room = {}, _STATEMENT_BYTES
+        notes = {}
+        bytes_left = _STATEMENT_BYTES
         for key, note in self._waiting.items():
             notes[key] = note
-            if (room := room - _size(note)) <= 0:
+            bytes_left -= _size(note)
+            if bytes_left <= 0:
                 break
         return notes
 

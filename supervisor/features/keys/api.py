@@ -73,27 +73,30 @@ def set_key_limit(
         limit = check_int("rate_limit", rate_limit, 1, 10**9)
         if (period_s := check_seconds("rate_period", rate_period, 366 * 86_400)) < 1:
             raise InvalidJob("rate_period", "must be at least 1 second")
-    return adapters.of(conn).run(_change(queue_schema(schema), key, limit, period_s, dry_run=dry_run))
+    return adapters.of(conn).run(_change_limit(queue_schema(schema), key, limit, period_s, dry_run=dry_run))
 
 
-def _change(schema: str, key: str, limit: int, period_s: float | None, *, dry_run: bool) -> Operation[LimitChange]:
-    batch = partial(
+def _change_limit(
+    schema: str, key: str, limit: int, period_s: float | None, *, dry_run: bool
+) -> Operation[LimitChange]:
+    change_batch = partial(
         ask, schema, "change_key_limit", key=key, limit=limit, period_s=period_s, most=_BATCH, dry_run=dry_run
     )
-    [(highest,)] = yield from ask(schema, "last_gated_id")
+    [(max_id,)] = yield from ask(schema, "last_gated_id")
     locked: dict[tuple[int, int], int] = {}  # by range of ids
-    after = jobs = changed = 0
-    while after < highest:
-        [(last, seen, updated, skipped)] = yield from batch(after=after, upto=highest)
-        jobs, changed = jobs + seen, changed + updated
+    after_id = jobs = changed = 0
+    while after_id < max_id:
+        [(last_id, scanned, updated, skipped)] = yield from change_batch(after=after_id, upto=max_id)
+        jobs = jobs + scanned
+        changed = changed + updated
         if skipped:
-            locked[after, last] = skipped
-        after = last if seen == _BATCH else highest
+            locked[after_id, last_id] = skipped
+        after_id = last_id if scanned == _BATCH else max_id
     for pause_s in _RETRY_PAUSES_S:
         if locked:
             yield from send(schema, "select 1 from pg_sleep(%s::float8)", pause_s)
-        for after, last in list(locked):
-            [(_, _, updated, locked[after, last])] = yield from batch(after=after, upto=last)
+        for after_id, last_id in list(locked):
+            [(_, _, updated, locked[after_id, last_id])] = yield from change_batch(after=after_id, upto=last_id)
             changed += updated
         locked = {ids: count for ids, count in locked.items() if count}
     return LimitChange(jobs, changed, sum(locked.values()))

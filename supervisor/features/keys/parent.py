@@ -17,7 +17,7 @@ from supervisor.settings import Settings
 _DECLARE_EVERY_S: Final = 15.0
 _DECLARED_FOR_S: Final = 60.0
 _SEARCH_EVERY_S: Final = 2.0
-_DUTY: Final = 50
+_PAUSE_FACTOR: Final = 50  # the pause after a search is at least this many times its duration
 
 log = get_logger("parent")
 
@@ -48,14 +48,15 @@ class KeyPriority:
         elif self._had_timers:
             self._had_timers = False
             try:
-                found = await self._link.call(partial(queries.ignored_priority, schema=schema))
+                blocked_job = await self._link.call(partial(queries.ignored_priority, schema=schema))
             finally:  # an old snapshot can make the search slow
-                self._next_at = now + max(_SEARCH_EVERY_S, _DUTY * (time.monotonic() - now))
-            if found is not None:
+                self._next_at = now + max(_SEARCH_EVERY_S, _PAUSE_FACTOR * (time.monotonic() - now))
+            if blocked_job is not None:
+                job_id, option = blocked_job
                 self._next_at = math.inf
                 log.warning(
                     "priority.ignored",
-                    job_id=found[0],
-                    reason=f"the job waits behind less urgent jobs, because its {found[1]} admits the oldest job first",
+                    job_id=job_id,
+                    reason=f"the job waits behind less urgent jobs, because its {option} admits the oldest job first",
                     remedy="set SUPERVISOR_KEY_PRIORITY=true",
                 )

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Need", "close_need", "needs", "open_need"]
 
-CLOSED_S: Final = 3600.0
+CLOSED_S: Final = 3600.0  # the default duration of `close_need`
 MAX_CLOSED_S: Final = 31 * 86_400.0
 _MAX_BY_BYTES: Final = 200
 
@@ -80,7 +80,7 @@ def close_need(
     for_s = check_seconds("for_", for_, MAX_CLOSED_S)
     if by is not None:
         check_text("by", by, max_bytes=_MAX_BY_BYTES)
-    return adapters.of(conn).run(_changed(queue_schema(schema), "close_need", name=name, for_s=for_s, by=by))
+    return adapters.of(conn).run(_run_command(queue_schema(schema), "close_need", name=name, for_s=for_s, by=by))
 
 
 @sync_or_async
@@ -94,9 +94,9 @@ def open_need(
     Returns True if the dependency was unavailable or recovering. Raises the same errors as `close_need`.
     """
     check_name("name", name, MAX_NEED_BYTES)
-    return adapters.of(conn).run(_changed(queue_schema(schema), "open_need", name=name))
+    return adapters.of(conn).run(_run_command(queue_schema(schema), "open_need", name=name))
 
 
-def _changed(schema: str, command: str, /, **arguments: object) -> Operation[bool]:
+def _run_command(schema: str, command: str, /, **arguments: object) -> Operation[bool]:
     [row] = yield from ask(schema, command, **arguments)
     return bool(row[0])

@@ -22,24 +22,24 @@ from supervisor.runtime.causes import leaves
 BETWEEN_STEPS: Final = ""
 """The site of all code outside steps."""
 
-_NUMBER: Final = re.compile(r"\b\w*\d[\w-]*")
-_MOST_CHARS: Final = 200
+_WORD_WITH_DIGIT: Final = re.compile(r"\b\w*\d[\w-]*")
+_MAX_NAME_CHARS: Final = 200
 
-_Called = tuple[str, str]
+_StepCall = tuple[str, str]
 """The names of a step and its function. The site is derived lazily, because most runs never need it."""
 
 
 class StepCalls:
     """The calls of step functions in one run."""
 
-    __slots__ = ("_failed", "_last", "_worked", "replayed")
+    __slots__ = ("_failed", "_last_call", "_succeeded", "replayed")
 
     def __init__(self) -> None:
         self.replayed = False
         """Whether the run found recorded steps, in which case an earlier run may have made the calls."""
-        self._worked: dict[_Called, float] = {}
-        self._failed: dict[_Called, tuple[bool, bool]] = {}
-        self._last: tuple[_Called | None, float] = (None, 0.0)
+        self._succeeded: dict[_StepCall, float] = {}
+        self._failed: dict[_StepCall, tuple[bool, bool]] = {}
+        self._last_call: tuple[_StepCall | None, float] = (None, 0.0)
 
     def ended(
         self, name: str, function: Callable[..., Any] | None, began: float, error: BaseException | None = None
@@ -52,21 +52,22 @@ class StepCalls:
         Returns:
             How many seconds it took.
         """
-        called, now = (name, _name_of(function)), time.monotonic()
-        self._last = (called, now)
+        call = (name, _name_of(function))
+        now = time.monotonic()
+        self._last_call = (call, now)
         if self._failed:
-            self._failed = {failure: why for failure, why in self._failed.items() if _site(failure) != _site(called)}
+            self._failed = {failure: rank for failure, rank in self._failed.items() if _site(failure) != _site(call)}
         if error is None:
-            self._worked[called] = began
+            self._succeeded[call] = began
         else:
-            self._failed[called] = _telling(error)
+            self._failed[call] = _outage_rank(error)
         return now - began
 
     def take_worked(self) -> Iterator[tuple[str, float]]:
         """Yield and remove the sites that succeeded, each with the start time of a successful call."""
-        while self._worked:
-            called, began = self._worked.popitem()
-            yield _site(called), began
+        while self._succeeded:
+            call, began = self._succeeded.popitem()
+            yield _site(call), began
 
     def lacked_at(self, deadline: float) -> str:
         """Return the site at which the run found its dependency unavailable.
@@ -75,15 +76,15 @@ class StepCalls:
         outage or, failing that, the latest unsuccessful step. The last step is not reliable, because the handler may
         have converted the error, and other steps may have been cancelled because of it.
         """
-        last, ended = self._last
+        last_call, ended_at = self._last_call
         failed = self._failed.copy()
-        return _site(last if ended >= deadline else max(reversed(failed), key=failed.__getitem__, default=None))
+        return _site(last_call if ended_at >= deadline else max(reversed(failed), key=failed.__getitem__, default=None))
 
 
-def _telling(error: BaseException) -> tuple[bool, bool]:
+def _outage_rank(error: BaseException) -> tuple[bool, bool]:
     """Return a sort key for how strongly *error* indicates an unavailable dependency."""
-    away = any(isinstance(leaf, Unavailable) for leaf in leaves(error)) or says_away(error)
-    return away, isinstance(error, Exception)
+    is_outage = any(isinstance(leaf, Unavailable) for leaf in leaves(error)) or says_away(error)
+    return is_outage, isinstance(error, Exception)
 
 
 def _name_of(function: Callable[..., Any] | None) -> str:
@@ -95,8 +96,8 @@ def _name_of(function: Callable[..., Any] | None) -> str:
 
 
 @lru_cache(1024)
-def _site(called: _Called | None) -> str:
-    if called is None:
+def _site(call: _StepCall | None) -> str:
+    if call is None:
         return BETWEEN_STEPS
-    name, function = called
-    return f"{function[-_MOST_CHARS:]} {_NUMBER.sub('#', name)[:_MOST_CHARS]}"
+    name, function = call
+    return f"{function[-_MAX_NAME_CHARS:]} {_WORD_WITH_DIGIT.sub('#', name)[:_MAX_NAME_CHARS]}"

@@ -27,10 +27,10 @@ from supervisor.model.payload import check_name
 from supervisor.runtime import encryption
 from supervisor.runtime.causes import kept_in, with_causes
 
-_MOST: Final = 10
-_CAUSES: Final = 5
+_MAX_NEEDS: Final = 10
+_MAX_CAUSE_DEPTH: Final = 5
 
-_AWAY: Final = frozenset(
+_OUTAGE_ERRORS: Final = frozenset(
     {
         "APIConnectionError", "ChunkedEncodingError", "ClientConnectionError", "ClientPayloadError", "ConnectionError",
         "HTTPClientError", "IncompleteRead", "IncompleteReadError", "MaxRetryError", "ProtocolError",
@@ -38,9 +38,9 @@ _AWAY: Final = frozenset(
     }
 )  # fmt: skip
 """The exception classes by which common clients (httpx, requests, aiohttp, smtplib, botocore, ...) report an outage."""
-_MISUSED: Final = frozenset({"LocalProtocolError", "UnsupportedProtocol"})
+_USAGE_ERRORS: Final = frozenset({"LocalProtocolError", "UnsupportedProtocol"})
 """Subclasses of those exceptions that indicate a mistake by the caller."""
-_THROTTLED: Final = frozenset(
+_THROTTLING_CODES: Final = frozenset(
     {
         "BandwidthLimitExceeded", "EC2ThrottledException", "ProvisionedThroughputExceededException",
         "RequestLimitExceeded", "RequestThrottled", "RequestThrottledException", "SlowDown", "ThrottledException",
@@ -48,10 +48,10 @@ _THROTTLED: Final = frozenset(
     }
 )  # fmt: skip
 """AWS error codes that are equivalent to HTTP 429. Most of them come with status 400."""
-_GAVE_UP: Final = re.compile(r"too many (\d{3}) error responses")
+_RETRIES_EXHAUSTED: Final = re.compile(r"too many (\d{3}) error responses")
 """When urllib3's Retry gives up, requests raises RetryError, and the status appears only in this message."""
 _SMTP_CLOSING: Final = 421
-_ERRNOS: Final = frozenset(
+_OUTAGE_ERRNOS: Final = frozenset(
     {errno.ENETDOWN, errno.ENETUNREACH, errno.EHOSTDOWN, errno.EHOSTUNREACH, errno.ETIMEDOUT, errno.ECONNREFUSED}
 )
 
@@ -60,28 +60,30 @@ class Needs:
     """The dependencies that a handler declares.
 
     Args:
-        given: One or more names, which may contain argument names in braces.
+        declared: One or more names, which may contain argument names in braces.
         fields: The handler's arguments, with their default values.
 
     Raises:
         InvalidJob: A name is invalid.
     """
 
-    def __init__(self, given: str | Iterable[str] | None, fields: dict[str, Any]) -> None:
-        names = () if given is None else (given,) if isinstance(given, str) else tuple(given)
-        if len(names) > _MOST:
-            raise InvalidJob("needs", f"has {len(names)} names, the limit is {_MOST}")
+    def __init__(self, declared: str | Iterable[str] | None, fields: dict[str, Any]) -> None:
+        if isinstance(declared, str):
+            declared = (declared,)
+        names = () if declared is None else tuple(declared)
+        if len(names) > _MAX_NEEDS:
+            raise InvalidJob("needs", f"has {len(names)} names, the limit is {_MAX_NEEDS}")
         self.names = tuple(dict.fromkeys(check_name("needs", name, MAX_NEED_BYTES) for name in names))
         self._fields = fields
         self._parts = [name_parts("needs", name, fields) for name in self.names]
-        self._plain = all(field is None for parts in self._parts for _, field in parts)
+        self._is_static = all(field is None for parts in self._parts for _, field in parts)
 
     def __bool__(self) -> bool:
         return bool(self.names)
 
     def of(self, payload: str | bytes) -> tuple[str, ...]:
         """The dependency names for a job with this payload."""
-        if self._plain:
+        if self._is_static:
             return self.names
         try:
             text = (
@@ -108,16 +110,14 @@ class Needs:
 def name_parts(option: str, name: str, fields: Container[str]) -> list[tuple[str, str | None]]:
     """Split the template *name*, given for *option*, into (literal text, argument name) pairs. Raises InvalidJob."""
     try:
-        parts = [(text, field) for text, field, spec, change in Formatter().parse(name) if not (spec or change)]
-        whole = len(parts) == len([*Formatter().parse(name)])
+        parts = [(text, field) for text, field, spec, conversion in Formatter().parse(name) if not (spec or conversion)]
+        has_no_format_specs = len(parts) == len([*Formatter().parse(name)])
     except ValueError as error:
         raise InvalidJob(option, f"{name!r} cannot be read: {error}") from None
     unknown = next((field for _, field in parts if field is not None and field not in fields), None)
-    if unknown is not None or not whole:
-        known = "braces must hold the name of an argument, as in 'smtp:{tenant}'"
-        raise InvalidJob(
-            option, f"{name!r}: {known}" + ("" if unknown is None else f"; {unknown!r} is not an argument")
-        )
+    if unknown is not None or not has_no_format_specs:
+        rule = "braces must hold the name of an argument, as in 'smtp:{tenant}'"
+        raise InvalidJob(option, f"{name!r}: {rule}" + ("" if unknown is None else f"; {unknown!r} is not an argument"))
     return parts
 
 
@@ -125,23 +125,25 @@ def says_away(error: BaseException | None) -> bool:
     """Whether *error* indicates that an external service is unreachable or temporarily unavailable."""
     if error is None:
         return False
-    causes = with_causes(error, kept_in("reason"), depth=_CAUSES, members=True)  # urllib keeps the cause in `reason`
+    causes = with_causes(
+        error, kept_in("reason"), depth=_MAX_CAUSE_DEPTH, members=True
+    )  # urllib keeps the cause in `reason`
     try:
-        return any(_is_about_connection(cause) or _is_refusal_for_now(cause) for cause in causes)
+        return any(_is_connection_error(cause) or _is_temporary_failure(cause) for cause in causes)
     except Exception:  # a property of the error raised, so treat it as an ordinary failure
         return False
 
 
-def _is_about_connection(error: BaseException) -> bool:
+def _is_connection_error(error: BaseException) -> bool:
     if isinstance(error, ConnectionError | TimeoutError | socket.gaierror):
         return True
-    if isinstance(error, OSError) and isinstance(error.errno, int) and error.errno in _ERRNOS:
+    if isinstance(error, OSError) and isinstance(error.errno, int) and error.errno in _OUTAGE_ERRNOS:
         return True
     names = {kind.__name__ for kind in type(error).__mro__}
-    return not names.isdisjoint(_AWAY) and names.isdisjoint(_MISUSED)
+    return not names.isdisjoint(_OUTAGE_ERRORS) and names.isdisjoint(_USAGE_ERRORS)
 
 
-def _is_refusal_for_now(error: BaseException) -> bool:
+def _is_temporary_failure(error: BaseException) -> bool:
     """Whether *error* carries a server's response that indicates a temporary failure."""
     response, recipients = getattr(error, "response", None), getattr(error, "recipients", None)
     if getattr(error, "smtp_code", None) is not None:  # SMTP codes from 500 up are permanent rejections
@@ -149,18 +151,18 @@ def _is_refusal_for_now(error: BaseException) -> bool:
     if isinstance(recipients, dict):  # smtplib, at RCPT
         return any(answer[0] == _SMTP_CLOSING for answer in recipients.values())
     if isinstance(response, dict) and "ResponseMetadata" in response:  # botocore
-        if response.get("Error", {}).get("Code") in _THROTTLED:
+        if response.get("Error", {}).get("Code") in _THROTTLING_CODES:
             return True
         status = response["ResponseMetadata"].get("HTTPStatusCode", 0)
     else:
-        status = _status(error)
+        status = _http_status(error)
     return bool(status == 429 or 500 <= status < 600)
 
 
-def _status(error: BaseException) -> int:
+def _http_status(error: BaseException) -> int:
     """The HTTP status that *error* carries, by the attributes of the usual clients; 0 if there is none."""
-    if type(error).__name__ == "RetryError" and (found := _GAVE_UP.search(str(error))):
-        return int(found[1])
+    if type(error).__name__ == "RetryError" and (match := _RETRIES_EXHAUSTED.search(str(error))):
+        return int(match[1])
     response = getattr(error, "response", None)
     for holder, name in (
         (response, "status_code"), (error, "status_code"), (error, "http_status"), (error, "status"), (error, "code"),

@@ -16,8 +16,8 @@ from supervisor.metrics.gauges import Values
 from supervisor.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.wire.messages import NeedStates
 
-_MOST_NEEDS: Final = 20  # there may be one need for each customer
-_MOST_KINDS: Final = 20
+_MAX_NEED_LABELS: Final = 20  # there may be one need for each customer
+_MAX_KIND_LABELS: Final = 20
 
 
 class NeedBroadcast:
@@ -63,27 +63,33 @@ class KnownPauses:
 
     def take_from(self, states: Mapping[str, int | None]) -> dict[str, int | None]:
         """Act on the paused kinds in *states*, and return the rest: the states of dependencies."""
-        before, self._names = self._names, {name for name in states if name.startswith(PAUSED_PREFIX)}
+        previous_names = self._names
+        self._names = {name for name in states if name.startswith(PAUSED_PREFIX)}
         self._skip(tuple(sorted(name.removeprefix(PAUSED_PREFIX) for name in self._names if states[name])))
-        if self._names - before:
+        if self._names - previous_names:
             self._on_paused()
-        if before - self._names:
+        if previous_names - self._names:
             self._on_resumed()
         return {name: state for name, state in states.items() if name not in self._names}
 
     async def gauges(self, link: Caller, schema: str) -> Values:
         """Read for how long each kind has been paused."""
-        found = await link.call(lambda conn: rows(conn, schema, "paused_kinds")) if self._names else []
-        ages = sorted(((age_s, kind) for kind, *_, age_s in found), reverse=True)
-        rest_s = max((age_s for age_s, _ in ages[_MOST_KINDS:]), default=0.0)
-        return {"kind_paused_seconds": {(OTHER,): rest_s, **{(kind,): age_s for age_s, kind in ages[:_MOST_KINDS]}}}
+        paused_rows = await link.call(lambda conn: rows(conn, schema, "paused_kinds")) if self._names else []
+        ages = sorted(((age_s, kind) for kind, *_, age_s in paused_rows), reverse=True)
+        other_age_s = max((age_s for age_s, _ in ages[_MAX_KIND_LABELS:]), default=0.0)
+        return {
+            "kind_paused_seconds": {
+                (OTHER,): other_age_s,
+                **{(kind,): age_s for age_s, kind in ages[:_MAX_KIND_LABELS]},
+            }
+        }
 
 
 async def gauges(link: Caller, schema: str) -> Values:
     """Read the gauges of the needs that have been unavailable for the longest time."""
     needs = await link.call(lambda conn: needs_sql.needs_async(conn, schema))
-    away = sorted((need for need in needs if need.away), key=lambda need: -need.age_s)[:_MOST_NEEDS]
+    unavailable = sorted((need for need in needs if need.away), key=lambda need: -need.age_s)[:_MAX_NEED_LABELS]
     return {
-        "need_closed_seconds": {(need.name,): need.age_s for need in away},
-        "need_jobs": {(need.name,): need.waiting for need in away},
+        "need_closed_seconds": {(need.name,): need.age_s for need in unavailable},
+        "need_jobs": {(need.name,): need.waiting for need in unavailable},
     }

@@ -57,8 +57,8 @@ class Need(NamedTuple):
     @property
     def words(self) -> str:
         """A two-sentence description of the state and the number of waiting jobs, for display."""
-        how = f"closed by {self.closed_by}" if self.closed_by else "unavailable"
-        state = f"{self.name} has been {'back' if self.state == 'opening' else how} for {length(self.age_s)}"
+        closed_text = f"closed by {self.closed_by}" if self.closed_by else "unavailable"
+        state = f"{self.name} has been {'back' if self.state == 'opening' else closed_text} for {length(self.age_s)}"
         return f"{state}. {count(self.waiting)} {'job is' if self.waiting == 1 else 'jobs are'} waiting for it."
 
 
@@ -74,8 +74,8 @@ class Evidence(NamedTuple):
 
 async def report(conn: AsyncConnection, schema: str, ages_s: Mapping[Evidence, float]) -> set[str]:
     """Report evidence, mapped to the age of its latest call. Return the needs whose evidence must be sent again."""
-    names, whats, kinds, sites, jobs = zip(*ages_s, strict=True)
-    texts = {"names": array(names), "whats": array(whats), "kinds": array(kinds), "sites": array(sites)}
+    names, evidence_types, kinds, sites, jobs = zip(*ages_s, strict=True)
+    texts = {"names": array(names), "whats": array(evidence_types), "kinds": array(kinds), "sites": array(sites)}
     return set(await value(conn, schema, "need_seen", **texts, jobs=numbers(jobs), ages_s=numbers(ages_s.values())))
 
 

@@ -33,8 +33,8 @@ from supervisor.runtime.log import LogThrottle, get_logger
 if TYPE_CHECKING:
     from supervisor.worker.run import Run
 
-_AGAIN_S: Final = 1.0
-_WATCHED_S: Final = 0.5
+_RETRY_S: Final = 1.0
+_WATCHED_REPORT_EVERY_S: Final = 0.5
 
 log = get_logger("worker")
 
@@ -47,10 +47,10 @@ class KnownNeeds:
         self._schema = schema
         self.known: Mapping[str, int | None] = {}
         """Each recently unavailable need, with the time at which it was closed, or None if its jobs may run."""
-        self._seen: dict[Evidence, float] = {}
-        self._sending: asyncio.Task[None] | None = None
+        self._unsent_evidence: dict[Evidence, float] = {}
+        self._send_task: asyncio.Task[None] | None = None
         self._not_before = 0.0
-        self._repeats = LogThrottle()
+        self._log_throttle = LogThrottle()
 
     def learn(self, known: Mapping[str, int | None]) -> None:
         """Use the states of needs that the parent has sent."""
@@ -58,10 +58,10 @@ class KnownNeeds:
 
     def closed_for(self, job: ClaimedJob, handler: Handler[...]) -> str | None:
         """The closed need for which *job* has to wait; None if it may run."""
-        admitted = _admitted(job)
-        for name in {*handler.needs.of(job.payload), *admitted} if admitted else handler.needs.of(job.payload):
+        admitted_at = _admission_times(job)
+        for name in {*handler.needs.of(job.payload), *admitted_at} if admitted_at else handler.needs.of(job.payload):
             closed_at = self.known.get(name)
-            if closed_at is not None and admitted.get(name, 0) < closed_at:
+            if closed_at is not None and admitted_at.get(name, 0) < closed_at:
                 return name
         return None
 
@@ -72,69 +72,69 @@ class KnownNeeds:
             return
         if outcome.event == JobEvent.UNAVAILABLE and outcome.need is not None:
             site = BETWEEN_STEPS if calls is None else calls.lacked_at(run.deadline)
-            self._note(Evidence(outcome.need, "lacked", kind, site), run.started)
+            self._add_evidence(Evidence(outcome.need, "lacked", kind, site), run.started)
             self._not_before = 0.0  # send at once: until then, successes at this site do not count
-        self._note_steps(run)
+        self._add_step_evidence(run)
         if outcome.event not in (JobEvent.DONE, JobEvent.WAITING):
             return
-        for name in self._known_of(run):
+        for name in self._known_needs_of(run):
             if calls is None:
-                self._note(Evidence(name, "run"), run.started)
+                self._add_evidence(Evidence(name, "run"), run.started)
             elif outcome.event == JobEvent.WAITING:
                 if NEED_HEADER in run.job.headers:
-                    self._note(Evidence(name, "waits", kind, BETWEEN_STEPS, run.job.id), run.started)
+                    self._add_evidence(Evidence(name, "waits", kind, BETWEEN_STEPS, run.job.id), run.started)
             else:
-                self._note(Evidence(name, "site", kind, BETWEEN_STEPS), run.started)
+                self._add_evidence(Evidence(name, "site", kind, BETWEEN_STEPS), run.started)
                 if not calls.replayed:
-                    self._note(Evidence(name, "all steps", kind), run.started)
+                    self._add_evidence(Evidence(name, "all steps", kind), run.started)
 
     def tick(self, running: Iterable[Run]) -> None:
         """Send the collected evidence, including that from steps of running jobs. Call it a few times a second."""
         if self.known:
             for run in running:
-                self._note_steps(run)
-        if self._seen and self._sending is None and time.monotonic() >= self._not_before:
-            self._sending = asyncio.get_running_loop().create_task(self._send())
-            self._sending.add_done_callback(self._sent)
+                self._add_step_evidence(run)
+        if self._unsent_evidence and self._send_task is None and time.monotonic() >= self._not_before:
+            self._send_task = asyncio.get_running_loop().create_task(self._send())
+            self._send_task.add_done_callback(self._on_send_done)
 
-    def _note_steps(self, run: Run) -> None:
-        if run.calls is None or not (worked := list(run.calls.take_worked())):
+    def _add_step_evidence(self, run: Run) -> None:
+        if run.calls is None or not (successes := list(run.calls.take_worked())):
             return
-        for name in self._known_of(run):
-            for site, began in worked:
-                self._note(Evidence(name, "site", run.job.kind, site), began)
+        for name in self._known_needs_of(run):
+            for site, began in successes:
+                self._add_evidence(Evidence(name, "site", run.job.kind, site), began)
 
-    def _known_of(self, run: Run) -> list[str]:
+    def _known_needs_of(self, run: Run) -> list[str]:
         """The needs of *run* that have recently been unavailable."""
         declared = () if run.handler is None else run.handler.needs.of(run.job.payload)
-        return [name for name in (*declared, *_admitted(run.job)) if name in self.known]
+        return [name for name in (*declared, *_admission_times(run.job)) if name in self.known]
 
-    def _note(self, evidence: Evidence, began: float) -> None:
-        self._seen[evidence] = max(began, self._seen.get(evidence, 0.0))
+    def _add_evidence(self, evidence: Evidence, began: float) -> None:
+        self._unsent_evidence[evidence] = max(began, self._unsent_evidence.get(evidence, 0.0))
 
-    def _sent(self, task: asyncio.Task[None]) -> None:
-        self._sending = None
+    def _on_send_done(self, task: asyncio.Task[None]) -> None:
+        self._send_task = None
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error("needs.failed", error=repr(error), exc_info=error)
 
     async def _send(self) -> None:
-        seen, self._seen = self._seen, {}
-        if all(self.known.get(observation.need) is None for observation in seen):
-            self._not_before = time.monotonic() + _WATCHED_S
+        unsent, self._unsent_evidence = self._unsent_evidence, {}
+        if all(self.known.get(observation.need) is None for observation in unsent):
+            self._not_before = time.monotonic() + _WATCHED_REPORT_EVERY_S
         try:
-            again = await self._link.call(
+            needs_to_resend = await self._link.call(
                 lambda conn: needs_sql.report(
-                    conn, self._schema, {observation: time.monotonic() - began for observation, began in seen.items()}
+                    conn, self._schema, {observation: time.monotonic() - began for observation, began in unsent.items()}
                 )
             )
         except (DatabaseUnavailable, DatabaseError) as error:
             reason = error.reason if isinstance(error, DatabaseUnavailable) else first_line(error)
-            self._repeats.tell(log.warning, "needs.delayed", reason=reason)
-            self._not_before = time.monotonic() + _AGAIN_S
-            again = {observation.need for observation in seen}
-        for observation, began in seen.items():
-            if observation.need in again:
-                self._note(observation, began)
+            self._log_throttle.tell(log.warning, "needs.delayed", reason=reason)
+            self._not_before = time.monotonic() + _RETRY_S
+            needs_to_resend = {observation.need for observation in unsent}
+        for observation, began in unsent.items():
+            if observation.need in needs_to_resend:
+                self._add_evidence(observation, began)
 
 
 def as_outage(run: Run, outcome: Outcome, error: BaseException) -> Outcome:
@@ -145,13 +145,13 @@ def as_outage(run: Run, outcome: Outcome, error: BaseException) -> Outcome:
     return outcome if name is None else replace(outcome, event=JobEvent.UNAVAILABLE, reason="need", need=name)
 
 
-def _admitted(job: ClaimedJob) -> dict[str, int]:
+def _admission_times(job: ClaimedJob) -> dict[str, int]:
     """When *job* was admitted to probe, by need (epoch microseconds)."""
     if NEED_HEADER not in job.headers:
         return {}
-    found = json.loads(job.headers)
+    headers = json.loads(job.headers)
     return {
         name.removeprefix(NEED_HEADER): int(at)
-        for name, at in found.items()
+        for name, at in headers.items()
         if name.startswith(NEED_HEADER) and str(at).isdecimal()
     }

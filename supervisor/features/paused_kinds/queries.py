@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
     from supervisor.model.connections import SyncConn
 
-_MOST_COUNTED: Final = 10_000
+_MAX_COUNTED_JOBS: Final = 10_000
 
 
 class PausedKind(NamedTuple):
@@ -37,7 +37,7 @@ class PausedKind(NamedTuple):
     @property
     def words(self) -> str:
         """A two-sentence description of the pause and the number of waiting jobs, for display."""
-        jobs = f"{'At least ' if self.waiting >= _MOST_COUNTED else ''}{count(self.waiting)}"
+        jobs = f"{'At least ' if self.waiting >= _MAX_COUNTED_JOBS else ''}{count(self.waiting)}"
         state = f"Kind {self.kind} was paused by {self.paused_by} {length(self.age_s)} ago"
         return f"{state}. {jobs} {'job is' if self.waiting == 1 else 'jobs are'} waiting."
 

@@ -40,6 +40,7 @@ if TYPE_CHECKING:
 __all__ = ["QueueSettings", "pause_queue", "queue_settings", "resume_queue", "set_queue", "unset_queue"]
 
 What: TypeAlias = Literal["max_running", "max_per_worker", "rate"]
+"""The name of a limit that `unset_queue` can remove."""
 
 MAX_RUNNING: Final = 10_000
 MAX_PER_WORKER: Final = 1_000
@@ -68,7 +69,7 @@ def pause_queue(
         SchemaMissing: The database has not been migrated. This error aborts your transaction.
     """
     check_settings(queue, by=by)
-    return _whether(conn, schema, "pause_queue", queue=queue, by=by)
+    return _run_command(conn, schema, "pause_queue", queue=queue, by=by)
 
 
 @sync_or_async
@@ -77,7 +78,7 @@ def resume_queue(
 ) -> bool | Coroutine[Any, Any, bool]:
     """Resume *queue*, and return True if it was paused. Raises the same errors as `pause_queue`."""
     check_settings(queue)
-    return _whether(conn, schema, "resume_queue", queue=queue)
+    return _run_command(conn, schema, "resume_queue", queue=queue)
 
 
 @sync_or_async
@@ -121,12 +122,12 @@ def set_queue(
     )
     if max_running is None and rate_limit is None and period_s is None and max_per_worker is None:
         raise InvalidQueue("max_running", "or rate_limit or max_per_worker must be given: there is nothing to set")
-    where = queue_schema(schema)
+    schema_name = queue_schema(schema)
 
     def operation() -> Operation[None]:
         yield from ask(
-            where, "set_queue", queue=queue, max_running=max_running, rate_limit=rate_limit, rate_period_s=period_s,
-            max_per_worker=max_per_worker,
+            schema_name, "set_queue", queue=queue, max_running=max_running, rate_limit=rate_limit,
+            rate_period_s=period_s, max_per_worker=max_per_worker,
         )  # fmt: skip
 
     return adapters.of(conn, InvalidQueue).run(operation())
@@ -141,7 +142,7 @@ def unset_queue(
     Returns True if a limit was removed. Raises the same errors as `pause_queue`.
     """
     check_settings(queue, what=what)
-    return _whether(conn, schema, "unset_queue", queue=queue, what=what)
+    return _run_command(conn, schema, "unset_queue", queue=queue, what=what)
 
 
 @sync_or_async
@@ -169,15 +170,15 @@ def check_settings(
     what: str | None = None,
 ) -> float | None:
     """Raise InvalidQueue for a bad name or setting, without a database. Return the rate period in seconds."""
-    _checked(check_name, "queue", queue)
+    _check_setting(check_name, "queue", queue)
     if by is not None:
-        _checked(check_text, "by", by, max_bytes=MAX_BY_BYTES)
+        _check_setting(check_text, "by", by, max_bytes=MAX_BY_BYTES)
     if max_running is not None:
-        _checked(check_int, "max_running", max_running, 1, MAX_RUNNING)
+        _check_setting(check_int, "max_running", max_running, 1, MAX_RUNNING)
     if rate_limit is not None:
-        _checked(check_int, "rate_limit", rate_limit, 1, MAX_RATE)
+        _check_setting(check_int, "rate_limit", rate_limit, 1, MAX_RATE)
     if max_per_worker is not None:
-        _checked(check_int, "max_per_worker", max_per_worker, 1, MAX_PER_WORKER)
+        _check_setting(check_int, "max_per_worker", max_per_worker, 1, MAX_PER_WORKER)
     if what not in (None, "max_running", "max_per_worker", "rate"):
         raise InvalidQueue("what", "must be max_running, max_per_worker or rate")
     if rate_period is None:
@@ -194,29 +195,29 @@ def check_settings(
 
 def read_rate(text: str) -> tuple[int, float]:
     """Parse a rate such as 10/s, 100/min, 1000/h, 5/d or 20/90s into (jobs, seconds). Raises InvalidQueue."""
-    found = re.fullmatch(r"([0-9]{1,9})/(?:([A-Za-z]+)|(.+))", text.strip())
-    period_s = None if found is None else sum_of(found[3] or f"1{found[2]}")
-    if found is None or period_s is None:
+    match = re.fullmatch(r"([0-9]{1,9})/(?:([A-Za-z]+)|(.+))", text.strip())
+    period_s = None if match is None else sum_of(match[3] or f"1{match[2]}")
+    if match is None or period_s is None:
         raise InvalidQueue("rate", "must be like 10/s, 100/min, 1000/h, 5/d or 20/90s")
-    return int(found[1]), period_s
+    return int(match[1]), period_s
 
 
-def _whether(
+def _run_command(
     conn: UserConn | AsyncUserConn, schema: str | None, name: str, /, **arguments: object
 ) -> bool | Coroutine[Any, Any, bool]:
     """Send the command *name*. Return whether it has changed anything."""
-    where = queue_schema(schema)
+    schema_name = queue_schema(schema)
 
     def operation() -> Operation[bool]:
-        [row] = yield from ask(where, name, **arguments)
+        [row] = yield from ask(schema_name, name, **arguments)
         return bool(row[0])
 
     return adapters.of(conn, InvalidQueue).run(operation())
 
 
-def _checked(check: Any, *arguments: object, **named: object) -> None:
+def _check_setting(check: Any, *arguments: object, **keywords: object) -> None:
     """Apply a check for job options to a queue setting. Its InvalidJob becomes an InvalidQueue."""
     try:
-        check(*arguments, **named)
+        check(*arguments, **keywords)
     except InvalidJob as error:
         raise InvalidQueue(error.field, error.reason) from None

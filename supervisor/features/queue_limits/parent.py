@@ -27,7 +27,7 @@ from supervisor.runtime.log import get_logger
 log = get_logger("parent")
 
 
-class _Known(NamedTuple):
+class _CachedSettings(NamedTuple):
     paused: bool = False
     max_running: int | None = None
     counted: bool = True
@@ -36,8 +36,8 @@ class _Known(NamedTuple):
     max_per_worker: int | None = None
 
 
-_NOTHING: Final = _Known()
-_COUNT_S: Final = 1.0
+_NO_SETTINGS: Final = _CachedSettings()
+_COUNT_BUDGET_S: Final = 1.0
 
 
 class KnownQueues:
@@ -63,26 +63,26 @@ class KnownQueues:
         self._on_paused = on_paused
         self._on_opened = on_opened
         self._on_limited = on_limited
-        self._known: dict[str, _Known] = {}
+        self._cache: dict[str, _CachedSettings] = {}
         self.on_change: Callbacks[[]] = Callbacks()
         """Called when the settings of a queue have changed."""
         self._counting: dict[str, Counting] = {}
-        self._heard_at: dict[str, float] = {}
+        self._notified_at: dict[str, float] = {}
 
     def paused(self, queue: str) -> bool:
         """Whether *queue* is paused, as far as is known."""
-        return self._known.get(queue, _NOTHING).paused
+        return self._cache.get(queue, _NO_SETTINGS).paused
 
     def limits(self, queue: str) -> dict[str, int | None]:
         """The limits of *queue* by name, as far as they are known."""
-        known = self._known.get(queue, _NOTHING)
-        return {name: getattr(known, name) for name in ("max_running", "max_per_worker", "rate_limit")}
+        cached = self._cache.get(queue, _NO_SETTINGS)
+        return {name: getattr(cached, name) for name in ("max_running", "max_per_worker", "rate_limit")}
 
     def heard(self, queue: str, settings: dict[str, Any]) -> None:
         """Update the settings of *queue* from a notification."""
         limit = settings.get("max_running")
         counted = limit is None or bool(settings.get("counted"))
-        fresh = _Known(
+        current = _CachedSettings(
             bool(settings.get("paused")),
             limit,
             counted,
@@ -90,9 +90,9 @@ class KnownQueues:
             settings.get("rate_period"),
             settings.get("max_per_worker"),
         )
-        self._heard_at[queue] = time.monotonic()
-        self._take(queue, fresh)
-        if not fresh.counted:
+        self._notified_at[queue] = time.monotonic()
+        self._update(queue, current)
+        if not current.counted:
             self._on_limited()
 
     async def read(self) -> list[QueueSettings]:
@@ -112,10 +112,10 @@ class KnownQueues:
 
         Notifications that have arrived since then take precedence.
         """
-        newer = {queue for queue, at in self._heard_at.items() if at >= asked_at}
-        self._heard_at = {queue: self._heard_at[queue] for queue in newer}
-        found = {
-            queue.name: _Known(
+        notified_queues = {queue for queue, at in self._notified_at.items() if at >= asked_at}
+        self._notified_at = {queue: self._notified_at[queue] for queue in notified_queues}
+        stored_by_name = {
+            queue.name: _CachedSettings(
                 queue.paused,
                 queue.max_running,
                 queue.max_running is None or queue.counted,
@@ -125,57 +125,57 @@ class KnownQueues:
             )
             for queue in stored
         }
-        for queue in [*self._known]:
-            if queue not in found and queue not in newer:
-                self._take(queue, _NOTHING)
-        for queue, fresh in found.items():
-            if queue not in newer:
-                self._take(queue, fresh)
+        for queue in [*self._cache]:
+            if queue not in stored_by_name and queue not in notified_queues:
+                self._update(queue, _NO_SETTINGS)
+        for queue, current in stored_by_name.items():
+            if queue not in notified_queues:
+                self._update(queue, current)
 
-    def _take(self, queue: str, fresh: _Known) -> None:
-        before = self._known.get(queue, _NOTHING)
-        if fresh == before:
+    def _update(self, queue: str, current: _CachedSettings) -> None:
+        previous = self._cache.get(queue, _NO_SETTINGS)
+        if current == previous:
             return
-        if fresh == _NOTHING:
-            del self._known[queue]
+        if current == _NO_SETTINGS:
+            del self._cache[queue]
         else:
-            self._known[queue] = fresh
+            self._cache[queue] = current
         log.info(
             "queue.set",
             queue=queue,
-            paused=fresh.paused,
-            max_running=fresh.max_running,
-            rate_limit=fresh.rate_limit,
-            rate_period_s=fresh.rate_period_s,
-            max_per_worker=fresh.max_per_worker,
+            paused=current.paused,
+            max_running=current.max_running,
+            rate_limit=current.rate_limit,
+            rate_period_s=current.rate_period_s,
+            max_per_worker=current.max_per_worker,
         )
         self.on_change()
-        if fresh.paused:
-            if not before.paused:
+        if current.paused:
+            if not previous.paused:
                 self._on_paused(queue)
-        elif before.paused or _more(before, fresh):
+        elif previous.paused or _allows_more_jobs(previous, current):
             self._on_opened(queue)
 
     async def count(self, stored: Iterable[QueueSettings]) -> None:
         """Count the jobs that were running when a new limit was set. Stops after a second, and resumes next tick."""
-        todo = {queue.name: queue for queue in stored if queue.max_running is not None and not queue.counted}
+        uncounted = {queue.name: queue for queue in stored if queue.max_running is not None and not queue.counted}
         self._counting = {
             name: counting
             for name, counting in self._counting.items()
-            if name in todo and todo[name].limited_at == counting.queue.limited_at
+            if name in uncounted and uncounted[name].limited_at == counting.queue.limited_at
         }
-        until = time.monotonic() + _COUNT_S
-        for name, queue in todo.items():
+        deadline = time.monotonic() + _COUNT_BUDGET_S
+        for name, queue in uncounted.items():
             counting = self._counting.setdefault(name, Counting(queue))
             done: bool | None = None
             while done is None:
-                if time.monotonic() > until:
+                if time.monotonic() > deadline:
                     self._on_limited()
                     return
                 try:
                     done = await self._link.call(partial(counting.step_async, schema=self._schema))
                 except DatabaseError as error:
-                    if error.sqlstate != "55P03":
+                    if error.sqlstate != "55P03":  # lock_not_available
                         raise
                     log.info("queue.uncounted", queue=name, reason="a claim is taking a long time", did="trying again")
                     break
@@ -183,18 +183,18 @@ class KnownQueues:
                 log.info("queue.counted", queue=name, max_running=queue.max_running)
 
 
-def _more(before: _Known, fresh: _Known) -> bool:
+def _allows_more_jobs(previous: _CachedSettings, current: _CachedSettings) -> bool:
     """Whether more jobs may run than before. After a new limit, claims resume once the running jobs are counted.
 
     Any change to a rate limit or to `max_per_worker` counts, and the next claim finds out whether a job can start.
     """
-    if fresh.counted and before.rate_limit is not None and fresh[3:5] != before[3:5]:
+    if current.counted and previous.rate_limit is not None and current[3:5] != previous[3:5]:
         return True
-    if fresh.counted and before.max_per_worker is not None and fresh.max_per_worker != before.max_per_worker:
+    if current.counted and previous.max_per_worker is not None and current.max_per_worker != previous.max_per_worker:
         return True
-    if not fresh.counted or before.max_running is None:
-        return fresh.counted and not before.counted
-    return not before.counted or fresh.max_running is None or fresh.max_running > before.max_running
+    if not current.counted or previous.max_running is None:
+        return current.counted and not previous.counted
+    return not previous.counted or current.max_running is None or current.max_running > previous.max_running
 
 
 def of_settings(settings: Iterable[QueueSettings], depths: Depths) -> Values:
@@ -203,7 +203,7 @@ def of_settings(settings: Iterable[QueueSettings], depths: Depths) -> Values:
     The label "other" counts as paused if any of its queues is.
     """
     paused: dict[tuple[str, ...], float] = {(queue,): 0.0 for queue in known_labels("queue")}
-    since = dict(paused)
+    paused_seconds = dict(paused)
     limits: dict[tuple[str, ...], float] = {}
     rates: dict[tuple[str, ...], float] = {}
     held: dict[tuple[str, ...], float] = {}
@@ -211,23 +211,23 @@ def of_settings(settings: Iterable[QueueSettings], depths: Depths) -> Values:
     for stored in settings:
         queue = bounded_label("queue", stored.name)
         paused[queue,] = max(paused.get((queue,), 0.0), float(stored.paused))
-        since[queue,] = max(since.get((queue,), 0.0), stored.paused_s or 0.0)
+        paused_seconds[queue,] = max(paused_seconds.get((queue,), 0.0), stored.paused_s or 0.0)
         if stored.max_running is not None and queue != OTHER:
             limits[queue,] = stored.max_running
         if stored.rate_limit is not None and stored.rate_period_s and queue != OTHER:
             rates[queue,] = stored.rate_limit / stored.rate_period_s
-        for reason, holds in _held(stored):
-            held[queue, reason] = held.get((queue, reason), 0.0) + (due.get(stored.name, 0) if holds else 0)
+        for reason, is_blocking in _blocking_settings(stored):
+            held[queue, reason] = held.get((queue, reason), 0.0) + (due.get(stored.name, 0) if is_blocking else 0)
     return {
         "queue_paused": paused,
-        "queue_paused_seconds": since,
+        "queue_paused_seconds": paused_seconds,
         "queue_running_limit": limits,
         "queue_rate_limit": rates,
         "queue_held_jobs": held,
     }
 
 
-def _held(queue: QueueSettings) -> Iterator[tuple[str, bool]]:
+def _blocking_settings(queue: QueueSettings) -> Iterator[tuple[str, bool]]:
     """Yield each setting of a queue, and whether it currently blocks all jobs."""
     if queue.paused:
         yield "paused", True

@@ -98,15 +98,15 @@ class Counting:
 
     def __init__(self, queue: QueueSettings) -> None:
         self.queue = queue
-        self._after: tuple[Any, Any, Any] = (None, None, None)
+        self._cursor: tuple[Any, Any, Any] = (None, None, None)
         self._ids: list[int] = []
         self._tokens: list[int] = []
-        self._next = "await_claims"
+        self._next_statement = "await_claims"
 
     @property
     def reading(self) -> bool:
         """Whether the first statement, which waits for claims in progress, has finished."""
-        return self._next != "await_claims"
+        return self._next_statement != "await_claims"
 
     def step(self, conn: SyncConn, schema: str) -> bool | None:
         """Send the next statement. Return None if more statements follow.
@@ -118,7 +118,7 @@ class Counting:
             psycopg.Error 55P03: The wait for a claim in progress timed out. Call this method again.
         """
         with Cursor(conn, row_factory=tuple_row) as cur:
-            return self._took(cur.execute(*self._statement(schema), prepare=False).fetchone())
+            return self._handle_row(cur.execute(*self._statement(schema), prepare=False).fetchone())
 
     def try_step(self, conn: SyncConn, schema: str) -> bool | None:
         """Like `step`, but also return None if the wait for a claim times out."""
@@ -130,26 +130,28 @@ class Counting:
     async def step_async(self, conn: AsyncConn, schema: str) -> bool | None:
         """Async version of `step`."""
         async with AsyncCursor(conn, row_factory=tuple_row) as cur:
-            return self._took(await (await cur.execute(*self._statement(schema), prepare=False)).fetchone())
+            return self._handle_row(await (await cur.execute(*self._statement(schema), prepare=False)).fetchone())
 
     def _statement(self, schema: str) -> tuple[bytes, dict[str, object]]:
-        return statement(self._next, schema), {
+        return statement(self._next_statement, schema), {
             "queue": self.queue.name,
-            "priority": self._after[0],
-            "at": self._after[1],
-            "id": self._after[2],
+            "priority": self._cursor[0],
+            "at": self._cursor[1],
+            "id": self._cursor[2],
             "most": _READ_AT_ONCE,
             "limited_at": self.queue.limited_at,
             "ids": numbers(self._ids),
             "tokens": numbers(self._tokens),
         }
 
-    def _took(self, row: tuple[Any, ...] | None) -> bool | None:
-        if self._next == "count_queue":
+    def _handle_row(self, row: tuple[Any, ...] | None) -> bool | None:
+        if self._next_statement == "count_queue":
             return bool(row and row[0])
-        if self._next == "running_of" and row is not None:
+        if self._next_statement == "running_of" and row is not None:
             self._ids += row[0]
             self._tokens += row[1]
-            self._after = row[2], row[3], row[4]
-        self._next = "count_queue" if self._next == "running_of" and self._after[0] is None else "running_of"
+            self._cursor = row[2], row[3], row[4]
+        self._next_statement = (
+            "count_queue" if self._next_statement == "running_of" and self._cursor[0] is None else "running_of"
+        )
         return None

@@ -40,12 +40,12 @@ from supervisor.runtime.platform import loops
 if TYPE_CHECKING:
     from supervisor.model.connections import AsyncSource, SyncSource
 
-    _Work: TypeAlias = Callable[[results_sql.Hub], Coroutine[Any, Any, Any]]
+    _HubCall: TypeAlias = Callable[[results_sql.Hub], Coroutine[Any, Any, Any]]
 
 __all__ = ["Results", "result_of"]
 
 CONNECT_TIMEOUT_S: Final = 5.0
-_LEAST_POOL_S: Final = 0.25
+_MIN_POOL_TIMEOUT_S: Final = 0.25
 """With a timeout of zero, a pool would fail even if it had a free connection."""
 
 
@@ -100,17 +100,17 @@ def result_of(
     job_id = id_of(job)
     if isinstance(source, Results):
         return source.of(job_id, timeout=timeout)
-    where = queue_schema(schema)
+    schema_name = queue_schema(schema)
     seconds = seconds_of(timeout)
     if isinstance(source, str):
-        return _over_address(source, where, job_id, seconds)
-    awaited = results_sql.is_pool(source)
-    if awaited is None:
-        return _over_connection(source, where, job_id, seconds)
-    return (_over_pool_async if awaited else _over_pool)(source, where, job_id, seconds)
+        return _wait_on_url(source, schema_name, job_id, seconds)
+    is_async_pool = results_sql.is_pool(source)
+    if is_async_pool is None:
+        return _wait_on_connection(source, schema_name, job_id, seconds)
+    return (_wait_on_async_pool if is_async_pool else _wait_on_pool)(source, schema_name, job_id, seconds)
 
 
-def _over_connection(conn: object, schema: str, job_id: int, timeout: float | None) -> Any:
+def _wait_on_connection(conn: object, schema: str, job_id: int, timeout: float | None) -> Any:
     name = type(conn).__name__
     try:
         listener = adapters.of(conn).listener
@@ -124,27 +124,27 @@ def _over_connection(conn: object, schema: str, job_id: int, timeout: float | No
     return listener.run(results_sql.result(listener, schema, job_id, timeout))
 
 
-def _over_pool(pool: Any, schema: str, job_id: int, timeout: float | None) -> Any:
+def _wait_on_pool(pool: Any, schema: str, job_id: int, timeout: float | None) -> Any:
     with ExitStack() as stack:
         with PoolWait(timeout) as wait:
             conn = stack.enter_context(pool.connection(wait.seconds))
         wait.check(job_id)
-        return _over_connection(conn, schema, job_id, wait.left_s)
+        return _wait_on_connection(conn, schema, job_id, wait.left_s)
 
 
-async def _over_pool_async(pool: Any, schema: str, job_id: int, timeout: float | None) -> Any:
+async def _wait_on_async_pool(pool: Any, schema: str, job_id: int, timeout: float | None) -> Any:
     async with AsyncExitStack() as stack:
         with PoolWait(timeout) as wait:
             conn = await stack.enter_async_context(pool.connection(wait.seconds))
         wait.check(job_id)
-        return await _over_connection(conn, schema, job_id, wait.left_s)
+        return await _wait_on_connection(conn, schema, job_id, wait.left_s)
 
 
 class PoolWait:
     """Charges the wait for a pooled connection to the caller's *timeout*. With None, the pool's own timeout applies."""
 
     def __init__(self, timeout: float | None) -> None:
-        self.seconds = None if timeout is None else min(max(timeout, _LEAST_POOL_S), threading.TIMEOUT_MAX)
+        self.seconds = None if timeout is None else min(max(timeout, _MIN_POOL_TIMEOUT_S), threading.TIMEOUT_MAX)
         self.left_s = self._timeout = timeout
         self.in_vain = False
         self._began = time.monotonic()
@@ -155,7 +155,7 @@ class PoolWait:
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
         if self._timeout is not None:
             waited_s = round(time.monotonic() - self._began, 1)
-            self.left_s = max(self._timeout - waited_s, min(self._timeout, _LEAST_POOL_S))
+            self.left_s = max(self._timeout - waited_s, min(self._timeout, _MIN_POOL_TIMEOUT_S))
             self.in_vain = results_sql.is_pool_timeout(error)
         return self.in_vain
 
@@ -165,7 +165,7 @@ class PoolWait:
             raise TimeoutError(f"the pool had no free connection for {self._timeout:g} s to wait for job {job_id}")
 
 
-async def _over_address(address: str, schema: str, job_id: int, timeout: float | None) -> Any:
+async def _wait_on_url(address: str, schema: str, job_id: int, timeout: float | None) -> Any:
     async with Results(address, schema=schema) as results:
         return await results.of(job_id, timeout=timeout)
 
@@ -199,22 +199,22 @@ class Results:
         self._streams: StreamHub | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
-        self._guest: asyncio.AbstractEventLoop | None = None  # a caller's loop on which the driver cannot listen
+        self._caller_loop: asyncio.AbstractEventLoop | None = None  # a caller's loop on which the driver cannot listen
 
     async def of(self, job: Enqueued | int, *, timeout: float | timedelta | None = None) -> Any:
         """Wait for a job to finish, and return its result. See `result_of` for details and exceptions."""
         job_id, seconds = id_of(job), seconds_of(timeout)
-        return await self._awaited(lambda hub: hub.wait(job_id, seconds))
+        return await self._run_async(lambda hub: hub.wait(job_id, seconds))
 
     def wait(self, job: Enqueued | int, *, timeout: float | timedelta | None = None) -> Any:
         """Block the calling thread until a job finishes, and return its result. See `result_of`."""
         job_id, seconds = id_of(job), seconds_of(timeout)
-        return self._blocking(lambda hub: hub.wait(job_id, seconds))
+        return self._run_blocking(lambda hub: hub.wait(job_id, seconds))
 
     @property
     def _is_awaited(self) -> bool:
         """Whether this object was opened with `async with`, rather than for threads."""
-        return self._thread is None or self._guest is not None
+        return self._thread is None or self._caller_loop is not None
 
     def _fill(self, reader: StreamReader, seconds: float) -> Any:
         """Fetch the next events of *reader*. The result must be awaited if `_is_awaited`."""
@@ -225,17 +225,17 @@ class Results:
                 self._streams.start()
             await self._streams.fill(reader, seconds)
 
-        return self._awaited(fill) if self._is_awaited else self._blocking(fill)
+        return self._run_async(fill) if self._is_awaited else self._run_blocking(fill)
 
-    async def _awaited(self, work: _Work) -> Any:
+    async def _run_async(self, work: _HubCall) -> Any:
         loop = asyncio.get_running_loop()
-        if self._hub is None or self._loop is None or loop not in (self._loop, self._guest):
+        if self._hub is None or self._loop is None or loop not in (self._loop, self._caller_loop):
             raise CannotWait("Results is not open on this event loop: use it in an `async with` block")
-        if loop is self._guest:
+        if loop is self._caller_loop:
             return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work(self._hub), self._loop))
         return await work(self._hub)
 
-    def _blocking(self, work: _Work) -> Any:
+    def _run_blocking(self, work: _HubCall) -> Any:
         if self._hub is None or self._loop is None or self._thread is None:
             raise CannotWait("Results is not open for threads: use it in a `with` block")
         if threading.current_thread() is self._thread:
@@ -253,16 +253,16 @@ class Results:
             self._begin()
         else:
             self.__enter__()
-            self._guest = loop
+            self._caller_loop = loop
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if self._guest is None:
+        if self._caller_loop is None:
             await self._end()
         else:
-            self._guest = None
+            self._caller_loop = None
             await asyncio.to_thread(self.__exit__, kind, error, trace)
 
     def _begin(self) -> None:

@@ -53,15 +53,17 @@ if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
 
 REGISTERED_S: Final = 60.0
-_AGAIN_S: Final = (5.0, 7.5)
-_BUSY_S: Final = (0.01, 1.0)
+"""How long a waiter's subscription lasts unless a query renews it."""
+_RECHECK_S: Final = (5.0, 7.5)
+_BUSY_BACKOFF_S: Final = (0.01, 1.0)
 _POLL_S: Final = (0.02, 1.0)
 PATIENCE_S: Final = 5.0
-_MOST: Final = 1000
-_PAUSES_S: Final = (0.05, 0.2, 0.5, 1.0, 2.0)
+"""The timeout for each statement on a listening connection."""
+_MAX_IDS_PER_QUERY: Final = 1000
+_RECONNECT_PAUSES_S: Final = (0.05, 0.2, 0.5, 1.0, 2.0)
 
 
-class JobSeen(NamedTuple):
+class JobStateRow(NamedTuple):
     """A row of await_results."""
 
     id: int
@@ -79,37 +81,37 @@ class AwaitedJob:
 
     def __init__(self, job_id: int) -> None:
         self.id = job_id
-        self.lived = False
+        self.was_unfinished = False
         """Whether an earlier query found the job queued or running."""
         self.value: Any = None
         self.error: SupervisorError | None = None
-        self._since = time.monotonic()
+        self._started_at = time.monotonic()
 
     @property
     def poll_s(self) -> float:
         """How long to wait before the next query if no notification can come."""
-        least, most = _POLL_S
-        return min(most, max(least, (time.monotonic() - self._since) / 2))
+        min_s, max_s = _POLL_S
+        return min(max_s, max(min_s, (time.monotonic() - self._started_at) / 2))
 
-    def learn(self, look: JobSeen) -> bool:
+    def update(self, state: JobStateRow) -> bool:
         """Process the result of a query. Return whether the job has finished."""
-        match look.status:
+        match state.status:
             case "queued" | "running":
-                self.lived = True
+                self.was_unfinished = True
                 return False
             case "done":
-                if look.value is not None:
+                if state.value is not None:
                     try:
-                        self.value = json.loads(open_(look.value))
+                        self.value = json.loads(open_(state.value))
                     except SupervisorError as error:  # its key is missing, or the setting with the keys is invalid
                         self.error = error
-                elif look.kept_until is not None:
+                elif state.kept_until is not None:
                     self.error = ResultGone(self.id)
             case "dead":
-                self.error = JobFailed(self.id, look.reason, look.last_error, look.attempts)
+                self.error = JobFailed(self.id, state.reason, state.last_error, state.attempts)
             case "cancelled":
-                self.error = JobCancelled(self.id, look.reason, look.last_error)
-            case _ if not self.lived:
+                self.error = JobCancelled(self.id, state.reason, state.last_error)
+            case _ if not self.was_unfinished:
                 self.error = JobUnknown(self.id)
             case _:
                 pass  # the job existed and has vanished, so it succeeded and no history is kept
@@ -131,30 +133,30 @@ def _parameters(waiter: str | None, ids: Sequence[int]) -> dict[str, object]:
     return {"waiter": waiter, "ids": numbers(ids), "for_s": REGISTERED_S}
 
 
-async def _ask(conn: AsyncConnection, schema: str, waiter: str, ids: Sequence[int]) -> list[JobSeen]:
+async def _query_jobs(conn: AsyncConnection, schema: str, waiter: str, ids: Sequence[int]) -> list[JobStateRow]:
     async with AsyncCursor(conn, row_factory=tuple_row) as cur:
         await cur.execute(statement("await_results", schema), _parameters(waiter, ids), prepare=False, binary=True)
-        return [JobSeen(*row) for row in await cur.fetchall()]
+        return [JobStateRow(*row) for row in await cur.fetchall()]
 
 
-def _forget(schema: str, waiter: str, ids: Sequence[int]) -> tuple[bytes, dict[str, object]]:
+def _forget_statement(schema: str, waiter: str, ids: Sequence[int]) -> tuple[bytes, dict[str, object]]:
     return statement("forget_awaited", schema), {"waiter": waiter, "ids": numbers(ids)}
 
 
-class _Pace:
+class _RecheckTimer:
     """Decides how long to wait for a notification before the next query."""
 
     def __init__(self, timeout: float | None) -> None:
-        self._until = float("inf") if timeout is None else time.monotonic() + timeout
+        self._deadline = float("inf") if timeout is None else time.monotonic() + timeout
         self._timeout = timeout
-        self._while_busy = Pauses(*_BUSY_S)
+        self._busy_backoff = Pauses(*_BUSY_BACKOFF_S)
 
-    def pause(self, look: JobSeen) -> float:
+    def pause(self, state: JobStateRow) -> float:
         """Return the seconds to wait. Raise TimeoutError if the caller's time is up."""
-        left = self._until - time.monotonic()
-        if left <= 0:
-            raise TimeoutError(f"job {look.id} is still {look.status} after {self._timeout:g} s")
-        return min(left, self._while_busy.next_s() if look.busy else jitter.uniform(*_AGAIN_S))
+        left_s = self._deadline - time.monotonic()
+        if left_s <= 0:
+            raise TimeoutError(f"job {state.id} is still {state.status} after {self._timeout:g} s")
+        return min(left_s, self._busy_backoff.next_s() if state.busy else jitter.uniform(*_RECHECK_S))
 
 
 # ---- on the caller's connection
@@ -164,19 +166,21 @@ def result(listener: Adapter, schema: str, job_id: int, timeout: float | None) -
     """Wait for the result of *job_id* on *listener*. See `result_of` in supervisor/features/results/api.py."""
     if listener.deaf is not None:
         raise CannotWait(listener.deaf)
-    waited, waiter, pace = AwaitedJob(job_id), new_waiter(schema), _Pace(timeout)
+    awaited_job = AwaitedJob(job_id)
+    waiter = new_waiter(schema)
+    timer = _RecheckTimer(timeout)
 
-    def wait(hears: bool) -> Operation[None]:
+    def wait(gets_notifications: bool) -> Operation[None]:
         while True:
             [row] = yield from ask(schema, "await_results", **_parameters(waiter, [job_id]))
-            look = JobSeen(*row)
-            if waited.learn(look):
+            state = JobStateRow(*row)
+            if awaited_job.update(state):
                 return
-            yield AwaitNotification(min(pace.pause(look), math.inf if hears else waited.poll_s))
+            yield AwaitNotification(min(timer.pause(state), math.inf if gets_notifications else awaited_job.poll_s))
 
     forget = ask(schema, "forget_awaited", waiter=waiter, ids=numbers([job_id]))  # else the registration expires
     yield from while_listening(waiter, wait, forget)
-    return waited.answer()
+    return awaited_job.answer()
 
 
 def is_pool(source: object) -> bool | None:
@@ -261,7 +265,7 @@ class Listening(ABC):
                 self._trouble = "the schema is missing"
             except (psycopg.Error, TimeoutError, OSError) as error:
                 self._trouble = first_line(error)
-            pause = _PAUSES_S[min(failures, len(_PAUSES_S) - 1)]
+            pause = _RECONNECT_PAUSES_S[min(failures, len(_RECONNECT_PAUSES_S) - 1)]
             failures += 1
             await asyncio.sleep(pause * jitter.uniform(0.5, 1.5))
 
@@ -283,7 +287,7 @@ class Listening(ABC):
         self._heard(notice.payload)
 
     def _heard(self, payload: str) -> None:
-        self._wanted.update(int(word) for word in payload.split(",") if word.isdigit())
+        self._wanted.update(int(job_id) for job_id in payload.split(",") if job_id.isdigit())
 
 
 class Hub(Listening):
@@ -292,91 +296,91 @@ class Hub(Listening):
     def __init__(self, conninfo: str, schema: str, *, connect_timeout_s: float) -> None:
         super().__init__(conninfo, schema, new_waiter(schema), connect_timeout_s)
         self._waiting: dict[int, set[asyncio.Future[None]]] = {}
-        self._known: dict[asyncio.Future[None], AwaitedJob] = {}
-        self._over: set[int] = set()  # jobs for which no caller waits any more
+        self._awaited_jobs: dict[asyncio.Future[None], AwaitedJob] = {}
+        self._abandoned_ids: set[int] = set()  # jobs for which no caller waits any more
 
     async def wait(self, job_id: int, timeout: float | None) -> Any:
         """Wait for the result of *job_id*. See `Results.of` in supervisor/features/results/api.py."""
         self._check_open()
-        ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        waited = self._known[ended] = AwaitedJob(job_id)
-        self._waiting.setdefault(job_id, set()).add(ended)
-        self._over.discard(job_id)
-        self._want(job_id)
+        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        awaited_job = self._awaited_jobs[future] = AwaitedJob(job_id)
+        self._waiting.setdefault(job_id, set()).add(future)
+        self._abandoned_ids.discard(job_id)
+        self._query_soon(job_id)
         try:
             async with asyncio.timeout(timeout):
-                await ended
+                await future
         except TimeoutError:
-            why = f"; the database cannot be reached: {self._trouble}" if self._trouble else ""
-            raise TimeoutError(f"job {job_id} had not finished after {timeout:g} s{why}") from None
+            hint = f"; the database cannot be reached: {self._trouble}" if self._trouble else ""
+            raise TimeoutError(f"job {job_id} had not finished after {timeout:g} s{hint}") from None
         finally:
-            del self._known[ended]
-            others = self._waiting.get(job_id)
-            if others is not None:
-                others.discard(ended)
-                if not others:
+            del self._awaited_jobs[future]
+            futures = self._waiting.get(job_id)
+            if futures is not None:
+                futures.discard(future)
+                if not futures:
                     del self._waiting[job_id]
-                    if not ended.done() or ended.cancelled():
-                        self._over.add(job_id)
-        return waited.answer()
+                    if not future.done() or future.cancelled():
+                        self._abandoned_ids.add(job_id)
+        return awaited_job.answer()
 
-    def _want(self, job_id: int) -> None:
+    def _query_soon(self, job_id: int) -> None:
         self._wanted.add(job_id)
         self._news.set()
 
     async def _serve(self, conn: AsyncConnection) -> None:
         self._wanted = set(self._waiting)
-        again_at = time.monotonic() + jitter.uniform(*_AGAIN_S)
-        while_busy = Pauses(*_BUSY_S)
+        recheck_at = time.monotonic() + jitter.uniform(*_RECHECK_S)
+        busy_backoff = Pauses(*_BUSY_BACKOFF_S)
         polls: dict[int, float] = {}  # behind a pooler: when each job is queried next
         while True:
             busy: set[int] = set()
-            while self._wanted or self._over:
-                ids = [self._wanted.pop() for _ in range(min(_MOST, len(self._wanted)))]
+            while self._wanted or self._abandoned_ids:
+                ids = [self._wanted.pop() for _ in range(min(_MAX_IDS_PER_QUERY, len(self._wanted)))]
                 ids = [job_id for job_id in ids if job_id in self._waiting]
                 if ids:
                     try:
-                        looks = await answered(conn, _ask(conn, self._schema, self._waiter, ids), PATIENCE_S)
+                        states = await answered(conn, _query_jobs(conn, self._schema, self._waiter, ids), PATIENCE_S)
                     except BaseException:
                         self._wanted.update(ids)
                         raise
-                    busy.update(look.id for look in looks if not self._learn(look) and look.busy)
+                    busy.update(state.id for state in states if not self._update_waiters(state) and state.busy)
                     for job_id in ids if is_pooled(conn) else ():
-                        pauses = [self._known[waiter].poll_s for waiter in self._waiting.get(job_id, ())]
+                        pauses = [self._awaited_jobs[waiter].poll_s for waiter in self._waiting.get(job_id, ())]
                         polls[job_id] = time.monotonic() + min(pauses, default=0.0)
-                over = [job_id for job_id in self._over if job_id not in self._waiting]
-                self._over.clear()
-                if over:
-                    text, parameters = _forget(self._schema, self._waiter, over)
+                abandoned_ids = [job_id for job_id in self._abandoned_ids if job_id not in self._waiting]
+                self._abandoned_ids.clear()
+                if abandoned_ids:
+                    text, parameters = _forget_statement(self._schema, self._waiter, abandoned_ids)
                     await answered(conn, conn.execute(text, parameters, prepare=False), PATIENCE_S)
-            pause = min([again_at, *polls.values()]) - time.monotonic()
+            pause = min([recheck_at, *polls.values()]) - time.monotonic()
             if busy:
-                pause = min(pause, while_busy.next_s())
+                pause = min(pause, busy_backoff.next_s())
             else:
-                while_busy.reset()
+                busy_backoff.reset()
             await self._listen(conn, pause)
             due = {job_id for job_id, at in polls.items() if at < time.monotonic() + _POLL_S[0]}
             polls = {job_id: at for job_id, at in polls.items() if job_id not in due}
             self._wanted |= busy | due
-            if time.monotonic() >= again_at:
+            if time.monotonic() >= recheck_at:
                 self._wanted |= set(self._waiting)
-                again_at = time.monotonic() + jitter.uniform(*_AGAIN_S)
+                recheck_at = time.monotonic() + jitter.uniform(*_RECHECK_S)
 
-    def _learn(self, look: JobSeen) -> bool:
+    def _update_waiters(self, state: JobStateRow) -> bool:
         """Pass what a query has found to the callers that wait for the job. Return whether the job has ended."""
         ended = False
-        for waiter in list(self._waiting.get(look.id, ())):
-            if not waiter.done() and self._known[waiter].learn(look):
+        for waiter in list(self._waiting.get(state.id, ())):
+            if not waiter.done() and self._awaited_jobs[waiter].update(state):
                 waiter.set_result(None)
                 ended = True
         return ended
 
     def _fail(self, error: SupervisorError) -> None:
-        for ended, waited in self._known.items():
-            if not ended.done():
-                waited.error = error
-                ended.set_result(None)
+        for future, awaited_job in self._awaited_jobs.items():
+            if not future.done():
+                awaited_job.error = error
+                future.set_result(None)
 
     def _cancel(self) -> None:
-        for ended in list(self._known):
-            ended.cancel()
+        for future in list(self._awaited_jobs):
+            future.cancel()

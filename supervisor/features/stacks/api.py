@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 TIMEOUT_S: Final = 10.0
 MAX_WAIT_S: Final = 3600
 LOOK_EVERY_S: Final = 0.05
-_ASK_EVERY_S: Final = 2.0
+_REQUEST_EVERY_S: Final = 2.0
 _CHANNEL: Final = "supervisor_stack"
 
 
@@ -88,14 +88,15 @@ def job_stack(
         CannotWait: *conn* is in a transaction, so no supervisor would see the request.
         SchemaMissing: The database has not been migrated.
     """
-    where, [job_id] = queue_schema(schema), ids_of([job])
+    schema_name = queue_schema(schema)
+    [job_id] = ids_of([job])
     seconds = check_timeout("timeout", timeout, MAX_WAIT_S)
-    own = adapters.of(conn)
-    adapter = own.listener or own
-    return adapter.run(_committing(adapter, _asked(where, job_id, seconds)))
+    conn_adapter = adapters.of(conn)
+    adapter = conn_adapter.listener or conn_adapter
+    return adapter.run(_in_autocommit(adapter, _request_stack(schema_name, job_id, seconds)))
 
 
-def _committing(adapter: Adapter, operation: Operation[JobStack | None]) -> Operation[JobStack | None]:
+def _in_autocommit(adapter: Adapter, operation: Operation[JobStack | None]) -> Operation[JobStack | None]:
     """Run *operation* so that each statement commits immediately."""
     if not adapter.in_transaction:
         return (yield from operation)
@@ -107,40 +108,39 @@ def _committing(adapter: Adapter, operation: Operation[JobStack | None]) -> Oper
     return (yield from while_listening(_CHANNEL, lambda _: operation))
 
 
-def _asked(schema: str, job_id: int, seconds: float) -> Operation[JobStack | None]:
-    until, again = time.monotonic() + seconds, 0.0
-    first = found = yield from stacks_sql.look_up(schema, job_id)
-    while first is not None and found is not None:
-        if found.status != "running" or (found.answered_at is not None and found.answered_at > first.now):
-            return described(job_id, found)
-        if time.monotonic() >= until:
-            return described(job_id, found._replace(answered_at=None, answer=None))
-        if time.monotonic() >= again:
-            again = time.monotonic() + _ASK_EVERY_S
+def _request_stack(schema: str, job_id: int, seconds: float) -> Operation[JobStack | None]:
+    deadline = time.monotonic() + seconds
+    next_request_at = 0.0
+    first_lookup = lookup = yield from stacks_sql.look_up(schema, job_id)
+    while first_lookup is not None and lookup is not None:
+        if lookup.status != "running" or (lookup.answered_at is not None and lookup.answered_at > first_lookup.now):
+            return described(job_id, lookup)
+        if time.monotonic() >= deadline:
+            return described(job_id, lookup._replace(answered_at=None, answer=None))
+        if time.monotonic() >= next_request_at:
+            next_request_at = time.monotonic() + _REQUEST_EVERY_S
             yield from stacks_sql.request(schema, job_id)
         yield from stacks_sql.pause(schema, LOOK_EVERY_S)
-        found = yield from stacks_sql.look_up(schema, job_id)
-    return (
-        None
-        if first is None
-        else JobStack(job_id, "done", None, None, None, (), "The job has finished in the meantime.")
-    )
+        lookup = yield from stacks_sql.look_up(schema, job_id)
+    if first_lookup is None:
+        return None
+    return JobStack(job_id, "done", None, None, None, (), "The job has finished in the meantime.")
 
 
-def described(job_id: int, found: stacks_sql.StackLookup) -> JobStack:
-    """Build a `JobStack` from *found*, with an explanatory note if it has no answer."""
-    if found.answer is not None:
-        said = json.loads(found.answer)
-        stacks = tuple(from_data(said["stacks"]))
-        return JobStack(job_id, found.status, found.worker, said["pid"], found.answered_at, stacks, said["note"])
-    if found.status != "running":
-        note = f"The job is {found.status}, and only a running job has a stack. See: supervisor jobs story {job_id}"
-    elif not found.alive:
+def described(job_id: int, lookup: stacks_sql.StackLookup) -> JobStack:
+    """Build a `JobStack` from *lookup*, with an explanatory note if it has no answer."""
+    if lookup.answer is not None:
+        answer = json.loads(lookup.answer)
+        stacks = tuple(from_data(answer["stacks"]))
+        return JobStack(job_id, lookup.status, lookup.worker, answer["pid"], lookup.answered_at, stacks, answer["note"])
+    if lookup.status != "running":
+        note = f"The job is {lookup.status}, and only a running job has a stack. See: supervisor jobs story {job_id}"
+    elif not lookup.alive:
         note = "Its supervisor is gone or cannot reach the database. The job will be requeued when its lease expires."
     else:
         note = (
-            f"Its supervisor (release {found.version}) has not answered yet. No answer comes while the job is waiting "
+            f"Its supervisor (release {lookup.version}) has not answered yet. No answer comes while the job is waiting "
             "for a slot, if the supervisor is older than 0.3.0, or if it receives no notifications and this connection "
             "is read-only."
         )
-    return JobStack(job_id, found.status, found.worker, None, None, (), note)
+    return JobStack(job_id, lookup.status, lookup.worker, None, None, (), note)

@@ -14,16 +14,16 @@ import asyncio
 import time
 from typing import Any, Final, Protocol
 
-from supervisor.features.stacks.model import Stack, for_error, gathered
+from supervisor.features.stacks.model import Stack, build_stacks, for_error
 from supervisor.patches.stacks import Census, Thread, of_task, patch, work_awaited_by
 from supervisor.runtime import log
 
-_CENSUS_LASTS_S: Final = 0.05
+_SNAPSHOT_TTL_S: Final = 0.05
 
 logger = log.get_logger("worker")
 
 
-class SoughtRun(Protocol):
+class InspectedRun(Protocol):
     """What this module needs of a run."""
 
     job: Any
@@ -40,7 +40,7 @@ class SoughtRun(Protocol):
 _census: Census | None = None
 
 
-def stacks_of(run: SoughtRun, loop: asyncio.AbstractEventLoop | None, *, since: float) -> list[Stack]:
+def stacks_of(run: InspectedRun, loop: asyncio.AbstractEventLoop | None, *, since: float) -> list[Stack]:
     """Return the stacks of *run*. A cached snapshot of the threads is reused if taken after *since* (monotonic)."""
     global _census
     if not patch.on:
@@ -52,7 +52,7 @@ def stacks_of(run: SoughtRun, loop: asyncio.AbstractEventLoop | None, *, since: 
     tasks = [
         task for reference in census.tasks.get(id(run), ()) if (task := reference()) is not None and not task.done()
     ]
-    found = [
+    raw_stacks = [
         (
             "handler" if task in (run.task, run.inner) else "task",
             of_task(task, getattr(_branch(run, task), "coroutine", None)),
@@ -60,26 +60,26 @@ def stacks_of(run: SoughtRun, loop: asyncio.AbstractEventLoop | None, *, since: 
         for task in sorted(tasks, key=lambda task: task not in (run.task, run.inner))
     ]
     awaited = {awaited for task in tasks for awaited in work_awaited_by(task)}
-    others = []
+    unmarked = []
     for thread in census.threads:
         if thread.mark != run.mark:
-            others += [thread] if thread.mark is None else []
+            unmarked += [thread] if thread.mark is None else []
         elif run.task is None and run.inner is None:
-            found.insert(0, ("handler", thread.positions))
+            raw_stacks.insert(0, ("handler", thread.positions))
             awaited |= thread.awaits
-    while own := [thread for thread in others if _works_for(thread, run, awaited)]:
-        found += [("thread", thread.positions) for thread in own]
-        awaited.update(*(thread.awaits for thread in own))
-        others = [thread for thread in others if thread not in own]
-    return gathered(found)
+    while run_threads := [thread for thread in unmarked if _thread_works_for(thread, run, awaited)]:
+        raw_stacks += [("thread", thread.positions) for thread in run_threads]
+        awaited.update(*(thread.awaits for thread in run_threads))
+        unmarked = [thread for thread in unmarked if thread not in run_threads]
+    return build_stacks(raw_stacks)
 
 
-def last_stack(run: SoughtRun) -> str:
+def last_stack(run: InspectedRun) -> str:
     """Format the stacks of *run* for its error text. Never raises, because the run must be stopped in any case."""
     try:
         loop = asyncio._get_running_loop()
         in_handler = loop is None or asyncio.current_task(loop) is not None
-        return for_error(stacks_of(run, loop, since=time.monotonic() - (0 if in_handler else _CENSUS_LASTS_S)))
+        return for_error(stacks_of(run, loop, since=time.monotonic() - (0 if in_handler else _SNAPSHOT_TTL_S)))
     except Exception as error:
         logger.warning(
             "job.stack_unread",
@@ -90,13 +90,13 @@ def last_stack(run: SoughtRun) -> str:
         return ""
 
 
-def _works_for(thread: Thread, run: SoughtRun, awaited: set[int]) -> bool:
+def _thread_works_for(thread: Thread, run: InspectedRun, awaited: set[int]) -> bool:
     branch = _branch(run, thread.ident)
-    of_job = branch is not None and branch.tree.job_id == run.job.id
-    return of_job or thread.owner == id(run) or thread.work in awaited or thread.ident in awaited
+    is_job_branch = branch is not None and branch.tree.job_id == run.job.id
+    return is_job_branch or thread.owner == id(run) or thread.work in awaited or thread.ident in awaited
 
 
-def _branch(run: SoughtRun, task_or_thread: asyncio.Task[Any] | int) -> Any:
+def _branch(run: InspectedRun, task_or_thread: asyncio.Task[Any] | int) -> Any:
     """The workflow branch that this task or thread executes, if any. Only a run with a `Job` can have branches."""
     root = run.root
     return None if root is None else root.branch_of(task_or_thread)

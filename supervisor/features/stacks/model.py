@@ -18,12 +18,12 @@ from typing import Any, Final
 
 from supervisor.runtime.secrets import mask
 
-MOST_STACKS: Final = 20
-_MOST_FRAMES: Final = 40
-_MOST_CHARS: Final = 200
-_MOST_IN_ERROR: Final = 6000
+MAX_STACKS: Final = 20
+_MAX_FRAMES: Final = 40
+_MAX_LINE_CHARS: Final = 200
+_MAX_ERROR_BYTES: Final = 6000
 _PACKAGE: Final = str(Path(__file__).parents[2]) + os.sep
-_INSTALLED: Final = ("/site-packages/", "/dist-packages/", "/lib/python3", "<frozen")
+_LIBRARY_PATHS: Final = ("/site-packages/", "/dist-packages/", "/lib/python3", "<frozen")
 
 Position = tuple[str, int, str]
 """A file, a line and a function."""
@@ -74,64 +74,74 @@ class Stack:
     @property
     def at(self) -> StackFrame:
         """The innermost frame in application code, or the innermost frame if none is in application code."""
-        return next((frame for frame in reversed(self.frames) if not _is_installed(frame.file)), self.frames[-1])
+        return next((frame for frame in reversed(self.frames) if not _is_library_file(frame.file)), self.frames[-1])
 
     def __str__(self) -> str:
         return "\n".join([f"{self.title} (most recent call last):", *map(str, self.frames)])
 
 
-def gathered(found: Iterable[tuple[str, Sequence[Position]]]) -> list[Stack]:
-    """Build stacks from *found*, pairs of an owner and its positions (innermost last).
+def build_stacks(raw_stacks: Iterable[tuple[str, Sequence[Position]]]) -> list[Stack]:
+    """Build stacks from *raw_stacks*, pairs of an owner and its positions (innermost last).
 
     The handler comes first, and identical stacks are merged. Our own frames are omitted, and so are tasks and threads
     without any frame in application code.
     """
-    counted: Counter[tuple[str, tuple[Position, ...]]] = Counter()
-    for of, positions in found:
-        kept = [position for position in positions if not _is_ours(position[0])]
-        first = next((index for index, position in enumerate(kept) if not _is_installed(position[0])), None)
-        if first is not None:
-            counted[of, tuple(kept[first:][-_MOST_FRAMES:])] += 1
-        elif of == "handler" and positions:
-            counted[of, tuple((kept or positions)[-_MOST_FRAMES:])] += 1
-        elif any("-packages/" in file for file, *_ in kept) and not _has_own_code(counted):
-            counted[of, tuple(kept[-_MOST_FRAMES:])] += 1
-    ordered = sorted(counted, key=lambda position: (position[0] != "handler", position))[:MOST_STACKS]
-    return [Stack(of, tuple(map(_frame, positions)), counted[of, positions]) for of, positions in ordered]
+    counts: Counter[tuple[str, tuple[Position, ...]]] = Counter()
+    for owner, positions in raw_stacks:
+        kept = [position for position in positions if not _is_supervisor_file(position[0])]
+        first_app_index = next(
+            (index for index, position in enumerate(kept) if not _is_library_file(position[0])), None
+        )
+        if first_app_index is not None:
+            counts[owner, tuple(kept[first_app_index:][-_MAX_FRAMES:])] += 1
+        elif owner == "handler" and positions:
+            counts[owner, tuple((kept or positions)[-_MAX_FRAMES:])] += 1
+        elif any("-packages/" in file for file, *_ in kept) and not _has_application_code(counts):
+            counts[owner, tuple(kept[-_MAX_FRAMES:])] += 1
+    ordered = sorted(counts, key=lambda position: (position[0] != "handler", position))[:MAX_STACKS]
+    return [Stack(owner, tuple(map(_frame, positions)), counts[owner, positions]) for owner, positions in ordered]
 
 
-def _has_own_code(stacks: Iterable[tuple[str, Sequence[Position]]]) -> bool:
+def _has_application_code(stacks: Iterable[tuple[str, Sequence[Position]]]) -> bool:
     """Whether any frame is in application code. None is if the application is installed like a library."""
-    return any(not _is_installed(file) and not _is_ours(file) for _, positions in stacks for file, *_ in positions)
+    return any(
+        not _is_library_file(file) and not _is_supervisor_file(file)
+        for _, positions in stacks
+        for file, *_ in positions
+    )
 
 
-def _is_ours(file: str) -> bool:
+def _is_supervisor_file(file: str) -> bool:
     return file.startswith(_PACKAGE) and not file.startswith(_PACKAGE + "demo")
 
 
-def _is_installed(file: str) -> bool:
-    return any(part in file for part in _INSTALLED)
+def _is_library_file(file: str) -> bool:
+    return any(part in file for part in _LIBRARY_PATHS)
 
 
 def _frame(position: Position) -> StackFrame:
     file, line, function = position
-    code = mask(linecache.getline(file, line).strip()[: 10 * _MOST_CHARS])[:_MOST_CHARS]
+    code = mask(linecache.getline(file, line).strip()[: 10 * _MAX_LINE_CHARS])[:_MAX_LINE_CHARS]
     return StackFrame(_storable(file), line, _storable(function), _storable(code))
 
 
 def _storable(text: str) -> str:
-    return text[: 2 * _MOST_CHARS].replace("\0", "").encode("utf-8", "replace").decode()
+    return text[: 2 * _MAX_LINE_CHARS].replace("\0", "").encode("utf-8", "replace").decode()
 
 
 def for_error(stacks: Sequence[Stack]) -> str:
     """Format *stacks* for an error text. Outer frames are dropped first, since failures are grouped by the last one."""
     kept = sorted(stacks, key=lambda stack: stack.of != "unknown")
-    while len((text := "\n".join(map(str, kept))).encode()) > _MOST_IN_ERROR:
-        longest = max(range(len(kept)), key=lambda index: len(kept[index].frames))
-        one = kept[longest]
-        dropped = next((index for index, frame in enumerate(one.frames[:-1]) if frame is not one.at), None)
-        if dropped is not None:
-            kept[longest] = replace(one, frames=one.frames[:dropped] + one.frames[dropped + 1 :])
+    while len((text := "\n".join(map(str, kept))).encode()) > _MAX_ERROR_BYTES:
+        longest_index = max(range(len(kept)), key=lambda index: len(kept[index].frames))
+        longest_stack = kept[longest_index]
+        drop_index = next(
+            (index for index, frame in enumerate(longest_stack.frames[:-1]) if frame is not longest_stack.at), None
+        )
+        if drop_index is not None:
+            kept[longest_index] = replace(
+                longest_stack, frames=longest_stack.frames[:drop_index] + longest_stack.frames[drop_index + 1 :]
+            )
         elif len(kept) > 1:
             del kept[-2]
         else:
@@ -149,7 +159,9 @@ def from_data(data: Any) -> list[Stack]:
     return [
         Stack(
             stack["of"],
-            tuple(StackFrame(at["file"], at["line"], at["function"], at["code"]) for at in stack["frames"]),
+            tuple(
+                StackFrame(frame["file"], frame["line"], frame["function"], frame["code"]) for frame in stack["frames"]
+            ),
             stack["count"],
         )
         for stack in data

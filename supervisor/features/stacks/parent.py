@@ -25,15 +25,15 @@ from supervisor.runtime.pauses import wait_at_most
 from supervisor.settings import Settings
 from supervisor.wire.scoreboard import ScoreboardEntry
 
-_PATIENCE_S: Final = 1.0
-_PATIENCE_BEFORE_KILL_S: Final = 0.2
+_STALLED_AFTER_S: Final = 1.0
+_STALLED_BEFORE_KILL_S: Final = 0.2
 _LONGEST_KILL_DELAY_S: Final = 0.8
 _PAUSE_S: Final = 0.05
-_MOST: Final = 100
-_HELD: Final = (
+_MAX_REQUESTS: Final = 100
+_GIL_HELD_NOTE: Final = (
     "C code is holding the worker's GIL, so only the stacks of threads can be read, not those of waiting asyncio tasks."
 )
-_SILENT: Final = (
+_NO_ANSWER_NOTE: Final = (
     "Its worker does not answer. Possible causes: the process is stopped or gets no CPU time; the patch `stacks` is "
     "off; or C code is holding the GIL, and either the application handles signal 59 or the system is not Linux."
 )
@@ -61,7 +61,7 @@ class StackRequests:
         self._periodic = periodic
         self._workers = workers
         self._health = health
-        self._asked: set[int] = set()
+        self._requested_ids: set[int] = set()
         self._wake = asyncio.Event()
         self._readers: dict[WorkerProcess, StackReader] = {}
 
@@ -77,8 +77,8 @@ class StackRequests:
 
     def heard(self, job_id: int) -> None:
         """Handle a notification that requests a job's stack. The job may be running under another supervisor."""
-        if len(self._asked) < _MOST:
-            self._asked.add(job_id)
+        if len(self._requested_ids) < _MAX_REQUESTS:
+            self._requested_ids.add(job_id)
             self._wake.set()
 
     def look_now(self) -> None:
@@ -97,14 +97,19 @@ class StackRequests:
             await asyncio.sleep(_PAUSE_S)  # rate limit, because any client can send notifications
 
     async def _answer_all(self) -> None:
-        asked, self._asked = self._asked, set()
+        requested_ids, self._requested_ids = self._requested_ids, set()
         schema = self._settings.schema_
         if not self._health.listening and any(worker.busy for worker in self._workers()):
-            asked.update(await self._link.call(lambda conn: stacks_sql.open_requests(conn, schema, most=_MOST)))
-        if not asked:
+            requested_ids.update(
+                await self._link.call(lambda conn: stacks_sql.open_requests(conn, schema, most=_MAX_REQUESTS))
+            )
+        if not requested_ids:
             return
         runs = [
-            (worker, entry) for worker in self._workers() for entry in worker.board.started() if entry.job_id in asked
+            (worker, entry)
+            for worker in self._workers()
+            for entry in worker.board.started()
+            if entry.job_id in requested_ids
         ]
         answers = await asyncio.gather(*(self._answer(*run) for run in runs))
         for (_, entry), answer in zip(runs, answers, strict=True):
@@ -116,24 +121,28 @@ class StackRequests:
         """The answer as JSON; None if the run has ended meanwhile."""
         if not worker.alive:
             return None
-        seen = await self._readers[worker].read(entry, patience_s=_PATIENCE_S)
+        sample = await self._readers[worker].read(entry, stalled_after_s=_STALLED_AFTER_S)
         if not worker.runs(entry):
             return None
-        note = _SILENT if seen is None else _HELD if seen.held else None
-        if seen is not None and seen.on_loop is not None:
-            note = f"{note} The event loop is in job {seen.on_loop}."
+        note: str | None = None
+        if sample is None:
+            note = _NO_ANSWER_NOTE
+        elif sample.gil_is_held:
+            note = _GIL_HELD_NOTE
+        if sample is not None and sample.blocking_job_id is not None:
+            note = f"{note} The event loop is in job {sample.blocking_job_id}."
         elif note is None and worker.blocked_since is not None:
             note = f"The event loop of its worker has been blocked for {time.monotonic() - worker.blocked_since:.0f} s."
-        return json.dumps({"pid": worker.pid, "stacks": to_data(seen.stacks if seen else ()), "note": note})
+        return json.dumps({"pid": worker.pid, "stacks": to_data(sample.stacks if sample else ()), "note": note})
 
 
 async def _record_last_stacks(reader: StackReader, worker: WorkerProcess, entries: Iterable[ScoreboardEntry]) -> None:
     """Put the stacks of these runs into `worker.last_stacks`, so that the errors of their jobs can show them."""
 
     async def record(entry: ScoreboardEntry) -> None:
-        if (seen := await reader.read(entry, patience_s=_PATIENCE_BEFORE_KILL_S)) is not None:
-            worker.last_stacks[entry.job_id, entry.token] = for_error(seen.stacks)
-            if seen.holds:
+        if (sample := await reader.read(entry, stalled_after_s=_STALLED_BEFORE_KILL_S)) is not None:
+            worker.last_stacks[entry.job_id, entry.token] = for_error(sample.stacks)
+            if sample.holds_gil:
                 worker.gil_holders.add((entry.job_id, entry.token))
 
     with contextlib.suppress(TimeoutError):

@@ -37,10 +37,10 @@ log = get_logger("worker")
 def answer_requests(sock: socket.socket, running: Mapping[RunKey, Run]) -> None:
     """Answer on *sock* from now on. Call it on the event loop, when the application has set its signal handlers."""
     # Outside Linux, the signal could go to any thread and interrupt a handler's system call.
-    dumps = patch.apply() and has_proc() and not this_process.handles(DUMP_SIGNAL)
-    if dumps:
+    can_dump = patch.apply() and has_proc() and not this_process.handles(DUMP_SIGNAL)
+    if can_dump:
         faulthandler.register(DUMP_SIGNAL, sock.fileno())
-    arguments = (sock, running, asyncio.get_running_loop(), dumps)
+    arguments = (sock, running, asyncio.get_running_loop(), can_dump)
     try:
         _thread.start_new_thread(_serve, arguments)  # Thread.start would block until the thread is scheduled
     except (RuntimeError, MemoryError) as error:
@@ -51,12 +51,12 @@ def answer_requests(sock: socket.socket, running: Mapping[RunKey, Run]) -> None:
         )
 
 
-def _serve(sock: socket.socket, running: Mapping[RunKey, Run], loop: asyncio.AbstractEventLoop, dumps: bool) -> None:
+def _serve(sock: socket.socket, running: Mapping[RunKey, Run], loop: asyncio.AbstractEventLoop, can_dump: bool) -> None:
     def send(**fields: object) -> None:
         sock.sendall(f"\n{json.dumps(fields)}\n".encode())
 
     try:
-        if dumps:
+        if can_dump:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, [DUMP_SIGNAL])
             send(thread=threading.get_native_id())
         for line in sock.makefile("rb"):

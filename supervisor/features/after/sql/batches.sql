@@ -12,9 +12,9 @@ returns table (ord integer, id bigint, created boolean)
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 #variable_conflict use_column
 declare
-    v_problem text;
-    v_after   bigint[] := coalesce(enqueue_batch.parents, '{}');
-    c         record;
+    v_problem  text;
+    v_after    bigint[] := coalesce(enqueue_batch.parents, '{}');
+    v_callback record;
 begin
     if jsonb_typeof(enqueue_batch.callback) is distinct from 'object' then
         raise exception 'callback must be a JSON object, not %', coalesce(jsonb_typeof(enqueue_batch.callback), 'null') using errcode = '22023';
@@ -26,9 +26,9 @@ begin
         v_problem := {schema}.problem(enqueue_batch.callback);
     end if;
     if v_problem is null then
-        select n.*, {x.rest_values} into c
+        select n.*, {x.rest_values} into v_callback
           from {schema}.new_job(enqueue_batch.callback, clock_timestamp()) n, jsonb_to_record(enqueue_batch.callback) as x ({rest_record});
-        v_problem := {schema}.parents_problem(c.after);
+        v_problem := {schema}.parents_problem(v_callback.after);
     end if;
     if v_problem is not null then
         raise exception 'callback: %', v_problem using errcode = '22023';
@@ -38,18 +38,18 @@ begin
     if v_problem is not null then
         raise exception '%', v_problem using errcode = '22023';
     end if;
-    if c.unique_key is not null and c.on_conflict = 'replace' then
+    if v_callback.unique_key is not null and v_callback.on_conflict = 'replace' then
         perform {schema}.order_links();
     end if;
 
-    v_after := v_after || coalesce(c.after, '{}');
+    v_after := v_after || coalesce(v_callback.after, '{}');
     for ord, id, created in select m.ord, m.id, m.created from {schema}.enqueue_many(enqueue_batch.jobs) m loop
         v_after := v_after || id;
         return next;
     end loop;
-    c.after := v_after;
-    c.after_failed := coalesce(c.after_failed, 'run');
-    select 0, a.id, a.created into ord, id, created from {schema}.add_job(null, c) a;
+    v_callback.after := v_after;
+    v_callback.after_failed := coalesce(v_callback.after_failed, 'run');
+    select 0, a.id, a.created into ord, id, created from {schema}.add_job(null, v_callback) a;
     return next;
 end
 $fn$;

@@ -24,9 +24,9 @@ $fn$;
 create or replace function {schema}.pass_child(p_child bigint, p_parents bigint[]) returns bigint[]
 language plpgsql {pinned_joins} as $fn$
 declare
-    v_again boolean := false;
-    v_left  boolean := false;
-    r       record;
+    v_must_recheck    boolean := false;
+    v_has_dead_parent boolean := false;
+    r                 record;
 begin
     if not {schema}.try_lock_job(p_child, {parents_gate}, p_child::text)
        or not exists (select from {schema}.gated g where g.job_id = p_child and g.gate = {parents_gate}) then
@@ -37,9 +37,9 @@ begin
         select l.parent, l.failed, d.status
           from {schema}.job_after l
           left join lateral (select x.status from {schema}.dead_letter x where x.id = l.parent offset 0) d on true
-          left join lateral (select true as there from {schema}.job j where j.id = l.parent offset 0) run on true
+          left join lateral (select true as is_unfinished from {schema}.job j where j.id = l.parent offset 0) run on true
          where l.child = p_child and l.failed <> 'gather' and (p_parents is null or l.parent = any (p_parents))
-           and run.there is null
+           and run.is_unfinished is null
     loop
         if r.status is not null and r.failed = 'cancel' then
             perform {schema}.cancel_child(p_child, format('prerequisite job %s is %s', r.parent, r.status));
@@ -54,15 +54,15 @@ begin
             return '{}';
         end if;
         if exists (select from {schema}.dead_letter d where d.id = r.parent) and r.failed = 'hold' then
-            v_left := true;
+            v_has_dead_parent := true;
         else
-            v_again := true;  -- the parent is ending now, or has ended since the first query
+            v_must_recheck := true;  -- the parent is ending now, or has ended since the first query
         end if;
     end loop;
-    if v_again then
+    if v_must_recheck then
         {core.add_retry_timer({parents_gate}, p_child::text)};
     end if;
-    if v_again or v_left or not {schema}.ready_follow_up(p_child) then
+    if v_must_recheck or v_has_dead_parent or not {schema}.ready_follow_up(p_child) then
         return '{}';
     end if;
     return ({schema}.advance({parents_gate}, array[p_child], array(select g.ctid from {schema}.gated g where g.job_id = p_child), null)).let_in;
@@ -135,14 +135,14 @@ begin
      where j.id = any (array(select l.child from {schema}.job_after l where l.parent = any (p_ids) and l.failed <> 'gather'))
      order by j.id for update;
     for r in
-        with gone as (delete from {schema}.job_after l where l.parent = any (p_ids) returning l.*)
+        with deleted as (delete from {schema}.job_after l where l.parent = any (p_ids) returning l.*)
         select g.child, g.failed = 'gather' as gathers,
-               min(g.parent) filter (where g.failed in ('hold', 'cancel') and g.parent = any (p_not_done)) as lost
-          from gone g where g.child <> all (p_ids) group by 1, 2
+               min(g.parent) filter (where g.failed in ('hold', 'cancel') and g.parent = any (p_not_done)) as deleted_parent
+          from deleted g where g.child <> all (p_ids) group by 1, 2
     loop
         continue when not exists (select from {schema}.job j where j.id = r.child);
-        if r.lost is not null then
-            perform {schema}.cancel_child(r.child, format('prerequisite job %s was deleted', r.lost));
+        if r.deleted_parent is not null then
+            perform {schema}.cancel_child(r.child, format('prerequisite job %s was deleted', r.deleted_parent));
         else
             {core.add_timer(case when r.gathers then {step_gate} else {parents_gate} end,
                             case when r.gathers then {job_prefix} else '' end || r.child)};

@@ -29,12 +29,12 @@ $fn$;
 -- It follows the links from p_after transitively. After 10,000 further jobs it gives up and reports an error.
 create or replace function {schema}.circle_problem(p_id bigint, p_after bigint[]) returns text
 language sql as $fn$
-    with recursive up (id) as (
+    with recursive ancestors (id) as (
         select unnest(p_after)
          union
-        select l.parent from up cross join lateral (select x.parent from {schema}.job_after x where x.child = up.id offset 0) l),
+        select l.parent from ancestors cross join lateral (select x.parent from {schema}.job_after x where x.child = ancestors.id offset 0) l),
     walked as materialized (
-        select up.id from up limit 10001 + cardinality(p_after))
+        select ancestors.id from ancestors limit 10001 + cardinality(p_after))
     select case when bool_or(w.id = p_id) then 'after: job ' || p_id || ' would wait for itself'
                 when count(*) > 10000 + cardinality(p_after) then 'after: too many indirect prerequisites to check for a cycle (over 10000)' end
       from walked w

@@ -21,12 +21,12 @@
 create or replace function {schema}.declare_schedules(p_kinds text[], p_entries jsonb, p_ttl_s float8) returns text[]
 language plpgsql as $fn$
 declare
-    v_now     timestamptz := clock_timestamp();
-    v_memory  constant interval := '15 minutes';
-    v_keep    constant interval := '30 days';
-    v_defined jsonb;
-    v_changed text[];
-    v_retired text[];
+    v_now          timestamptz := clock_timestamp();
+    c_forget_after constant interval := '15 minutes';
+    c_keep_retired constant interval := '30 days';
+    v_defined      jsonb;
+    v_changed      text[];
+    v_retired      text[];
 begin
     if not pg_try_advisory_xact_lock(hashtextextended('pg-supervisor schedules ' || {schema_literal}, 0)) then
         return null;
@@ -40,10 +40,10 @@ begin
         or exists (select from {schema}.schedule_version o where o.kind = k.kind)
         or exists (select from {schema}.schedule s where s.kind = k.kind and s.added_at is null)
         on conflict (kind, digest) do update
-       set first_seen = case when v.expires_at < v_now - v_memory then v_now else v.first_seen end,
+       set first_seen = case when v.expires_at < v_now - c_forget_after then v_now else v.first_seen end,
            expires_at = greatest(v.expires_at, excluded.expires_at);
-    delete from {schema}.schedule_version v where v.expires_at < v_now - v_memory;
-    delete from {schema}.schedule s where s.retired_at < v_now - v_keep;
+    delete from {schema}.schedule_version v where v.expires_at < v_now - c_forget_after;
+    delete from {schema}.schedule s where s.retired_at < v_now - c_keep_retired;
 
     select coalesce(jsonb_agg(x), '[]') into v_defined
       from (select distinct on (v.kind) v.entries from {schema}.schedule_version v
@@ -179,12 +179,12 @@ create or replace function {schema}.fire_ticks(
 ) returns table (job bigint, late_s float8, held bigint)
 language plpgsql as $fn$
 declare
-    v_row     {schema}.schedule;
-    v_now     timestamptz := clock_timestamp();
-    v_tick    timestamptz;
-    v_last    timestamptz;  -- the last tick that added a job
-    v_created boolean;
-    v_later   interval;
+    v_row          {schema}.schedule;
+    v_now          timestamptz := clock_timestamp();
+    v_tick         timestamptz;
+    v_last_fired   timestamptz;  -- the last tick that added a job
+    v_created      boolean;
+    v_jitter_delay interval;
 begin
     select s.* into v_row from {schema}.schedule s
      where s.name = p_name and s.revision = p_revision and s.next_at = p_at and p_at <= v_now
@@ -196,23 +196,23 @@ begin
     end if;
     job := v_row.last_job;
     held := 0;
-    v_later := make_interval(secs => nullif(coalesce(v_row.set_jitter, v_row.jitter), 0) * (hashtextextended(p_name, 0) & 1048575) / 1048576);
+    v_jitter_delay := make_interval(secs => nullif(coalesce(v_row.set_jitter, v_row.jitter), 0) * (hashtextextended(p_name, 0) & 1048575) / 1048576);
     foreach v_tick in array p_ticks loop
         select e.id, e.created into job, v_created
           from {schema}.enqueue_many(jsonb_build_array({schema}.schedule_job(v_row, jsonb_build_object(
                    'schedule', p_name, 'tick', to_char(v_tick at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS"Z"')))
                    || jsonb_strip_nulls(jsonb_build_object(
-                          'run_at', v_later + case when v_tick < v_now - interval '1 minute' then v_now else v_tick end)))) e;
+                          'run_at', v_jitter_delay + case when v_tick < v_now - interval '1 minute' then v_now else v_tick end)))) e;
         if v_created then
-            v_last := v_tick;
+            v_last_fired := v_tick;
         else
             held := held + 1;
         end if;
     end loop;
     update {schema}.schedule s
        set next_at = p_following, fired = s.fired + cardinality(p_ticks) - held, skipped = s.skipped + p_skipped + held,
-           problem = null, last_tick = coalesce(v_last, s.last_tick), last_job = job, updated_at = v_now,
-           last_at = case when v_last is null then s.last_at else v_now end
+           problem = null, last_tick = coalesce(v_last_fired, s.last_tick), last_job = job, updated_at = v_now,
+           last_at = case when v_last_fired is null then s.last_at else v_now end
      where s.name = p_name;
     late_s := extract(epoch from v_now - coalesce(v_tick, v_now));
     return next;
@@ -277,8 +277,8 @@ create or replace function {schema}.run_schedule(name text, by text default null
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 #variable_conflict use_column
 declare
-    v_row  {schema}.schedule := {schema}.check_schedule(run_schedule.name, run_schedule.by);
-    v_code text;
+    v_row        {schema}.schedule := {schema}.check_schedule(run_schedule.name, run_schedule.by);
+    v_constraint text;
 begin
     if v_row.retired_at is not null then
         raise exception 'name: schedule % is retired: no running supervisor has its handler', quote_literal(v_row.name)
@@ -288,8 +288,8 @@ begin
         v_row, jsonb_build_object('schedule', v_row.name, 'tick', to_char(clock_timestamp() at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS"Z"'))
                || coalesce(jsonb_build_object('run_by', run_schedule.by), '{}')))) e;
 exception when invalid_parameter_value then
-    get stacked diagnostics v_code = constraint_name;
-    if v_code = {encrypted_code} then
+    get stacked diagnostics v_constraint = constraint_name;
+    if v_constraint = {encrypted_code} then
         raise exception 'name: schedule % is encrypted, and the keys that its handler declares now are not filled for it. %',
             quote_literal(v_row.name), 'A supervisor that can decrypt it fills them within a minute, if the payload has their arguments'
             using errcode = '22023', hint = 'start a supervisor and try again, or add the schedule again';
@@ -376,7 +376,7 @@ language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_
 #variable_conflict use_column
 declare
     v_problem text;
-    v_new     boolean;
+    v_is_new  boolean;
     v_job     jsonb;
 begin
     if add_schedule.name is null or octet_length(add_schedule.name) not between 1 and 300 then
@@ -426,7 +426,7 @@ begin
            next_at = case when (s.cron, s.tz) = (excluded.cron, excluded.tz) then s.next_at end,
            plan_from = case when (s.cron, s.tz) = (excluded.cron, excluded.tz) then s.plan_from else excluded.plan_from end
      where s.added_at is not null
-    returning s.revision = 1 into v_new;
+    returning s.revision = 1 into v_is_new;
     if not found then
         raise exception 'name: % is a schedule that a handler declares', quote_literal(add_schedule.name) using errcode = '22023',
             hint = 'choose another name, or change that schedule with set_schedule';
@@ -434,7 +434,7 @@ begin
     if exists (select from {schema}.waiting) and current_setting('pg_supervisor.notify', true) is distinct from 'off' then
         perform pg_notify({channel}, '{"schedules": true, "cancel": 0, "session": 0, "claims": 0}');
     end if;
-    return v_new;
+    return v_is_new;
 end
 $fn$;
 

@@ -8,21 +8,24 @@
 create or replace function {schema}.cron_problem(p_cron text) returns text
 language plpgsql immutable as $fn$
 declare
-    c_names  constant text[] := '{second,minute,hour,day-of-month,month,day-of-week}';
-    c_lows   constant integer[] := '{0,0,0,1,1,0}';
-    c_highs  constant integer[] := '{59,59,23,31,12,7}';
-    c_months constant text[] := '{JAN,FEB,MAR,APR,MAY,JUN,JUL,AUG,SEP,OCT,NOV,DEC}';
-    c_days   constant text[] := '{SUN,MON,TUE,WED,THU,FRI,SAT}';
+    c_day       constant integer := 4;  -- the positions of three fields
+    c_month     constant integer := 5;
+    c_weekday   constant integer := 6;
+    c_names     constant text[] := '{second,minute,hour,day-of-month,month,day-of-week}';
+    c_lows      constant integer[] := '{0,0,0,1,1,0}';
+    c_highs     constant integer[] := '{59,59,23,31,12,7}';
+    c_months    constant text[] := '{JAN,FEB,MAR,APR,MAY,JUN,JUL,AUG,SEP,OCT,NOV,DEC}';
+    c_days      constant text[] := '{SUN,MON,TUE,WED,THU,FRI,SAT}';
     -- Use the collation "C", because in a Turkish one the upper case of i is another letter than I.
-    v_fields text[] := regexp_split_to_array(btrim(upper(p_cron collate "C"), E' \t\n\r\f\v'), '[ \t\n\r\f\v]+');
-    v_number text := '[0-9]{1,9}';
-    v_term   text;
-    v_match  text[];
-    v_low    integer;
-    v_high   integer;
-    v_step   integer;
-    v_first  integer := 99;  -- the lowest day of the month
-    v_months integer[] := '{}';
+    v_fields    text[] := regexp_split_to_array(btrim(upper(p_cron collate "C"), E' \t\n\r\f\v'), '[ \t\n\r\f\v]+');
+    v_number_re text := '[0-9]{1,9}';
+    v_term      text;
+    v_match     text[];
+    v_low       integer;
+    v_high      integer;
+    v_step      integer;
+    v_min_day   integer := 99;  -- the lowest day of the month
+    v_months    integer[] := '{}';
 begin
     if p_cron is null or octet_length(p_cron) > 200 then
         return 'cron must be at most 200 bytes long';
@@ -39,22 +42,22 @@ begin
     end if;
     for i in 1 .. 6 loop
         foreach v_term in array string_to_array(v_fields[i], ',') loop
-            if i = 4 and v_term ~ '^LW?(/0{0,8}[1-9][0-9]{0,8})?$' then
-                v_first := 1;
+            if i = c_day and v_term ~ '^LW?(/0{0,8}[1-9][0-9]{0,8})?$' then
+                v_min_day := 1;
                 continue;
-            elsif i = 6 and (v_term ~ '^0{0,8}[0-7]L$' or v_term ~ '^(0{0,8}[0-7]|SUN|MON|TUE|WED|THU|FRI|SAT)#0{0,8}[1-5]$') then
+            elsif i = c_weekday and (v_term ~ '^0{0,8}[0-7]L$' or v_term ~ '^(0{0,8}[0-7]|SUN|MON|TUE|WED|THU|FRI|SAT)#0{0,8}[1-5]$') then
                 continue;
             end if;
             -- Names become numbers. Then each term is a number, a range or a star, with or without a step.
-            v_match := regexp_match(v_term, '^(?:([*])|([A-Z]{3}|' || v_number || ')(?:-([A-Z]{3}|' || v_number || '))?)(?:/(' || v_number || '))?$');
+            v_match := regexp_match(v_term, '^(?:([*])|([A-Z]{3}|' || v_number_re || ')(?:-([A-Z]{3}|' || v_number_re || '))?)(?:/(' || v_number_re || '))?$');
             if v_match is null then
                 return format('cron is not a cron expression: bad %s%s', c_names[i], '; names have three letters, as in '
                               || substring(v_term from '(' || array_to_string(c_days || c_months, '|') || ')[A-Z]'));
             end if;
             for n in 2 .. 3 loop
                 if v_match[n] ~ '^[A-Z]' then
-                    v_match[n] := case when i = 5 then array_position(c_months, v_match[n])
-                                       when i = 6 then array_position(c_days, v_match[n]) - 1 end;
+                    v_match[n] := case when i = c_month then array_position(c_months, v_match[n])
+                                       when i = c_weekday then array_position(c_days, v_match[n]) - 1 end;
                     if v_match[n] is null then
                         return format('cron is not a cron expression: bad %s', c_names[i]);
                     end if;
@@ -69,16 +72,16 @@ begin
                 return format('cron is not a cron expression: bad %s%s', c_names[i],
                               case when v_fields[i] like '%-%' then '; a range must go upwards within its field, as in 22-23,0-2' end);
             end if;
-            if i = 4 then
-                v_first := least(v_first, v_low);
-            elsif i = 5 then
+            if i = c_day then
+                v_min_day := least(v_min_day, v_low);
+            elsif i = c_month then
                 v_months := v_months || array(select generate_series(v_low, v_high, v_step));
             end if;
         end loop;
     end loop;
     -- If the day or the weekday begins with a star, both must match.
-    if (v_fields[4] like '*%' or v_fields[6] like '*%')
-       and v_first > (select max((array[31,29,31,30,31,30,31,31,30,31,30,31])[m]) from unnest(v_months) m) then
+    if (v_fields[c_day] like '*%' or v_fields[c_weekday] like '*%')
+       and v_min_day > (select max((array[31,29,31,30,31,30,31,31,30,31,30,31])[m]) from unnest(v_months) m) then
         return 'cron is not a cron expression: bad day-of-month';
     end if;
     return null;
@@ -88,7 +91,7 @@ $fn$;
 -- misleading_step: an error text if a valid expression has a step that does not do what it suggests, or null. Internal.
 create or replace function {schema}.misleading_step(p_cron text) returns text
 language sql immutable as $fn$
-    select format('cron has %s as its %s, but %s', t.term, ('{second,minute,hour,day-of-month,month,day-of-week}'::text[])[i.i], w.why)
+    select format('cron has %s as its %s, but %s', t.term, ('{second,minute,hour,day-of-month,month,day-of-week}'::text[])[i.i], w.reason)
       from regexp_split_to_array(btrim(upper(p_cron collate "C"), E' \t\n\r\f\013'), E'[ \t\n\r\f\013]+') as a (fields)
      cross join lateral unnest(a.fields) with ordinality as f (field, n)
      cross join lateral (select f.n + 6 - cardinality(a.fields)) as i (i)
@@ -97,8 +100,8 @@ language sql immutable as $fn$
      cross join lateral (
            select case when t.term ~ E'^(LW?|([^-]+)-\\2)/' then 'a step needs a range of several values'
                        when nullif(split_part(t.term, '/', 2), '')::integer > z.size
-                       then format('that field begins anew after %s values: for a longer interval, use every', z.size) end) as w (why)
-     where w.why is not null
+                       then format('that field begins anew after %s values: for a longer interval, use every', z.size) end) as w (reason)
+     where w.reason is not null
      order by f.n, t.n limit 1
 $fn$;
 
@@ -138,6 +141,7 @@ $fn$;
 create or replace function {schema}.timing_of(p_cron text, p_every interval, p_jitter interval) returns text
 language plpgsql as $fn$
 declare
+    c_max_s   constant integer := 366 * 86400;
     v_seconds constant numeric := extract(epoch from p_every);
     v_problem text := {schema}.misleading_step(p_cron);
 begin
@@ -147,9 +151,9 @@ begin
     end if;
     v_problem := case
         when p_cron is not null and p_every is not null then 'every and cron exclude each other: give one of them'
-        when v_seconds not between 1 and 31622400 or v_seconds % 1 <> 0 then 'every must be whole seconds, from 1 second to 366 days'
+        when v_seconds not between 1 and c_max_s or v_seconds % 1 <> 0 then 'every must be whole seconds, from 1 second to 366 days'
         when date_trunc('month', p_every) <> '0' then 'every must not count months, whose lengths differ: use cron'
-        when extract(epoch from p_jitter) not between 0 and 31622400 then 'jitter must be 0 to 366 days'
+        when extract(epoch from p_jitter) not between 0 and c_max_s then 'jitter must be 0 to 366 days'
         else v_problem end;
     if v_problem is not null then
         raise exception '%', v_problem using errcode = '22023';

@@ -13,20 +13,20 @@
 create or replace function {schema}.limit_finish(p_ids bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
 declare
-    v_first timestamptz;
+    v_first_timer timestamptz;
 begin
-    with limited as (
+    with updated as (
         update {schema}.job j
            set finish_by = least({parked_at}, j.finish_within + greatest(clock_timestamp(), coalesce(
                    (select g.due_at from {schema}.gated g where g.job_id = j.id and g.gate is not null), nullif(j.run_at, {parked_at}))))
          where j.id = any (p_ids) and j.finish_within is not null
         returning j.id, j.finish_by),
-    noted as (
+    timers as (
         {core.add_timer_at(to_timestamp(floor(extract(epoch from l.finish_by) * 10 + 1.01) / 10), {start_gate}, l.id)}
-          from limited l
+          from updated l
         returning at)
-    select min(n.at) into v_first from noted n;
-    if v_first < clock_timestamp() + interval '1 minute' then  -- idle supervisors poll less often
+    select min(n.at) into v_first_timer from timers n;
+    if v_first_timer < clock_timestamp() + interval '1 minute' then  -- idle supervisors poll less often
         perform {schema}.announce_timer(date_trunc('second', clock_timestamp()));
     end if;
 end
@@ -48,10 +48,10 @@ $fn$;
 create or replace function {schema}.end_overdue(p_ids bigint[]) returns jsonb
 language plpgsql {pinned_scans} as $fn$
 declare
-    v_id    bigint;
-    v_job   {schema}.job;
-    v_kill  timestamptz;
-    v_ended jsonb := '[]';
+    v_id        bigint;
+    v_job       {schema}.job;
+    v_kill_at   timestamptz;
+    v_dead_jobs jsonb := '[]';
 begin
     for v_id in select j.id from {schema}.job j where j.id = any (p_ids) and j.finish_by <= clock_timestamp() order by j.id loop
         select j.* into v_job from {schema}.job j where j.id = v_id and j.finish_by <= clock_timestamp()
@@ -60,16 +60,16 @@ begin
             {core.add_retry_timer({start_gate}, v_id)} where exists (select from {schema}.job j where j.id = v_id);
         elsif v_job.lease is null then
             perform {schema}.move(v_job, 'expired', null, null, null, 0, 0, null, null);
-            v_ended := v_ended || jsonb_build_array(jsonb_build_array(v_job.queue, v_job.kind));
+            v_dead_jobs := v_dead_jobs || jsonb_build_array(jsonb_build_array(v_job.queue, v_job.kind));
         else
             select least(v_job.kill_at, clock_timestamp() + make_interval(secs => coalesce(max((v.kinds -> v_job.kind ->> 'kill_after')::float8), 5)))
-              into v_kill from {schema}.handler_version v where v.expires_at > clock_timestamp();
-            update {schema}.job j set cancel_at = coalesce(j.cancel_at, j.finish_by), kill_at = v_kill where j.id = v_id;
+              into v_kill_at from {schema}.handler_version v where v.expires_at > clock_timestamp();
+            update {schema}.job j set cancel_at = coalesce(j.cancel_at, j.finish_by), kill_at = v_kill_at where j.id = v_id;
             perform pg_notify({channel}, json_build_object(
                 'cancel', v_id, 'session', v_job.lease, 'claims', v_job.claims, 'overdue', true,
-                'kill', extract(epoch from v_kill - clock_timestamp()))::text);
+                'kill', extract(epoch from v_kill_at - clock_timestamp()))::text);
         end if;
     end loop;
-    return v_ended;
+    return v_dead_jobs;
 end
 $fn$;

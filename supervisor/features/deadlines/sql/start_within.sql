@@ -14,16 +14,16 @@
 create or replace function {schema}.limit_start(p_ids bigint[], p_within interval[], p_due timestamptz default null) returns void
 language plpgsql {pinned_joins} as $fn$
 begin
-    with limited as (
+    with updated as (
         update {schema}.job j
            set start_within = l.within,
                start_by = least({schema}.parked_at(), l.within + coalesce(
                    (select g.due_at from {schema}.gated g where g.job_id = l.id and g.gate is not null), greatest(j.run_at, j.created_at, p_due)))
           from unnest(p_ids, p_within) as l (id, within)
-         cross join lateral (select x.ctid from {schema}.job x where x.id = l.id offset 0) own
-         where j.ctid = own.ctid
+         cross join lateral (select x.ctid from {schema}.job x where x.id = l.id offset 0) target
+         where j.ctid = target.ctid
         returning j.id, j.start_by)
-    {core.add_timer_at(date_trunc('second', l.start_by) + interval '1 second', {start_gate}, l.id)} from limited l;
+    {core.add_timer_at(date_trunc('second', l.start_by) + interval '1 second', {start_gate}, l.id)} from updated l;
 end
 $fn$;
 

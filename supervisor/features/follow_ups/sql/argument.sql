@@ -16,20 +16,20 @@ $fn$;
 create or replace function {schema}.ended_jobs(p_id bigint) returns jsonb
 language plpgsql stable {pinned_scans} as $fn$
 declare
-    v_left bigint[] := array(select l.parent from {schema}.job_after l where l.child = p_id and l.failed = 'gather'
-                              order by l.parent + 0 limit 50000);
-    v_jobs jsonb := '[]';
-    v_part jsonb;
-    v_exact constant boolean := {follow_ups.is_saga(p_id)};
+    v_remaining_ids bigint[] := array(select l.parent from {schema}.job_after l where l.child = p_id and l.failed = 'gather'
+                                       order by l.parent + 0 limit 50000);
+    v_jobs          jsonb := '[]';
+    v_batch         jsonb;
+    v_wants_exact   constant boolean := {follow_ups.is_saga(p_id)};
 begin
-    while v_left <> '{}' loop
+    while v_remaining_ids <> '{}' loop
         select jsonb_agg(jsonb_strip_nulls(jsonb_build_object(
                    'id', e.id, 'kind', e.kind, 'status', e.status,
-                   'stored', case when v_jobs = '[]' and octet_length(e.value) <= 8388608 then {schema}.as_stored(
-                       coalesce((select r.exact::text from {schema}.result r where v_exact and r.job_id = e.id), e.value)) end)))
-          into v_part from {schema}.gathered_ends(p_id, v_left) e;
-        v_jobs := v_jobs || v_part;
-        v_left := v_left[jsonb_array_length(v_part) + 1:];
+                   'stored', case when v_jobs = '[]' and octet_length(e.value) <= 8 * 1024 * 1024 then {schema}.as_stored(
+                       coalesce((select r.exact::text from {schema}.result r where v_wants_exact and r.job_id = e.id), e.value)) end)))
+          into v_batch from {schema}.gathered_ends(p_id, v_remaining_ids) e;
+        v_jobs := v_jobs || v_batch;
+        v_remaining_ids := v_remaining_ids[jsonb_array_length(v_batch) + 1:];
     end loop;
     return v_jobs;
 end
@@ -59,12 +59,14 @@ $fn$;
 --          releases before 0.8.0 kept only the first 11 of a finished gather.
 create or replace function {schema}.ended_gather(p_id bigint, p_members bigint[], p_results json) returns jsonb
 language plpgsql stable {pinned_joins} as $fn$
+declare
+    c_legacy_max_members constant integer := 11;
 begin
     return (select jsonb_build_object(
                        'members', coalesce(jsonb_agg(case when l.joined is null then m.id end order by m.nth), '[]'),
                        'succeeded', bool_or(l.joined is null and (p_results is not null or l.parent is not null and exists (
                                                 select from {schema}.result r where r.job_id = m.id offset 0))) is true)
-                   || case when p_results is not null and (count(*) = 11 or count(l.parent) < count(*))
+                   || case when p_results is not null and (count(*) = c_legacy_max_members or count(l.parent) < count(*))
                            then jsonb_build_object('stored', {schema}.as_stored(p_results::text)) else '{}' end
               from unnest(p_members) with ordinality as m (id, nth)
               left join lateral (select x.parent, x.joined from {schema}.job_after x
@@ -79,8 +81,8 @@ create or replace function {schema}.ended_steps(p_id bigint, p_room bigint) retu
 language plpgsql stable as $fn$
 declare
     -- The job of `compensate=` reads from each identity whether its step had a compensation (model/compensation.py).
-    v_all constant boolean := exists (select from {schema}.follow_up f where f.job -> 'job' ->> 'kind' like '%.compensate'
-                                         and f.kind = (select d.kind from {schema}.dead_letter d where d.id = p_id));
+    v_is_compensation constant boolean := exists (select from {schema}.follow_up f where f.job -> 'job' ->> 'kind' like '%.compensate'
+                                                     and f.kind = (select d.kind from {schema}.dead_letter d where d.id = p_id));
 begin
     if (select sum(100 + octet_length(s.name) + coalesce(octet_length(s.origin), 0) + coalesce(octet_length(s.value::text), 0)
                    + case when s.item is null then 0 else 2 * octet_length(s.identity::text) end)
@@ -88,20 +90,20 @@ begin
         return '{"steps": null}';
     end if;
     return (select jsonb_build_object(
-                'steps', coalesce(jsonb_agg(n.named || jsonb_build_object('stored', {schema}.as_stored(s.value::text))
+                'steps', coalesce(jsonb_agg(n.fields || jsonb_build_object('stored', {schema}.as_stored(s.value::text))
                                             order by s.ended_at, s.seen, s.place)
                                   filter (where s.state = 'done' and s.kind <> 'jobs' and s.origin is distinct from {forgotten_origin}), '[]'),
-                'unfinished', coalesce(jsonb_agg(n.named || jsonb_build_object('interrupted',
+                'unfinished', coalesce(jsonb_agg(n.fields || jsonb_build_object('interrupted',
                                            {durable.was_interrupted(s)}) order by s.place)
                                        filter (where s.state <> 'done' and s.kind = 'step'), '[]'),
-                'gathers', coalesce(jsonb_agg(n.named || case when v_all and s.origin is distinct from {forgotten_origin}
+                'gathers', coalesce(jsonb_agg(n.fields || case when v_is_compensation and s.origin is distinct from {forgotten_origin}
                                                                    and s.name not in (select unnest({schema}.names_of_steps(p_id)))
                                                               then {schema}.ended_gather(s.job_id, s.jobs, case when s.state = 'done' then s.value end) else '{}' end order by s.place)
                                     filter (where s.kind = 'jobs'), '[]'))
               from {schema}.step s
              cross join lateral jsonb_build_object('name', s.name, 'number', s.number, 'origin', s.origin,
-                                                   'ended_s', case when v_all then extract(epoch from s.ended_at) end,
-                                                   'identity', case when v_all or s.item is not null then s.identity end) as n (named)
+                                                   'ended_s', case when v_is_compensation then extract(epoch from s.ended_at) end,
+                                                   'identity', case when v_is_compensation or s.item is not null then s.identity end) as n (fields)
              where s.job_id = p_id and s.kind in ('step', 'transaction', 'jobs'));
 end
 $fn$;
@@ -117,5 +119,5 @@ $fn$;
 create or replace function {schema}.passed_on(p_headers jsonb) returns jsonb
 language sql immutable as $fn$
     select coalesce(jsonb_object_agg(h.key, h.value), '{}') from jsonb_each(p_headers) h
-     where left(h.key, 11) <> 'supervisor-' or h.key = {inherited_header}
+     where left(h.key, length('supervisor-')) <> 'supervisor-' or h.key = {inherited_header}
 $fn$;

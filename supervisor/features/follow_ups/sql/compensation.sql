@@ -26,41 +26,41 @@ $fn$;
 create or replace function {schema}.followers(p_id bigint, p_name text, p_branch text, p_item text, p_seen integer) returns integer[]
 language plpgsql stable as $fn$
 declare
-    v_knows    jsonb := jsonb_build_object(p_branch, p_seen);  -- when each branch learned the outcome
-    v_acted    jsonb := v_knows;                               -- the same, ignoring the ends of other branches
-    v_names    text[] := array[p_name];
-    v_places   integer[] := '{}';
-    v_above    text;
-    v_follows  boolean;
-    r          record;
+    v_learned_at   jsonb := jsonb_build_object(p_branch, p_seen);  -- when each branch learned the outcome
+    v_acted_at     jsonb := v_learned_at;                               -- the same, ignoring the ends of other branches
+    v_names        text[] := array[p_name];
+    v_places       integer[] := '{}';
+    v_ancestor     text;
+    v_is_dependent boolean;
+    r              record;
 begin
     if not exists (select from {schema}.step s where s.job_id = p_id and s.place > p_seen
                       and (s.item ^@ p_item or p_item ^@ s.item) is not false) then
         return v_places;
     end if;
     for r in
-        select x.*, {durable.branch_functions(x.branch)} = {durable.branch_functions(p_branch)} as alike
-          from (select s.place, s.name, s.kind, s.item, s.origin, b.branch, min(s.place) over (partition by b.branch) as first
+        select x.*, {durable.branch_functions(x.branch)} = {durable.branch_functions(p_branch)} as same_function
+          from (select s.place, s.name, s.kind, s.item, s.origin, b.branch, min(s.place) over (partition by b.branch) as first_place
                   from {schema}.step s cross join lateral {schema}.branch_of(s.origin) as b (branch) where s.job_id = p_id) x
          where x.place > p_seen and x.kind <> 'jobs' and (x.item ^@ p_item or p_item ^@ x.item) is not false
          order by x.place
     loop
-        v_follows := (num_nonnulls(r.item, p_item) = 2 or v_knows ? r.branch
-                      or r.alike and coalesce(r.item, p_item) is null and r.name = any (v_names) and not {durable.is_first_turn(r)}) is true;
-        v_above := r.branch;
-        while not v_follows and v_above <> '' loop
-            v_above := {durable.parent_branch(v_above)};
-            v_follows := ((case when r.alike then v_acted else v_knows end ->> v_above)::integer < r.first) is true;
+        v_is_dependent := (num_nonnulls(r.item, p_item) = 2 or v_learned_at ? r.branch
+                      or r.same_function and coalesce(r.item, p_item) is null and r.name = any (v_names) and not {durable.is_first_turn(r)}) is true;
+        v_ancestor := r.branch;
+        while not v_is_dependent and v_ancestor <> '' loop
+            v_ancestor := {durable.parent_branch(v_ancestor)};
+            v_is_dependent := ((case when r.same_function then v_acted_at else v_learned_at end ->> v_ancestor)::integer < r.first_place) is true;
         end loop;
-        continue when not v_follows;
+        continue when not v_is_dependent;
         v_places := v_places || r.place;
         if r.name = {branch_end_step} then
-            v_knows := jsonb_build_object({durable.parent_branch(r.branch)}, r.place) || v_knows;
-        elsif not v_acted ? r.branch then
-            v_knows := jsonb_build_object(r.branch, r.place) || v_knows;
-            v_acted := v_acted || jsonb_build_object(r.branch, r.place);
+            v_learned_at := jsonb_build_object({durable.parent_branch(r.branch)}, r.place) || v_learned_at;
+        elsif not v_acted_at ? r.branch then
+            v_learned_at := jsonb_build_object(r.branch, r.place) || v_learned_at;
+            v_acted_at := v_acted_at || jsonb_build_object(r.branch, r.place);
         end if;
-        if r.alike and r.kind <> 'branch' and r.name <> all (v_names) then
+        if r.same_function and r.kind <> 'branch' and r.name <> all (v_names) then
             v_names := v_names || r.name;
         end if;
     end loop;

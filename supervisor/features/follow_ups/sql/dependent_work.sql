@@ -46,8 +46,9 @@ $fn$;
 create or replace function {schema}.pending_places(p_id bigint, p_follow_up bigint, out undone integer[], out superseded integer[])
 language plpgsql stable as $fn$
 declare
-    v_searches integer := 0;
-    r          record;
+    c_max_searches constant integer := 100;
+    v_searches     integer := 0;
+    r              record;
 begin
     undone := '{}';
     superseded := '{}';
@@ -58,9 +59,9 @@ begin
          where p_follow_up is not null order by s.place
     loop
         undone := undone || r.place;
-        continue when superseded is null or r.place = any (superseded) and v_searches >= 100;
+        continue when superseded is null or r.place = any (superseded) and v_searches >= c_max_searches;
         v_searches := v_searches + 1;
-        superseded := case when v_searches <= 100 then array(
+        superseded := case when v_searches <= c_max_searches then array(
             select distinct unnest(superseded || {schema}.followers(p_id, r.name, {schema}.branch_of(r.origin), r.item, r.seen))) end;
     end loop;
 end
@@ -73,15 +74,15 @@ create or replace function {schema}.are_peers(p_item text, p_branch text, p_late
 returns boolean
 language plpgsql immutable as $fn$
 declare
-    v_other constant text := array_to_string(
+    v_later_prefix constant text := array_to_string(
         (string_to_array(rtrim(p_later_item, '.'), '.'))[1:cardinality(string_to_array(p_item, '.')) - 1], '.') || '.';
 begin
-    if v_other is not null then
-        return (not p_item ^@ v_other and p_names -> v_other ?| array(select jsonb_object_keys(p_names -> p_item))) is true;
+    if v_later_prefix is not null then
+        return (not p_item ^@ v_later_prefix and p_names -> v_later_prefix ?| array(select jsonb_object_keys(p_names -> p_item))) is true;
     end if;
-    return (select {durable.branch_functions(b.one)} = {durable.branch_functions(b.other)}
-              from unnest(string_to_array(p_branch, '/'), string_to_array(p_later_branch, '/')) with ordinality as b (one, other, nth)
-             where b.one <> b.other order by b.nth limit 1) is true;
+    return (select {durable.branch_functions(b.earlier)} = {durable.branch_functions(b.later)}
+              from unnest(string_to_array(p_branch, '/'), string_to_array(p_later_branch, '/')) with ordinality as b (earlier, later, nth)
+             where b.earlier <> b.later order by b.nth limit 1) is true;
 end
 $fn$;
 
@@ -94,16 +95,17 @@ returns table (name text, number integer, place integer, kind text, cause text, 
 language plpgsql stable as $fn$
 #variable_conflict use_column
 declare
-    v_pending record;
-    v_seen    integer;
-    v_names   jsonb;
+    c_abandoned  constant integer := 0;  -- in step.seen
+    v_pending    record;
+    v_first_seen integer;
+    v_names      jsonb;
 begin
     select * into v_pending from {schema}.pending_places(p_id, p_follow_up);
     if v_pending.superseded is null
        or v_pending.undone = '{}' and not exists (select from {schema}.past_step s where s.job_id = p_id and s.undone_at is not null) then
         return;
     end if;
-    select min(case when s.seen = 0 then s.place else s.seen end) into v_seen
+    select min(case when s.seen = c_abandoned then s.place else s.seen end) into v_first_seen
       from {schema}.step s where s.job_id = p_id and s.place = any (v_pending.undone);
     select jsonb_object_agg(i.item, i.names) into v_names
       from (select s.item, jsonb_object_agg(s.name, true) as names
@@ -121,7 +123,7 @@ begin
          order by s.place desc),
     kept as materialized (  -- step_undone marks the later steps that it keeps
         select s.name, s.number, s.place, s.kind, s.state, s.item, {schema}.branch_of(s.origin) as branch,
-               ({durable.is_out_of_turn(s)} or s.place > v_seen) is true as is_later
+               ({durable.is_out_of_turn(s)} or s.place > v_first_seen) is true as is_later
           from {schema}.step s
          where s.job_id = p_id and s.origin is distinct from {forgotten_origin} and (s.place >= p_from) is not true
            and s.place <> all (v_pending.undone || v_pending.superseded))

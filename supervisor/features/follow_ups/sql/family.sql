@@ -11,8 +11,9 @@
 create or replace function {schema}.workflow_fate(p_id bigint) returns table (workflow bigint, fate text)
 language plpgsql stable rows 1 security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 declare
-    v_child  record;
-    v_parent record;
+    c_legacy_max_members constant integer := 11;  -- see ended_gather
+    v_child              record;
+    v_parent             record;
 begin
     select d.id, d.headers into v_child from {schema}.dead_letter d where d.id = p_id;
     if not found then
@@ -34,7 +35,7 @@ begin
         elsif v_parent.id is null then
             select 'replaced' into fate from {schema}.done_jobs(array[workflow]) h
              where case when h.errors @> '[{"event": "retried"}]' and h.payload is not null and not h.headers ? {round_header} then (
-                   select bool_and(v_child.id <> all (e.jobs) and cardinality(e.jobs) <> 11)  -- see ended_gather
+                   select bool_and(v_child.id <> all (e.jobs) and cardinality(e.jobs) <> c_legacy_max_members)
                      from json_to_recordset(h.steps) as e (jobs bigint[], follow_up bigint)
                     where e.follow_up is null) end;
         elsif exists (select from {schema}.past_step s where s.job_id = workflow and v_child.id = any (s.jobs))

@@ -30,23 +30,23 @@ $fn$;
 create or replace function {schema}.withdraw_held(p_ids bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
 declare
-    v_ended bigint[];
-    v_held  bigint[];
-    v_keys  {schema}.key_hold[];
+    v_workflows     bigint[];
+    v_compensations bigint[];
+    v_keys          {schema}.key_hold[];
 begin
-    select array_agg(d.id), array_agg({schema}.pending_follow_up(d.headers)) into v_ended, v_held
+    select array_agg(d.id), array_agg({schema}.pending_follow_up(d.headers)) into v_workflows, v_compensations
       from (select x.id, x.headers from {schema}.dead_letter x
              where x.id = any (p_ids) and x.headers -> {follow_up_header} @> '{"held": true}'
              order by x.id for update) d;
-    if v_ended is null then
+    if v_workflows is null then
         return;
     end if;
     perform from {schema}.job j
-     where j.id = any (v_held || array(select l.child from {schema}.job_after l where l.parent = any (v_held)))
+     where j.id = any (v_compensations || array(select l.child from {schema}.job_after l where l.parent = any (v_compensations)))
      order by j.id for update;
-    with behind as (delete from {schema}.job_after l where l.parent = any (v_held) returning l.*)
+    with old_links as (delete from {schema}.job_after l where l.parent = any (v_compensations) returning l.*)
     insert into {schema}.job_after (parent, child, failed)
-    select v_ended[array_position(v_held, b.parent)], b.child, b.failed from behind b where b.child <> all (v_ended)
+    select v_workflows[array_position(v_compensations, b.parent)], b.child, b.failed from old_links b where b.child <> all (v_workflows)
         on conflict do nothing;
     update {schema}.dead_letter d
        set headers = d.headers - {follow_up_header},
@@ -54,11 +54,11 @@ begin
                select from {schema}.job_after l
                 cross join lateral (select j.unique_key from {schema}.job j where j.id = l.child offset 0) j
                 where l.parent = d.id and j.unique_key = d.unique_key) then d.unique_key end
-     where d.id = any (v_ended);
-    v_keys := array(select h from {schema}.key_hold h where h.job_id = any (v_held) and not h.ordering);
-    delete from {schema}.job j where j.id = any (v_held);
-    delete from {schema}.dead_letter d where d.id = any (v_held);  -- an operator has cancelled it
-    perform {schema}.prune_gates(array_remove(v_held, null), 0);
+     where d.id = any (v_workflows);
+    v_keys := array(select h from {schema}.key_hold h where h.job_id = any (v_compensations) and not h.ordering);
+    delete from {schema}.job j where j.id = any (v_compensations);
+    delete from {schema}.dead_letter d where d.id = any (v_compensations);  -- an operator has cancelled it
+    perform {schema}.prune_gates(array_remove(v_compensations, null), 0);
     insert into {schema}.key_hold (key, ordering, job_id, ended)
     select k.key, false, k.ended, k.ended from unnest(v_keys) k
      where exists (select from {schema}.dead_letter d where d.id = k.ended and d.unique_key is null offset 0)
@@ -83,9 +83,9 @@ $fn$;
 create or replace function {schema}.apply_cancellations(p_ids bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
 begin
-    with noted as (
+    with cancelled as (
         update {schema}.job j set headers = j.headers - {cancel_header} where j.id = any (p_ids) and j.headers ? {cancel_header} returning j.id)
-    select array_agg(n.id) into p_ids from noted n;
+    select array_agg(n.id) into p_ids from cancelled n;
     if p_ids is not null then
         perform {schema}.cancel_job(p_ids, null);
         perform {schema}.restart_for_messages(i.id) from unnest(p_ids) as i (id);
@@ -98,13 +98,13 @@ $fn$;
 create or replace function {schema}.delete_held(p_ids bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
 declare
-    v_held constant bigint[] := array(
+    v_compensations constant bigint[] := array(
         select {schema}.pending_follow_up(d.headers) from {schema}.dead_letter d
          where d.id = any (p_ids) and d.headers -> {follow_up_header} @> '{"held": true}'
         except select unnest(p_ids || null::bigint));
 begin
-    if v_held <> '{}' then
-        perform {schema}.delete_job(v_held);
+    if v_compensations <> '{}' then
+        perform {schema}.delete_job(v_compensations);
     end if;
 end
 $fn$;
@@ -114,17 +114,17 @@ create or replace function {schema}.held_families(p_ids bigint[]) returns bigint
 language plpgsql stable {pinned_joins} as $fn$
 begin
     return array(
-        with recursive own (id) as (
+        with recursive descendants (id) as (
             select i.id from unnest(p_ids) as i (id) where {schema}.held_compensation(i.id) is not null
              union
-            select l.parent from own o
+            select l.parent from descendants o
              cross join lateral (select x.parent from {schema}.job_after x
                                   where x.child = o.id and x.failed = 'gather' offset 0) l
              cross join lateral (select j.headers from {schema}.job j where j.id = l.parent
                                   union all
                                  select d.headers from {schema}.dead_letter d where d.id = l.parent offset 0) m
              where m.headers ->> {parent_header} = o.id::text)
-        select o.id from own o);
+        select o.id from descendants o);
 end
 $fn$;
 
@@ -137,8 +137,8 @@ $fn$;
 create or replace function {schema}.compensate_job(p_ids bigint[]) returns setof bigint
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 declare
-    v_id   bigint;
-    v_held bigint;
+    v_id           bigint;
+    v_compensation bigint;
 begin
     perform from {schema}.dead_letter d
      where d.id = any (array(select unnest(p_ids || {schema}.held_families(p_ids)))) order by d.id for update;
@@ -147,12 +147,12 @@ begin
                                  order by d.id for update)
     loop
         perform {schema}.cancel_gathered(v_id);
-        v_held := {schema}.held_compensation(v_id);
-        perform from {schema}.job j where j.id = v_held for update;
+        v_compensation := {schema}.held_compensation(v_id);
+        perform from {schema}.job j where j.id = v_compensation for update;
         continue when not found;
         update {schema}.dead_letter d set headers = (d.headers - {cancel_header}) #- array[{follow_up_header}, 'held'] where d.id = v_id;
-        delete from {schema}.job_after l where l.parent = v_id and l.child = v_held;
-        perform {schema}.announce_timer({schema}.add_gate_timers(array[v_held]));
+        delete from {schema}.job_after l where l.parent = v_id and l.child = v_compensation;
+        perform {schema}.announce_timer({schema}.add_gate_timers(array[v_compensation]));
         perform {schema}.restart_for_messages(v_id);
         if v_id = any (p_ids) then
             return next v_id;

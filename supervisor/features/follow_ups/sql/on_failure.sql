@@ -11,24 +11,24 @@
 create or replace function {schema}.add_alerts(p_ids bigint[]) returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 declare
-    v_dead   bigint[];
-    v_alerts jsonb;
-    v_added  bigint[];
+    v_dead_ids  bigint[];
+    v_alerts    jsonb;
+    v_alert_ids bigint[];
 begin
-    select array_agg(d.id order by d.id), jsonb_agg(f.job -> 'on_failure' order by d.id) into v_dead, v_alerts
+    select array_agg(d.id order by d.id), jsonb_agg(f.job -> 'on_failure' order by d.id) into v_dead_ids, v_alerts
       from {schema}.dead_letter d join {schema}.follow_up f on f.kind = d.kind and f.job ? 'on_failure'
      where d.id = any (p_ids) and d.status = 'dead';
-    if v_dead is null then
+    if v_dead_ids is null then
         return;
     end if;
     -- The payloads are written afterwards, because with the steps they may exceed the limit of an enqueue.
-    v_added := array(select a.id from {schema}.enqueue_many(jsonb_path_query_array(v_alerts, '$[*].job')) a order by a.ord);
+    v_alert_ids := array(select a.id from {schema}.enqueue_many(jsonb_path_query_array(v_alerts, '$[*].job')) a order by a.ord);
     with filled as (
         update {schema}.job j
            set payload = jsonb_build_object(v_alerts -> (n.ord::integer - 1) ->> 'parameter', {schema}.as_ended(d)),
                tags = tsvector_to_array(array_to_tsvector(j.tags || d.tags)),
                headers = jsonb_build_object({alert_of_header}, d.id) || {schema}.passed_on(d.headers)
-          from unnest(v_dead, v_added) with ordinality as n (dead, added, ord)
+          from unnest(v_dead_ids, v_alert_ids) with ordinality as n (dead, added, ord)
           join {schema}.dead_letter d on d.id = n.dead
          where j.id = n.added
         returning d.id as dead, j.id as added)

@@ -42,18 +42,18 @@ $fn$;
 create or replace function {schema}.cancelled_with(p_ids bigint[], p_spared bigint[]) returns bigint[]
 language plpgsql stable as $fn$
 declare
-    v_all  bigint[] := '{}';
-    v_next bigint[] := p_ids;
+    v_cancelled  bigint[] := '{}';
+    v_generation bigint[] := p_ids;
 begin
-    while v_next <> '{}' loop
-        v_next := array(
-            select m.id from {schema}.awaited_members(v_next) m
+    while v_generation <> '{}' loop
+        v_generation := array(
+            select m.id from {schema}.awaited_members(v_generation) m
              where m.own and not exists (select from unnest({schema}.gatherers(m.id)) as w (id)
-                                          where w.id <> m.workflow and w.id <> all (p_ids || v_all))
-            except select unnest(p_spared || v_all));
-        v_all := v_all || v_next;
+                                          where w.id <> m.workflow and w.id <> all (p_ids || v_cancelled))
+            except select unnest(p_spared || v_cancelled));
+        v_cancelled := v_cancelled || v_generation;
     end loop;
-    return v_all;
+    return v_cancelled;
 end
 $fn$;
 
@@ -61,16 +61,16 @@ $fn$;
 create or replace function {schema}.ending_with(p_ids bigint[]) returns bigint[]
 language plpgsql stable as $fn$
 declare
-    v_all bigint[] := '{}';
+    v_cancelled bigint[] := '{}';
 begin
     while p_ids <> '{}' loop
-        p_ids := p_ids || {schema}.cancelled_with(p_ids, v_all || p_ids);
-        v_all := v_all || p_ids;
+        p_ids := p_ids || {schema}.cancelled_with(p_ids, v_cancelled || p_ids);
+        v_cancelled := v_cancelled || p_ids;
         p_ids := array(select l.child from {schema}.job_after l
                         where l.parent = any (p_ids) and l.failed = 'cancel' and exists (select from {schema}.job j where j.id = l.child offset 0)
-                       except select unnest(v_all));
+                       except select unnest(v_cancelled));
     end loop;
-    return v_all;
+    return v_cancelled;
 end
 $fn$;
 
@@ -81,25 +81,25 @@ $fn$;
 create or replace function {schema}.failing_with(p_lost bigint[], p_retried bigint[], p_ended bigint[]) returns bigint[]
 language plpgsql stable as $fn$
 declare
-    v_all      bigint[] := '{}';
+    v_failing  bigint[] := '{}';
     v_siblings bigint[] := '{}';  -- a gather fails only when all of its jobs have ended
-    v_more     bigint[];
+    v_members  bigint[];
 begin
     while p_lost <> '{}' loop
         with members as materialized (
             select w.id, s.place, unnest(s.jobs) as member
               from (select l.child from {schema}.job_after l
                      where l.parent = any (p_lost) and l.failed = 'gather' and exists (select from {schema}.job j where j.id = l.child offset 0)
-                     union select unnest(p_retried) except select unnest(p_ended || v_all)) w (id)
+                     union select unnest(p_retried) except select unnest(p_ended || v_failing)) w (id)
              cross join lateral (select x.place, x.jobs from {schema}.step x where x.job_id = w.id and {durable.is_open_gather(x)} offset 0) s)
-        select array_agg(distinct m.id), array_agg(m.member) into p_lost, v_more from members m
+        select array_agg(distinct m.id), array_agg(m.member) into p_lost, v_members from members m
          where ((m.id, m.place) in (select x.id, x.place from members x where (x.member in (select unnest(p_lost))) is true)) is true;
-        v_all := v_all || p_lost;
-        v_siblings := v_siblings || v_more;
+        v_failing := v_failing || p_lost;
+        v_siblings := v_siblings || v_members;
     end loop;
-    return v_all || {schema}.cancelled_with(
-        array(select w.id from unnest(v_all) as w (id) join {schema}.follow_up f on f.kind = {schema}.kind_of_ended(w.id) where f.job ? 'job'),
-        v_siblings || v_all || p_ended);
+    return v_failing || {schema}.cancelled_with(
+        array(select w.id from unnest(v_failing) as w (id) join {schema}.follow_up f on f.kind = {schema}.kind_of_ended(w.id) where f.job ? 'job'),
+        v_siblings || v_failing || p_ended);
 end
 $fn$;
 
@@ -179,7 +179,7 @@ create or replace function {schema}.deadline_effects(p_ids bigint[], p_at timest
 returns table (id bigint, step text, place integer, effect text)
 language plpgsql stable as $fn$
 declare
-    v_late bigint[] := array(  -- the deadline of a job that has not begun moves with it
+    v_overdue_ids bigint[] := array(  -- the deadline of a job that has not begun moves with it
         with recursive delayed (id, is_moved) as (
             select j.id, j.claims = 0 from {schema}.job j where j.id = any (p_ids) and j.lease is null
              union
@@ -189,15 +189,15 @@ declare
          where exists (select from {schema}.job j where j.id = d.id and j.finish_by <= p_at offset 0)
          group by d.id having not bool_or(d.is_moved));
 begin
-    if v_late = '{}' then
+    if v_overdue_ids = '{}' then
         return;
     end if;
-    return query select unnest(v_late), null::text, 0, 'past_deadline';
-    v_late := {schema}.ending_with(v_late);
+    return query select unnest(v_overdue_ids), null::text, 0, 'past_deadline';
+    v_overdue_ids := {schema}.ending_with(v_overdue_ids);
     return query
-    select e.id, e.step, e.place, case when e.step is null then e.effect else 'deadline_compensated' end from {schema}.cancel_effects(v_late) e
+    select e.id, e.step, e.place, case when e.step is null then e.effect else 'deadline_compensated' end from {schema}.cancel_effects(v_overdue_ids) e
      union all
-    select * from {schema}.reversed_steps({schema}.failing_with(v_late, '{}', v_late), false);
+    select * from {schema}.reversed_steps({schema}.failing_with(v_overdue_ids, '{}', v_overdue_ids), false);
 end
 $fn$;
 
@@ -207,31 +207,31 @@ returns table (id bigint, step text, place integer, effect text)
 language plpgsql stable as $fn$
 #variable_conflict use_column
 declare
-    r          record;
-    v_retried  bigint[] := '{}';  -- workflows that run again
-    v_staying  bigint[] := '{}';  -- jobs that stay dead
-    v_members  bigint[] := '{}';  -- the child jobs that those workflows go on to wait for
-    v_requeued bigint[] := p_ids;
-    v_ended    bigint[] := '{}';
-    v_lost     bigint[];
-    v_diverged bigint[];
-    v_cancelled bigint[] := array(select d.id from {schema}.dead_letter d where d.id = any (p_ids) and d.headers ? {cancel_header});
+    r            record;
+    v_retried    bigint[] := '{}';  -- workflows that run again
+    v_still_dead bigint[] := '{}';  -- jobs that stay dead
+    v_members    bigint[] := '{}';  -- the child jobs that those workflows go on to wait for
+    v_requeued   bigint[] := p_ids;
+    v_ended      bigint[] := '{}';
+    v_child_ids  bigint[];
+    v_diverged   bigint[];
+    v_cancelled  bigint[] := array(select d.id from {schema}.dead_letter d where d.id = any (p_ids) and d.headers ? {cancel_header});
 begin
     if v_cancelled <> '{}' then  -- their child jobs end with them, also those that are retried now
         loop
             v_ended := {schema}.ending_with(v_cancelled);
-            v_lost := array(select d.id from {schema}.dead_letter d
+            v_child_ids := array(select d.id from {schema}.dead_letter d
                              where d.id = any (p_ids) and d.id <> all (v_cancelled) and {follow_ups.parent_of(d)} = any (v_ended)
                                and exists (select from {schema}.job_after l where l.parent = d.id and l.withdrawn is null and l.failed = 'gather' offset 0));
-            exit when v_lost = '{}';
-            v_cancelled := v_cancelled || v_lost;
+            exit when v_child_ids = '{}';
+            v_cancelled := v_cancelled || v_child_ids;
         end loop;
         return query select unnest(v_cancelled), null::text, 0, 'cancelled_instead';
         return query select * from {schema}.reversed_steps(v_cancelled, true);
         p_ids := array(select unnest(p_ids) except select unnest(v_cancelled));
     end if;
     for r in
-        with recursive plans (id, replaced, from_place, new_keys, asks, note, pending, whose) as (
+        with recursive plans (id, replaced, from_place, new_keys, asks, note, pending, effect_prefix) as (
             select p.*, '' from {schema}.retry_plans(p_ids, p_step, p_from_start, p_new_keys, p_dependent) p
              union all
             select c.id, false, p.*, 'child_' from plans w
@@ -242,16 +242,16 @@ begin
         select * from plans
     loop
         if r.replaced or r.asks then
-            v_staying := v_staying || r.id;
+            v_still_dead := v_still_dead || r.id;
             return query select r.id, case when not r.replaced then s.name::text end, 0,
-                                case when r.replaced then 'replaced' else r.whose || 'undecided' end
-                           from (select) one left join {schema}.step s on s.job_id = r.id and s.place = (r.note ->> 'place')::integer;
+                                case when r.replaced then 'replaced' else r.effect_prefix || 'undecided' end
+                           from (select) single_row left join {schema}.step s on s.job_id = r.id and s.place = (r.note ->> 'place')::integer;
             continue;
         end if;
         v_retried := v_retried || r.id;
         return query
         select r.id, s.name, s.place,
-               r.whose || case when s.pending then 'compensated_and_repeated' when s.kind = 'jobs' then 'new_children'
+               r.effect_prefix || case when s.pending then 'compensated_and_repeated' when s.kind = 'jobs' then 'new_children'
                                when s.new_key then 'new_key' when s.kind = 'transaction' then 'writes_again'
                                when s.resumed then 'resumed' else 'same_key' end
           from {schema}.steps_to_repeat(r.id, r.from_place, r.new_keys, r.pending) s where s.finished or s.new_key or s.resumed
@@ -259,16 +259,16 @@ begin
         select r.id, w.name, w.place, case when w.kind = 'jobs' then 'children_kept' else 'kept' end
           from {schema}.dependent_steps(r.id, r.pending, r.from_place) w
          union all
-        select r.id, m.topic, m.place, r.whose || 'message_again' from {schema}.repeated_messages(r.id, r.from_place, r.pending) m
+        select r.id, m.topic, m.place, r.effect_prefix || 'message_again' from {schema}.repeated_messages(r.id, r.from_place, r.pending) m
          union all
         select r.id, null, null, 'handler_pending' where r.pending is not null
            and not exists (select from {schema}.follow_up f where f.kind = {schema}.kind_of_ended(r.id) and f.job ? 'compensates');
-        v_lost := array(select unnest(s.jobs) from {schema}.resumed_gathers(r.id, r.from_place, r.pending) s);
-        if v_lost <> '{}' then
-            v_members := v_members || v_lost;
+        v_child_ids := array(select unnest(s.jobs) from {schema}.resumed_gathers(r.id, r.from_place, r.pending) s);
+        if v_child_ids <> '{}' then
+            v_members := v_members || v_child_ids;
         end if;
         if r.from_place is not null then
-            v_ended := v_ended || {schema}.cancelled_with(array[r.id], v_lost);
+            v_ended := v_ended || {schema}.cancelled_with(array[r.id], v_child_ids);
         end if;
     end loop;
     return query select * from {schema}.cancel_effects(v_ended);
@@ -280,17 +280,17 @@ begin
 
     -- A deleted child job has no link. A workflow with a diverged child job fails too, but `compensate=` is then held.
     v_requeued := array(select d.id from {schema}.dead_letter d where d.id = any (p_ids || v_retried) and d.reason <> 'committed'
-                        except select unnest(v_staying));
-    select array_agg(m.id) filter (where not m.diverged), array_agg(m.id) filter (where m.diverged) into v_lost, v_diverged
-      from (select x.id, x.id = any (v_staying) or {schema}.has_diverged(x.id) as diverged
+                        except select unnest(v_still_dead));
+    select array_agg(m.id) filter (where not m.diverged), array_agg(m.id) filter (where m.diverged) into v_child_ids, v_diverged
+      from (select x.id, x.id = any (v_still_dead) or {schema}.has_diverged(x.id) as diverged
               from (select unnest(v_members) except select unnest(v_requeued)) x (id)
              where exists (select from {schema}.dead_letter d where d.id = x.id offset 0)
                 or not exists (select from {schema}.job_after l where l.parent = x.id and l.failed = 'gather' offset 0)) m;
     return query
     select s.job_id, s.name::text, s.place, 'lacks_child' from {schema}.step s
-     where s.job_id = any (v_retried) and {durable.is_open_gather(s)} and s.jobs && (v_lost || v_diverged)
+     where s.job_id = any (v_retried) and {durable.is_open_gather(s)} and s.jobs && (v_child_ids || v_diverged)
      union all
-    select * from {schema}.reversed_steps({schema}.failing_with(v_lost || v_cancelled, v_retried, v_ended), false)
+    select * from {schema}.reversed_steps({schema}.failing_with(v_child_ids || v_cancelled, v_retried, v_ended), false)
      union all
     select e.* from {schema}.reversed_steps({schema}.failing_with(v_diverged, v_retried, v_ended), false) e where e.step is null;
 
@@ -312,43 +312,43 @@ returns table (id bigint, step text, place integer, effect text)
 language plpgsql stable {pinned_joins} as $fn$
 #variable_conflict use_column
 declare
-    v_ended bigint[];
-    v_lost  bigint[];
-    v_at    constant timestamptz := greatest((p_options ->> 'at')::timestamptz,
-                                             clock_timestamp() + make_interval(secs => coalesce((p_options ->> 'delay_s')::float8, 0)));
+    v_ended       bigint[];
+    v_related_ids bigint[];
+    v_run_at      constant timestamptz := greatest((p_options ->> 'at')::timestamptz,
+                                                   clock_timestamp() + make_interval(secs => coalesce((p_options ->> 'delay_s')::float8, 0)));
 begin
     case p_command
     when 'retry' then
-        v_lost := array(select o.id from {schema}.orphans(p_ids, p_options ->> 'step', p_options -> 'from_start' = 'true',
+        v_related_ids := array(select o.id from {schema}.orphans(p_ids, p_options ->> 'step', p_options -> 'from_start' = 'true',
                                                           p_options -> 'new_keys' = 'true', p_options ->> 'dependent') o);
-        return query select unnest(v_lost), null::text, 0, case when p_options -> 'skip_orphans' = 'true' then 'orphan_skipped' else 'orphan' end;
+        return query select unnest(v_related_ids), null::text, 0, case when p_options -> 'skip_orphans' = 'true' then 'orphan_skipped' else 'orphan' end;
         if p_options -> 'skip_orphans' = 'true' then
-            p_ids := array(select unnest(p_ids) except select unnest(v_lost));
+            p_ids := array(select unnest(p_ids) except select unnest(v_related_ids));
         end if;
         return query select * from {schema}.retry_effects(p_ids, p_options ->> 'step', p_options -> 'from_start' = 'true',
                                                           p_options -> 'new_keys' = 'true', p_options ->> 'dependent') e
-                      where e.effect <> 'duplicate' or e.id not in (select unnest(v_lost));
+                      where e.effect <> 'duplicate' or e.id not in (select unnest(v_related_ids));
         return;
     when 'reschedule' then
         return query
         select j.id, w.name::text, w.place, case when w.kind = 'sleep' then 'woken' else 'attempted_early' end
           from {schema}.job j cross join lateral ({durable.first_pause(j.id)}) w
-         where j.id = any (p_ids) and j.lease is null and j.gated and w.until > v_at
+         where j.id = any (p_ids) and j.lease is null and j.gated and w.until > v_run_at
          union all
-        select * from {schema}.deadline_effects(p_ids, v_at)
+        select * from {schema}.deadline_effects(p_ids, v_run_at)
          union all
         select * from {schema}.follow_up_effects(array(
             select j.id from {schema}.job j
              where j.id = any (p_ids) and j.lease is null
-               and case when j.headers ? {follows_header} then coalesce({schema}.due_at_gate(j.id), j.run_at) > v_at end));
+               and case when j.headers ? {follows_header} then coalesce({schema}.due_at_gate(j.id), j.run_at) > v_run_at end));
         return;
     when 'compensate' then
-        v_lost := array(select d.id from {schema}.dead_letter d where d.id = any (array(select unnest({schema}.held_families(p_ids)))));
+        v_related_ids := array(select d.id from {schema}.dead_letter d where d.id = any (array(select unnest({schema}.held_families(p_ids)))));
         return query
         select w.id, c.name, -c.ordinality::integer, case when c.finished then 'compensated' else 'maybe_compensated' end
-          from unnest(v_lost) as w (id), {schema}.pending_compensations({schema}.held_compensation(w.id)) with ordinality c
+          from unnest(v_related_ids) as w (id), {schema}.pending_compensations({schema}.held_compensation(w.id)) with ordinality c
          union all
-        select * from {schema}.cancel_effects({schema}.cancelled_with(v_lost, '{}'));
+        select * from {schema}.cancel_effects({schema}.cancelled_with(v_related_ids, '{}'));
         return;
     when 'cancel' then
         return query select d.id, null::text, 0, 'cancel_recorded' from {schema}.dead_letter d
@@ -356,10 +356,10 @@ begin
         v_ended := array(select j.id from {schema}.job j where j.id = any (p_ids));
     when 'delete' then  -- a queued job is cancelled first, and an open gather needs its finished jobs too
         v_ended := array(select j.id from {schema}.job j where j.id = any (p_ids) and j.lease is null);
-        v_lost := array(select unnest(p_ids) except select j.id from {schema}.job j where j.id = any (p_ids));
+        v_related_ids := array(select unnest(p_ids) except select j.id from {schema}.job j where j.id = any (p_ids));
         v_ended := array(  -- release_waiting cancels the jobs that need them, such as a retry behind its compensation
             select l.child from {schema}.job_after l
-             where l.parent = any (v_ended || array(select d.id from {schema}.dead_letter d where d.id = any (v_lost)))
+             where l.parent = any (v_ended || array(select d.id from {schema}.dead_letter d where d.id = any (v_related_ids)))
                and l.failed in ('hold', 'cancel') and exists (select from {schema}.job j where j.id = l.child offset 0)
              union select unnest(v_ended));
     end case;
@@ -367,7 +367,7 @@ begin
     return query
     select * from {schema}.cancel_effects(v_ended)
      union all
-    select * from {schema}.reversed_steps({schema}.failing_with(v_ended || v_lost, '{}', v_ended), false);
+    select * from {schema}.reversed_steps({schema}.failing_with(v_ended || v_related_ids, '{}', v_ended), false);
 end
 $fn$;
 

@@ -16,22 +16,22 @@ create or replace function {schema}.unstopped(p_id bigint) returns bigint[]
 language plpgsql stable {pinned_joins} as $fn$
 begin
     return array(
-        with recursive own (id, lives) as (
+        with recursive descendants (id, is_unfinished) as (
             select p_id, false
              union
-            select l.parent, m.lives
-              from own o
+            select l.parent, m.is_unfinished
+              from descendants o
               join lateral (select x.* from {schema}.job_after x where x.child = o.id offset 0) l on l.failed = 'gather'
-             cross join lateral (select true as lives, j.headers, j.cancel_at from {schema}.job j where j.id = l.parent
+             cross join lateral (select true as is_unfinished, j.headers, j.cancel_at from {schema}.job j where j.id = l.parent
                                   union all
                                  select false, d.headers, d.finished_at from {schema}.dead_letter d
                                   where d.id = l.parent and (d.status = 'cancelled' or d.reason = 'deadline') offset 0) m
              where m.headers ->> {parent_header} = o.id::text
-               and (m.cancel_at is not null or l.withdrawn or o.lives or current_setting('pg_supervisor.cancelling', true) = 'on')
+               and (m.cancel_at is not null or l.withdrawn or o.is_unfinished or current_setting('pg_supervisor.cancelling', true) = 'on')
                and (m.cancel_at is not null or not exists (  -- a child that another job also gathers keeps running
                     select from {schema}.job_after x cross join lateral (select from {schema}.job j where j.id = x.child offset 0) waits
                      where x.parent = l.parent and x.child <> o.id and x.failed = 'gather' and x.withdrawn is null offset 0)))
-        select o.id from own o where o.lives);
+        select o.id from descendants o where o.is_unfinished);
 end
 $fn$;
 
@@ -103,12 +103,12 @@ $fn$;
 create or replace function {schema}.release_keys(p_ids bigint[], p_keys text[]) returns void
 language plpgsql {pinned_scans} as $fn$
 declare
-    v_orders text[];
+    v_ordering_keys text[];
 begin
-    with gone as (
+    with deleted as (
         delete from {schema}.key_hold h where h.job_id = any (p_ids) and (p_keys is null or h.key = any (p_keys)) returning h.*)
-    select array_agg(g.key) into v_orders from gone g where g.ordering;
-    perform {schema}.freed(v_orders, null);
+    select array_agg(g.key) into v_ordering_keys from deleted g where g.ordering;
+    perform {schema}.freed(v_ordering_keys, null);
 end
 $fn$;
 
@@ -117,17 +117,17 @@ create or replace function {schema}.yield_keys(p_id bigint, p_members bigint[]) 
 language plpgsql {pinned_joins} as $fn$
 declare
     v_holders bigint[] := array(
-        with recursive above (id) as (
-            select p_id union select l.child from above a
+        with recursive ancestors (id) as (
+            select p_id union select l.child from ancestors a
               join lateral (select x.* from {schema}.job_after x where x.parent = a.id offset 0) l on l.failed = 'gather')
-        select a.id from above a where exists (select from {schema}.key_hold h where h.job_id = a.id offset 0));
+        select a.id from ancestors a where exists (select from {schema}.key_hold h where h.job_id = a.id offset 0));
 begin
     if v_holders <> '{}' then
         perform {schema}.release_keys(v_holders, array(select g.ordering_key from {schema}.gated g where g.job_id = any (p_members)));
-        with gone as (
+        with deleted as (
             delete from {schema}.job_after l where l.parent = any (v_holders) and l.child = any (p_members) and l.failed = 'run'
             returning l.child)
-        {core.add_timer({parents_gate}, g.child)} from gone g;
+        {core.add_timer({parents_gate}, g.child)} from deleted g;
     end if;
 end
 $fn$;
@@ -149,12 +149,12 @@ $fn$;
 create or replace function {schema}.unheld_orders(p_keys text[]) returns text[]
 language plpgsql {pinned_scans} as $fn$
 declare
-    v_held constant text[] := array(select k from unnest(p_keys) k where {schema}.key_holders(k, true) <> '{}');
+    v_held_keys constant text[] := array(select k from unnest(p_keys) k where {schema}.key_holders(k, true) <> '{}');
 begin
     -- Aligning the time makes all timers for one key coincide, so they do not multiply.
     {core.add_timer_at(date_bin('10 seconds', clock_timestamp(), 'epoch') + interval '10 seconds', {order_gate}, k)}
-      from unnest(v_held) k
+      from unnest(v_held_keys) k
      where exists (select from {schema}.gated g where g.ordering_key = k and g.gate = {order_gate} offset 0);
-    return array(select k from unnest(p_keys) k where k <> all (v_held));
+    return array(select k from unnest(p_keys) k where k <> all (v_held_keys));
 end
 $fn$;

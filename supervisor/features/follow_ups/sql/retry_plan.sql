@@ -14,9 +14,9 @@ create or replace function {schema}.retry_plan(p_id bigint, p_step text, p_from_
 returns table (from_place integer, new_keys boolean, asks boolean, note jsonb, pending bigint)
 language plpgsql stable {pinned_scans} as $fn$
 declare
-    v_job   record;
-    v_upto  bigint;
-    v_keeps boolean;
+    v_job            record;
+    v_last_follow_up bigint;
+    v_keeps_work     boolean;
 begin
     select d.kind, d.headers, d.headers -> {dependent_header} as note,
            {follow_ups.is_asking(d)} or {follow_ups.was_asked_by_error(d)} as was_asked,
@@ -47,14 +47,14 @@ begin
         from_place := note ->> 'place';
         note := null;
     end if;
-    select greatest(max(s.follow_up), pending, 0) into v_upto from {schema}.past_step s where s.job_id = p_id;
-    v_keeps := coalesce(p_dependent = 'keep', v_job.was_asked or v_job.inherits
-                        or v_job.note -> 'chosen' = 'true' and v_job.note -> 'upto' >= to_jsonb(v_upto), false);
-    asks := note is not null and not v_keeps and exists (select from {schema}.follow_up f where f.kind = v_job.kind and f.job ? 'asks');
+    select greatest(max(s.follow_up), pending, 0) into v_last_follow_up from {schema}.past_step s where s.job_id = p_id;
+    v_keeps_work := coalesce(p_dependent = 'keep', v_job.was_asked or v_job.inherits
+                        or v_job.note -> 'chosen' = 'true' and v_job.note -> 'upto' >= to_jsonb(v_last_follow_up), false);
+    asks := note is not null and not v_keeps_work and exists (select from {schema}.follow_up f where f.kind = v_job.kind and f.job ? 'asks');
     if asks then
         note := note || jsonb_build_object('from', from_place, 'new_keys', new_keys);
-    elsif v_keeps then
-        note := coalesce(note, '{}') || jsonb_build_object('chosen', true, 'upto', v_upto);
+    elsif v_keeps_work then
+        note := coalesce(note, '{}') || jsonb_build_object('chosen', true, 'upto', v_last_follow_up);
     end if;
     return next;
 end
@@ -67,13 +67,13 @@ create or replace function {schema}.is_replaced(p_id bigint, p_from jsonb) retur
 language plpgsql stable {pinned_joins} as $fn$
 begin
     return exists (
-        with recursive line (child, id, parent) as (
+        with recursive ancestry (child, id, parent) as (
             select null::bigint, d.id, {follow_ups.parent_of(d)} from {schema}.dead_letter d where d.id = p_id
              union
-            select l.id, l.parent, {follow_ups.parent_of(w)} from line l
+            select l.id, l.parent, {follow_ups.parent_of(w)} from ancestry l
              cross join lateral (select j.headers from {schema}.job j where j.id = l.parent
                                   union all select d.headers from {schema}.dead_letter d where d.id = l.parent offset 0) w)
-        select from line l
+        select from ancestry l
          where l.child is not null and not exists (
                select from {schema}.step s
                 where s.job_id = l.id and l.child = any (s.jobs) and (s.place >= (p_from ->> l.id::text)::integer) is not true));
@@ -88,11 +88,11 @@ create or replace function {schema}.retry_plans(p_ids bigint[], p_step text, p_f
 returns table (id bigint, replaced boolean, from_place integer, new_keys boolean, asks boolean, note jsonb, pending bigint)
 language plpgsql stable {pinned_joins} as $fn$
 declare
-    v_from      jsonb := '{}';
-    v_has_steps boolean;
-    v_sagas     constant bigint[] := array(
+    v_from_places jsonb := '{}';
+    v_has_steps   boolean;
+    v_sagas       constant bigint[] := array(
         select w.id from (select {follow_ups.parent_of(d)} from {schema}.dead_letter d where d.id = any (p_ids)
-                     intersect select unnest(p_ids) offset 0) w (id)
+                       intersect select unnest(p_ids) offset 0) w (id)
          where {schema}.reverses_children(w.id));
 begin
     for id, v_has_steps in
@@ -100,14 +100,14 @@ begin
                               union all select from {schema}.past_step s where s.job_id = d.id offset 0)
           from {schema}.dead_letter d where d.id = any (p_ids) and d.reason <> 'committed' order by d.id
     loop
-        replaced := case when p_dependent = 'repeat' then {schema}.is_replaced(id, v_from) else false end;
+        replaced := case when p_dependent = 'repeat' then {schema}.is_replaced(id, v_from_places) else false end;
         if v_sagas <> '{}' and not replaced then
             replaced := exists (select from {schema}.workflow_fate(id) f where f.fate = 'replaced' and f.workflow = any (v_sagas));
         end if;
         continue when not (replaced or v_has_steps);
         select p.* into from_place, new_keys, asks, note, pending from {schema}.retry_plan(id, p_step, p_from_start, p_new_keys, p_dependent) p;
         if p_dependent = 'repeat' then
-            v_from := v_from || jsonb_build_object(id, from_place);
+            v_from_places := v_from_places || jsonb_build_object(id, from_place);
         end if;
         return next;
     end loop;
@@ -127,25 +127,26 @@ returns table (
 ) language plpgsql stable as $fn$
 #variable_conflict use_column
 declare
-    v_pending record;
+    c_abandoned constant integer := 0;  -- in step.seen
+    v_pending   record;
 begin
     select * into v_pending from {schema}.pending_places(p_id, p_pending);
     return query
-    with known as (
+    with all_steps as (
         select s.name, s.number, s.place, s.kind, s.identity ->> 'item' as item, s.state, s.origin,
                null::timestamptz as left_at, false as renewed,
                s.place >= p_from or s.place = any (v_pending.undone || v_pending.superseded)
                or s.kind <> 'jobs' and (v_pending.superseded is null and s.place > v_pending.undone[1] or s.again in ('next', 'retry')
-                                        or s.state = 'begun' and s.seen is distinct from 0 and s.again is null) as repeats
+                                        or s.state = 'begun' and s.seen is distinct from c_abandoned and s.again is null) as repeats
           from {schema}.step s where s.job_id = p_id and s.origin is distinct from {forgotten_origin}
          union all
         select s.name, s.number, s.place, s.kind, s.identity ->> 'item', s.state, s.origin, s.left_at, s.renewed, true
           from {schema}.past_step s where s.job_id = p_id and s.origin is distinct from {forgotten_origin}),
     calls as (  -- the rows of one call of the workflow, the latest first
-        select k.*, rank() over (same order by k.left_at desc) as age, bool_or(k.state = 'done') over same as has_finished,
+        select k.*, rank() over (same_call order by k.left_at desc) as age, bool_or(k.state = 'done') over same_call as has_finished,
                (k.name, k.number) in (select c.name collate "C", c.number from {schema}.pending_compensations(p_pending) c) as pending
-          from known k where k.kind in ('step', 'transaction', 'jobs')
-        window same as (partition by k.name, k.number))
+          from all_steps k where k.kind in ('step', 'transaction', 'jobs')
+        window same_call as (partition by k.name, k.number))
     select k.name::text, k.number, k.place, k.kind::text, k.item,
            (k.kind = 'jobs' or k.renewed or k.pending or p_new_keys and (k.left_at is not null or k.place >= p_from)) is true,
            k.state = 'done', k.pending, k.has_finished and k.state <> 'done'

@@ -17,7 +17,7 @@
 --          With `pass_on_priority`, the follow-up gets the priority of the failed job.
 create or replace function {schema}.declare_follow_ups(p_kinds jsonb) returns void
 language sql as $fn$
-    with gone as (delete from {schema}.follow_up f where p_kinds -> f.kind = 'null')
+    with deleted as (delete from {schema}.follow_up f where p_kinds -> f.kind = 'null')
     insert into {schema}.follow_up as f (kind, job)
     select k.kind, k.job from jsonb_each(p_kinds) as k (kind, job)
      where k.job <> 'null' and not exists (select from {schema}.follow_up o where o.kind = k.kind and o.job = k.job)
@@ -32,23 +32,23 @@ $fn$;
 create or replace function {schema}.ready_follow_up(p_id bigint) returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 declare
-    v_ended bigint;
-    v_jobs  jsonb;
+    v_failed_id bigint;
+    v_children  jsonb;
 begin
-    select (j.headers ->> {follows_header})::bigint into v_ended from {schema}.job j
+    select (j.headers ->> {follows_header})::bigint into v_failed_id from {schema}.job j
      where j.id = p_id and j.claims = 0 and j.headers ->> {follows_header} ~ '^[0-9]{1,18}$';
     if not found then
         if exists (select from {schema}.past_step s where s.job_id = p_id) then
             perform {schema}.note_dependent_work(p_id);
         end if;
         return true;
-    elsif not {schema}.keeps_follow_ups({schema}.kind_of_ended(v_ended))
-          and {schema}.wait_behind(p_id, {schema}.unstopped(v_ended)) then
+    elsif not {schema}.keeps_follow_ups({schema}.kind_of_ended(v_failed_id))
+          and {schema}.wait_behind(p_id, {schema}.unstopped(v_failed_id)) then
         return false;
     end if;
-    v_jobs := {schema}.ended_jobs(v_ended);
-    update {schema}.job j set payload = jsonb_set(j.payload, array[(select min(k) from jsonb_object_keys(j.payload) k), 'jobs'], v_jobs)
-     where j.id = p_id and v_jobs <> '[]';
+    v_children := {schema}.ended_jobs(v_failed_id);
+    update {schema}.job j set payload = jsonb_set(j.payload, array[(select min(k) from jsonb_object_keys(j.payload) k), 'jobs'], v_children)
+     where j.id = p_id and v_children <> '[]';
     return true;
 end
 $fn$;
@@ -64,14 +64,14 @@ $fn$;
 create or replace function {schema}.follow_up_jobs(p_ids bigint[]) returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 declare
-    v_ended bigint[];
-    v_jobs  jsonb;
-    v_added bigint[];
+    v_failed_ids    bigint[];
+    v_jobs          jsonb;
+    v_follow_up_ids bigint[];
 begin
     select array_agg(d.id order by d.id),
            jsonb_agg(jsonb_set(f.job, array['job'], {schema}.celery_follow_up(f.job -> 'job', d.queue) || coalesce(k.permit, '{}')
                                || case when f.job ? 'pass_on_priority' then jsonb_build_object('priority', d.priority) else '{}' end) order by d.id)
-      into v_ended, v_jobs
+      into v_failed_ids, v_jobs
       from {schema}.dead_letter d join {schema}.follow_up f on f.kind = d.kind and f.job ? 'job'
       left join lateral (
            select jsonb_build_object('concurrency_key', g.concurrency_key, 'concurrency_limit', g.concurrency_limit) as permit
@@ -80,18 +80,18 @@ begin
               and f.job -> 'job' ->> 'concurrency_key' is null and not {schema}.keeps_follow_ups(d.kind) offset 0) k on true
      where d.id = any (p_ids) and (d.errors -> -1 ? 'purged') is not true
        and not {follow_ups.is_followed_up(d)} and not {follow_ups.is_asking(d)};
-    if v_ended is null then
+    if v_failed_ids is null then
         return;
     end if;
     -- The payloads are written afterwards, because with the steps they may exceed the limit of an enqueue.
-    v_added := array(select a.id from {schema}.enqueue_many((select jsonb_agg(e.job -> 'job' order by e.ord)
+    v_follow_up_ids := array(select a.id from {schema}.enqueue_many((select jsonb_agg(e.job -> 'job' order by e.ord)
                          from jsonb_array_elements(v_jobs) with ordinality as e (job, ord))) a order by a.ord);
     update {schema}.gated g
-       set priority = -100,
+       set priority = {min_priority},
            due_at = least(g.due_at, (select min(w.due_at) - interval '1 microsecond' from {schema}.gated w
                                       where w.concurrency_key = g.concurrency_key and w.gate = {concurrency_gate}))
-      from unnest(v_ended, v_added) as n (ended, added)
-     where g.job_id = any (v_added) and g.job_id = n.added and g.due_at <= clock_timestamp()
+      from unnest(v_failed_ids, v_follow_up_ids) as n (ended, added)
+     where g.job_id = any (v_follow_up_ids) and g.job_id = n.added and g.due_at <= clock_timestamp()
        and g.concurrency_key = (select e.concurrency_key from {schema}.gated e where e.job_id = n.ended)
        and not {schema}.keeps_follow_ups({schema}.kind_of_ended(n.ended));
     with filled as (
@@ -100,7 +100,7 @@ begin
                tags = case when d.tags is null or {schema}.keeps_follow_ups(d.kind) then j.tags
                            else tsvector_to_array(array_to_tsvector(j.tags || d.tags)) end,
                headers = jsonb_build_object({follows_header}, d.id) || {schema}.passed_on(d.headers)
-          from unnest(v_ended, v_added) with ordinality as n (ended, added, ord)
+          from unnest(v_failed_ids, v_follow_up_ids) with ordinality as n (ended, added, ord)
           join {schema}.dead_letter d on d.id = n.ended
          cross join lateral {schema}.as_ended(d) as s (ended)
          where j.id = n.added
@@ -113,7 +113,7 @@ begin
     perform case when {schema}.must_hold(n.ended) then {schema}.hold_compensation(n.ended, n.added)
                  when exists (select from {schema}.job_after l where l.child = n.ended offset 0)
                  then {schema}.ready_follow_up(n.added) end
-       from unnest(v_ended, v_added) as n (ended, added);
+       from unnest(v_failed_ids, v_follow_up_ids) as n (ended, added);
 end
 $fn$;
 
@@ -126,12 +126,12 @@ $fn$;
 create or replace function {schema}.catch_up_follow_ups(p_kinds text[], p_since timestamptz) returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 declare
-    v_alerted constant text[] := array(select f.kind from {schema}.follow_up f where f.kind = any (p_kinds) and f.job ? 'on_failure');
+    v_alert_kinds constant text[] := array(select f.kind from {schema}.follow_up f where f.kind = any (p_kinds) and f.job ? 'on_failure');
 begin
-    if v_alerted <> '{}' then
+    if v_alert_kinds <> '{}' then
         perform {schema}.add_alerts(array(
             select d.id from {schema}.dead_letter d
-             where d.finished_at >= p_since and d.kind = any (v_alerted) and d.status || '' = 'dead'
+             where d.finished_at >= p_since and d.kind = any (v_alert_kinds) and d.status || '' = 'dead'
                and d.headers -> {alert_header} -> 'claims' is distinct from to_jsonb(d.claims)
              order by d.id for update));
     end if;

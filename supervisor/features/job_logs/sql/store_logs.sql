@@ -18,26 +18,26 @@ create or replace function {schema}.store_logs(
 ) returns void
 language plpgsql {pinned_scans} as $fn$
 declare
-    v_until   constant timestamptz := clock_timestamp() + make_interval(secs => p_for_s);
-    v_id      bigint;
-    v_deleted bigint[];
-    v_erased  bigint[] := '{}';
+    v_expires_at   constant timestamptz := clock_timestamp() + make_interval(secs => p_for_s);
+    v_id           bigint;
+    v_deleted_jobs bigint[];
+    v_erased_calls bigint[] := '{}';
 begin
     perform pg_advisory_xact_lock_shared(hashtextextended('pg-supervisor logs ' || {schema_literal}, 0));
     if cardinality(p_members) > 0 then
-        v_erased := array(select distinct m.call_id from unnest(p_members, p_member_calls) as m (id, call_id)
+        v_erased_calls := array(select distinct m.call_id from unnest(p_members, p_member_calls) as m (id, call_id)
                            where exists (select from {schema}.deleted_job x where x.id = m.id offset 0));
-        if v_erased <> '{}' then  -- other jobs of the call may have been stored before the deleted one
-            delete from {schema}.run_log l where l.job_id = any (p_members) and l.call_id = any (v_erased);
+        if v_erased_calls <> '{}' then  -- other jobs of the call may have been stored before the deleted one
+            delete from {schema}.run_log l where l.job_id = any (p_members) and l.call_id = any (v_erased_calls);
         end if;
     end if;
-    v_deleted := array(select x.id from {schema}.deleted_job x where x.id = any (p_ids));
+    v_deleted_jobs := array(select x.id from {schema}.deleted_job x where x.id = any (p_ids));
     insert into {schema}.run_log as l (job_id, claims, attempt, logged, lines, call_id, worker, expires_at)
-    select r.*, p_worker, v_until
+    select r.*, p_worker, v_expires_at
       from (select unnest(p_ids), unnest(p_claims), unnest(p_attempts), unnest(p_logged), unnest(p_lines), unnest(p_calls))
            as r (id, claims, attempt, logged, lines, call_id)
-     where r.id <> all (v_deleted)
-       and (r.call_id is null or r.call_id <> all (v_erased))
+     where r.id <> all (v_deleted_jobs)
+       and (r.call_id is null or r.call_id <> all (v_erased_calls))
         on conflict (job_id, claims) do update
        set logged = excluded.logged, lines = excluded.lines, expires_at = excluded.expires_at
      where l.logged <= excluded.logged;

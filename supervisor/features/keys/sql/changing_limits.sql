@@ -22,9 +22,9 @@ create or replace function {schema}.change_key_limit(
     out last bigint, out seen integer, out changed integer, out locked integer
 ) language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} set enable_sort = off as $fn$
 declare
-    c_gate constant integer := case when p_period is null then {concurrency_gate} else {rate_gate} end;
-    v_ids  bigint[];
-    v_mine bigint[];
+    c_gate       constant integer := case when p_period is null then {concurrency_gate} else {rate_gate} end;
+    v_ids        bigint[];
+    v_locked_ids bigint[];
 begin
     select max(x.job_id), count(*), coalesce(array_agg(x.job_id) filter (where x.differs), '{}') into last, seen, v_ids
       from ((select g.job_id, g.concurrency_limit <> p_limit as differs from {schema}.gated g
@@ -44,16 +44,16 @@ begin
     if p_after = 0 then
         perform {schema}.lock_keys(c_gate, array[p_key]);
     end if;
-    v_mine := array(select j.id from {schema}.job j where j.id = any (v_ids) for no key update skip locked)
+    v_locked_ids := array(select j.id from {schema}.job j where j.id = any (v_ids) for no key update skip locked)
            || array(select d.id from {schema}.dead_letter d where d.id = any (v_ids) for no key update skip locked);
-    locked := cardinality(v_ids) - cardinality(v_mine);
+    locked := cardinality(v_ids) - cardinality(v_locked_ids);
     -- The key is checked again, because a job may have been replaced before it was locked.
     if p_period is null then
-        update {schema}.gated g set concurrency_limit = p_limit where g.job_id = any (v_mine) and (g.concurrency_key = p_key) is true;
+        update {schema}.gated g set concurrency_limit = p_limit where g.job_id = any (v_locked_ids) and (g.concurrency_key = p_key) is true;
     else
         update {schema}.gated g
            set rate_limit = greatest(p_limit, g.rate_cost), rate_period = {schema}.period_for_cost(p_limit, p_period, g.rate_cost)
-         where g.job_id = any (v_mine) and (g.rate_key = p_key) is true;
+         where g.job_id = any (v_locked_ids) and (g.rate_key = p_key) is true;
     end if;
     get diagnostics changed = row_count;
     {core.add_timer(c_gate, p_key)};

@@ -24,16 +24,16 @@ create or replace function {schema}.turn_places(
 ) returns timestamptz[]
 language plpgsql {pinned_scans} set enable_sort = off as $fn$
 declare
-    v_now      timestamptz := clock_timestamp();
-    v_places   timestamptz[] := array_fill('-infinity'::timestamptz, array[cardinality(p_keys)]);
-    v_queue    text;
-    v_priority integer;
-    v_next     timestamptz;  -- the place of the job that is next in the lane
-    v_place    timestamptz;
-    v_not      constant jsonb := jsonb_object(p_not::text[], p_not::text[]);  -- an array would be searched from its start
-    v_step     interval;
-    v_turn     integer;
-    r          record;
+    v_now       timestamptz := clock_timestamp();
+    v_places    timestamptz[] := array_fill('-infinity'::timestamptz, array[cardinality(p_keys)]);
+    v_queue     text;
+    v_priority  integer;
+    v_lane_head timestamptz;  -- the place of the job that is next in the lane
+    v_place     timestamptz;
+    v_ignored   constant jsonb := jsonb_object(p_not::text[], p_not::text[]);  -- an array would be searched from its start
+    v_gap       interval;
+    v_turn      integer;
+    r           record;
 begin
     for r in
         select k.queue, k.priority, k.key, array(select unnest(k.turns) order by 1) as turns, k.weights_differ
@@ -48,23 +48,23 @@ begin
         if (v_queue, v_priority) is distinct from (r.queue, r.priority) then
             v_queue := r.queue;
             v_priority := r.priority;
-            select j.run_at into v_next
+            select j.run_at into v_lane_head
               from (select coalesce(max(l.mark_at), '1970-01-01 00:00:00+00') as at from {schema}.lane l
                      where l.queue = v_queue and l.priority = v_priority) mark
              cross join lateral (
                    select j.run_at from {schema}.job j
                     where j.queue = v_queue and j.priority = v_priority and j.lease is null and j.run_at between mark.at and v_now
-                      and not v_not ? j.id::text
+                      and not v_ignored ? j.id::text
                     order by j.run_at, j.id + 0 limit 1) j;
         end if;
-        v_step := make_interval(secs => 0.00001 / coalesce(p_weights[r.turns[1]], 1));
-        select j.run_at + v_step into v_place from {schema}.job j
-         where j.queue = v_queue and j.priority = v_priority and j.fair_key = r.key and j.run_at <= v_now and not v_not ? j.id::text
+        v_gap := make_interval(secs => 0.00001 / coalesce(p_weights[r.turns[1]], 1));
+        select j.run_at + v_gap into v_place from {schema}.job j
+         where j.queue = v_queue and j.priority = v_priority and j.fair_key = r.key and j.run_at <= v_now and not v_ignored ? j.id::text
          order by j.run_at desc limit 1;
-        v_place := least(greatest(v_place, coalesce(v_next, v_now)), v_now) - v_step;
+        v_place := least(greatest(v_place, coalesce(v_lane_head, v_now)), v_now) - v_gap;
         foreach v_turn in array r.turns loop
             v_place := v_place + case when r.weights_differ then make_interval(secs => 0.00001 / coalesce(p_weights[v_turn], 1))
-                                      else v_step end;
+                                      else v_gap end;
             v_places[v_turn] := v_place;
         end loop;
     end loop;
@@ -125,8 +125,8 @@ begin
     v_places := {schema}.turn_places(v_queues, v_priorities, v_keys, v_weights, v_ids);
     update {schema}.job j set run_at = p.at
       from unnest(v_ids, v_places) as p (id, at)
-     cross join lateral (select x.ctid from {schema}.job x where x.id = p.id offset 0) own
-     where j.ctid = own.ctid;
+     cross join lateral (select x.ctid from {schema}.job x where x.id = p.id offset 0) target
+     where j.ctid = target.ctid;
     if cardinality(v_ids) > 1 then
         perform {schema}.await_place(v_places);
     end if;
@@ -149,51 +149,51 @@ language sql immutable as $fn$ select 1::bigint << 47 $fn$;
 create or replace function {schema}.deal_turns(p_gate integer, p_key text, p_now timestamptz) returns void
 language plpgsql {pinned_joins} set enable_sort = off as $fn$
 declare
-    c_round constant integer := 2520;  -- every weight divides it
-    c_most  constant integer := 1000;
-    c_range constant bigint := {schema}.turns_per_priority();
-    v_ranks boolean := p_gate = {rate_gate} and starts_with(p_key, 'celery:');
-    v_ids   bigint[];
-    v_dealt integer;
+    c_round       constant integer := 2520;  -- every weight divides it
+    c_max_jobs    constant integer := 1000;
+    c_range       constant bigint := {schema}.turns_per_priority();
+    v_by_priority boolean := p_gate = {rate_gate} and starts_with(p_key, 'celery:');
+    v_ids         bigint[];
+    v_assigned    integer;
 begin
     v_ids := array(
         select g.job_id from {schema}.gated g
          where g.gate = p_gate and case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end = p_key
            and g.fair_key is not null and g.turn is null and g.gate in ({concurrency_gate}, {rate_gate}) and g.due_at <= p_now
-         order by g.due_at, g.job_id limit c_most);
+         order by g.due_at, g.job_id limit c_max_jobs);
     if v_ids = '{}' then
         return;
     end if;
-    v_ranks := v_ranks or {key_priority_is_on};
-    with free as materialized (
+    v_by_priority := v_by_priority or {key_priority_is_on};
+    with locked_jobs as materialized (
         select j.id, coalesce(j.fair_key, (select g.fair_key from {schema}.gated g where g.job_id = j.id)) as fair_key,
-               c_round / coalesce(j.fair_weight, 1) as step, case when v_ranks then {schema}.own_priority(j.priority) * c_range else 0 end as low
+               c_round / coalesce(j.fair_weight, 1) as step, case when v_by_priority then {schema}.own_priority(j.priority) * c_range else 0 end as low
           from {schema}.job j where j.id = any (v_ids) for no key update skip locked),
-    nexts as materialized (
+    head_turns as materialized (
         select r.low, r.high, coalesce((
                select g.turn from {schema}.gated g
                 where g.gate = p_gate and case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end = p_key
                   and g.turn between r.low and r.high
                 order by g.turn limit 1), r.low) as turn
-          from (select distinct f.low, case when v_ranks then f.low + c_range - 1 else 9223372036854775807 end as high from free f) r),
-    lasts as materialized (
+          from (select distinct f.low, case when v_by_priority then f.low + c_range - 1 else 9223372036854775807 end as high from locked_jobs f) r),
+    last_turns as materialized (
         select k.fair_key, k.low, greatest(n.turn, (
                select g.turn from {schema}.gated g
                 where g.gate = p_gate and case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end = p_key
                   and hashtextextended(g.fair_key, 0) = hashtextextended(k.fair_key, 0) and g.turn between n.low and n.high
                 order by g.turn desc limit 1)) as turn
-          from (select distinct f.fair_key, f.low from free f) k join nexts n on n.low = k.low),
-    dealt as materialized (
+          from (select distinct f.fair_key, f.low from locked_jobs f) k join head_turns n on n.low = k.low),
+    new_turns as materialized (
         -- A row without an id stands for the last turn of its key.
         select x.id, sum(x.step) over (partition by x.fair_key, x.low order by array_position(v_ids, x.id) nulls first) as turn
-          from (select f.id, f.fair_key, f.low, f.step from free f
+          from (select f.id, f.fair_key, f.low, f.step from locked_jobs f
                  union all
-                select null, l.fair_key, l.low, l.turn from lasts l) x)
-    update {schema}.gated g set turn = d.turn from dealt d
+                select null, l.fair_key, l.low, l.turn from last_turns l) x)
+    update {schema}.gated g set turn = d.turn from new_turns d
      where g.job_id = d.id and g.gate + 0 = p_gate and g.due_at <= p_now;
-    get diagnostics v_dealt = row_count;
-    if v_dealt < cardinality(v_ids) or v_dealt = c_most then
-        {core.add_timer_at(clock_timestamp() + case when v_dealt = c_most then interval '0' else '100 ms' end, p_gate, p_key)};
+    get diagnostics v_assigned = row_count;
+    if v_assigned < cardinality(v_ids) or v_assigned = c_max_jobs then
+        {core.add_timer_at(clock_timestamp() + case when v_assigned = c_max_jobs then interval '0' else '100 ms' end, p_gate, p_key)};
     end if;
 end
 $fn$;

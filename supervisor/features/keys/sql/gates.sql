@@ -72,9 +72,9 @@ create or replace function {schema}.advance(p_from integer, p_ids bigint[], p_ro
                                             out moved bigint[], out let_in bigint[])
 language plpgsql {pinned_joins} as $fn$
 declare
-    v_now   timestamptz := clock_timestamp();
-    v_later bigint[];
-    v_at    timestamptz[];
+    v_now       timestamptz := clock_timestamp();
+    v_later_ids bigint[];
+    v_due_times timestamptz[];
 begin
     with passed as (
         update {schema}.gated g set gate = {schema}.next_gate(p_from, g.ordering_key, g.concurrency_key, g.rate_key), turn = null
@@ -83,10 +83,10 @@ begin
         returning g.job_id, g.gate, case when g.gate is null then greatest(g.due_at, a.at) end as due_at)
     select coalesce(array_agg(p.job_id), '{}'), coalesce(array_agg(p.job_id) filter (where p.gate is null), '{}'),
            array_agg(p.job_id) filter (where p.due_at > v_now), array_agg(p.due_at) filter (where p.due_at > v_now)
-      into moved, let_in, v_later, v_at from passed p;
-    if v_later is not null then
+      into moved, let_in, v_later_ids, v_due_times from passed p;
+    if v_later_ids is not null then
         -- A job that is due at the latest possible time must not look parked.
-        perform {schema}.unpark(v_later, array(select least(unnest, {schema}.parked_at() - interval '1 microsecond') from unnest(v_at)));
+        perform {schema}.unpark(v_later_ids, array(select least(unnest, {schema}.parked_at() - interval '1 microsecond') from unnest(v_due_times)));
     end if;
     if cardinality(let_in) < cardinality(moved) then
         perform {schema}.add_gate_timers(moved);
@@ -100,16 +100,16 @@ $fn$;
 create or replace function {schema}.unpark(p_ids bigint[], p_at timestamptz[]) returns void
 language plpgsql {pinned_joins} as $fn$
 declare
-    v_now  timestamptz := clock_timestamp();
-    v_fair bigint[];
+    v_now      timestamptz := clock_timestamp();
+    v_fair_ids bigint[];
 begin
     with placed as (
         update {schema}.job j set run_at = case when p_at is null then v_now else coalesce(p_at[array_position(p_ids, j.id)], v_now) end
          where j.id = any (p_ids) and j.lease is null and (j.run_at = {schema}.parked_at()) is true  -- so that no index fits
         returning j.id, j.fair_key)
-    select array_agg(p.id) into v_fair from placed p where p.fair_key is not null;
-    if v_fair is not null then
-        perform {schema}.take_turns(v_fair);
+    select array_agg(p.id) into v_fair_ids from placed p where p.fair_key is not null;
+    if v_fair_ids is not null then
+        perform {schema}.take_turns(v_fair_ids);
     end if;
 end
 $fn$;
@@ -127,9 +127,9 @@ create or replace function {schema}.claimable_parked(
     p_floor timestamptz, p_now timestamptz, out lanes integer[], out tids tid[]
 ) language plpgsql as $fn$
 declare
-    v_fair boolean;
+    v_has_fair_key boolean;
 begin
-    select array_agg(a.lane), array_agg(a.ctid), bool_or(a.fair) into lanes, tids, v_fair
+    select array_agg(a.lane), array_agg(a.ctid), bool_or(a.fair) into lanes, tids, v_has_fair_key
       from (select j.ctid, j.fair_key is not null as fair, j.lane
               from (select j.id, j.ctid, j.kind, j.lease, j.run_at, j.fair_key,
                            array_position(array(select unnest(p_priorities)::text || ' ' || unnest(p_queues)),
@@ -137,7 +137,7 @@ begin
                       from {schema}.job j where j.id = any (p_ids) offset 0) j
              where j.lane is not null and j.lease is null and j.run_at = {schema}.parked_at() and j.kind <> all (p_foreign)
              order by j.lane, j.id) a;
-    if lanes[1] < cardinality(p_queues) and not v_fair then
+    if lanes[1] < cardinality(p_queues) and not v_has_fair_key then
         perform from unnest(p_queues[lanes[1] + 1:], p_priorities[lanes[1] + 1:], p_mark_at[lanes[1] + 1:], p_mark_id[lanes[1] + 1:])
                      as l (queue, priority, at, id)
           cross join lateral (
@@ -145,10 +145,10 @@ begin
                  where j.queue = l.queue and j.priority = l.priority and j.lease is null and j.run_at <= p_now
                    and (j.run_at, j.id + 0) >= (least(l.at, p_floor), case when l.at < p_floor then l.id else 0 end)
                    and j.kind <> all (p_foreign)
-                 order by j.run_at, j.id + 0 limit 1) low
+                 order by j.run_at, j.id + 0 limit 1) first_due
           limit 1;
     end if;
-    if v_fair or lanes[1] < cardinality(p_queues) and found then
+    if v_has_fair_key or lanes[1] < cardinality(p_queues) and found then
         lanes := null;
         tids := null;
     end if;
@@ -161,10 +161,10 @@ $fn$;
 create or replace function {schema}.add_gate_timers(p_ids bigint[]) returns timestamptz
 language plpgsql {pinned_joins} as $fn$
 declare
-    v_now timestamptz := clock_timestamp();
-    v_at  timestamptz;
+    v_now         timestamptz := clock_timestamp();
+    v_first_timer timestamptz;
 begin
-    with noted as (
+    with timers as (
         {core.add_timer_at(x.at, x.gate, x.key)}
           from (select case when g.gate in ({before_concurrency_gate}) then v_now else greatest(v_now, g.due_at) end as at, g.gate,
                        {schema}.gate_key(g.gate, g.job_id, g.ordering_key, g.concurrency_key, g.rate_key) as key, g.job_id
@@ -172,8 +172,8 @@ begin
          group by x.at, x.gate, x.key
          order by min(x.job_id)
         returning at)
-    select min(n.at) into v_at from noted n;
-    return v_at;
+    select min(n.at) into v_first_timer from timers n;
+    return v_first_timer;
 end
 $fn$;
 
@@ -192,9 +192,9 @@ returns table (n integer, job_id bigint, tid tid, most integer, period interval,
 language plpgsql {pinned_joins} set enable_sort = off as $fn$
 #variable_conflict use_column
 declare
-    v_fair  boolean;
-    v_dealt integer;  -- the key for which c_turns is open
-    c_turns no scroll cursor (c_key text) for
+    v_has_fair_key boolean;
+    v_cursor_key   integer;  -- the key for which c_turns is open
+    c_turns        no scroll cursor (c_key text) for
         select g.job_id, g.ctid, case when g.gate = {concurrency_gate} then g.concurrency_limit else g.rate_limit end,
                g.rate_period, coalesce(g.rate_cost, 1)
           from {schema}.gated g
@@ -212,7 +212,7 @@ begin
         return query select n, l.* from {schema}.in_line_by_priority(p_gate, p_keys[n], p_most[n], p_now) l;
         p_most[n] := 0;
     end loop;
-    for n, job_id, tid, most, period, cost, v_fair in
+    for n, job_id, tid, most, period, cost, v_has_fair_key in
         select k.n, w.job_id, w.ctid, w.most, w.rate_period, coalesce(w.rate_cost, 1), w.fair_key is not null
           from unnest(p_keys, p_most) with ordinality as k (key, most, n)
          cross join lateral (
@@ -228,21 +228,21 @@ begin
                 where exists (select from {schema}.job j where j.id = g.job_id for no key update skip locked)
                 limit k.most) w
     loop
-        if v_fair then
-            if n is distinct from v_dealt then
-                if v_dealt is not null then
+        if v_has_fair_key then
+            if n is distinct from v_cursor_key then
+                if v_cursor_key is not null then
                     close c_turns;
                 end if;
                 perform {schema}.deal_turns(p_gate, p_keys[n], p_now);
                 open c_turns (p_keys[n]);
-                v_dealt := n;
+                v_cursor_key := n;
             end if;
             fetch c_turns into job_id, tid, most, period, cost;
             continue when not found;
         end if;
         return next;
     end loop;
-    if v_dealt is not null then
+    if v_cursor_key is not null then
         close c_turns;
     end if;
 end
@@ -271,8 +271,8 @@ create or replace function {schema}.add_gated_many(
 ) returns void
 language plpgsql {pinned_scans} as $fn$
 declare
-    v_ids bigint[];
-    v_at  timestamptz;
+    v_ids         bigint[];
+    v_first_timer timestamptz;
 begin
     if cardinality(p_children) > 0 then
         insert into {schema}.job_after (parent, child, failed)
@@ -293,9 +293,9 @@ begin
           left join lateral (select x.fair_key, x.queue, x.priority from {schema}.job x where x.id = g.job_id offset 0) j on true
         returning job_id)
     select array_agg(a.job_id) into v_ids from added a;
-    v_at := {schema}.add_gate_timers(v_ids);
-    if v_at is not null then
-        perform {schema}.announce_timer(v_at);
+    v_first_timer := {schema}.add_gate_timers(v_ids);
+    if v_first_timer is not null then
+        perform {schema}.announce_timer(v_first_timer);
     end if;
 end
 $fn$;
@@ -331,13 +331,13 @@ $fn$;
 create or replace function {schema}.ungate(p_id bigint) returns void
 language plpgsql as $fn$
 declare
-    v_orders        text[];
-    v_concurrencies text[];
+    v_ordering_keys    text[];
+    v_concurrency_keys text[];
 begin
     delete from {schema}.job_after l where l.child = p_id;
-    with gone as (delete from {schema}.gated g where g.job_id = p_id returning g.ordering_key, g.concurrency_key)
-    select array_agg(gone.ordering_key), array_agg(gone.concurrency_key) into v_orders, v_concurrencies from gone;
-    perform {schema}.freed(v_orders, v_concurrencies);
+    with deleted as (delete from {schema}.gated g where g.job_id = p_id returning g.ordering_key, g.concurrency_key)
+    select array_agg(deleted.ordering_key), array_agg(deleted.concurrency_key) into v_ordering_keys, v_concurrency_keys from deleted;
+    perform {schema}.freed(v_ordering_keys, v_concurrency_keys);
 end
 $fn$;
 
@@ -346,8 +346,8 @@ $fn$;
 create or replace function {schema}.enter_gates(p_ids bigint[]) returns void
 language plpgsql as $fn$
 declare
-    v_now  timestamptz := clock_timestamp();
-    v_free bigint[];
+    v_now      timestamptz := clock_timestamp();
+    v_admitted bigint[];
 begin
     with entered as (
         update {schema}.gated g
@@ -357,13 +357,13 @@ begin
                            else {schema}.next_gate({parents_gate}, g.ordering_key, g.concurrency_key, g.rate_key) end
          where g.job_id = any (p_ids)
         returning g.job_id, g.gate)
-    select array_agg(e.job_id) filter (where e.gate is null) into v_free from entered e;
+    select array_agg(e.job_id) filter (where e.gate is null) into v_admitted from entered e;
     perform {schema}.add_gate_timers(p_ids);
-    if v_free is not null then
-        update {schema}.job j set run_at = v_now where j.id = any (v_free);
+    if v_admitted is not null then
+        update {schema}.job j set run_at = v_now where j.id = any (v_admitted);
         perform {schema}.take_turns(array_agg(j.id)) from {schema}.job j
-         where j.id = any (v_free) and num_nonnulls(j.fair_key) = 1 having count(*) > 0;
-        perform {schema}.announce_admitted(v_free);
+         where j.id = any (v_admitted) and num_nonnulls(j.fair_key) = 1 having count(*) > 0;
+        perform {schema}.announce_admitted(v_admitted);
     end if;
     perform {schema}.announce_timer(v_now);
 end

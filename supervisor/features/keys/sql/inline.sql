@@ -127,10 +127,10 @@ update {schema}.dead_letter d set unique_key = null
 --
 -- Uses     the variables of pass_notes.
 declare
-    v_gate integer;
-    v_keys text[];
-    v_got  text[];  -- those that are locked
-    v_key  text;
+    v_gate        integer;
+    v_keys        text[];
+    v_locked_keys text[];
+    v_key         text;
 begin
     foreach v_gate in array array[{gates}] loop
         v_keys := array(
@@ -139,19 +139,19 @@ begin
             union
             select n.key from unnest(v_gates, v_timer_keys) as n (gate, key) where n.gate = v_gate and v_gate <> {parents_gate});
         continue when v_keys = '{}';
-        v_got := {schema}.lock_keys(v_gate, v_keys);
-        if cardinality(v_got) < cardinality(v_keys) then
+        v_locked_keys := {schema}.lock_keys(v_gate, v_keys);
+        if cardinality(v_locked_keys) < cardinality(v_keys) then
             {core.add_timer_at(v_now + interval '100 ms', v_gate, locked.key)}
               from (select distinct n.key from unnest(v_gates, v_timer_keys) as n (gate, key)
-                     where n.gate = v_gate and (case when v_gate = {parents_gate} then split_part(n.key, ':', 1) else n.key end) <> all (v_got)) locked;
+                     where n.gate = v_gate and (case when v_gate = {parents_gate} then split_part(n.key, ':', 1) else n.key end) <> all (v_locked_keys)) locked;
         end if;
-        continue when v_got = '{}';
+        continue when v_locked_keys = '{}';
         case v_gate
-            when {order_gate} then v_in := v_in || {schema}.pass_order(v_got, v_got);
-            when {concurrency_gate} then v_in := v_in || {schema}.pass_concurrency(v_got);
-            when {rate_gate} then v_in := v_in || {schema}.pass_rate(v_got);
+            when {order_gate} then v_in := v_in || {schema}.pass_order(v_locked_keys, v_locked_keys);
+            when {concurrency_gate} then v_in := v_in || {schema}.pass_concurrency(v_locked_keys);
+            when {rate_gate} then v_in := v_in || {schema}.pass_rate(v_locked_keys);
             when {parents_gate} then
-                foreach v_key in array v_got loop
+                foreach v_key in array v_locked_keys loop
                     v_in := v_in || {schema}.pass_child(v_key::bigint, (
                         select case when bool_and(n.key like '%:%') then array_agg(nullif(split_part(n.key, ':', 2), '')::bigint) end
                           from unnest(v_gates, v_timer_keys) as n (gate, key)

@@ -13,11 +13,11 @@
 create or replace function {schema}.pass_order(p_keys text[], p_locked text[]) returns bigint[]
 language plpgsql {pinned_joins} set enable_sort = off set enable_memoize = off as $fn$
 declare
-    v_keys   text[];
-    v_ids    bigint[];
-    v_rows   tid[];
-    v_unsure text[];
-    v_passed record;
+    v_keys         text[];
+    v_ids          bigint[];
+    v_rows         tid[];
+    v_recheck_keys text[];
+    v_passed       record;
 begin
     if exists (select from {schema}.key_hold h where h.key = any (p_keys) and h.ordering) then
         p_keys := {schema}.unheld_orders(p_keys);
@@ -26,7 +26,7 @@ begin
            array_agg((select w.ctid from {schema}.job j where j.id = w.job_id for no key update skip locked))
                filter (where w.job_id is not null),
            array_agg(k.key) filter (where w.job_id is null and k.key <> all (p_locked))
-      into v_keys, v_ids, v_rows, v_unsure
+      into v_keys, v_ids, v_rows, v_recheck_keys
       from unnest(p_keys) as k (key)
       left join lateral (
            select g.job_id, g.ctid from {schema}.gated g
@@ -36,8 +36,8 @@ begin
                    where h.ordering_key = k.key
                      and (h.gate is null or h.gate in ({after_order_gate}) or (h.gate = {dead_gate} and h.ordering_hold)))
             order by g.job_id limit 1) w on true;
-    if v_unsure is not null then
-        perform {schema}.freed(v_unsure, null);
+    if v_recheck_keys is not null then
+        perform {schema}.freed(v_recheck_keys, null);
     end if;
     if v_ids is null then
         return '{}';
@@ -64,11 +64,11 @@ declare
 begin
     -- Lock the row of dead_letter first, as a retry does.
     perform from {schema}.dead_letter d where d.id = any (p_ids) order by d.id for update;
-    with free as (
+    with released as (
         update {schema}.gated g set ordering_hold = false
          where g.job_id = any (p_ids) and g.gate = {dead_gate} and coalesce(g.ordering_hold, false) and g.ordering_key is not null
         returning g.job_id, g.ordering_key)
-    select array_agg(f.job_id order by f.job_id), array_agg(f.ordering_key) into v_ids, v_keys from free f;
+    select array_agg(f.job_id order by f.job_id), array_agg(f.ordering_key) into v_ids, v_keys from released f;
     perform {schema}.freed(v_keys, null);
     return query select unnest(v_ids);
 end
@@ -83,24 +83,24 @@ $fn$;
 create or replace function {schema}.pass_concurrency(p_keys text[]) returns bigint[]
 language plpgsql {pinned_joins} set enable_sort = off as $fn$
 declare
-    c_most   constant integer := greatest(100, 1000 / greatest(1, cardinality(p_keys)));  -- jobs of a key in one call
-    v_now    constant timestamptz := clock_timestamp();
-    v_held   integer[];  -- by key: the permits that are taken
-    v_left   integer[] := array_fill(c_most, array[cardinality(p_keys)]);
-    v_room   integer[];
-    v_wanted text[];     -- the keys that have room for their first job
-    v_full   integer;    -- the last key whose next job exceeded its limit
-    v_ids    bigint[];
-    v_rows   tid[];
-    v_passed record;
-    v_in     bigint[] := '{}';
-    r        record;
+    c_max_jobs  constant integer := greatest(100, 1000 / greatest(1, cardinality(p_keys)));  -- jobs of a key in one call
+    v_now       constant timestamptz := clock_timestamp();
+    v_permits   integer[];  -- by key: the permits that are taken
+    v_budget    integer[] := array_fill(c_max_jobs, array[cardinality(p_keys)]);
+    v_room      integer[];
+    v_open_keys text[];     -- the keys that have room for their first job
+    v_full_key  integer;    -- the last key whose next job exceeded its limit
+    v_ids       bigint[];
+    v_rows      tid[];
+    v_passed    record;
+    v_admitted  bigint[] := '{}';
+    r           record;
 begin
     loop
-        select array_agg(k.held), array_agg(least(greatest(w.most - k.held, w.fair::integer, 0), v_left[k.n])),
+        select array_agg(k.held), array_agg(least(greatest(w.most - k.held, w.fair::integer, 0), v_budget[k.n])),
                array_agg(k.key) filter (where k.held < w.most)
-          into v_held, v_room, v_wanted
-          from (select u.key, u.n, coalesce(v_held[u.n], (
+          into v_permits, v_room, v_open_keys
+          from (select u.key, u.n, coalesce(v_permits[u.n], (
                            select count(*) from {schema}.gated g
                             where g.concurrency_key = u.key and (g.gate is null or g.gate in ({after_concurrency_gate})))) as held
                   from unnest(p_keys) with ordinality as u (key, n) offset 0) k
@@ -111,29 +111,29 @@ begin
         exit when v_room is null or 0 = all (v_room);
         v_ids := '{}';
         v_rows := '{}';
-        v_full := 0;
+        v_full_key := 0;
         for r in select l.* from {schema}.in_line({concurrency_gate}, p_keys, v_room, v_now) l loop
-            if r.n = v_full or v_held[r.n] >= r.most then
-                v_full := r.n;
+            if r.n = v_full_key or v_permits[r.n] >= r.most then
+                v_full_key := r.n;
             else
-                v_held[r.n] := v_held[r.n] + 1;
-                v_left[r.n] := v_left[r.n] - 1;
+                v_permits[r.n] := v_permits[r.n] + 1;
+                v_budget[r.n] := v_budget[r.n] - 1;
                 v_ids := v_ids || r.job_id;
                 v_rows := v_rows || r.tid;
             end if;
         end loop;
         exit when v_ids = '{}';
         v_passed := {schema}.advance({concurrency_gate}, v_ids, v_rows, null);
-        v_in := v_in || v_passed.let_in;
+        v_admitted := v_admitted || v_passed.let_in;
         if cardinality(v_passed.moved) < cardinality(v_ids) then
-            v_held := null;  -- count again
+            v_permits := null;  -- count again
         end if;
     end loop;
-    if v_wanted is not null then
+    if v_open_keys is not null then
         {core.add_timer_at(clock_timestamp() + case when k.allowed = 0 then interval '0' else '100 ms' end,
                            {concurrency_gate}, k.key)}
-          from unnest(p_keys, v_left) as k (key, allowed) where k.key = any (v_wanted);
+          from unnest(p_keys, v_budget) as k (key, allowed) where k.key = any (v_open_keys);
     end if;
-    return v_in;
+    return v_admitted;
 end
 $fn$;

@@ -26,38 +26,38 @@ returns table (job_id bigint, tid tid, most integer, period interval, cost integ
 language plpgsql {pinned_joins} set enable_sort = off as $fn$
 #variable_conflict use_column
 declare
-    v_first  smallint;  -- the level that has aged
-    v_level  smallint;
-    v_passed smallint := -32768;
-    v_taken  bigint[] := '{}';
-    v_turns  bigint[];
-    v_id     bigint;
-    v_fair   boolean;
+    v_aged_level   smallint;  -- the level that has aged
+    v_level        smallint;
+    v_last_level   smallint := -32768;
+    v_returned_ids bigint[] := '{}';
+    v_ids_by_turn  bigint[];
+    v_id           bigint;
+    v_has_fair_key boolean;
 begin
     if hashfloat8(date_part('epoch', p_now)) % 10 = 0 then
-        select f.priority into v_first from {schema}.longest_waiting(p_gate, p_key) f, {schema}.key_priority o
+        select f.priority into v_aged_level from {schema}.longest_waiting(p_gate, p_key) f, {schema}.key_priority o
          where o.one and o.ageing > interval '0' and f.due_at < p_now - o.ageing;
     end if;
-    v_level := v_first;
+    v_level := v_aged_level;
     while p_most > 0 loop
         if v_level is null then
-            select g.priority into v_passed from {schema}.waiting_at(p_gate, p_key) g
-             where g.priority > v_passed order by g.priority limit 1;
+            select g.priority into v_last_level from {schema}.waiting_at(p_gate, p_key) g
+             where g.priority > v_last_level order by g.priority limit 1;
             exit when not found;
-            continue when v_passed = v_first;
-            v_level := v_passed;
+            continue when v_last_level = v_aged_level;
+            v_level := v_last_level;
         end if;
-        v_turns := null;
-        for job_id, tid, most, period, cost, v_fair in
+        v_ids_by_turn := null;
+        for job_id, tid, most, period, cost, v_has_fair_key in
             select g.job_id, g.tid, g.most, g.period, g.cost, g.fair from {schema}.waiting_at(p_gate, p_key) g
              where g.priority = v_level and g.due_at <= p_now
                and exists (select from {schema}.job j where j.id = g.job_id for no key update skip locked)
              order by g.due_at, g.job_id limit p_most
         loop
-            if v_fair then
-                if v_turns is null then
+            if v_has_fair_key then
+                if v_ids_by_turn is null then
                     perform {schema}.deal_turns(p_gate, p_key, p_now);
-                    v_turns := array(
+                    v_ids_by_turn := array(
                         select g.job_id from {schema}.gated g
                          where g.gate = p_gate and case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end = p_key
                            and g.turn >= v_level * {schema}.turns_per_priority() and g.turn < (v_level + 1) * {schema}.turns_per_priority()
@@ -65,10 +65,10 @@ begin
                          order by g.turn, g.job_id limit p_most);
                 end if;
                 -- Turns are dealt oldest first, so an urgent job behind a new backlog has none yet.
-                v_id := coalesce(v_turns[1], job_id);
-                v_turns := v_turns[2:];
-                continue when v_id = any (v_taken);
-                v_taken := v_taken || v_id;
+                v_id := coalesce(v_ids_by_turn[1], job_id);
+                v_ids_by_turn := v_ids_by_turn[2:];
+                continue when v_id = any (v_returned_ids);
+                v_returned_ids := v_returned_ids || v_id;
                 select g.job_id, g.ctid, case when p_gate = {concurrency_gate} then g.concurrency_limit else g.rate_limit end,
                        g.rate_period, coalesce(g.rate_cost, 1)
                   into job_id, tid, most, period, cost

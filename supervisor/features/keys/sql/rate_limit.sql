@@ -62,25 +62,25 @@ $fn$;
 create or replace function {schema}.pass_rate(p_keys text[]) returns bigint[]
 language plpgsql {pinned_joins} set enable_sort = off as $fn$
 declare
-    c_slack   constant interval := '100 ms';
-    c_stalled constant interval := '60 ms';  -- between the checks of a key whose jobs no worker claims
-    c_most    constant integer := greatest(100, 1000 / greatest(1, cardinality(p_keys)));  -- jobs of a key in one call
-    v_now     constant timestamptz := clock_timestamp();
-    v_tick    constant timestamptz := date_bin({schema}.rate_tick(), v_now, 'epoch');
-    v_over    timestamptz;
+    c_slack      constant interval := '100 ms';
+    c_stalled    constant interval := '60 ms';  -- between the checks of a key whose jobs no worker claims
+    c_max_jobs   constant integer := greatest(100, 1000 / greatest(1, cardinality(p_keys)));  -- jobs of a key in one call
+    v_now        constant timestamptz := clock_timestamp();
+    v_tick       constant timestamptz := date_bin({schema}.rate_tick(), v_now, 'epoch');
+    v_steps_end  timestamptz;
     -- by key
-    v_again   timestamptz[] := array_fill(v_tick + interval '100 ms', array[cardinality(p_keys)]);  -- if its jobs are locked
-    v_room    bigint[] := array_fill(0, array[cardinality(p_keys)]);  -- what its group may cost
-    v_most    integer[] := v_room;
-    v_limits  integer[];
-    v_periods interval[];
+    v_recheck_at timestamptz[] := array_fill(v_tick + interval '100 ms', array[cardinality(p_keys)]);  -- if its jobs are locked
+    v_room       bigint[] := array_fill(0, array[cardinality(p_keys)]);  -- what its group may cost
+    v_max_jobs   integer[] := v_room;
+    v_limits     integer[];
+    v_periods    interval[];
     -- by admitted job
-    v_ids     bigint[] := '{}';
-    v_rows    tid[] := '{}';
-    v_at      timestamptz[] := '{}';
-    v_old     tid[] := '{}';
-    v_in      bigint[] := '{}';
-    r         record;
+    v_ids        bigint[] := '{}';
+    v_rows       tid[] := '{}';
+    v_start_at   timestamptz[] := '{}';
+    v_stale_rows tid[] := '{}';
+    v_admitted   bigint[] := '{}';
+    r            record;
 begin
     for r in
         select l.*, o.*, s.*
@@ -97,40 +97,40 @@ begin
                       coalesce(sum(x.cost) filter (where x.at >= l.span_from and not x.spent), 0) as recent,
                       max(x.at + {schema}.rate_step(l.most, l.period, x.since + o.owed)
                           + case when not x.grouped and l.step < {schema}.rate_tick() then c_slack else interval '0' end)
-                          filter (where not x.spent) as over,
+                          filter (where not x.spent) as steps_end,
                       array_agg(x.tid) filter (where x.tid is not null and (
-                          x.at is null or x.spent or x.grouped and x.at < l.span_from and not x.last)) as old
+                          x.at is null or x.spent or x.grouped and x.at < l.span_from and not x.last)) as stale_rows
                  from {schema}.starts_of(l.key) x) s
     loop
-        if r.old is not null then
-            v_old := v_old || r.old;
+        if r.stale_rows is not null then
+            v_stale_rows := v_stale_rows || r.stale_rows;
         end if;
-        v_over := greatest(r.over, v_now);
+        v_steps_end := greatest(r.steps_end, v_now);
         if r.open_alone then
             -- A claim that is only a little late must not cost the key a pause.
-            v_again[r.n] := v_tick + greatest({schema}.rate_step(r.most, r.period, r.open),
+            v_recheck_at[r.n] := v_tick + greatest({schema}.rate_step(r.most, r.period, r.open),
                                               case when r.open_from < v_now - {schema}.rate_tick() then c_stalled end);
         elsif r.step >= {schema}.rate_tick() or r.owed > 0 and {schema}.rate_step(r.most, r.period, r.owed) > c_slack then
             if r.open is not null then
-                v_again[r.n] := v_tick + {schema}.rate_tick();
-            elsif v_over > v_now + {schema}.rate_tick() then
-                v_again[r.n] := v_over - {schema}.rate_tick() / 2;
+                v_recheck_at[r.n] := v_tick + {schema}.rate_tick();
+            elsif v_steps_end > v_now + {schema}.rate_tick() then
+                v_recheck_at[r.n] := v_steps_end - {schema}.rate_tick() / 2;
             else
                 v_ids := v_ids || r.job_id;
                 v_rows := v_rows || r.tid;
-                v_at := v_at || v_over;
-                v_again[r.n] := v_over + greatest(r.step, {schema}.rate_tick()) - {schema}.rate_tick() / 2;
+                v_start_at := v_start_at || v_steps_end;
+                v_recheck_at[r.n] := v_steps_end + greatest(r.step, {schema}.rate_tick()) - {schema}.rate_tick() / 2;
                 if r.debts is not null then
                     perform {schema}.pay_debts(r.debts, r.key, r.owed, r.last_at, r.last_grouped);
                 end if;
             end if;
         else
-            v_room[r.n] := least(floor(date_part('epoch', v_now + c_slack - v_over) * r.most / date_part('epoch', r.period)),
+            v_room[r.n] := least(floor(date_part('epoch', v_now + c_slack - v_steps_end) * r.most / date_part('epoch', r.period)),
                                  r.most / r.spans - greatest(0, r.recent + r.owed)) - coalesce(r.open, 0);
-            v_again[r.n] := greatest(v_over - c_slack, v_tick + case
+            v_recheck_at[r.n] := greatest(v_steps_end - c_slack, v_tick + case
                 when {schema}.rate_step(r.most, r.period, r.open) > c_stalled then c_stalled else {schema}.rate_tick() end);
             if v_room[r.n] >= r.cost then
-                v_most[r.n] := least(c_most, v_room[r.n] / r.cost);
+                v_max_jobs[r.n] := least(c_max_jobs, v_room[r.n] / r.cost);
                 v_limits[r.n] := r.most;
                 v_periods[r.n] := r.period;
                 if r.debts is not null then
@@ -140,27 +140,27 @@ begin
         end if;
     end loop;
     if v_limits is not null then
-        for r in select l.* from {schema}.in_line({rate_gate}, p_keys, v_most, v_now) l loop
+        for r in select l.* from {schema}.in_line({rate_gate}, p_keys, v_max_jobs, v_now) l loop
             if r.cost <= v_room[r.n] and r.most = v_limits[r.n] and r.period = v_periods[r.n]
                and {schema}.rate_step(r.most, r.period, r.cost) < {schema}.rate_tick() then
                 v_room[r.n] := v_room[r.n] - r.cost;
                 v_ids := v_ids || r.job_id;
                 v_rows := v_rows || r.tid;
-                v_at := v_at || v_now;
+                v_start_at := v_start_at || v_now;
             else
                 v_room[r.n] := 0;
             end if;
         end loop;
     end if;
-    if v_old <> '{}' then
-        delete from {schema}.rate s where s.ctid = any (v_old);
+    if v_stale_rows <> '{}' then
+        delete from {schema}.rate s where s.ctid = any (v_stale_rows);
     end if;
     if v_ids <> '{}' then
-        v_in := ({schema}.advance({rate_gate}, v_ids, v_rows, v_at)).let_in;
+        v_admitted := ({schema}.advance({rate_gate}, v_ids, v_rows, v_start_at)).let_in;
     end if;
-    {core.add_timer_at(k.at, {rate_gate}, k.key)} from unnest(p_keys, v_again) as k (key, at)
+    {core.add_timer_at(k.at, {rate_gate}, k.key)} from unnest(p_keys, v_recheck_at) as k (key, at)
      where exists (select from {schema}.gated g where g.gate = {rate_gate} and g.rate_key = k.key and g.due_at <= v_now offset 0);
-    return v_in;
+    return v_admitted;
 end
 $fn$;
 

@@ -10,38 +10,38 @@
 create or replace function {schema}.free_keys(p_ids bigint[], p_started timestamptz[], p_hand_on boolean) returns bigint[]
 language plpgsql {pinned_joins} as $fn$
 declare
-    v_orders        text[];
-    v_held          boolean;  -- each job held its ordering_key: none was run while it waited
-    v_concurrencies text[];
-    v_rated         {schema}.gated[];
-    v_in            bigint[] := '{}';
+    v_ordering_keys    text[];
+    v_all_held_key     boolean;  -- each job held its ordering_key: none was run while it waited
+    v_concurrency_keys text[];
+    v_rate_limited     {schema}.gated[];
+    v_admitted         bigint[] := '{}';
 begin
-    with gone as (delete from {schema}.gated g where g.job_id = any (p_ids)
+    with deleted as (delete from {schema}.gated g where g.job_id = any (p_ids)
                   returning g.gate, g.ordering_key, g.concurrency_key, case when g.rate_key is not null then g end as rated)
     select array_agg(g.ordering_key) filter (where g.ordering_key is not null), bool_and(g.gate is null),
            array_agg(g.concurrency_key) filter (where g.concurrency_key is not null),
            array_agg(g.rated) filter (where num_nonnulls(g.rated) = 1)
-      into v_orders, v_held, v_concurrencies, v_rated from gone g;
-    if v_rated is not null then
-        perform {schema}.keep_starts(v_rated, p_ids, p_started);
+      into v_ordering_keys, v_all_held_key, v_concurrency_keys, v_rate_limited from deleted g;
+    if v_rate_limited is not null then
+        perform {schema}.keep_starts(v_rate_limited, p_ids, p_started);
     end if;
     if exists (select from {schema}.step s where s.job_id = any (p_ids)
                 union all select from {schema}.past_step s where s.job_id = any (p_ids)
                 union all select from {schema}.message m where m.job_id = any (p_ids)) then
         perform {schema}.steps_ended(p_ids);
     end if;
-    if p_hand_on and v_orders is not null and v_held then
-        v_in := {schema}.pass_order(v_orders, {schema}.lock_keys({order_gate}, v_orders[1:64]));
-        v_orders := null;
+    if p_hand_on and v_ordering_keys is not null and v_all_held_key then
+        v_admitted := {schema}.pass_order(v_ordering_keys, {schema}.lock_keys({order_gate}, v_ordering_keys[1:64]));
+        v_ordering_keys := null;
     end if;
-    if p_hand_on and v_concurrencies is not null then
-        v_in := v_in || {schema}.hand_on_permits(v_concurrencies);
-        v_concurrencies := null;
+    if p_hand_on and v_concurrency_keys is not null then
+        v_admitted := v_admitted || {schema}.hand_on_permits(v_concurrency_keys);
+        v_concurrency_keys := null;
     end if;
-    if v_orders <> '{}' or v_concurrencies <> '{}' then
-        perform {schema}.freed(v_orders, v_concurrencies);
+    if v_ordering_keys <> '{}' or v_concurrency_keys <> '{}' then
+        perform {schema}.freed(v_ordering_keys, v_concurrency_keys);
     end if;
-    return v_in;
+    return v_admitted;
 end
 $fn$;
 
@@ -57,37 +57,37 @@ $fn$;
 create or replace function {schema}.hand_on_permits(p_keys text[]) returns bigint[]
 language plpgsql {pinned_scans} as $fn$
 declare
-    c_most  constant integer := 64;
-    c_delay constant interval := least(cardinality(p_keys) / 20, 10) * interval '10 ms';
-    v_keys  constant text[] := array(select distinct k.key collate "C" from unnest(p_keys) as k (key) order by 1);
-    v_mine  text[] := '{}';
-    v_tried integer := 0;
-    v_more  integer;
-    v_in    bigint[] := '{}';
-    v_at    timestamptz;
+    c_max_keys    constant integer := 64;
+    c_delay       constant interval := least(cardinality(p_keys) / 20, 10) * interval '10 ms';
+    v_keys        constant text[] := array(select distinct k.key collate "C" from unnest(p_keys) as k (key) order by 1);
+    v_locked_keys text[] := '{}';
+    v_tried       integer := 0;
+    v_batch_size  integer;
+    v_admitted    bigint[] := '{}';
+    v_timer_at    timestamptz;
 begin
-    while v_tried < cardinality(v_keys) and cardinality(v_mine) < c_most loop
-        v_more := c_most - cardinality(v_mine);
-        v_mine := v_mine || {schema}.lock_keys({concurrency_gate}, v_keys[v_tried + 1:v_tried + v_more]);
-        v_tried := least(v_tried + v_more, cardinality(v_keys));
+    while v_tried < cardinality(v_keys) and cardinality(v_locked_keys) < c_max_keys loop
+        v_batch_size := c_max_keys - cardinality(v_locked_keys);
+        v_locked_keys := v_locked_keys || {schema}.lock_keys({concurrency_gate}, v_keys[v_tried + 1:v_tried + v_batch_size]);
+        v_tried := least(v_tried + v_batch_size, cardinality(v_keys));
     end loop;
-    if v_mine <> '{}' then
-        v_in := {schema}.pass_concurrency(v_mine);
+    if v_locked_keys <> '{}' then
+        v_admitted := {schema}.pass_concurrency(v_locked_keys);
     end if;
-    if cardinality(v_mine) < v_tried then
-        v_at := clock_timestamp();
-        with noted as (
-            {core.add_timer_at(v_at + case when k.shared then c_delay else interval '0' end, {concurrency_gate}, k.key)}
+    if cardinality(v_locked_keys) < v_tried then
+        v_timer_at := clock_timestamp();
+        with timers as (
+            {core.add_timer_at(v_timer_at + case when k.shared then c_delay else interval '0' end, {concurrency_gate}, k.key)}
               from (select u.key, exists (select from {schema}.gated g where g.concurrency_key = u.key and g.gate is null offset 0) as shared
-                      from unnest(v_keys[1:v_tried]) as u (key) where u.key <> all (v_mine)) k
+                      from unnest(v_keys[1:v_tried]) as u (key) where u.key <> all (v_locked_keys)) k
             returning at)
-        select min(n.at) into v_at from noted n;
-        perform {schema}.announce_timer(v_at);
+        select min(n.at) into v_timer_at from timers n;
+        perform {schema}.announce_timer(v_timer_at);
     end if;
     if v_tried < cardinality(v_keys) then
         perform {schema}.freed(null, v_keys[v_tried + 1:]);
     end if;
-    return v_in;
+    return v_admitted;
 end
 $fn$;
 
@@ -124,8 +124,8 @@ begin
     perform {schema}.release_keys(array(
         select h.job_id from {schema}.key_hold h
          where h.ended = any (p_ids) or not exists (select from {schema}.job j where j.id = h.job_id offset 0)), null);
-    with gone as (delete from {schema}.gated g where g.job_id = any (p_ids) returning g.ordering_key, g.gate, g.ordering_hold)
-    select array_agg(gone.ordering_key) filter (where gone.gate = {dead_gate} and gone.ordering_hold) into v_keys from gone;
+    with deleted as (delete from {schema}.gated g where g.job_id = any (p_ids) returning g.ordering_key, g.gate, g.ordering_hold)
+    select array_agg(deleted.ordering_key) filter (where deleted.gate = {dead_gate} and deleted.ordering_hold) into v_keys from deleted;
     perform {schema}.freed(v_keys, null);
     delete from {schema}.rate s where s.ctid = any (array(
         select x.ctid from {schema}.rate x where x.until < statement_timestamp() - interval '1 minute'

@@ -89,7 +89,7 @@ begin
         returning j.id, p_needs[array_position(p_ids, j.id)] as need),
     waiting as (
         insert into {schema}.need_job (job_id, need, waits, since, tries) select h.id, h.need, true, v_now, 0 from held h),
-    noted as (
+    timers as (
         {core.add_distinct_timers({need_gate}, h.need)} from held h)
     select h.id from held h;
     -- If other jobs are already waiting, supervisors check the dependency often enough without a notification.
@@ -110,11 +110,11 @@ $fn$;
 create or replace function {schema}.admit_needing(p_ids bigint[], p_need text, p_now timestamptz) returns bigint[]
 language plpgsql as $fn$
 declare
-    v_free  bigint[];
-    v_gated bigint[];
-    v_id    bigint;
+    v_admitted bigint[];
+    v_gated    bigint[];
+    v_id       bigint;
 begin
-    select array_agg(f.id) filter (where not f.gated), array_agg(f.id) filter (where f.gated) into v_free, v_gated
+    select array_agg(f.id) filter (where not f.gated), array_agg(f.id) filter (where f.gated) into v_admitted, v_gated
       from (select j.id, coalesce(j.gated, false) as gated from {schema}.job j
              where j.id = any (p_ids) and j.lease is null and j.run_at = {schema}.parked_at()
                for no key update skip locked) f;
@@ -123,22 +123,22 @@ begin
                       where g.job_id = any (v_gated) and (g.gate is null or g.due_at = {schema}.parked_at()));
     foreach v_id in array v_gated loop
         if {schema}.set_due(v_id, p_now) is null then
-            v_free := v_free || v_id;
+            v_admitted := v_admitted || v_id;
         end if;
     end loop;
     update {schema}.job j
-       set run_at = case when j.id = any (v_free) then p_now else j.run_at end,
+       set run_at = case when j.id = any (v_admitted) then p_now else j.run_at end,
            headers = case when p_need is null then j.headers else
                j.headers || jsonb_build_object({need_header} || p_need, (extract(epoch from p_now) * 1000000)::bigint::text) end
-     where j.id = any (v_free || v_gated);
+     where j.id = any (v_admitted || v_gated);
     perform {schema}.take_turns(array_agg(j.id)) from {schema}.job j
-     where j.id = any (v_free) and num_nonnulls(j.fair_key) = 1 having count(*) > 0;
+     where j.id = any (v_admitted) and num_nonnulls(j.fair_key) = 1 having count(*) > 0;
     update {schema}.need_job w set waits = false, since = p_now, not_before = null
      where w.job_id = any (p_ids)
-       and (w.job_id = any (v_free || v_gated)
+       and (w.job_id = any (v_admitted || v_gated)
             or not exists (select from {schema}.job j where j.id = w.job_id and j.lease is null and j.run_at = {schema}.parked_at())
             or exists (select from {schema}.gated g where g.job_id = w.job_id and g.gate is not null and g.due_at < {schema}.parked_at()));
-    return coalesce(v_free, '{}');
+    return coalesce(v_admitted, '{}');
 end
 $fn$;
 
@@ -150,17 +150,17 @@ $fn$;
 create or replace function {schema}.pass_need(p_name text) returns bigint[]
 language plpgsql {pinned_joins} as $fn$
 declare
-    c_many  constant integer := 1000;
-    c_sure  constant interval := '1 second';
-    v_now   timestamptz := clock_timestamp();
-    v_need  {schema}.need;
-    v_fails integer;
-    v_first timestamptz;
-    v_until timestamptz;
-    v_most  integer := 0;
-    v_ids   bigint[];
-    v_in    bigint[] := '{}';
-    v_again timestamptz;
+    c_max_batch     constant integer := 1000;
+    c_report_delay  constant interval := '1 second';
+    v_now           timestamptz := clock_timestamp();
+    v_need          {schema}.need;
+    v_failures      integer;
+    v_first_failure timestamptz;
+    v_not_before    timestamptz;
+    v_max_jobs      integer := 0;
+    v_ids           bigint[];
+    v_admitted      bigint[] := '{}';
+    v_recheck_at    timestamptz;
 begin
     select n.* into v_need from {schema}.need n where n.name = p_name for update;
     if not found then
@@ -181,17 +181,17 @@ begin
     end if;
 
     if v_need.state <> 'closed' then
-        select count(*), min(f.began_at) into v_fails, v_first
+        select count(*), min(f.began_at) into v_failures, v_first_failure
           from (select w.began_at from {schema}.need_job w
                  where w.need = p_name and w.waits and w.tries > 0 and w.began_at > coalesce(v_need.ok_at, '-infinity')
                  order by w.began_at limit 3) f;
-        select w.not_before into v_until from {schema}.need_job w
+        select w.not_before into v_not_before from {schema}.need_job w
          where w.need = p_name and w.not_before > v_now order by w.not_before desc limit 1;
-        if v_until is not null or v_fails >= 3 and v_first < v_now - c_sure then
+        if v_not_before is not null or v_failures >= 3 and v_first_failure < v_now - c_report_delay then
             v_need.state := 'closed';
             v_need.closed_at := greatest(v_now, v_need.closed_at + interval '1 microsecond');
             v_need.since := v_now;
-            v_need.held_until := v_until;
+            v_need.held_until := v_not_before;
             v_need.closed_by := null;
             v_need.stage := 0;
             v_need.stage_at := v_now;
@@ -208,30 +208,30 @@ begin
     end if;
 
     if v_need.state = 'closed' then
-        v_again := greatest(v_need.held_until, v_need.stage_at + least(4, 1 + v_need.stage) * interval '1 second');
+        v_recheck_at := greatest(v_need.held_until, v_need.stage_at + least(4, 1 + v_need.stage) * interval '1 second');
         -- Probes that hang, or that no worker claims, must not pile up.
-        v_most := (v_again <= v_now and (v_need.stage_at < v_now - interval '1 minute' or 3 > (
+        v_max_jobs := (v_recheck_at <= v_now and (v_need.stage_at < v_now - interval '1 minute' or 3 > (
             select count(*) from {schema}.need_job w join {schema}.job j on j.id = w.job_id
              where w.need = p_name and not w.waits and w.since > v_need.closed_at
                and (j.lease is not null or j.run_at <= v_now))))::integer;
-        v_again := case when v_again > v_now then v_again else v_now + c_sure end;
+        v_recheck_at := case when v_recheck_at > v_now then v_recheck_at else v_now + c_report_delay end;
     elsif v_need.state = 'opening' then
         -- Admit the next group when a job of the last group has succeeded, or when none has failed for a while.
-        v_again := v_need.stage_at + interval '2 seconds';
-        v_most := case when v_need.ok_at > v_need.stage_at or v_again <= v_now then 4 ^ (v_need.stage + 1) else 0 end;
+        v_recheck_at := v_need.stage_at + interval '2 seconds';
+        v_max_jobs := case when v_need.ok_at > v_need.stage_at or v_recheck_at <= v_now then 4 ^ (v_need.stage + 1) else 0 end;
     end if;
-    if v_need.state = 'watched' or v_most > c_many then
+    if v_need.state = 'watched' or v_max_jobs > c_max_batch then
         v_need.state := 'watched';
-        v_need.since := case when v_most > 0 then v_now else v_need.since end;
+        v_need.since := case when v_max_jobs > 0 then v_now else v_need.since end;
         v_ids := array(
             select w.job_id from {schema}.need_job w
              where w.need = p_name and w.waits
                and (w.tries = 0 or w.began_at < v_need.ok_at or w.since + least(30, 2 ^ least(w.tries - 1, 5)) * interval '1 second' <= v_now)
-             order by w.tries, w.since limit c_many);
-        v_again := case when cardinality(v_ids) = c_many then v_now
-                        when exists (select from {schema}.need_job w where w.need = p_name and w.waits) then v_now + c_sure / 2
+             order by w.tries, w.since limit c_max_batch);
+        v_recheck_at := case when cardinality(v_ids) = c_max_batch then v_now
+                        when exists (select from {schema}.need_job w where w.need = p_name and w.waits) then v_now + c_report_delay / 2
                         else v_now + interval '5 seconds' end;
-    elsif v_most > 0 then
+    elsif v_max_jobs > 0 then
         -- A job that was only held may have no call left to make, so every second probe is a job that has failed.
         v_ids := array(
             select w.job_id from {schema}.need_job w
@@ -239,22 +239,22 @@ begin
              order by w.tries, w.since limit 1);
         if v_ids = '{}' then
             v_ids := array(
-                select w.job_id from {schema}.need_job w where w.need = p_name and w.waits order by w.tries, w.since limit v_most);
+                select w.job_id from {schema}.need_job w where w.need = p_name and w.waits order by w.tries, w.since limit v_max_jobs);
         end if;
         if v_ids <> '{}' then
             v_need.stage := v_need.stage + 1;
             v_need.stage_at := v_now;
-            v_again := v_now + least(4, 1 + v_need.stage) * interval '1 second';
+            v_recheck_at := v_now + least(4, 1 + v_need.stage) * interval '1 second';
         elsif v_need.state = 'opening' then
             v_need.state := 'watched';
             v_need.since := v_now;
-            v_again := v_now;
+            v_recheck_at := v_now;
         else
-            v_again := v_now + interval '1 minute';  -- the next waiting job adds its own timer
+            v_recheck_at := v_now + interval '1 minute';  -- the next waiting job adds its own timer
         end if;
     end if;
     if v_ids <> '{}' then
-        v_in := {schema}.admit_needing(v_ids, p_name, v_now);
+        v_admitted := {schema}.admit_needing(v_ids, p_name, v_now);
     elsif v_need.state = 'watched' or greatest(v_need.since, v_need.held_until) < v_now - interval '1 hour' then
         -- Forget jobs that have finished, or have not lacked the dependency for an hour.
         delete from {schema}.need_job w
@@ -266,16 +266,16 @@ begin
         end if;
     end if;
 
-    if v_need.noted_at is null or v_need.noted_at <= v_now or v_again < v_need.noted_at then
-        {core.add_timer_at(v_again, {need_gate}, p_name)};
-        v_need.noted_at := v_again;
+    if v_need.noted_at is null or v_need.noted_at <= v_now or v_recheck_at < v_need.noted_at then
+        {core.add_timer_at(v_recheck_at, {need_gate}, p_name)};
+        v_need.noted_at := v_recheck_at;
     end if;
     update {schema}.need n
        set state = v_need.state, since = v_need.since, closed_at = v_need.closed_at, held_until = v_need.held_until,
            closed_by = v_need.closed_by, ok_at = v_need.ok_at, stage = v_need.stage, stage_at = v_need.stage_at,
            noted_at = v_need.noted_at, error = v_need.error
      where n.name = p_name;
-    return v_in;
+    return v_admitted;
 end
 $fn$;
 
@@ -295,26 +295,26 @@ $fn$;
 create or replace function {schema}.need_works(p_names text[], p_ages_s float8[]) returns text[]
 language plpgsql as $fn$
 declare
-    v_now   timestamptz := clock_timestamp();
-    v_noted text[];
+    v_now      timestamptz := clock_timestamp();
+    v_recorded text[];
 begin
-    with free as materialized (
+    with locked_needs as materialized (
         select n.name from {schema}.need n where n.name = any (p_names) order by n.name for no key update skip locked),
-    noted as (
+    recorded as (
         update {schema}.need n
            set ok_at = greatest(n.ok_at, v_now - make_interval(secs => p_ages_s[array_position(p_names, n.name)]))
-          from free f where n.name = f.name
+          from locked_needs f where n.name = f.name
         returning n.name)
-    select coalesce(array_agg(noted.name), '{}') into v_noted from noted;
-    if v_noted <> '{}' then
+    select coalesce(array_agg(recorded.name), '{}') into v_recorded from recorded;
+    if v_recorded <> '{}' then
         {core.add_timer({need_gate}, n.name)} from {schema}.need n
-         where n.name = any (v_noted)
+         where n.name = any (v_recorded)
            and (n.state <> 'watched' or exists (select from {schema}.need_job w where w.need = n.name and w.waits));
         if found then
             perform {schema}.announce_timer(v_now);
         end if;
     end if;
-    return v_noted || array(select x from unnest(p_names) as x where not exists (select from {schema}.need n where n.name = x));
+    return v_recorded || array(select x from unnest(p_names) as x where not exists (select from {schema}.need n where n.name = x));
 end
 $fn$;
 
@@ -336,16 +336,16 @@ create or replace function {schema}.need_seen(
 ) returns text[]
 language plpgsql as $fn$
 declare
-    v_blind text[];
-    v_names text[];
-    v_ages  float8[];
-    v_noted text[];
+    v_without_evidence text[];
+    v_names            text[];
+    v_ages             float8[];
+    v_recorded         text[];
 begin
     insert into {schema}.need_site (need, kind, site)
     select distinct e.need, e.kind, e.site from unnest(p_names, p_whats, p_kinds, p_sites) as e (need, what, kind, site)
      where e.what = 'lacked' order by 1, 2, 3
         on conflict (need, kind, site) do update set at = excluded.at;
-    v_blind := array(
+    v_without_evidence := array(
         select n.name from {schema}.need n
          where n.name = any (p_names) and n.state <> 'watched'
            and (not exists (select from {schema}.need_site s where s.need = n.name)
@@ -356,7 +356,7 @@ begin
       from (select e.need, min(e.age_s) as age_s
               from unnest(p_names, p_whats, p_kinds, p_sites, p_jobs, p_ages_s) as e (need, what, kind, site, job, age_s)
              where case when e.what = 'lacked' then false
-                        when e.what = 'run' or e.need = any (v_blind) then true
+                        when e.what = 'run' or e.need = any (v_without_evidence) then true
                         when e.what = 'all steps' then not exists (
                              select from {schema}.need_site s where s.need = e.need and s.kind = e.kind and s.site <> '')
                         else exists (select from {schema}.need_site s where s.need = e.need and s.kind = e.kind and s.site = e.site)
@@ -366,8 +366,8 @@ begin
     if v_names is null then
         return '{}';
     end if;
-    v_noted := {schema}.need_works(v_names, v_ages);
-    return array(select x from unnest(v_names) as x where x <> all (v_noted));
+    v_recorded := {schema}.need_works(v_names, v_ages);
+    return array(select x from unnest(v_names) as x where x <> all (v_recorded));
 end
 $fn$;
 
@@ -401,8 +401,8 @@ $fn$;
 create or replace function {schema}.close_need(p_name text, p_for interval default '1 hour', p_by text default session_user) returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 declare
-    v_now  timestamptz;
-    v_open boolean;
+    v_now      timestamptz;
+    v_was_open boolean;
 begin
     if p_name is null or p_name = '' or octet_length(p_name) > {max_need_bytes} then
         raise exception 'the name of a dependency must be 1 to {max_need_bytes} bytes long' using errcode = '22023';
@@ -418,15 +418,15 @@ begin
     end if;
     perform {schema}.lock_need(p_name);
     v_now := clock_timestamp();
-    v_open := not exists (select from {schema}.need n where n.name = p_name and n.state = 'closed');
+    v_was_open := not exists (select from {schema}.need n where n.name = p_name and n.state = 'closed');
     insert into {schema}.need as n (name, state, since, closed_at, held_until, closed_by, stage_at, noted_at)
     values (p_name, 'closed', v_now, v_now, v_now + p_for, p_by, v_now, v_now + p_for)
         on conflict (name) do update
-       set state = 'closed', since = case when v_open then v_now else n.since end, closed_at = greatest(v_now, n.closed_at),
+       set state = 'closed', since = case when v_was_open then v_now else n.since end, closed_at = greatest(v_now, n.closed_at),
            held_until = excluded.held_until, closed_by = p_by, stage = 0, stage_at = v_now, noted_at = excluded.noted_at;
     {core.add_timer_at(v_now + p_for, {need_gate}, p_name)};
     perform {schema}.announce_timer(v_now);
-    return v_open;
+    return v_was_open;
 end
 $fn$;
 

@@ -34,15 +34,15 @@ end if;
 -- Uses     the variables of pass_notes.
 if {need_gate} = any (v_gates) then
     declare
-        v_keys text[];
-        v_got  text[];  -- those that are locked
-        v_key  text;
+        v_keys        text[];
+        v_locked_keys text[];
+        v_key         text;
     begin
         v_keys := array(select distinct n.key from unnest(v_gates, v_timer_keys) as n (gate, key) where n.gate = {need_gate});
-        v_got := {schema}.lock_keys({need_gate}, v_keys);
-        {core.add_retry_timer({need_gate}, k)} from unnest(v_keys) as k where k <> all (v_got);
-        foreach v_key in array v_got loop
-            if v_key = v_got[1] or cardinality(v_in) < v_jobs then
+        v_locked_keys := {schema}.lock_keys({need_gate}, v_keys);
+        {core.add_retry_timer({need_gate}, k)} from unnest(v_keys) as k where k <> all (v_locked_keys);
+        foreach v_key in array v_locked_keys loop
+            if v_key = v_locked_keys[1] or cardinality(v_in) < v_jobs then
                 v_in := v_in || case when v_key ^@ {paused_prefix}
                                      then {schema}.pass_paused_kind(substr(v_key, length({paused_prefix}) + 1), least(v_jobs, 5000)::integer)
                                      else {schema}.pass_need(v_key) end;

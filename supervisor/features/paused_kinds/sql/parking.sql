@@ -25,11 +25,11 @@ $fn$;
 create or replace function {schema}.park_paused(p_kind text, p_ids bigint[]) returns integer
 language plpgsql {pinned_joins} as $fn$
 declare
-    v_now   constant timestamptz := clock_timestamp();
-    v_ids   bigint[];
-    v_gated bigint[];
-    v_count integer;
-    v_fresh jsonb;  -- the fair keys that have few parked jobs
+    v_now         constant timestamptz := clock_timestamp();
+    v_ids         bigint[];
+    v_gated       bigint[];
+    v_count       integer;
+    v_sparse_keys jsonb;  -- the fair keys that have few parked jobs
 begin
     v_ids := array(
         select j.id from {schema}.job j
@@ -38,7 +38,7 @@ begin
                 select from {schema}.gated g where g.job_id = j.id and g.due_at <= v_now
                    and g.gate + 0 in ({concurrency_gate}, {rate_gate}) offset 0))
            for no key update skip locked);
-    select jsonb_object_agg(k.fair_key, true) into v_fresh
+    select jsonb_object_agg(k.fair_key, true) into v_sparse_keys
       from (select distinct x.* from (select j.queue, j.priority, j.fair_key from {schema}.job j where j.id = any (v_ids) offset 0) x
              where x.fair_key is not null offset 0) k
      where not exists (select from {schema}.job j
@@ -51,7 +51,7 @@ begin
                    case when j.gated and not {key_priority_is_on} and exists (
                             select from {schema}.gated g where g.job_id = j.id and num_nonnulls(g.concurrency_key, g.rate_key) > 0 offset 0)
                         then 0 else {schema}.own_priority(j.priority) end,
-                   j.claims > 0 and j.attempts = 0, coalesce(v_fresh ? j.fair_key, false)) as rank
+                   j.claims > 0 and j.attempts = 0, coalesce(v_sparse_keys ? j.fair_key, false)) as rank
           from {schema}.job j where j.id = any (v_ids)),
     in_lanes as (
         update {schema}.job j set run_at = {parked_at} from locked l where j.ctid = l.tid and l.run_at <= v_now
@@ -59,9 +59,9 @@ begin
     at_gates as (
         update {schema}.gated g set due_at = {parked_at}, turn = null
           from locked l
-         cross join lateral (select x.ctid as tid, x.gate, x.due_at from {schema}.gated x where x.job_id = l.id offset 0) was
-         where l.gated and g.ctid = was.tid and was.gate in ({concurrency_gate}, {rate_gate}) and was.due_at <= v_now
-        returning l.id, was.due_at, false, l.rank),
+         cross join lateral (select x.ctid as tid, x.gate, x.due_at from {schema}.gated x where x.job_id = l.id offset 0) old_row
+         where l.gated and g.ctid = old_row.tid and old_row.gate in ({concurrency_gate}, {rate_gate}) and old_row.due_at <= v_now
+        returning l.id, old_row.due_at, false, l.rank),
     parked as (select * from in_lanes union all select * from at_gates),
     waiting as (
         insert into {schema}.need_job (job_id, need, waits, since, tries)
@@ -81,13 +81,13 @@ $fn$;
 create or replace function {schema}.park_next(p {schema}.kind_parking, p_most integer) returns {schema}.kind_parking
 language plpgsql {pinned_joins} set enable_sort = off as $fn$
 declare
-    v_now  constant timestamptz := clock_timestamp();
-    v_read integer;
-    v_ids  bigint[];
+    v_now     constant timestamptz := clock_timestamp();
+    v_scanned integer;
+    v_ids     bigint[];
 begin
-    select count(*), coalesce(max(x.id), p.last_id), array_agg(x.id) filter (where x.kind = p.kind) into v_read, p.last_id, v_ids
+    select count(*), coalesce(max(x.id), p.last_id), array_agg(x.id) filter (where x.kind = p.kind) into v_scanned, p.last_id, v_ids
       from (select j.id, j.kind from {schema}.job j where j.id > p.last_id order by j.id limit p_most) x;
-    p.behind := v_read = p_most;
+    p.behind := v_scanned = p_most;
     perform {schema}.park_paused(p.kind, v_ids) where v_ids is not null;
     if p.behind and v_ids is not null then
         return p;
@@ -122,10 +122,10 @@ $fn$;
 create or replace function {schema}.pass_paused_kind(p_kind text, p_most integer) returns bigint[]
 language plpgsql {pinned_joins} as $fn$
 declare
-    c_name constant text := {paused_prefix} || p_kind;
-    v_row  {schema}.kind_parking;
-    v_ids  bigint[];
-    v_in   bigint[] := '{}';
+    c_name     constant text := {paused_prefix} || p_kind;
+    v_row      {schema}.kind_parking;
+    v_ids      bigint[];
+    v_admitted bigint[] := '{}';
 begin
     select k.* into v_row from {schema}.kind_parking k where k.kind = p_kind for update skip locked;
     if not found then
@@ -140,7 +140,7 @@ begin
             delete from {schema}.kind_parking k where k.kind = p_kind;
             return '{}';
         end if;
-        v_in := {schema}.admit_needing(v_ids, null, clock_timestamp());
+        v_admitted := {schema}.admit_needing(v_ids, null, clock_timestamp());
         delete from {schema}.need_job w where w.job_id = any (v_ids) and not w.waits;
         v_row.behind := found;
     end if;
@@ -148,6 +148,6 @@ begin
        set last_id = v_row.last_id, rewound_at = v_row.rewound_at, behind = v_row.behind, checked_at = clock_timestamp()
      where k.kind = p_kind;
     {core.add_timer({need_gate}, c_name)} where v_row.behind;
-    return v_in;
+    return v_admitted;
 end
 $fn$;

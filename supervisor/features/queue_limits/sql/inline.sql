@@ -7,18 +7,18 @@
 
 
 -- variables(): the declarations that only the blocks of this file use.
-v_rated   text[];       -- the queues in this call that have a rate limit
-v_each    text[];       -- those with max_per_worker
-v_shared  text[];       -- those with max_running or a rate limit, whose claims are serialized
-v_limited text[];       -- by lane: its queue if that has a limit, otherwise null
-v_can_start integer;    -- how many more jobs of limited queues the worker can start
-v_own     integer;      -- how many more jobs of v_queue this worker may hold; null: no such limit
-v_free    integer;      -- permits of v_queue that this call may give out; null: not read
-v_turn    bigint;       -- the latest row of `place`; null: the queue has no max_running
-v_held    bigint[];     -- the jobs that have permits of v_queue,
-v_theirs  bigint[];     -- and their tokens
-v_starts  integer;      -- starts that the rate of v_queue allows; null: it has no rate
-v_when    timestamptz;  -- when the rate of v_queue allows more starts; null: no job waits for it
+v_rate_queues       text[];       -- the queues in this call that have a rate limit
+v_per_worker_queues text[];       -- those with max_per_worker
+v_serial_queues     text[];       -- those with max_running or a rate limit, whose claims are serialized
+v_limited           text[];       -- by lane: its queue if that has a limit, otherwise null
+v_can_start         integer;      -- how many more jobs of limited queues the worker can start
+v_worker_room       integer;      -- how many more jobs of v_queue this worker may hold; null: no such limit
+v_free_permits      integer;      -- permits of v_queue that this call may give out; null: not read
+v_permit_turn       bigint;       -- the latest row of `place`; null: the queue has no max_running
+v_permit_ids        bigint[];     -- the jobs that have permits of v_queue,
+v_permit_tokens     bigint[];     -- and their tokens
+v_free_starts       integer;      -- starts that the rate of v_queue allows; null: it has no rate
+v_next_start_at     timestamptz;  -- when the rate of v_queue allows more starts; null: no job waits for it
 
 
 -- read_settings(): find the queues of this claim that are paused or limited.
@@ -28,7 +28,7 @@ select array_agg(q.name), array_agg(q.name) filter (where q.paused_at is null),
        array_agg(q.name) filter (where q.rate_limit is not null),
        array_agg(q.name) filter (where q.max_per_worker is not null),
        array_agg(q.name) filter (where q.max_running is not null or q.rate_limit is not null)
-  into v_set, v_capped, v_rated, v_each, v_shared
+  into v_set, v_capped, v_rate_queues, v_per_worker_queues, v_serial_queues
   from {schema}.queue q
  where q.name = any (p_queues)
    and (q.paused_at is not null or num_nonnulls(q.max_running, q.rate_limit, q.max_per_worker) > 0);
@@ -59,11 +59,11 @@ end if;
 if v_queue is not null then
     v_ids := '{}';
     v_tokens := '{}';
-    v_free := null;
-    v_own := null;
-    if v_queue = any (v_each) then
+    v_free_permits := null;
+    v_worker_room := null;
+    if v_queue = any (v_per_worker_queues) then
         select q.max_per_worker - case when p_running is null then q.max_per_worker else coalesce(p_running[v_first], 0) end
-          into v_own from {schema}.queue q where q.name = v_queue;
+          into v_worker_room from {schema}.queue q where q.name = v_queue;
     end if;
     perform from unnest(p_priorities[v_first:v_last], p_mark_at[v_first:v_last], p_mark_id[v_first:v_last])
                  as l (priority, at, id)
@@ -73,38 +73,38 @@ if v_queue is not null then
                and (j.run_at, j.id + 0) >= (case when l.at < v_floor then l.at else v_floor end,
                                             case when l.at < v_floor then l.id else 0 end)
                and j.kind <> all (p_foreign)
-             order by j.run_at, j.id + 0 limit 1) low
+             order by j.run_at, j.id + 0 limit 1) first_due
       limit 1;
     if not found then
         v_room := 0;
     elsif v_can_start <= 0 then
         v_left := v_left or coalesce({schema}.free_places(v_queue), 1) > 0;
-        if v_queue = any (v_rated) then
+        if v_queue = any (v_rate_queues) then
             v_again := least(v_again, {schema}.starts_again(v_queue, v_now));
         end if;
         v_room := 0;
         v_unread := v_unread || array(select generate_series(v_first, v_last));
-    elsif v_own <= 0 then  -- another worker may have room, or this one in a moment
+    elsif v_worker_room <= 0 then  -- another worker may have room, or this one in a moment
         v_room := 0;
         v_blocked := true;
         v_unread := v_unread || array(select generate_series(v_first, v_last));
     else
-        v_starts := null;
-        if v_queue = any (v_rated) then
-            select p.free, p.again into v_starts, v_when from {schema}.pace_of(v_queue, v_now) p;
+        v_free_starts := null;
+        if v_queue = any (v_rate_queues) then
+            select p.free, p.again into v_free_starts, v_next_start_at from {schema}.pace_of(v_queue, v_now) p;
         end if;
-        if v_starts = 0 then
-            v_free := 0;
-        elsif v_shared is null or v_queue <> all (v_shared) then
-            v_free := 2147483647;
-            v_turn := null;
+        if v_free_starts = 0 then
+            v_free_permits := 0;
+        elsif v_serial_queues is null or v_queue <> all (v_serial_queues) then
+            v_free_permits := 2147483647;  -- no limit
+            v_permit_turn := null;
         else
-            select h.free, h.turn, h.ids, h.tokens into v_free, v_turn, v_held, v_theirs from {schema}.lock_permits(v_queue) h;
-            if v_starts is not null and v_free > 0 then  -- read it again, now that no other claim can take any
-                v_free := least(v_free, (select p.free from {schema}.pace_of(v_queue, v_now) p));
+            select h.free, h.turn, h.ids, h.tokens into v_free_permits, v_permit_turn, v_permit_ids, v_permit_tokens from {schema}.lock_permits(v_queue) h;
+            if v_free_starts is not null and v_free_permits > 0 then  -- read it again, now that no other claim can take any
+                v_free_permits := least(v_free_permits, (select p.free from {schema}.pace_of(v_queue, v_now) p));
             end if;
         end if;
-        v_room := least(v_room, v_can_start, v_free, v_own);
+        v_room := least(v_room, v_can_start, v_free_permits, v_worker_room);
     end if;
 end if;
 
@@ -112,29 +112,29 @@ end if;
 -- record_claim(): store the permits and starts that the claimed jobs use, and why jobs were left.
 --
 -- Uses     the variables of work. Reads v_ids and v_tokens. Sets v_again, v_unread, v_blocked and v_left.
-if v_queue is not null and v_free is not null then
+if v_queue is not null and v_free_permits is not null then
     if v_ids <> '{}' then
-        if v_turn is not null then
-            perform {schema}.store_permits(v_queue, v_turn, v_held || v_ids, v_theirs || v_tokens);
+        if v_permit_turn is not null then
+            perform {schema}.store_permits(v_queue, v_permit_turn, v_permit_ids || v_ids, v_permit_tokens || v_tokens);
         end if;
-        if v_starts is not null then
+        if v_free_starts is not null then
             perform {schema}.note_starts(v_queue, cardinality(v_ids), v_now);
         end if;
     end if;
     if cardinality(v_ids) >= v_room then
         v_unread := v_unread || array(select generate_series(v_first, v_last));
-        if cardinality(v_ids) >= v_free then
-            if v_starts is distinct from 0 then
-                v_when := case when v_starts is not null then {schema}.starts_again(v_queue, v_now) end;
+        if cardinality(v_ids) >= v_free_permits then
+            if v_free_starts is distinct from 0 then
+                v_next_start_at := case when v_free_starts is not null then {schema}.starts_again(v_queue, v_now) end;
             end if;
-            v_again := least(v_again, v_when);
-            v_blocked := v_blocked or v_when is null;
-        elsif cardinality(v_ids) >= least(v_can_start, v_own) then
+            v_again := least(v_again, v_next_start_at);
+            v_blocked := v_blocked or v_next_start_at is null;
+        elsif cardinality(v_ids) >= least(v_can_start, v_worker_room) then
             v_left := true;
         end if;
     end if;
     v_can_start := v_can_start - cardinality(v_ids);
-    if v_own is not null and v_ids <> '{}' then  -- the queue may have more lanes in this call
+    if v_worker_room is not null and v_ids <> '{}' then  -- the queue may have more lanes in this call
         for i in v_last + 1 .. cardinality(v_queues) loop
             if v_queues[i] = v_queue then
                 p_running[i] := coalesce(p_running[i], 0) + cardinality(v_ids);

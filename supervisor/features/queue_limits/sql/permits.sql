@@ -65,19 +65,19 @@ returns table (free integer, turn bigint, ids bigint[], tokens bigint[])
 language plpgsql as $fn$
 #variable_conflict use_column
 declare
-    v_most integer;
-    v_rate integer;
+    v_max_running integer;
+    v_rate_limit  integer;
 begin
     free := 0;
     if {schema}.free_places(p_queue) > 0 then
-        select q.max_running, q.rate_limit into v_most, v_rate from {schema}.queue q
+        select q.max_running, q.rate_limit into v_max_running, v_rate_limit from {schema}.queue q
          where q.name = p_queue and q.paused_at is null and (q.counted or q.max_running is null)
            for no key update skip locked;
-        if v_most is not null then
+        if v_max_running is not null then
             select h.turn, h.ids, h.tokens into turn, ids, tokens from {schema}.held_places(p_queue) h;
-            free := greatest(0, v_most - cardinality(ids));
+            free := greatest(0, v_max_running - cardinality(ids));
         else
-            free := coalesce(v_rate, 0);
+            free := coalesce(v_rate_limit, 0);
         end if;
     end if;
     return next;
@@ -115,7 +115,7 @@ language plpgsql security definer
 set search_path = pg_catalog, pg_temp {pinned_scans} set enable_sort = off as $fn$
 #variable_conflict use_column
 declare
-    v_read integer;
+    v_scanned integer;
 begin
     with part as materialized (
         select j.id, j.claims, j.lease, j.priority, j.run_at from {schema}.job j
@@ -125,7 +125,7 @@ begin
     select count(*), coalesce(array_agg(part.id) filter (where part.lease is not null), '{}'),
            coalesce(array_agg(part.claims) filter (where part.lease is not null), '{}'),
            (array_agg(part.priority))[p_most], (array_agg(part.run_at))[p_most], (array_agg(part.id))[p_most]
-      into v_read, ids, tokens, priority, at, id
+      into v_scanned, ids, tokens, priority, at, id
       from part;
     return next;
 end

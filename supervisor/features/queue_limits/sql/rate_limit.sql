@@ -23,42 +23,42 @@ create or replace function {schema}.pace_of(p_queue text, p_now timestamptz, out
 language plpgsql security definer
 set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 declare
-    c_slack  constant float8 := 0.05;
-    v_limit  integer;
-    v_period float8;  -- these times are in seconds
-    v_step   float8;
-    v_ahead  float8;
-    v_pace   {schema}.pace;
-    v_recent integer := 0;
-    v_wanted integer;
-    v_full   boolean := false;
-    v_at     timestamptz;
+    c_slack         constant float8 := 0.05;
+    v_limit         integer;
+    v_period        float8;  -- these times are in seconds
+    v_spacing       float8;
+    v_until_next    float8;
+    v_pace          {schema}.pace;
+    v_recent_starts integer := 0;
+    v_min_starts    integer;
+    v_is_full       boolean := false;
+    v_at            timestamptz;
 begin
     select q.rate_limit, extract(epoch from q.rate_period) into v_limit, v_period from {schema}.queue q where q.name = p_queue;
     if v_limit is null then
         return;
     end if;
     select p.* into v_pace from {schema}.pace p where p.queue = p_queue order by p.turn desc limit 1;
-    v_step := v_period / v_limit;
-    v_ahead := greatest(0, coalesce(extract(epoch from v_pace.next_at - p_now), 0));
-    if v_ahead > v_step + c_slack + 1 then
-        v_ahead := 0;
+    v_spacing := v_period / v_limit;
+    v_until_next := greatest(0, coalesce(extract(epoch from v_pace.next_at - p_now), 0));
+    if v_until_next > v_spacing + c_slack + 1 then
+        v_until_next := 0;
     end if;
-    free := case when v_ahead <= c_slack then floor((c_slack - v_ahead) / v_step)::integer + 1 else 0 end;
-    v_wanted := 1 + floor(c_slack / v_step)::integer / 4;
-    again := p_now + make_interval(secs => greatest(0, v_ahead - c_slack + (v_wanted - 1) * v_step));
+    free := case when v_until_next <= c_slack then floor((c_slack - v_until_next) / v_spacing)::integer + 1 else 0 end;
+    v_min_starts := 1 + floor(c_slack / v_spacing)::integer / 4;
+    again := p_now + make_interval(secs => greatest(0, v_until_next - c_slack + (v_min_starts - 1) * v_spacing));
     for i in reverse coalesce(cardinality(v_pace.ats), 0) .. 1 loop
         v_at := v_pace.ats[i];
         continue when v_at > p_now + interval '10 s';
         continue when v_at < p_now - make_interval(secs => v_period);
-        v_recent := v_recent + v_pace.counts[i];
-        -- Counting this group and newer ones, v_wanted starts do not fit, so this group must age out first.
-        if not v_full and v_recent > v_limit - v_wanted then
-            v_full := true;
+        v_recent_starts := v_recent_starts + v_pace.counts[i];
+        -- Counting this group and newer ones, v_min_starts starts do not fit, so this group must age out first.
+        if not v_is_full and v_recent_starts > v_limit - v_min_starts then
+            v_is_full := true;
             again := greatest(again, v_at + make_interval(secs => v_period) + interval '1 microsecond');
         end if;
     end loop;
-    free := greatest(0, least(free, v_limit - v_recent));
+    free := greatest(0, least(free, v_limit - v_recent_starts));
 end
 $fn$;
 
@@ -66,43 +66,43 @@ $fn$;
 create or replace function {schema}.note_starts(p_queue text, p_starts integer, p_now timestamptz) returns void
 language plpgsql {pinned_scans} as $fn$
 declare
-    v_limit  integer;
-    v_period float8;
-    v_pace   {schema}.pace;
-    v_old    bigint;
-    v_at     timestamptz;
-    v_ats    timestamptz[] := '{}';
-    v_counts integer[] := '{}';
-    v_last   integer;
+    v_limit      integer;
+    v_period     float8;
+    v_pace       {schema}.pace;
+    v_old_turn   bigint;
+    v_at         timestamptz;
+    v_times      timestamptz[] := '{}';
+    v_counts     integer[] := '{}';
+    v_last_group integer;
 begin
     select q.rate_limit, extract(epoch from q.rate_period) into v_limit, v_period from {schema}.queue q where q.name = p_queue;
     if v_limit is null then
         return;
     end if;
     select p.* into v_pace from {schema}.pace p where p.queue = p_queue order by p.turn desc limit 1;
-    v_old := v_pace.turn;
+    v_old_turn := v_pace.turn;
     for i in 1 .. coalesce(cardinality(v_pace.ats), 0) loop
         v_at := v_pace.ats[i];
         if v_at between p_now - make_interval(secs => v_period + 1) and p_now + interval '10 s' then
-            v_ats := v_ats || v_at;
+            v_times := v_times || v_at;
             v_counts := v_counts || v_pace.counts[i];
         end if;
     end loop;
-    v_last := cardinality(v_ats);
-    if v_last > 0 and v_counts[v_last] + p_starts <= ceil(v_limit / 50.0) then
-        v_ats[v_last] := greatest(v_ats[v_last], p_now);
-        v_counts[v_last] := v_counts[v_last] + p_starts;
+    v_last_group := cardinality(v_times);
+    if v_last_group > 0 and v_counts[v_last_group] + p_starts <= ceil(v_limit / 50.0) then
+        v_times[v_last_group] := greatest(v_times[v_last_group], p_now);
+        v_counts[v_last_group] := v_counts[v_last_group] + p_starts;
     else
-        v_ats := v_ats || p_now;
+        v_times := v_times || p_now;
         v_counts := v_counts || p_starts;
     end if;
     insert into {schema}.pace (queue, turn, next_at, ats, counts)
-    values (p_queue, coalesce(v_old, 0) + 1,
+    values (p_queue, coalesce(v_old_turn, 0) + 1,
             case when v_pace.next_at between p_now and p_now + make_interval(secs => v_period / v_limit + 1.05)
                  then v_pace.next_at else p_now end
                 + make_interval(secs => p_starts * v_period / v_limit),
-            v_ats, v_counts);
-    delete from {schema}.pace p where p.queue = p_queue and p.turn = v_old;
+            v_times, v_counts);
+    delete from {schema}.pace p where p.queue = p_queue and p.turn = v_old_turn;
 end
 $fn$;
 
@@ -111,13 +111,13 @@ $fn$;
 create or replace function {schema}.starts_again(p_queue text, p_now timestamptz) returns timestamptz
 language plpgsql as $fn$
 declare
-    v_free  integer;
-    v_again timestamptz;
+    v_free_starts integer;
+    v_next_start  timestamptz;
 begin
-    select p.free, p.again into v_free, v_again from {schema}.pace_of(p_queue, p_now) p;
-    if v_free = 0 then
-        return v_again;
-    elsif v_free > 0 and {schema}.free_places(p_queue) > 0 then
+    select p.free, p.again into v_free_starts, v_next_start from {schema}.pace_of(p_queue, p_now) p;
+    if v_free_starts = 0 then
+        return v_next_start;
+    elsif v_free_starts > 0 and {schema}.free_places(p_queue) > 0 then
         return p_now + interval '20 ms';
     end if;
     return null;

@@ -51,7 +51,7 @@ create or replace function {schema}.pause_queue(queue text, by text default null
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 #variable_conflict use_column
 declare
-    v_new boolean;
+    v_changed boolean;
 begin
     perform {schema}.check_queue(pause_queue.queue);
     if octet_length(pause_queue.by) > 200 then
@@ -62,11 +62,11 @@ begin
         on conflict (name) do update
        set paused_at = excluded.paused_at, paused_by = excluded.paused_by, updated_at = clock_timestamp()
      where q.paused_at is null;
-    v_new := found;
-    if v_new then
+    v_changed := found;
+    if v_changed then
         perform {schema}.tell_queue(pause_queue.queue);
     end if;
-    return v_new;
+    return v_changed;
 end
 $fn$;
 
@@ -156,30 +156,30 @@ create or replace function {schema}.unset_queue(queue text, what text default nu
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 #variable_conflict use_column
 declare
-    v_places boolean := coalesce(unset_queue.what, 'max_running') = 'max_running';
-    v_rate   boolean := coalesce(unset_queue.what, 'rate') = 'rate';
-    v_each   boolean := coalesce(unset_queue.what, 'max_per_worker') = 'max_per_worker';
+    v_unset_running    boolean := coalesce(unset_queue.what, 'max_running') = 'max_running';
+    v_unset_rate       boolean := coalesce(unset_queue.what, 'rate') = 'rate';
+    v_unset_per_worker boolean := coalesce(unset_queue.what, 'max_per_worker') = 'max_per_worker';
 begin
     perform {schema}.check_queue(unset_queue.queue);
     if unset_queue.what not in ('max_running', 'max_per_worker', 'rate') then
         raise exception 'what is %, must be max_running, max_per_worker or rate', quote_literal(left(unset_queue.what, 100)) using errcode = '22023';
     end if;
     update {schema}.queue q
-       set max_running = case when not v_places then q.max_running end,
-           max_per_worker = case when not v_each then q.max_per_worker end,
-           limited_at = case when not v_places then q.limited_at end,
-           counted = q.counted and not v_places,
-           rate_limit = case when not v_rate then q.rate_limit end,
-           rate_period = case when not v_rate then q.rate_period end,
+       set max_running = case when not v_unset_running then q.max_running end,
+           max_per_worker = case when not v_unset_per_worker then q.max_per_worker end,
+           limited_at = case when not v_unset_running then q.limited_at end,
+           counted = q.counted and not v_unset_running,
+           rate_limit = case when not v_unset_rate then q.rate_limit end,
+           rate_period = case when not v_unset_rate then q.rate_period end,
            updated_at = clock_timestamp()
      where q.name = unset_queue.queue
-       and ((v_places and q.max_running is not null) or (v_rate and q.rate_limit is not null)
-            or (v_each and q.max_per_worker is not null));
+       and ((v_unset_running and q.max_running is not null) or (v_unset_rate and q.rate_limit is not null)
+            or (v_unset_per_worker and q.max_per_worker is not null));
     if not found then
         return false;
     end if;
-    delete from {schema}.place p where v_places and p.queue = unset_queue.queue;
-    delete from {schema}.pace p where v_rate and p.queue = unset_queue.queue;
+    delete from {schema}.place p where v_unset_running and p.queue = unset_queue.queue;
+    delete from {schema}.pace p where v_unset_rate and p.queue = unset_queue.queue;
     perform {schema}.forget_queue(unset_queue.queue);
     perform {schema}.tell_queue(unset_queue.queue);
     return true;

@@ -33,14 +33,14 @@ begin
         delete from {schema}.job j
          where j.id = any (p_ids) and j.lease = p_session and j.claims = p_claims[array_position(p_ids, j.id)]
         returning {job_as_history}, j.gated, j.started_at, array_position(p_ids, j.id) as place),
-    kept as (
+    archived as (
         insert into {schema}.history (finished_at, started_at, result_until, steps, {history_columns})
         select v_now, v_now - make_interval(secs => p_took[g.place]), v_now + make_interval(secs => p_for_s[g.place]),
                {seam.steps_for_history(gone, g, p_ids, p_keep)},
                {g.history_columns}
           from gone g
          where p_keep > 0),
-    put as (
+    stored_results as (
         insert into {schema}.result as r (job_id, value, exact, stored_at, expires_at, owed_by, owed_claims)
         select g.id, {results.both_forms(p_values[g.place])},
                v_now, v_now + make_interval(secs => p_for_s[g.place]),
@@ -75,7 +75,7 @@ set plan_cache_mode = force_generic_plan
 as $fn$
 begin
     perform pg_notify(w.waiter, string_agg(w.job_id::text, ','))
-       from (select a.waiter, a.job_id, row_number() over (partition by a.waiter) / 300 as part
+       from (select a.waiter, a.job_id, row_number() over (partition by a.waiter) / 300 as part  -- a payload has at most 8000 bytes
                from {schema}.awaited a
               where a.job_id = any (p_ids) and a.until > clock_timestamp()) w
       group by w.waiter, w.part;
