@@ -24,11 +24,11 @@ _FORGET_S: Final = 60.0
 
 
 @dataclass(slots=True)
-class _Closed:
+class _ClosedTopic:
     reason: str
     wait_s: float
     until: float
-    trying: bool = False
+    is_probing: bool = False
     """Whether one event was sent to test if there is room."""
 
 
@@ -37,34 +37,35 @@ class ClosedTopics:
 
     def __init__(self, now: Callable[[], float] = time.monotonic) -> None:
         self._now = now
-        self._topics: dict[str, _Closed] = {}
+        self._topics: dict[str, _ClosedTopic] = {}
 
     def __bool__(self) -> bool:
         return bool(self._topics)
 
     def close(self, topic: str, reason: str) -> float:
         """Note that the broker accepts no events of *topic*; returns the seconds until the event may be tried again."""
-        now, known = self._now(), self._topics.get(topic)
-        least, most = _WAIT_S
-        if known is None:
-            known = self._topics[topic] = _Closed(reason, least, now + least)
-        elif known.trying:  # otherwise this event was sent before the topic was closed, and tests nothing
-            known.trying = False
-            known.wait_s = min(most, known.wait_s * 2)
-            known.until = now + known.wait_s
-        known.reason = reason
-        return _spread(known.until - now)
+        now = self._now()
+        state = self._topics.get(topic)
+        min_wait_s, max_wait_s = _WAIT_S
+        if state is None:
+            state = self._topics[topic] = _ClosedTopic(reason, min_wait_s, now + min_wait_s)
+        elif state.is_probing:  # otherwise this event was sent before the topic was closed, and tests nothing
+            state.is_probing = False
+            state.wait_s = min(max_wait_s, state.wait_s * 2)
+            state.until = now + state.wait_s
+        state.reason = reason
+        return _with_jitter(state.until - now)
 
     def wait_s(self, topic: str) -> float:
         """Seconds that an event of *topic* must wait; 0 if it may be sent, perhaps as a test."""
-        known = self._topics.get(topic)
-        if known is None:
+        state = self._topics.get(topic)
+        if state is None:
             return 0.0
         now = self._now()
-        if now < known.until:
-            return _spread(known.until - now)
-        known.trying = True
-        known.until = now + known.wait_s  # this event is the test, and the others wait for its result
+        if now < state.until:
+            return _with_jitter(state.until - now)
+        state.is_probing = True
+        state.until = now + state.wait_s  # this event is the test, and the others wait for its result
         return 0.0
 
     def open(self, topic: str) -> None:
@@ -73,8 +74,8 @@ class ClosedTopics:
 
     def count(self) -> int:
         """How many topics are closed."""
-        limit = self._now() - _FORGET_S
-        for topic in [topic for topic, known in self._topics.items() if known.until < limit]:
+        cutoff = self._now() - _FORGET_S
+        for topic in [topic for topic, state in self._topics.items() if state.until < cutoff]:
             del self._topics[topic]
         return len(self._topics)
 
@@ -82,10 +83,10 @@ class ClosedTopics:
         """The name of one closed topic and the broker's reason; None if no topic is closed."""
         if not self.count():
             return None
-        topic, known = next(iter(self._topics.items()))
-        return f"{topic}: {known.reason}"
+        topic, state = next(iter(self._topics.items()))
+        return f"{topic}: {state.reason}"
 
 
-def _spread(wait_s: float) -> float:
+def _with_jitter(wait_s: float) -> float:
     """*wait_s* with a random extra, so that one event is tried before the others."""
     return max(0.01, wait_s) * random.uniform(1.0, 1.2)

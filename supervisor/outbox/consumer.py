@@ -57,7 +57,7 @@ _BACKOFF_S: Final = (0.1, 5.0)
 _NO_BROKER: Final = "the broker cannot be reached"
 _NO_TOPIC: Final = "a topic cannot be consumed (the log says why)"
 
-_LIMITS: Final = {"store": Limit(15.0, "received events have not been stored (the log says why)")}
+_LATENESS_LIMITS: Final = {"store": Limit(15.0, "received events have not been stored (the log says why)")}
 
 log = get_logger("consumer")
 
@@ -76,10 +76,10 @@ class Consumer:
             statement_timeout_s=settings.statement_timeout_s,
             connect_timeout_s=settings.connect_timeout_s,
         )
-        self._repeats = LogThrottle(every_s=5.0)
-        self.lateness = Lateness(_LIMITS)
+        self._log_throttle = LogThrottle(every_s=5.0)
+        self.lateness = Lateness(_LATENESS_LIMITS)
         self._connected = False
-        self._trouble = _NO_BROKER
+        self._problem = _NO_BROKER
         self._connecting = False
         self._set_connected(False)
         self.counts: Counter[str] = Counter()
@@ -90,7 +90,7 @@ class Consumer:
         if self._link.down_since is not None:
             yield with_cause("the database cannot be reached", self._link.fault)
         if not self._connected:
-            yield self._trouble
+            yield self._problem
         if self._link.down_since is None:
             yield from self.lateness.reasons()
 
@@ -100,33 +100,33 @@ class Consumer:
         Returns:
             False if the drain timeout passed before that was done.
         """
-        working = asyncio.create_task(self._work(stop))
-        tidying = asyncio.create_task(tidy(self._link, self._settings, "consumer"))
-        replaying = asyncio.create_task(self._subscriptions.run(self._link))
-        stopping = asyncio.create_task(stop.wait())
-        whole = True
+        work_task = asyncio.create_task(self._work(stop))
+        tidy_task = asyncio.create_task(tidy(self._link, self._settings, "consumer"))
+        replay_task = asyncio.create_task(self._subscriptions.run(self._link))
+        stop_task = asyncio.create_task(stop.wait())
+        is_drained = True
         try:
-            await asyncio.wait({working, tidying, replaying, stopping}, return_when=asyncio.FIRST_COMPLETED)
-            for chore in (tidying, replaying):
+            await asyncio.wait({work_task, tidy_task, replay_task, stop_task}, return_when=asyncio.FIRST_COMPLETED)
+            for chore in (tidy_task, replay_task):
                 if chore.done():
                     chore.result()  # a bug: let it end the consumer, which the parent starts again
-            if not working.done() and not self._connecting:
-                await asyncio.wait({working}, timeout=self._settings.drain_timeout_s)
-            whole = working.done() or self._connecting  # while connecting, no event waits to be stored
-            if working.done():
-                working.result()
+            if not work_task.done() and not self._connecting:
+                await asyncio.wait({work_task}, timeout=self._settings.drain_timeout_s)
+            is_drained = work_task.done() or self._connecting  # while connecting, no event waits to be stored
+            if work_task.done():
+                work_task.result()
         finally:
-            for task in (working, tidying, replaying, stopping):
+            for task in (work_task, tidy_task, replay_task, stop_task):
                 task.cancel()
-            await asyncio.gather(working, tidying, replaying, stopping, return_exceptions=True)
+            await asyncio.gather(work_task, tidy_task, replay_task, stop_task, return_exceptions=True)
             await self._subscriber.close()
             await self._link.close()
             log.info("consumer.stopped", **dict(self.counts))
-        return whole
+        return is_drained
 
     async def _work(self, stop: asyncio.Event) -> None:
         try:
-            topics = await self._persist(self._subscriptions.begin, stop)
+            topics = await self._call_with_retries(self._subscriptions.begin, stop)
         except _Stopped:
             return
         if hasattr(self._subscriber, "note_topics"):
@@ -141,16 +141,16 @@ class Consumer:
                 await self._check()
                 check_at = time.monotonic() + _CHECK_S
                 while not stop.is_set():
-                    found = await self._subscriber.receive(self._settings.outbox_batch, _RECEIVE_S)
+                    deliveries = await self._subscriber.receive(self._settings.outbox_batch, _RECEIVE_S)
                     pauses.reset()
-                    if found:
-                        await self._store(found, stop)
-                        await self._subscriber.ack(found)
-                    if not found or time.monotonic() >= check_at:
+                    if deliveries:
+                        await self._store(deliveries, stop)
+                        await self._subscriber.ack(deliveries)
+                    if not deliveries or time.monotonic() >= check_at:
                         await self._check()
                         check_at = time.monotonic() + _CHECK_S
             except (BrokerDown, TimeoutError) as error:
-                self._report_trouble(mask(str(error)) or f"no answer within {_CONNECT_S:g} s")
+                self._report_problem(mask(str(error)) or f"no answer within {_CONNECT_S:g} s")
             except _Stopped:
                 return
             finally:
@@ -164,9 +164,9 @@ class Consumer:
         try:
             await self._subscriber.check()
         except TopicDown as error:
-            self._report_trouble(mask(str(error)), _NO_TOPIC)
+            self._report_problem(mask(str(error)), _NO_TOPIC)
         except BrokerDown as error:
-            self._report_trouble(mask(str(error)))
+            self._report_problem(mask(str(error)))
         else:
             self._report_connected()
 
@@ -175,9 +175,9 @@ class Consumer:
             log.info("broker.connected", topics=[topic for topic, _ in self._settings.consume])
             self._set_connected(True)
 
-    def _report_trouble(self, reason: str, trouble: str = _NO_BROKER) -> None:
-        self._trouble = trouble
-        self._repeats.tell(log.warning, "broker.unreachable", reason=reason, did="trying again")
+    def _report_problem(self, reason: str, problem: str = _NO_BROKER) -> None:
+        self._problem = problem
+        self._log_throttle.tell(log.warning, "broker.unreachable", reason=reason, did="trying again")
         self._set_connected(False)
 
     def _set_connected(self, connected: bool) -> None:
@@ -195,10 +195,11 @@ class Consumer:
         parked: list[inbox_sql.Parked] = []
         declared = None
         if encryption.keyring() is not None:  # the database cannot fill keys from an encrypted payload
-            schema, kinds = self._settings.schema_, [kind for _, kind in self._settings.consume]
-            declared = await self._persist(lambda conn: kinds_sql.declared_for(conn, schema, kinds), stop)
+            schema = self._settings.schema_
+            kinds = [kind for _, kind in self._settings.consume]
+            declared = await self._call_with_retries(lambda conn: kinds_sql.declared_for(conn, schema, kinds), stop)
         if self._jobs.in_order:
-            await self._persist(lambda conn: self._subscriptions.replay_before(conn, deliveries), stop)
+            await self._call_with_retries(lambda conn: self._subscriptions.replay_before(conn, deliveries), stop)
         later_keys: set[str | None] = set()  # of the events further back in the batch that become jobs
         for delivery in reversed(deliveries):
             try:
@@ -212,7 +213,7 @@ class Consumer:
         try:
             await self._commit(jobs, parked, stop)
         except DatabaseError as error:
-            self._repeats.tell(log.warning, "batch.refused", reason=first_line(error), did="storing one by one")
+            self._log_throttle.tell(log.warning, "batch.refused", reason=first_line(error), did="storing one by one")
             for event in parked:
                 await self._commit([], [event], stop)
             for delivery, job in jobs:
@@ -226,7 +227,7 @@ class Consumer:
     ) -> None:
         settings = self._settings
         events = [(delivery.event_id, job) for delivery, job in jobs]
-        fresh = await self._persist(
+        new_count = await self._call_with_retries(
             lambda conn: in_transaction(
                 conn,
                 lambda conn: inbox_sql.receive(
@@ -235,15 +236,19 @@ class Consumer:
             ),
             stop,
         )
-        for outcome, count in (("received", fresh), ("duplicate", len(events) - fresh), ("parked", len(parked))):
+        for outcome, count in (
+            ("received", new_count),
+            ("duplicate", len(events) - new_count),
+            ("parked", len(parked)),
+        ):
             self.counts[outcome] += count
             metrics().consumed_events.labels(outcome).inc(count)
         for event in parked:
-            self._repeats.tell(
+            self._log_throttle.tell(
                 log.error, "event.parked", topic=event.topic, event_id=event.event_id, reason=event.reason
             )
 
-    async def _persist(self, send: Callable[[ServiceConnection], Awaitable[T]], stop: asyncio.Event) -> T:
+    async def _call_with_retries(self, send: Callable[[ServiceConnection], Awaitable[T]], stop: asyncio.Event) -> T:
         """Call *send* until the database answers."""
         while True:
             try:
@@ -256,7 +261,7 @@ class Consumer:
                     raise
                 reason = first_line(error)
             # If the answer was lost, the events may be committed. Then the inbox has them, and drops them now.
-            self._repeats.tell(log.warning, "consumer.database_away", reason=reason, did="trying again")
+            self._log_throttle.tell(log.warning, "consumer.database_away", reason=reason, did="trying again")
             if stop.is_set():
                 raise _Stopped
             await asyncio.sleep(random.uniform(0.2, 0.5))

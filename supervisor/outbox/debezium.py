@@ -68,20 +68,20 @@ def configuration(server: debezium_sql.Server, schema: str, name: str, headers: 
         "predicates": "event",
         "predicates.event.type": f"{_CONNECT}.transforms.predicates.HasHeaderKey",
         "predicates.event.name": ROUTER_HEADER,
-        **_transforms([*HEADERS, PACKED, *map(_at_kafka, headers)]),
+        **_transforms([*HEADERS, PACKED, *map(_kafka_header_name, headers)]),
     }
 
 
 def unpacked(headers: Mapping[str, bytes | None]) -> Mapping[str, object]:
     """The headers of a record, with PACKED replaced by what it holds. If that is no JSON object, it stays as it is."""
     try:
-        inner = json.loads(headers.get(PACKED) or "null")
+        packed = json.loads(headers.get(PACKED) or "null")
     except (ValueError, RecursionError):
         return headers
-    if not isinstance(inner, dict):
+    if not isinstance(packed, dict):
         return headers
     texts = {
-        name.encode(errors="replace").decode(): str(value).encode(errors="replace") for name, value in inner.items()
+        name.encode(errors="replace").decode(): str(value).encode(errors="replace") for name, value in packed.items()
     }
     return texts | {name: value for name, value in headers.items() if name != PACKED}
 
@@ -122,5 +122,5 @@ def _transforms(headers: Iterable[str]) -> dict[str, str]:
     }
 
 
-def _at_kafka(header: str) -> str:
+def _kafka_header_name(header: str) -> str:
     return f"ce_{header[3:].lower()}" if header.lower().startswith("ce-") else header

@@ -66,14 +66,14 @@ class Address:
         if "://" not in text:
             raise BrokerRefused(setting, "has no scheme; give nats://host:4222, amqp://user:password@host, ...")
         try:
-            scheme, authority, path, query = _parts(text.strip())
-            hosts = tuple(_host(part) for part in authority.rpartition("@")[2].split(","))
+            scheme, authority, path, query = _split_url(text.strip())
+            hosts = tuple(_parse_host(part) for part in authority.rpartition("@")[2].split(","))
         except ValueError as error:
             reason = "has a port that is not a number" if "invalid literal" in str(error) else "is not a URL"
             raise BrokerRefused(setting, f"{reason} (reserved characters in the password must be %-encoded)") from None
         if not all(host for host, _ in hosts):
             raise BrokerRefused(setting, "has no host")
-        user, password = _login(authority)
+        user, password = _parse_login(authority)
         if password:
             secrets.remember(secrets.CheckedAddress("", secrets=(password,)))
         return cls(
@@ -97,9 +97,9 @@ class Address:
         """The options, which may only have these names. Raises BrokerRefused if there are others."""
         unknown = sorted(self.options.keys() - set(names))
         if unknown:
-            known = f"the options are {', '.join(names)}" if names else "it has no options"
+            hint = f"the options are {', '.join(names)}" if names else "it has no options"
             raise BrokerRefused(
-                self.setting, f"has the option {unknown[0]!r}, which {self.scheme} does not have: {known}"
+                self.setting, f"has the option {unknown[0]!r}, which {self.scheme} does not have: {hint}"
             )
         return dict(self.options)
 
@@ -186,11 +186,11 @@ class Driver(Protocol):
         """A subscriber to *topics*; all that have the same *consumer* name share the events. Raises BrokerRefused."""
 
 
-def split_headers(given: Mapping[str, object]) -> tuple[dict[str, str], dict[str, str]]:
+def split_headers(headers: Mapping[str, object]) -> tuple[dict[str, str], dict[str, str]]:
     """Split the headers of a delivery into the attributes of CloudEvents, without their prefix, and all others."""
     attributes: dict[str, str] = {}
-    others: dict[str, str] = {}
-    for name, text in as_texts(given):
+    other_headers: dict[str, str] = {}
+    for name, text in as_texts(headers):
         lowered = name.lower()
         prefix = next((prefix for prefix in _PREFIXES if lowered.startswith(prefix)), None)
         if prefix is not None:
@@ -198,13 +198,13 @@ def split_headers(given: Mapping[str, object]) -> tuple[dict[str, str], dict[str
         elif lowered == "content-type":
             attributes["datacontenttype"] = text
         else:
-            others[name] = text
-    return attributes, others
+            other_headers[name] = text
+    return attributes, other_headers
 
 
-def as_texts(given: Mapping[str, object]) -> Iterator[tuple[str, str]]:
+def as_texts(headers: Mapping[str, object]) -> Iterator[tuple[str, str]]:
     """Names and values in the text form of CloudEvents. An attribute whose value is None is left out."""
-    for name, value in given.items():
+    for name, value in headers.items():
         match value:
             case None:
                 continue
@@ -226,55 +226,57 @@ def find_driver(address: Address) -> Driver:
     """
     scheme = address.scheme
     if scheme in BUILT_IN:
-        module, extra, needed = BUILT_IN[scheme]
+        module, extra, required_modules = BUILT_IN[scheme]
         try:
             return cast("Driver", import_module(module).DRIVER)
         except ModuleNotFoundError as error:
-            if (error.name or "").partition(".")[0] not in needed:
+            if (error.name or "").partition(".")[0] not in required_modules:
                 raise
             remedy = f"run {extra_command(extra)}"
             raise BrokerRefused(
                 address.setting, f"{scheme}:// needs a package that is not installed: {remedy}"
             ) from None
-    found = [point for point in entry_points(group=GROUP) if point.name == scheme]
-    if not found:
-        others = {point.name for point in entry_points(group=GROUP)}
-        known = ", ".join(sorted(BUILT_IN.keys() | others))
+    plugins = [point for point in entry_points(group=GROUP) if point.name == scheme]
+    if not plugins:
+        plugin_schemes = {point.name for point in entry_points(group=GROUP)}
+        schemes = ", ".join(sorted(BUILT_IN.keys() | plugin_schemes))
         raise BrokerRefused(
-            address.setting, f"has the scheme {scheme!r}, for which there is no driver; the schemes are {known}"
+            address.setting, f"has the scheme {scheme!r}, for which there is no driver; the schemes are {schemes}"
         )
     try:
-        driver = found[0].load()
+        driver = plugins[0].load()
     except Exception as error:
         raise BrokerRefused(
-            address.setting, f"the driver of {scheme}:// ({found[0].value}) cannot be imported: {error!r}"
+            address.setting, f"the driver of {scheme}:// ({plugins[0].value}) cannot be imported: {error!r}"
         ) from error
     if not isinstance(driver, Driver):
-        raise BrokerRefused(address.setting, f"{found[0].value} is not a driver: it lacks publisher() or subscriber()")
+        raise BrokerRefused(
+            address.setting, f"{plugins[0].value} is not a driver: it lacks publisher() or subscriber()"
+        )
     return driver
 
 
-def _parts(text: str) -> tuple[str, str, str, str]:
+def _split_url(text: str) -> tuple[str, str, str, str]:
     """Scheme, authority (login and hosts), path and query. urllib cannot parse several hosts with IPv6 brackets."""
-    scheme, _, rest = text.partition("#")[0].partition("://")
+    scheme, _, remainder = text.partition("#")[0].partition("://")
     if not _SCHEME.fullmatch(scheme):
         raise ValueError("no scheme")
-    rest, _, query = rest.partition("?")
-    authority, slash, path = rest.partition("/")
+    remainder, _, query = remainder.partition("?")
+    authority, slash, path = remainder.partition("/")
     return scheme, authority, slash + path, query
 
 
-def _host(text: str) -> tuple[str, int | None]:
+def _parse_host(text: str) -> tuple[str, int | None]:
     if text.startswith("["):
-        name, closed, rest = text[1:].partition("]")
-        if not closed or (rest and not rest.startswith(":")):
+        name, bracket, remainder = text[1:].partition("]")
+        if not bracket or (remainder and not remainder.startswith(":")):
             raise ValueError("brackets")
-        return name, int(rest[1:]) if rest.startswith(":") else None
+        return name, int(remainder[1:]) if remainder.startswith(":") else None
     name, colon, port = text.partition(":")
     return name, int(port) if colon else None
 
 
-def _login(authority: str) -> tuple[str | None, str | None]:
+def _parse_login(authority: str) -> tuple[str | None, str | None]:
     login = authority.rpartition("@")[0]
     if not login:
         return None, None

@@ -49,7 +49,7 @@ class Event:
         Raises:
             EventRefused: A header has a name that not every broker accepts, or the headers are too long.
         """
-        made = {
+        attributes = {
             "specversion": "1.0",
             "id": self.event_id,
             "type": self.topic,
@@ -58,40 +58,40 @@ class Event:
             "datacontenttype": CONTENT_TYPE,
         }
         if self.key is not None:
-            made["partitionkey"] = _text(self.key)
+            attributes["partitionkey"] = _header_text(self.key)
         if self.headers_json != "{}":
-            for name, value in self._given():
+            for name, value in self._header_pairs():
                 if name.lower().startswith(_PREFIX):
-                    made[name[len(_PREFIX) :].lower()] = value
-            made["id"], made["specversion"] = self.event_id, "1.0"
-        return made
+                    attributes[name[len(_PREFIX) :].lower()] = value
+            attributes["id"], attributes["specversion"] = self.event_id, "1.0"
+        return attributes
 
     def extras(self) -> dict[str, str]:
         """The publisher's other headers, including the trace context. Raises the same errors as `attributes`."""
         if self.headers_json == "{}":
             return {}
-        return {name: value for name, value in self._given() if not name.lower().startswith(_PREFIX)}
+        return {name: value for name, value in self._header_pairs() if not name.lower().startswith(_PREFIX)}
 
-    def _given(self) -> list[tuple[str, str]]:
+    def _header_pairs(self) -> list[tuple[str, str]]:
         """The name and text of each header.
 
         Headers that were written with plain SQL are unchecked until now, and a bad one can make a broker disconnect.
         """
         if self._pairs is not None:
             return self._pairs
-        found: dict[str, object] = json.loads(self.headers_json)
-        given = [(name, _text(value)) for name, value in found.items()]
-        for name, _ in given:
+        headers: dict[str, object] = json.loads(self.headers_json)
+        pairs = [(name, _header_text(value)) for name, value in headers.items()]
+        for name, _ in pairs:
             if not HEADER_NAME.fullmatch(name):
                 raise EventRefused(f"a header's name is not {HEADER_NAME_RULE}: {name[:100]!r}")
-        size = sum(len(name) + len(text.encode()) for name, text in given)
+        size = sum(len(name) + len(text.encode()) for name, text in pairs)
         if size > MAX_HEADERS_BYTES:
             raise EventRefused(f"its headers have {size} bytes, more than {MAX_HEADERS_BYTES}")
-        self._pairs = given
-        return given
+        self._pairs = pairs
+        return pairs
 
 
-def _text(value: object) -> str:
+def _header_text(value: object) -> str:
     """A header's value as text on one line. Plain SQL may have written any JSON value."""
     text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
     return text if text.isprintable() else "".join(char if char.isprintable() else " " for char in text)

@@ -32,7 +32,8 @@ from typing import Final, TypeAlias
 from supervisor.outbox.event import Event
 
 MOST_OF_A_KEY: Final = 50
-MOST_WAITING: Final = 100_000
+"""The maximum number of buffered events with the same key."""
+MAX_WAITING_EVENTS: Final = 100_000
 
 
 @dataclass(slots=True)
@@ -44,7 +45,7 @@ class OutboxPart:
         pos: The highest id that was read.
         more: Whether there may be unread rows above `pos`.
         retiring: Whether the part is about to be given to another relay.
-        hand: The events in hand, by id.
+        events: The events in hand, by id.
         waiting: The ids of events that wait for another try, each with its key.
         lines: For each key, the events in hand, in order. The first one is ready or in flight.
         blocked: Keys whose first event waits for another try; their other events are skipped.
@@ -57,7 +58,7 @@ class OutboxPart:
     pos: int
     more: bool = True
     retiring: bool = False
-    hand: dict[int, Event] = field(default_factory=dict)
+    events: dict[int, Event] = field(default_factory=dict)
     waiting: dict[int, str | None] = field(default_factory=dict)
     lines: dict[str, list[Event]] = field(default_factory=dict)
     blocked: set[str] = field(default_factory=set)
@@ -66,10 +67,10 @@ class OutboxPart:
 
     def lowest(self) -> int:
         """The lowest id that may be pending, as far as this relay knows."""
-        known = [min(each) for each in (self.hand, self.waiting) if each]
+        lowest_ids = [min(ids) for ids in (self.events, self.waiting) if ids]
         if self.skipped:
-            known.append(min(self.skipped.values()))
-        return min(known, default=self.pos + 1)
+            lowest_ids.append(min(self.skipped.values()))
+        return min(lowest_ids, default=self.pos + 1)
 
 
 HeldKeys: TypeAlias = dict[int, tuple[OutboxPart, frozenset[str]]]
@@ -84,14 +85,15 @@ class EventBuffer:
     """
 
     def __init__(self, *, hold: bool, now: Callable[[], float] = time.monotonic) -> None:
-        self._hold = hold
+        self._hold_parked_keys = hold
         self._now = now
         self.parts: dict[int, OutboxPart] = {}
         self._ready: deque[tuple[OutboxPart, Event]] = deque()
-        self._due: list[tuple[float, int, int]] = []  # when, part, id
-        self._removed_since_look: set[int] = set()
-        self._led_at_look: dict[int, OutboxPart] = {}
+        self._retry_heap: list[tuple[float, int, int]] = []  # when, part, id
+        self._removed_since_read: set[int] = set()
+        self._led_at_read: dict[int, OutboxPart] = {}
         self.in_hand = 0
+        """The number of buffered events."""
 
     # ---- parts
 
@@ -105,13 +107,13 @@ class EventBuffer:
         """Stop leading a part. Answers for its events in flight change nothing here any more."""
         part = self.parts.pop(number, None)
         if part is not None:
-            self.in_hand -= len(part.hand)
-            part.hand.clear()  # `take` skips events of the ready queue that are no longer in hand
+            self.in_hand -= len(part.events)
+            part.events.clear()  # `take` skips events of the ready queue that are no longer in hand
 
     def token(self, event: Event) -> int | None:
         """The token with which the answer for *event* may be stored; None if its part is no longer led."""
         part = self.parts.get(event.part)
-        return part.token if part is not None and part.hand.get(event.id) is event else None
+        return part.token if part is not None and part.events.get(event.id) is event else None
 
     # ---- events in
 
@@ -120,13 +122,13 @@ class EventBuffer:
 
         An event may leave the outbox while the answer is on its way. `add` then ignores that event.
         """
-        self._removed_since_look.clear()
-        self._led_at_look = dict(self.parts)
+        self._removed_since_read.clear()
+        self._led_at_read = dict(self.parts)
 
-    def part_at_look(self, number: int) -> OutboxPart | None:
+    def part_at_read(self, number: int) -> OutboxPart | None:
         """The part with this number; None if it was lost after `begin_look`, even if this relay leads it again."""
         part = self.parts.get(number)
-        return part if part is not None and self._led_at_look.get(number) is part else None
+        return part if part is not None and self._led_at_read.get(number) is part else None
 
     def answer(
         self, events: Iterable[tuple[Event, float]], positions: Mapping[int, int], highest: Mapping[int, int]
@@ -141,7 +143,7 @@ class EventBuffer:
         """
         floors = {}
         for number, pos in positions.items():
-            part = self.part_at_look(number)
+            part = self.part_at_read(number)
             if part is None:
                 continue
             if part.pos != pos:
@@ -149,43 +151,43 @@ class EventBuffer:
             else:
                 part.pos = max(pos, highest.get(number, pos))
         for event, wait_s in events:
-            if self.part_at_look(event.part) is not None and event.id <= floors.get(event.part, event.id):
+            if self.part_at_read(event.part) is not None and event.id <= floors.get(event.part, event.id):
                 self.add(event, wait_s)
 
     def add(self, event: Event, wait_s: float) -> None:
         """Take an event that was read, or skip it if it cannot be sent soon."""
         part = self.parts.get(event.part)
-        if part is None or event.id in part.hand or event.id in part.waiting or event.id in self._removed_since_look:
+        if part is None or event.id in part.events or event.id in part.waiting or event.id in self._removed_since_read:
             return
         key = event.key
         if key is not None:
             if key in part.held or key in part.blocked:
-                _lower(part.skipped, key, event.id)
+                _record_skipped(part.skipped, key, event.id)
                 return
             if event.id >= part.skipped.get(key, event.id + 1):
                 return  # a lower id of this key was skipped, and must be sent first
-            line = part.lines.get(key)
-            if line is not None and len(line) >= MOST_OF_A_KEY and event.id > line[-1].id:
+            key_queue = part.lines.get(key)
+            if key_queue is not None and len(key_queue) >= MOST_OF_A_KEY and event.id > key_queue[-1].id:
                 part.skipped[key] = event.id
                 return
         if wait_s > 0:
             self._wait(part, event, wait_s)
             return
-        part.hand[event.id] = event
+        part.events[event.id] = event
         self.in_hand += 1
         if key is None:
             self._ready.append((part, event))
             return
-        line = part.lines.setdefault(key, [])
-        insort(line, event, key=lambda buffered: buffered.id)
-        if len(line) == 1:
+        key_queue = part.lines.setdefault(key, [])
+        insort(key_queue, event, key=lambda buffered: buffered.id)
+        if len(key_queue) == 1:
             self._ready.append((part, event))
 
     def take(self) -> Event | None:
         """The next event to send; None if none may be sent now."""
         while self._ready:
             part, event = self._ready.popleft()
-            if part.hand.get(event.id) is event and not part.retiring:
+            if part.events.get(event.id) is event and not part.retiring:
                 return event
         return None
 
@@ -202,7 +204,7 @@ class EventBuffer:
 
     def remove(self, event: Event) -> None:
         """Remove *event*: the broker has it, and it has left the outbox."""
-        self._removed_since_look.add(event.id)
+        self._removed_since_read.add(event.id)
         part = self._part(event)
         if part is not None:
             self._drop(part, event)
@@ -211,8 +213,8 @@ class EventBuffer:
         """Make *event* the next one again: it was not sent, but not because of its own content."""
         part = self._part(event)
         if part is not None:
-            line = part.lines.get(event.key) if event.key is not None else None
-            self._ready.appendleft((part, line[0] if line else event))
+            key_queue = part.lines.get(event.key) if event.key is not None else None
+            self._ready.appendleft((part, key_queue[0] if key_queue else event))
 
     def refused(self, event: Event, wait_s: float) -> None:
         """Let *event* wait for *wait_s* seconds before the next try. The other events of its key wait too."""
@@ -223,25 +225,26 @@ class EventBuffer:
 
     def parked(self, event: Event) -> None:
         """Note that *event* was parked: it stays in the database and is not sent until an operator replays it."""
-        if event.key is None or not self._hold:
-            self._removed_since_look.add(event.id)  # otherwise its key is held, and it may come back
+        if event.key is None or not self._hold_parked_keys:
+            self._removed_since_read.add(event.id)  # otherwise its key is held, and it may come back
         part = self._part(event)
         if part is None:
             return
         self._drop(part, event)
         if event.key is None:
             return
-        if self._hold:
+        if self._hold_parked_keys:
             part.held.add(event.key)
-            self._skip_line(part, event)
+            self._skip_rest_of_key(part, event)
         else:
             self._advance(part, event)
 
     def due(self) -> int:
         """Let the waiting events that are due be read again, with the skipped ones of their keys; returns how many."""
-        now, count = self._now(), 0
-        while self._due and self._due[0][0] <= now:
-            _, number, event_id = heapq.heappop(self._due)
+        now = self._now()
+        count = 0
+        while self._retry_heap and self._retry_heap[0][0] <= now:
+            _, number, event_id = heapq.heappop(self._retry_heap)
             part = self.parts.get(number)
             if part is None or event_id not in part.waiting:
                 continue
@@ -256,7 +259,7 @@ class EventBuffer:
 
     def next_due_s(self) -> float | None:
         """Seconds until the first waiting event is due; None if none waits."""
-        return max(0.0, self._due[0][0] - self._now()) if self._due else None
+        return max(0.0, self._retry_heap[0][0] - self._now()) if self._retry_heap else None
 
     def held(self) -> HeldKeys:
         """The keys that are held now. Take this before you ask the database, and pass it to `released`."""
@@ -277,16 +280,16 @@ class EventBuffer:
         for part, keys in (self.held() if before is None else before).values():
             if self.parts.get(part.number) is not part:
                 continue
-            wanted = now_held.get(part.number, set())
-            for key in keys - wanted:
+            held_in_database = now_held.get(part.number, set())
+            for key in keys - held_in_database:
                 part.held.discard(key)
                 self._reread(part, key)
                 freed += 1
-            for key in wanted - part.held:
+            for key in held_in_database - part.held:
                 # An event of this key is parked, but not by this relay. One in flight may finish; no other is sent.
                 part.held.add(key)
                 for other in part.lines.get(key, ())[1:]:
-                    _lower(part.skipped, key, other.id)
+                    _record_skipped(part.skipped, key, other.id)
                     self._drop(part, other)
                 del part.lines.get(key, [])[1:]
         return freed
@@ -301,19 +304,19 @@ class EventBuffer:
     def _part(self, event: Event) -> OutboxPart | None:
         """The part that has *event* in hand; None if the event is no longer in hand."""
         part = self.parts.get(event.part)
-        return part if part is not None and part.hand.get(event.id) is event else None
+        return part if part is not None and part.events.get(event.id) is event else None
 
     def _drop(self, part: OutboxPart, event: Event) -> None:
-        if part.hand.pop(event.id, None) is not None:
+        if part.events.pop(event.id, None) is not None:
             self.in_hand -= 1
 
     def _advance(self, part: OutboxPart, event: Event) -> None:
         assert event.key is not None
-        line = part.lines.get(event.key)
-        if line and event in line:
-            line.remove(event)
-            if line:
-                self._ready.append((part, line[0]))
+        key_queue = part.lines.get(event.key)
+        if key_queue and event in key_queue:
+            key_queue.remove(event)
+            if key_queue:
+                self._ready.append((part, key_queue[0]))
                 return
             del part.lines[event.key]
         self._reread(part, event.key)
@@ -321,18 +324,18 @@ class EventBuffer:
     def _wait(self, part: OutboxPart, event: Event, wait_s: float) -> None:
         if event.key is not None:
             part.blocked.add(event.key)
-            self._skip_line(part, event)
-        elif len(part.waiting) >= MOST_WAITING:
+            self._skip_rest_of_key(part, event)
+        elif len(part.waiting) >= MAX_WAITING_EVENTS:
             return  # the reader's sweep finds it when it is due
         part.waiting[event.id] = event.key
-        heapq.heappush(self._due, (self._now() + wait_s, part.number, event.id))
+        heapq.heappush(self._retry_heap, (self._now() + wait_s, part.number, event.id))
 
-    def _skip_line(self, part: OutboxPart, event: Event) -> None:
+    def _skip_rest_of_key(self, part: OutboxPart, event: Event) -> None:
         """Skip all other events of the key of *event*."""
         assert event.key is not None
         for other in part.lines.pop(event.key, ()):
             if other is not event:
-                _lower(part.skipped, event.key, other.id)
+                _record_skipped(part.skipped, event.key, other.id)
                 self._drop(part, other)
 
     def _reread(self, part: OutboxPart, key: str) -> None:
@@ -343,5 +346,5 @@ class EventBuffer:
             part.more = True
 
 
-def _lower(skipped: dict[str, int], key: str, event_id: int) -> None:
+def _record_skipped(skipped: dict[str, int], key: str, event_id: int) -> None:
     skipped[key] = min(event_id, skipped.get(key, event_id))

@@ -19,8 +19,8 @@ from supervisor.errors import InvalidJob
 from supervisor.model.payload import json_text
 from supervisor.outbox.driver import Delivery, as_texts
 
-_STRUCTURED: Final = "application/cloudevents+json"
-_REQUIRED: Final = ("specversion", "id", "source", "type")
+_STRUCTURED_CONTENT_TYPE: Final = "application/cloudevents+json"
+_REQUIRED_ATTRIBUTES: Final = ("specversion", "id", "source", "type")
 """The attributes that every CloudEvent has."""
 
 
@@ -38,26 +38,28 @@ def content(delivery: Delivery) -> tuple[str, dict[str, str]]:
     attributes = dict(as_texts(envelope))
     delivery.attributes = {**delivery.attributes, **attributes}
     delivery.event_id = attributes.get("id", delivery.event_id)
-    return json.dumps(data) if encoded is None else _decoded(encoded), attributes
+    return json.dumps(data) if encoded is None else _decode_base64(encoded), attributes
 
 
 def _envelope(delivery: Delivery, text: str) -> dict[str, Any] | None:
     """The envelope of a structured event; None for any other message."""
-    declared = delivery.attributes.get("datacontenttype", "").lower().startswith(_STRUCTURED)
-    if not declared and (delivery.attributes or '"specversion"' not in text):
+    is_declared = delivery.attributes.get("datacontenttype", "").lower().startswith(_STRUCTURED_CONTENT_TYPE)
+    if not is_declared and (delivery.attributes or '"specversion"' not in text):
         return None
     try:
-        found = json.loads(text)
+        document = json.loads(text)
     except (ValueError, RecursionError):
-        found = None
-    if isinstance(found, dict) and (declared or all(isinstance(found.get(name), str) for name in _REQUIRED)):
-        return found
-    if declared:
+        document = None
+    if isinstance(document, dict) and (
+        is_declared or all(isinstance(document.get(name), str) for name in _REQUIRED_ATTRIBUTES)
+    ):
+        return document
+    if is_declared:
         raise InvalidJob("payload", "is declared as a structured CloudEvent, but is not one")
     return None
 
 
-def _decoded(data: object) -> str:
+def _decode_base64(data: object) -> str:
     try:
         return b64decode(data if isinstance(data, str) else "?", validate=True).decode()
     except ValueError:  # this includes bytes that are not UTF-8

@@ -16,7 +16,7 @@ from supervisor.outbox.event_content import content
 from supervisor.outbox.queries.inbox import Parked
 
 NO_KIND: Final = "has no kind in SUPERVISOR_CONSUME"
-_MOST_ID_BYTES: Final = 512
+_MAX_ID_BYTES: Final = 512
 _STANDARD_ATTRIBUTES: Final = (
     "specversion", "id", "source", "type", "time", "subject", "datacontenttype", "dataschema", "partitionkey",
 )  # fmt: skip
@@ -28,14 +28,14 @@ class EventJobs:
     def __init__(self, kinds: Sequence[tuple[str, str]], *, in_order: bool) -> None:
         self.kinds = kinds
         self.in_order = in_order
-        self._exact = dict(kinds)
+        self._kind_by_topic = dict(kinds)
 
     def item_for(self, topic: str, queue: str | None) -> tuple[str, str] | None:
         """The (topic, kind) for an event: its topic's own, else the first pattern that matches, else its queue's."""
-        if topic in self._exact:
-            return topic, self._exact[topic]
-        of_queue = (queue, self._exact[queue]) if queue in self._exact else None
-        return next((item for item in self.kinds if matches(item[0], topic)), of_queue)
+        if topic in self._kind_by_topic:
+            return topic, self._kind_by_topic[topic]
+        queue_item = (queue, self._kind_by_topic[queue]) if queue in self._kind_by_topic else None
+        return next((item for item in self.kinds if matches(item[0], topic)), queue_item)
 
     def ordering_key(self, delivery: Delivery) -> str | None:
         """The ordering key of the event's job, if it gets one."""
@@ -60,7 +60,7 @@ class EventJobs:
 
 def as_parked(delivery: Delivery, reason: str, in_order_of: str | None = None) -> Parked:
     """The row that keeps an event which cannot become a job."""
-    event_id = delivery.event_id.replace("\x00", "?").encode(errors="replace")[:_MOST_ID_BYTES].decode(errors="ignore")
+    event_id = delivery.event_id.replace("\x00", "?").encode(errors="replace")[:_MAX_ID_BYTES].decode(errors="ignore")
     headers = {_storable(name): _storable(text) for name, text in {**delivery.headers, **delivery.attributes}.items()}
     details = {
         "key": delivery.key and _storable(delivery.key),
@@ -96,18 +96,23 @@ def _storable(text: str) -> str:
 
 def matches(pattern: str, topic: str) -> bool:
     """Whether *topic* matches *pattern*: `*` stands for one word, `>` (NATS) or `#` (AMQP) for all further words."""
-    wanted, words = pattern.split("."), topic.split(".")
-    for index, word in enumerate(wanted):
+    pattern_words, topic_words = pattern.split("."), topic.split(".")
+    for index, word in enumerate(pattern_words):
         if word == ">":
-            return len(words) > index
+            return len(topic_words) > index
         if word == "#":
-            rest = wanted[index + 1 :]
+            pattern_tail = pattern_words[index + 1 :]
             return (
-                any(matches(".".join(rest), ".".join(words[at:])) for at in range(index, len(words))) if rest else True
+                any(
+                    matches(".".join(pattern_tail), ".".join(topic_words[start:]))
+                    for start in range(index, len(topic_words))
+                )
+                if pattern_tail
+                else True
             )
-        if index >= len(words) or (word != "*" and word != words[index]):
+        if index >= len(topic_words) or (word != "*" and word != topic_words[index]):
             return False
-    return len(wanted) == len(words)
+    return len(pattern_words) == len(topic_words)
 
 
 def _ordering_key(key: str) -> str:
@@ -118,5 +123,5 @@ def _ordering_key(key: str) -> str:
 
 
 def _check_id(event_id: str) -> None:
-    if not event_id or "\x00" in event_id or len(event_id.encode(errors="replace")) > _MOST_ID_BYTES:
-        raise InvalidJob("event_id", f"is not a text of 1 to {_MOST_ID_BYTES} bytes")
+    if not event_id or "\x00" in event_id or len(event_id.encode(errors="replace")) > _MAX_ID_BYTES:
+        raise InvalidJob("event_id", f"is not a text of 1 to {_MAX_ID_BYTES} bytes")

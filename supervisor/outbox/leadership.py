@@ -39,7 +39,7 @@ from supervisor.runtime.pauses import wait_at_most
 from supervisor.runtime.version import VERSION
 from supervisor.settings import Settings
 
-_SAFETY: Final = 0.85
+_SAFE_LEASE_SHARE: Final = 0.85
 """A relay that cannot renew its lease gives up its parts after this share of the lease."""
 _WITHOUT_PARTS_S: Final = 0.25
 """A relay without parts gets no row that says when a lease expires, so it asks at this interval."""
@@ -77,20 +77,21 @@ class Leadership:
         self._on_change = on_change
         self._unsent = unsent
         self._detail = detail
-        self._until = 0.0
+        self._lease_until = 0.0
         self._next_expiry = math.inf
         self._renew_now = asyncio.Event()
-        self._repeats = LogThrottle()
+        self._log_throttle = LogThrottle()
         self._waits_for_answers = False
         self.leaving = False
         self.waiting = False
+        """Whether the relay is idle, and wants publishers to notify it."""
         self.fault = ""
         """Why the last renewal failed, if that is known (runtime/database_faults.py)."""
 
     @property
     def holds(self) -> bool:
         """Whether the lease is still valid."""
-        return time.monotonic() < self._until
+        return time.monotonic() < self._lease_until
 
     def renew_soon(self) -> None:
         """Renew the lease now, because parts may be free or `waiting` has changed."""
@@ -98,7 +99,7 @@ class Leadership:
 
     async def run(self) -> None:
         """Renew the lease again and again, until cancelled."""
-        every = self._settings.outbox_lease_s / 3
+        interval_s = self._settings.outbox_lease_s / 3
         while True:
             self._renew_now.clear()
             self._next_expiry = math.inf
@@ -107,7 +108,7 @@ class Leadership:
                 self.fault = ""
             except (DatabaseUnavailable, DatabaseError) as error:
                 self.fault = fault_of(error)
-                self._repeats.tell(log.warning, "relay.not_renewed", reason=first_line(error), did="trying again")
+                self._log_throttle.tell(log.warning, "relay.not_renewed", reason=first_line(error), did="trying again")
             if not self.holds and self._buffer.parts:
                 log.warning(
                     "relay.lease_passed",
@@ -118,15 +119,16 @@ class Leadership:
                     self._buffer.lose(part)
                 self._on_change()
             if self._waits_for_answers or any(part.retiring for part in self._buffer.parts.values()):
-                pause = min(every, 0.05)
+                pause = min(interval_s, 0.05)
             else:
-                pause = every * random.uniform(0.8, 1.0) if self.holds else min(every, 0.5)
+                pause = interval_s * random.uniform(0.8, 1.0) if self.holds else min(interval_s, 0.5)
             await wait_at_most(self._renew_now, min(pause, max(0.0, self._next_expiry - time.monotonic())))
 
     async def renew(self) -> None:
         """Renew the lease, and take over the parts that this relay leads now. Raises the errors of Link.call."""
-        settings, asked_at = self._settings, time.monotonic()
-        led = await self._link.call(
+        settings = self._settings
+        sent_at = time.monotonic()
+        leads = await self._link.call(
             lambda conn: relay_sql.lead_parts(
                 conn,
                 settings.schema_,
@@ -142,37 +144,37 @@ class Leadership:
                 lease_s=settings.outbox_lease_s,
             )
         )
-        self._until = asked_at + settings.outbox_lease_s * _SAFETY
-        self._next_expiry = time.monotonic() + (led[0].next_expiry_s if led else _WITHOUT_PARTS_S)
-        tokens = {lead.part: lead.token for lead in led}
+        self._lease_until = sent_at + settings.outbox_lease_s * _SAFE_LEASE_SHARE
+        self._next_expiry = time.monotonic() + (leads[0].next_expiry_s if leads else _WITHOUT_PARTS_S)
+        tokens = {lead.part: lead.token for lead in leads}
         lost = [number for number, part in self._buffer.parts.items() if tokens.get(number) != part.token]
         for number in lost:
             self._buffer.lose(number)
-        new = [lead for lead in led if lead.part not in self._buffer.parts]
+        new_leads = [lead for lead in leads if lead.part not in self._buffer.parts]
         # Events that this relay sent under a former lead may still arrive, or be refused or parked. The part is read
         # again only after that: otherwise a later event of the same key could be sent first. The sender's time limit
         # bounds this wait.
-        gained = [lead for lead in new if not self._unsent(lead.part)]
-        self._waits_for_answers = len(gained) < len(new)
+        gained = [lead for lead in new_leads if not self._unsent(lead.part)]
+        self._waits_for_answers = len(gained) < len(new_leads)
         if gained:
-            held = await self._link.call(
+            held_keys = await self._link.call(
                 lambda conn: relay_sql.held_keys(conn, settings.schema_, parts=[lead.part for lead in gained])
             )
             for lead in gained:
                 # Below `low` no event is pending: see Reader.
-                keys = [key for part, key in held if part == lead.part]
+                keys = [key for part, key in held_keys if part == lead.part]
                 self._buffer.gain(lead.part, lead.token, lead.low - 1, keys)
         if lost or gained:
             log.info("relay.parts", led=len(self._buffer.parts), gained=len(gained), lost=len(lost))
             self._on_change()
-        if led:
-            await self._give_up_excess(led[0].share)
+        if leads:
+            await self._give_up_excess(leads[0].share)
 
     async def _give_up_excess(self, share: int) -> None:
         """Give the parts above the fair share to other relays, once none of their events is in flight."""
         parts = self._buffer.parts
-        above = len(parts) - sum(part.retiring for part in parts.values()) - share
-        for part in sorted(parts.values(), key=lambda part: len(part.hand))[: max(0, above)]:
+        excess = len(parts) - sum(part.retiring for part in parts.values()) - share
+        for part in sorted(parts.values(), key=lambda part: len(part.events))[: max(0, excess)]:
             part.retiring = True
         idle = [number for number, part in parts.items() if part.retiring and not self._unsent(number)]
         if idle:

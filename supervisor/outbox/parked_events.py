@@ -28,12 +28,12 @@ from supervisor.outbox.queries.inbox import ParkedEntry
 from supervisor.runtime import encryption
 from supervisor.runtime.log import LogThrottle, get_logger
 
-_PAGE: Final = 1000
+_PAGE_SIZE: Final = 1000
 _EVERY_S: Final = 3.0
 _RENEW_EVERY_S: Final = 300.0
 _LATE_COMMIT: Final = timedelta(minutes=2)
 """Each search begins this long before the previous one, for events whose transactions were still open."""
-_BEGINNING: Final = datetime.fromtimestamp(0, UTC)
+_EPOCH: Final = datetime.fromtimestamp(0, UTC)
 
 log = get_logger("consumer")
 
@@ -53,9 +53,10 @@ class ParkedEvents:
         self.consumer = consumer
         self.jobs = jobs
 
-    async def entries(self, link: Link, since: datetime = _BEGINNING) -> AsyncIterator[ParkedEntry]:
+    async def entries(self, link: Link, since: datetime = _EPOCH) -> AsyncIterator[ParkedEntry]:
         """The events that were parked from *since* on, oldest first."""
-        read, after = partial(inbox_sql.parked_after, schema=self.schema, consumer=self.consumer, limit=_PAGE), 0
+        read = partial(inbox_sql.parked_after, schema=self.schema, consumer=self.consumer, limit=_PAGE_SIZE)
+        after = 0
         while page := await link.call(partial(read, at=since, after=after)):
             for entry in page:
                 yield entry
@@ -67,7 +68,8 @@ class ParkedEvents:
         """Enqueue the job of one event. Returns None if another process has dealt with the event meanwhile."""
         if (parked := await inbox_sql.parked_content(conn, self.schema, parked_id=parked_id)) is None:
             return None
-        delivery, declared = as_delivery(parked), None
+        delivery = as_delivery(parked)
+        declared = None
         is_ordered = self.jobs.ordering_key(delivery) is not None
         is_late = is_ordered and parked.in_order_of is None
         if is_late and keep_order:
@@ -99,18 +101,18 @@ class Subscriptions:
     def __init__(self, parked: ParkedEvents) -> None:
         self._parked = parked
         topics = [topic for topic, _ in parked.jobs.kinds]
-        self._note = partial(
+        self._record_topics = partial(
             inbox_sql.note_subscriptions, schema=parked.schema, consumer=parked.consumer, topics=topics
         )
-        self._since: dict[str, datetime] = {}
-        self._repeats = LogThrottle(every_s=60.0)
+        self._subscribed_since: dict[str, datetime] = {}
+        self._log_throttle = LogThrottle(every_s=60.0)
 
     async def begin(self, conn: ServiceConnection) -> list[str]:
         """Record the topics before the broker learns of them. Returns all topics that this name has ever had."""
         try:
-            known = await self._note(conn, starting=True)
+            since_by_topic = await self._record_topics(conn, starting=True)
         except DatabaseError as error:
-            if error.sqlstate != "42501":
+            if error.sqlstate != "42501":  # insufficient_privilege
                 raise
             log.warning(
                 "consumer.topics_not_recorded",
@@ -118,47 +120,52 @@ class Subscriptions:
                 remedy="give this role the worker's privileges before you change SUPERVISOR_CONSUME",
             )
             return []
-        self._since = {topic: since for topic, since in known.items() if since is not None}
-        return list(known)
+        self._subscribed_since = {topic: since for topic, since in since_by_topic.items() if since is not None}
+        return list(since_by_topic)
 
     async def run(self, link: Link) -> None:
         """Replay events regularly, until cancelled."""
-        search_from, renew_at = _BEGINNING, time.monotonic() + _RENEW_EVERY_S
+        search_from = _EPOCH
+        renew_at = time.monotonic() + _RENEW_EVERY_S
         while True:
             await asyncio.sleep(_EVERY_S)
-            if not self._since:
+            if not self._subscribed_since:
                 continue
             try:
                 now = await link.call(partial(inbox_sql.database_time, schema=self._parked.schema))
-                async for entry in self._parked.entries(link, max(search_from, min(self._since.values()))):
-                    if self._is_ours(entry):
+                async for entry in self._parked.entries(link, max(search_from, min(self._subscribed_since.values()))):
+                    if self._should_replay(entry):
                         await link.call(partial(self._replay, entry=entry))
                 search_from = now - _LATE_COMMIT
                 if time.monotonic() >= renew_at:
-                    await link.call(partial(self._note, starting=False))
+                    await link.call(partial(self._record_topics, starting=False))
                     renew_at = time.monotonic() + _RENEW_EVERY_S
             except (DatabaseUnavailable, DatabaseError) as error:
-                self._repeats.tell(log.warning, "consumer.not_replayed", reason=first_line(error), did="trying again")
+                self._log_throttle.tell(
+                    log.warning, "consumer.not_replayed", reason=first_line(error), did="trying again"
+                )
 
     async def replay_before(self, conn: ServiceConnection, deliveries: Sequence[Delivery]) -> None:
         """Replay the events that the jobs of *deliveries* would overtake."""
         parked = self._parked
-        if self._since and (keys := [key for key in map(parked.jobs.ordering_key, deliveries) if key]):
+        if self._subscribed_since and (keys := [key for key in map(parked.jobs.ordering_key, deliveries) if key]):
             for entry in await inbox_sql.parked_in_order(
-                conn, parked.schema, consumer=parked.consumer, keys=keys, limit=_PAGE
+                conn, parked.schema, consumer=parked.consumer, keys=keys, limit=_PAGE_SIZE
             ):
-                if self._is_ours(entry):
+                if self._should_replay(entry):
                     await self._replay(conn, entry)
 
-    def _is_ours(self, entry: ParkedEntry) -> bool:
+    def _should_replay(self, entry: ParkedEntry) -> bool:
         item = self._parked.jobs.item_for(entry.topic, entry.queue)
-        return item is not None and NO_KIND in entry.reason and entry.parked_at >= self._since[item[0]]
+        return item is not None and NO_KIND in entry.reason and entry.parked_at >= self._subscribed_since[item[0]]
 
     async def _replay(self, conn: ServiceConnection, entry: ParkedEntry) -> None:
         if (replay := await self._parked.replay(conn, entry.id, keep_order=True)) is None:
             return
         if replay.problem:
             remedy = "see `supervisor inbox replay --all --dry-run`"
-            self._repeats.tell(log.warning, "event.stays_parked", id=entry.id, reason=replay.problem, remedy=remedy)
+            self._log_throttle.tell(
+                log.warning, "event.stays_parked", id=entry.id, reason=replay.problem, remedy=remedy
+            )
         else:
-            self._repeats.tell(log.info, "event.replayed", id=entry.id, topic=entry.topic)
+            self._log_throttle.tell(log.info, "event.replayed", id=entry.id, topic=entry.topic)

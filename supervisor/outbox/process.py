@@ -36,7 +36,7 @@ from supervisor.runtime.pauses import Pauses, wait_at_most
 from supervisor.settings import Settings
 from supervisor.settings.environment import read_secret
 
-_MISSING: Final = ("42P01", "42703", "3F000")
+_SCHEMA_MISSING_SQLSTATES: Final = ("42P01", "42703", "3F000")
 
 log = get_logger("relay")
 
@@ -72,13 +72,15 @@ async def relay(
     on_begun: Callable[[Relay], None] = lambda _: None,
 ) -> int:
     """Run a relay until a signal or *until*; returns the exit code. Raises BrokerRefused, SchemaMissing."""
-    publisher, shown = make_publisher(settings)
-    made = Relay(settings, database_url, publisher, broker=shown)
+    publisher, display_url = make_publisher(settings)
+    outbox_relay = Relay(settings, database_url, publisher, broker=display_url)
     with stopping(until) as stop:
         await schema_ready(settings, database_url, stop)
-        log.info("relay.starting", relay=made.lead.id, batch=settings.outbox_batch, lease_s=settings.outbox_lease_s)
-        on_begun(made)
-        return exit_codes.OK if await made.run(stop) else exit_codes.CUT
+        log.info(
+            "relay.starting", relay=outbox_relay.lead.id, batch=settings.outbox_batch, lease_s=settings.outbox_lease_s
+        )
+        on_begun(outbox_relay)
+        return exit_codes.OK if await outbox_relay.run(stop) else exit_codes.CUT
 
 
 def make_subscriber(settings: Settings) -> Subscriber:
@@ -107,12 +109,12 @@ async def consume(
     on_begun: Callable[[Consumer], None] = lambda _: None,
 ) -> int:
     """Run a consumer until a signal or *until*; returns the exit code. Raises BrokerRefused, SchemaMissing."""
-    made = Consumer(settings, database_url, make_subscriber(settings))
+    consumer = Consumer(settings, database_url, make_subscriber(settings))
     with stopping(until) as stop:
         await schema_ready(settings, database_url, stop)
         log.info("consumer.starting", consumer=settings.consumer)
-        on_begun(made)
-        return exit_codes.OK if await made.run(stop) else exit_codes.CUT
+        on_begun(consumer)
+        return exit_codes.OK if await consumer.run(stop) else exit_codes.CUT
 
 
 @contextlib.contextmanager
@@ -142,25 +144,26 @@ async def schema_ready(settings: Settings, database_url: str, stop: asyncio.Even
         statement_timeout_s=settings.statement_timeout_s,
         connect_timeout_s=settings.connect_timeout_s,
     )
-    repeats, pauses = LogThrottle(every_s=5.0), Pauses(0.1, 2.0)
+    log_throttle = LogThrottle(every_s=5.0)
+    pauses = Pauses(0.1, 2.0)
     try:
         while not stop.is_set():
             try:
-                found = await link.call(lambda conn: parent_sql.version(conn, settings.schema_))
+                version = await link.call(lambda conn: parent_sql.version(conn, settings.schema_))
                 citus = await link.call(lambda conn: citus_sql.facts(conn, settings.schema_))
                 citus_sql.refuse_managed(citus, settings.schema_)
                 if settings.database_name is not None:
                     identity = await link.call(lambda conn: naming.identity_async(conn, settings.schema_))
                     identity.require(settings.database_name, settings.schema_)
                 try:
-                    check_version(found, settings.schema_)
+                    check_version(version, settings.schema_)
                 except SchemaTooNew as error:
                     log.warning("schema.newer", reason=str(error), did="continues with the features of this version")
                 return
             except (DatabaseUnavailable, DatabaseError) as error:
-                if getattr(error, "sqlstate", None) in _MISSING:
+                if getattr(error, "sqlstate", None) in _SCHEMA_MISSING_SQLSTATES:
                     raise SchemaMissing(settings.schema_) from error
-                repeats.tell(
+                log_throttle.tell(
                     log.warning, "relay.database_away", reason=first_line(error), did="waiting for the database"
                 )
             await wait_at_most(stop, pauses.next_s())

@@ -3,9 +3,9 @@
     look --rows--> buffer
       '-- keeps the snapshot: the next look also asks for rows of the transactions that were open in it
 
-A look reads each part from above the highest id that was read before. Rows with lower ids can still appear, because
-their transactions were open. The look finds those by transaction. outbox/sql/relay.sql explains why this
-misses no row and reads no dead rows. There are two additions:
+A *look* is one query for new events. It reads each part from above the highest id that was read before. Rows with lower
+ids can still appear, because their transactions were open. The look finds those by transaction. outbox/sql/relay.sql
+explains why this misses no row and reads no dead rows. There are two additions:
 
     sweep    About once a minute, each part is read from its beginning, one part after the other. This uses at most
              1/50 of the time, and finds rows that were written in an unusual way.
@@ -32,9 +32,11 @@ from supervisor.outbox.queries import relay as relay_sql
 from supervisor.settings import Settings
 
 _MOST_LATE: Final = 2000
+"""The maximum number of late rows per read: those that were committed below a position that was already read."""
 _SWEEP_ALL_S: Final = 60.0
-_DUTY: Final = 50
+_SWEEP_PAUSE_FACTOR: Final = 50
 _WORTH_PUBLISHING: Final = 20_000
+"""By how many ids a part's starting position must advance before it is stored again."""
 _SETTLE_S: Final = 10.0
 
 
@@ -54,44 +56,45 @@ class Reader:
         self._schema = settings.schema_
         self._buffer = buffer
         self._relay = relay
-        self._seen: relay_sql.TransactionSnapshot | None = None
-        self._late_left: frozenset[int] = frozenset()
-        self._turn = 0
+        self._last_snapshot: relay_sql.TransactionSnapshot | None = None
+        self._xids_to_reread: frozenset[int] = frozenset()
+        self._rotation = 0
         self._next_sweep = 0.0
-        self._swept = 0
+        self._sweep_count = 0
         self._sweep_cost = 0.0
         self._next_settle = 0.0
         self._settled: SettledPositions | None = None
-        self._lows: dict[int, tuple[int, int]] = {}
+        self._published_lows: dict[int, tuple[int, int]] = {}
 
     @property
     def open(self) -> frozenset[int]:
         """The transactions that were open at the last look: they may still commit rows."""
-        return self._seen.open if self._seen else frozenset()
+        return self._last_snapshot.open if self._last_snapshot else frozenset()
 
     def reset(self) -> None:
         """Forget all that was read, so that every part is read from its beginning."""
-        self._seen = None
+        self._last_snapshot = None
         self._settled = None
-        self._late_left = frozenset()
+        self._xids_to_reread = frozenset()
         for part in self._buffer.parts.values():
             part.pos = -1
             part.more = True
 
-    async def look(self, room: int) -> int:
-        """Read new events, about *room* at most. Returns the number of rows; raises the errors of Link.call."""
-        buffer, began = self._buffer, time.monotonic()
+    async def look(self, limit: int) -> int:
+        """Read new events, about *limit* at most. Returns the number of rows; raises the errors of Link.call."""
+        buffer = self._buffer
+        began = time.monotonic()
         parts = [part for part in buffer.parts.values() if not part.retiring]
-        if not parts or room < 1:
+        if not parts or limit < 1:
             return 0
-        swept = self._sweep_next(parts, began)
-        self._turn = (self._turn + 1) % len(parts)
-        parts = parts[self._turn :] + parts[: self._turn]
-        busy = sum(part.more for part in parts)
-        each = max(1, -(-room // max(1, busy)))
-        since = self._seen
-        if since is not None and self._late_left:
-            since = relay_sql.TransactionSnapshot(since.next, since.open | self._late_left)
+        is_sweep = self._sweep_next(parts, began)
+        self._rotation = (self._rotation + 1) % len(parts)
+        parts = parts[self._rotation :] + parts[: self._rotation]
+        unread_parts = sum(part.more for part in parts)
+        limit_per_part = max(1, -(-limit // max(1, unread_parts)))
+        since = self._last_snapshot
+        if since is not None and self._xids_to_reread:
+            since = relay_sql.TransactionSnapshot(since.next, since.open | self._xids_to_reread)
         buffer.begin_look()
         positions = [(part.number, part.pos) for part in parts]
         try:
@@ -100,8 +103,8 @@ class Reader:
                     conn,
                     self._schema,
                     positions=positions,
-                    each=each,
-                    limit=room,
+                    each=limit_per_part,
+                    limit=limit,
                     since=since,
                     most_late=_MOST_LATE,
                 )
@@ -112,24 +115,26 @@ class Reader:
         if since is not None and snapshot.next < since.next:
             self.reset()  # another server answered, and it lacks transactions that were seen before
             return len(rows)
-        if swept:
+        if is_sweep:
             self._sweep_cost = time.monotonic() - began
-        late = [row for row in rows if row.late]
+        late_rows = [row for row in rows if row.late]
         # If the answer lacks some late rows, the next look asks for the same transactions again.
-        whole = len(late) < _MOST_LATE
-        self._late_left = frozenset() if whole or since is None else since.open
-        self._seen = (
+        has_all_late_rows = len(late_rows) < _MOST_LATE
+        self._xids_to_reread = frozenset() if has_all_late_rows or since is None else since.open
+        self._last_snapshot = (
             snapshot
-            if whole or since is None
+            if has_all_late_rows or since is None
             else relay_sql.TransactionSnapshot(since.next, snapshot.open | since.open)
         )
-        self._take(rows, dict(positions), each, room)
+        self._buffer_rows(rows, dict(positions), limit_per_part, limit)
         if time.monotonic() >= self._next_settle:
             self._next_settle = time.monotonic() + _SETTLE_S
             await self._settle()
         return len(rows)
 
-    def _take(self, rows: list[relay_sql.Row], positions: dict[int, int], each: int, room: int) -> None:
+    def _buffer_rows(
+        self, rows: list[relay_sql.Row], positions: dict[int, int], limit_per_part: int, limit: int
+    ) -> None:
         """Add the rows to the buffer in order of id, and move the positions up."""
         counts: dict[int, int] = {}
         highest: dict[int, int] = {}
@@ -137,31 +142,31 @@ class Reader:
             if not row.late:
                 counts[row.part] = counts.get(row.part, 0) + 1
                 highest[row.part] = max(row.id, highest.get(row.part, -1))
-        fresh = sum(counts.values())
+        new_count = sum(counts.values())
         for number, pos in positions.items():
-            part = self._buffer.part_at_look(number)
+            part = self._buffer.part_at_read(number)
             if part is not None and part.pos == pos:
                 # If the look reached its limit before this part, the part was not read: keep what was known.
-                part.more = counts.get(number, 0) >= each or (fresh >= room and part.more)
+                part.more = counts.get(number, 0) >= limit_per_part or (new_count >= limit and part.more)
         rows.sort(key=lambda row: row.id)
-        self._buffer.answer(((_event(row), row.wait_s or 0.0) for row in rows), positions, highest)
+        self._buffer.answer(((_as_event(row), row.wait_s or 0.0) for row in rows), positions, highest)
 
     def _sweep_next(self, parts: list[OutboxPart], now: float) -> bool:
         """Let this look read the next part from its beginning, if it is time for that."""
-        if now < self._next_sweep or self._seen is None:
+        if now < self._next_sweep or self._last_snapshot is None:
             return False
-        self._next_sweep = now + max(_SWEEP_ALL_S / len(parts), _DUTY * self._sweep_cost)
-        part = parts[self._swept % len(parts)]
-        self._swept += 1
+        self._next_sweep = now + max(_SWEEP_ALL_S / len(parts), _SWEEP_PAUSE_FACTOR * self._sweep_cost)
+        part = parts[self._sweep_count % len(parts)]
+        self._sweep_count += 1
         part.pos, part.more = -1, True
         return True
 
     async def _settle(self) -> None:
         """Publish where a new leader may begin, for parts in which that position has moved far."""
-        seen = self._seen
-        if seen is None:
+        snapshot = self._last_snapshot
+        if snapshot is None:
             return
-        if self._settled is not None and self._settled.open & seen.open:
+        if self._settled is not None and self._settled.open & snapshot.open:
             return  # an open transaction may still commit a row below these positions
         lows = []
         for number, pos in (self._settled.positions if self._settled else {}).items():
@@ -169,17 +174,17 @@ class Reader:
             if part is None:
                 continue
             low = min(pos + 1, part.lowest())
-            token, published = self._lows.get(number, (part.token, 0))
+            token, published = self._published_lows.get(number, (part.token, 0))
             if low - (published if token == part.token else 0) > _WORTH_PUBLISHING:
-                self._lows[number] = (part.token, low)
+                self._published_lows[number] = (part.token, low)
                 lows.append((number, part.token, low))
         if lows:
             await self._link.call(lambda conn: relay_sql.raise_low(conn, self._schema, relay=self._relay, lows=lows))
         positions = {part.number: part.pos for part in self._buffer.parts.values() if part.pos >= 0}
-        self._settled = SettledPositions(positions, seen.open)
+        self._settled = SettledPositions(positions, snapshot.open)
 
 
-def _event(row: relay_sql.Row) -> Event:
+def _as_event(row: relay_sql.Row) -> Event:
     return Event(
         row.id,
         row.part,

@@ -53,13 +53,13 @@ _FIRST_PAUSE_S: Final = 0.002
 _LONGEST_BUSY_PAUSE_S: Final = 0.05
 _LATE_PAUSE_S: Final = 0.1
 _DATABASE_PAUSE_S: Final = 0.5
-_HELD_EVERY_S: Final = 5.0
-_BATCHES_IN_HAND: Final = 4
+_CHECK_HELD_EVERY_S: Final = 5.0
+_BUFFERED_BATCHES: Final = 4
 """How many batches of events are in memory: one is in flight, one is being removed from the outbox, two are next."""
 _DRAIN_SHARE: Final = 0.8
 """The share of the drain timeout for the events in flight; the rest is for giving up the parts."""
 
-_LIMITS: Final = {
+_LATENESS_LIMITS: Final = {
     "look": Limit(15.0, "the outbox has not been read (the log says why)"),
     "store": Limit(15.0, "confirmed events have not been removed from the outbox (the log says why)"),
 }
@@ -80,22 +80,22 @@ class Relay:
     ) -> None:
         self._settings = settings
         self._buffer = EventBuffer(hold=settings.outbox_after_parking == "hold")
-        self._lead_link = _link(database_url, settings, "lead", patience_s=settings.outbox_lease_s / 3)
-        self._look_link = _link(database_url, settings, "look", patience_s=settings.statement_timeout_s)
-        self._write_link = _link(database_url, settings, "write", patience_s=settings.statement_timeout_s)
+        self._lead_link = _link(database_url, settings, "lead", timeout_s=settings.outbox_lease_s / 3)
+        self._read_link = _link(database_url, settings, "look", timeout_s=settings.statement_timeout_s)
+        self._write_link = _link(database_url, settings, "write", timeout_s=settings.statement_timeout_s)
         self.lead = Leadership(
             self._lead_link,
             settings,
             self._buffer,
             broker=broker,
-            on_change=self._look_soon,
-            unsent=self._unsent,
+            on_change=self._read_soon,
+            unsent=self._has_unfinished_events,
             detail=self.figures,
             relay=relay,
         )
-        self._look = Reader(self._look_link, settings, self._buffer, relay=self.lead.id)
+        self._reader = Reader(self._read_link, settings, self._buffer, relay=self.lead.id)
         self._wakeup = asyncio.Event()
-        self.lateness = Lateness(_LIMITS)
+        self.lateness = Lateness(_LATENESS_LIMITS)
         self._writer = Writer(
             self._write_link,
             settings,
@@ -111,8 +111,8 @@ class Relay:
             on_confirmed=self._writer.confirmed,
             on_refused=self._writer.refused,
             on_ended=self._wakeup.set,
-            on_connected=self._broker_back,
-            on_disconnected=self._broker_away,
+            on_connected=self._on_broker_connected,
+            on_disconnected=self._on_broker_disconnected,
         )
         listen_url = settings.listen_database_url.get_secret_value() if settings.listen_database_url else database_url
         self._listener: Listener = Listener(
@@ -120,7 +120,7 @@ class Relay:
             settings.schema_,
             name="pg-supervisor relay listen",
             connect_timeout_s=settings.connect_timeout_s,
-            on_notice=self._notified,
+            on_notice=self._on_notification,
             on_listening=self._listening_again,
             on_lost=self._listen_lost,
             on_deaf=lambda: self._listen_lost(
@@ -132,15 +132,15 @@ class Relay:
             suffix=relay_sql.CHANNEL_SUFFIX,
         )
         self._notify_throttle = NotifyThrottle(
-            look=self._look_soon, on_change=self._throttle_changed, what="events", who="relay"
+            look=self._read_soon, on_change=self._throttle_changed, what="events", who="relay"
         )
-        self._repeats = LogThrottle(every_s=5.0)
-        self._look_now = True
+        self._log_throttle = LogThrottle(every_s=5.0)
+        self._read_now = True
         self._check_held = False
-        self._held_at = 0.0
+        self._held_checked_at = 0.0
         self._busy_at = time.monotonic()
         self._pause = 0.0
-        self._next_look = 0.0
+        self._next_read_at = 0.0
         self._stopping = False
 
     def figures(self) -> dict[str, Any]:
@@ -173,7 +173,7 @@ class Relay:
     def _counts(self) -> dict[str, int]:
         return {name: self._writer.counts[name] for name in ("published", "refused", "parked")}
 
-    def _unsent(self, part: int) -> bool:
+    def _has_unfinished_events(self, part: int) -> bool:
         return self._sender.in_flight_of(part) + self._writer.waiting_of(part) > 0
 
     # ---- start and stop
@@ -212,21 +212,21 @@ class Relay:
                 task.cancel()
             await asyncio.gather(stopping, *loops, return_exceptions=True)
             await self._sender.close()
-            for link in (self._lead_link, self._look_link, self._write_link):
+            for link in (self._lead_link, self._read_link, self._write_link):
                 await link.close()
 
     async def _shut_down(self) -> bool:
         """Send no more events, wait for those in flight, and give up the parts."""
         self._stopping = self.lead.leaving = True
-        patience = self._settings.drain_timeout_s * _DRAIN_SHARE
-        deadline = time.monotonic() + patience
-        whole = True
+        timeout_s = self._settings.drain_timeout_s * _DRAIN_SHARE
+        deadline = time.monotonic() + timeout_s
+        is_drained = True
         try:
-            async with asyncio.timeout_at(asyncio.get_running_loop().time() + patience):
+            async with asyncio.timeout_at(asyncio.get_running_loop().time() + timeout_s):
                 await self._sender.all_ended()
                 await self._writer.all_stored()
         except TimeoutError:
-            whole = False
+            is_drained = False
             log.warning(
                 "relay.cut",
                 in_flight=self._sender.in_flight,
@@ -242,7 +242,7 @@ class Relay:
                 did="other relays take over its partitions when the lease expires",
             )
         log.info("relay.stopped", **self._counts())
-        return whole
+        return is_drained
 
     # ---- the main loop
 
@@ -256,47 +256,49 @@ class Relay:
             self._buffer.due()
             self._sender.send()
             await self._refresh_held()
-            room = _BATCHES_IN_HAND * batch - self._buffer.in_hand
+            room = _BUFFERED_BATCHES * batch - self._buffer.in_hand
             if room < batch and (self._sender.in_flight or self._writer.waiting):
                 await self._sleep(1.0)  # until an event in flight is answered
                 continue
-            early = self._next_look - time.monotonic()
-            if early > 0 and not self._look_now and not self._has_unread():
-                await self._sleep(early)
+            wait_s = self._next_read_at - time.monotonic()
+            if wait_s > 0 and not self._read_now and not self._has_unread():
+                await self._sleep(wait_s)
                 continue
-            self._look_now = False
+            self._read_now = False
             try:
                 with self.lateness.round("look"):
-                    found = await self._look.look(max(1, room))
+                    row_count = await self._reader.look(max(1, room))
             except (DatabaseUnavailable, DatabaseError) as error:
-                self._repeats.tell(log.warning, "relay.database_away", reason=first_line(error), did="trying again")
-                self._look_now = True
+                self._log_throttle.tell(
+                    log.warning, "relay.database_away", reason=first_line(error), did="trying again"
+                )
+                self._read_now = True
                 await asyncio.sleep(_DATABASE_PAUSE_S)
                 continue
-            self._notify_throttle.looked(found > 0)
+            self._notify_throttle.looked(row_count > 0)
             self._sender.send()
-            self._pause = self._next_pause(found)
-            self._next_look = time.monotonic() + self._pause
+            self._pause = self._next_pause(row_count)
+            self._next_read_at = time.monotonic() + self._pause
 
     def _has_unread(self) -> bool:
         return any(part.more for part in self._buffer.parts.values() if not part.retiring)
 
-    def _next_pause(self, found: int) -> float:
+    def _next_pause(self, row_count: int) -> float:
         """Seconds until the next look if no notification comes. They grow while the outbox stays empty."""
         now = time.monotonic()
-        if found:
+        if row_count:
             self._busy_at = now
             self._set_waiting(False)
-            return 0.0 if found >= self._settings.outbox_batch // 4 else _FIRST_PAUSE_S
+            return 0.0 if row_count >= self._settings.outbox_batch // 4 else _FIRST_PAUSE_S
         if now - self._busy_at < _BUSY_S:
             return min(_LONGEST_BUSY_PAUSE_S, max(_FIRST_PAUSE_S, self._pause * 2))
         if self._settings.wake and not self.lead.waiting and not self._notify_throttle.paused:
             self._set_waiting(True)
             return _LONGEST_BUSY_PAUSE_S  # transactions that committed before they could know this sent no notification
         settings = self._settings
-        longest = settings.poll_every_s if self._listener.listening else settings.poll_without_listen_s
+        max_pause_s = settings.poll_every_s if self._listener.listening else settings.poll_without_listen_s
         # A transaction that was open at that time may also commit without a notification.
-        return min(longest, _LATE_PAUSE_S) if self._look.open else longest
+        return min(max_pause_s, _LATE_PAUSE_S) if self._reader.open else max_pause_s
 
     async def _sleep(self, pause: float) -> None:
         due = self._buffer.next_due_s()
@@ -304,26 +306,28 @@ class Relay:
 
     async def _refresh_held(self) -> None:
         """Check whether an operator has freed held keys, after a notification and every few seconds."""
-        if not self._check_held and not (self._buffer.any_held and time.monotonic() > self._held_at + _HELD_EVERY_S):
+        if not self._check_held and not (
+            self._buffer.any_held and time.monotonic() > self._held_checked_at + _CHECK_HELD_EVERY_S
+        ):
             return
         self._check_held = False
-        self._held_at = time.monotonic()
-        before = self._buffer.held()
-        parts = list(before)
+        self._held_checked_at = time.monotonic()
+        held_before = self._buffer.held()
+        parts = list(held_before)
         try:
-            held = await self._look_link.call(
+            held = await self._read_link.call(
                 lambda conn: relay_sql.held_keys(conn, self._settings.schema_, parts=parts)
             )
         except (DatabaseUnavailable, DatabaseError):
             self._check_held = True  # the next look logs the error
             return
-        if self._buffer.released(held, before):
-            self._look_now = True
+        if self._buffer.released(held, held_before):
+            self._read_now = True
 
     # ---- notifications, and reports of the other modules
 
-    def _look_soon(self) -> None:
-        self._look_now = True
+    def _read_soon(self) -> None:
+        self._read_now = True
         self._wakeup.set()
 
     def _set_waiting(self, waiting: bool) -> None:
@@ -331,11 +335,11 @@ class Relay:
             self.lead.waiting = waiting
             self.lead.renew_soon()
 
-    def _broker_back(self) -> None:
+    def _on_broker_connected(self) -> None:
         self.lead.renew_soon()  # to get its share back
-        self._look_soon()
+        self._read_soon()
 
-    def _broker_away(self) -> None:
+    def _on_broker_disconnected(self) -> None:
         self._set_waiting(False)  # notifications are useless while nothing can be sent, and they slow down commits
         self.lead.renew_soon()  # so that the relay's row shows the outage
 
@@ -343,9 +347,9 @@ class Relay:
         """Handle the start or end of a pause of notifications; after it, the next look decides if they are wanted."""
         if self._notify_throttle.paused:
             self._set_waiting(False)
-        self._look_soon()
+        self._read_soon()
 
-    def _notified(self, payload: str) -> None:
+    def _on_notification(self, payload: str) -> None:
         if payload == "released":
             self._check_held = True
         elif payload == "added":
@@ -353,20 +357,20 @@ class Relay:
         elif payload == "parts":
             self.lead.renew_soon()
             return
-        self._look_soon()
+        self._read_soon()
 
     async def _listening_again(self) -> None:
-        self._look_soon()
+        self._read_soon()
 
     def _listen_lost(self, reason: str) -> None:
-        self._repeats.tell(log.warning, "relay.deaf", reason=reason, did="polling until notifications work again")
+        self._log_throttle.tell(log.warning, "relay.deaf", reason=reason, did="polling until notifications work again")
 
 
-def _link(url: str, settings: Settings, name: str, *, patience_s: float) -> Link:
-    """A connection of the relay. A statement that takes longer than *patience_s* is given up."""
+def _link(url: str, settings: Settings, name: str, *, timeout_s: float) -> Link:
+    """A connection of the relay. A statement that takes longer than *timeout_s* is given up."""
     return Link(
         url,
         name=f"pg-supervisor relay {name}",
-        statement_timeout_s=min(patience_s, settings.statement_timeout_s),
-        connect_timeout_s=min(settings.connect_timeout_s, max(1.0, patience_s)),
+        statement_timeout_s=min(timeout_s, settings.statement_timeout_s),
+        connect_timeout_s=min(settings.connect_timeout_s, max(1.0, timeout_s)),
     )

@@ -16,19 +16,20 @@ from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.settings import Settings
 
 _DAY_S: Final = 86400.0
-_MOST_AT_ONCE: Final = 1000
+_MAX_BATCH_SIZE: Final = 1000
 _PAUSE_S: Final = 60.0
 _SHORT_PAUSE_S: Final = 1.0
 
 
-async def tidy(link: Link, settings: Settings, who: Literal["relay", "consumer"]) -> None:
+async def tidy(link: Link, settings: Settings, role: Literal["relay", "consumer"]) -> None:
     """Delete rows that are older than their retention time, in pieces. This runs until it is cancelled."""
-    log, repeats = get_logger(who), LogThrottle(every_s=_PAUSE_S)
-    chore = Chore("events", link, _MOST_AT_ONCE)
+    log = get_logger(role)
+    log_throttle = LogThrottle(every_s=_PAUSE_S)
+    chore = Chore("events", link, _MAX_BATCH_SIZE)
     while True:
         pause = _PAUSE_S
         try:
-            gone = await chore.piece(
+            deleted = await chore.piece(
                 lambda conn, size: relay_sql.tidy(
                     conn,
                     settings.schema_,
@@ -39,9 +40,9 @@ async def tidy(link: Link, settings: Settings, who: Literal["relay", "consumer"]
                     ddl=settings.runtime_ddl,
                 )
             )
-            chore.did(gone, more=gone >= chore.size)
+            chore.did(deleted, more=deleted >= chore.size)
         except (DatabaseUnavailable, DatabaseError) as error:
-            repeats.tell(log.warning, f"{who}.not_tidied", reason=first_line(error), did="trying again")
+            log_throttle.tell(log.warning, f"{role}.not_tidied", reason=first_line(error), did="trying again")
             if isinstance(error, DatabaseUnavailable):
                 pause = _SHORT_PAUSE_S  # an idle consumer is not ready until a call on this link succeeds
         await asyncio.sleep(chore.rest_s if chore.goes_on else pause)

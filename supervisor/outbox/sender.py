@@ -83,17 +83,17 @@ class Sender:
         self._on_disconnected = on_disconnected
         self._in_flight: dict[Event, tuple[asyncio.Task[None], float]] = {}
         """The events in flight, the oldest first, each with its task and the time when it was sent."""
-        self._in_flight_of: Counter[int] = Counter()
+        self._in_flight_by_part: Counter[int] = Counter()
         self._overdue: set[Event] = set()
         self._window = _FIRST_WINDOW
         self._failures = 0
         self._failed_connects = 0
-        self._silence: str | None = None
-        self._confirmed_from = 0.0
+        self._silence_reason: str | None = None
+        self._last_confirmed_sent_at = 0.0
         """When the latest event that is confirmed was sent."""
         self._disconnected = asyncio.Event()
         self._disconnected.set()
-        self._repeats = LogThrottle(every_s=5.0)
+        self._log_throttle = LogThrottle(every_s=5.0)
         self.closed = ClosedTopics()
         self.connected = False
         """Whether the broker is connected."""
@@ -108,7 +108,7 @@ class Sender:
     @property
     def silence(self) -> str | None:
         """Why events wait although the broker accepts connections, as in a memory alarm of RabbitMQ."""
-        return self._silence if self._buffer.in_hand else None
+        return self._silence_reason if self._buffer.in_hand else None
 
     @property
     def in_flight(self) -> int:
@@ -117,38 +117,39 @@ class Sender:
 
     def in_flight_of(self, part: int) -> int:
         """How many events of one part are in flight."""
-        return self._in_flight_of[part]
+        return self._in_flight_by_part[part]
 
     # ---- events
 
     def send(self) -> None:
         """Send events from the buffer until the window is full."""
         window = min(self._window, self._settings.outbox_batch)
-        start, now = asyncio.get_running_loop().create_task, time.monotonic()
+        create_task = asyncio.get_running_loop().create_task
+        now = time.monotonic()
         while self.connected and len(self._in_flight) < window and (event := self._buffer.take()) is not None:
             if self.closed and (wait_s := self.closed.wait_s(event.topic)) > 0:
                 self._buffer.refused(event, wait_s)
                 continue
-            self._in_flight_of[event.part] += 1
-            self._in_flight[event] = start(self._send(event)), now
+            self._in_flight_by_part[event.part] += 1
+            self._in_flight[event] = create_task(self._send(event)), now
 
     async def all_ended(self) -> None:
         """Wait until no event is in flight."""
         while self._in_flight:
             await asyncio.wait([task for task, _ in self._in_flight.values()], return_when=asyncio.FIRST_COMPLETED)
             for event in [event for event, (task, _) in self._in_flight.items() if task.done()]:
-                self._ended(event)  # its task may have been cancelled before it began
+                self._remove_in_flight(event)  # its task may have been cancelled before it began
 
     async def _send(self, event: Event) -> None:
-        began = time.monotonic()
+        sent_at = time.monotonic()
         try:
             await self._publisher.publish(event)
         except EventRefused as error:
-            self._silence = None
+            self._silence_reason = None
             self._on_refused(event, str(error))
         except TopicDown as error:
             self._buffer.refused(event, self.closed.close(event.topic, mask(str(error))))
-            self._repeats.tell(
+            self._log_throttle.tell(
                 log.warning,
                 "topic.full",
                 topic=event.topic,
@@ -160,53 +161,53 @@ class Sender:
         except asyncio.CancelledError:
             if event not in self._overdue:
                 raise
-            self._unanswered(event, began, f"no confirmation within {self._settings.publish_timeout_s:g} s")
+            self._handle_unanswered(event, sent_at, f"no confirmation within {self._settings.publish_timeout_s:g} s")
         except TimeoutError as error:
-            self._unanswered(event, began, str(error))
+            self._handle_unanswered(event, sent_at, str(error))
         except Exception as error:  # a bug in a driver must not stop other events, nor retry this one for ever
             log.exception("relay.driver_failed", id=event.id, topic=event.topic)
             self._on_refused(event, f"its driver failed: {type(error).__name__}: {first_line(error)}")
         else:
-            self._confirmed_from = max(self._confirmed_from, began)
-            self._failures, self._silence = 0, None
+            self._last_confirmed_sent_at = max(self._last_confirmed_sent_at, sent_at)
+            self._failures, self._silence_reason = 0, None
             if self.closed:
                 self.closed.open(event.topic)
             self._window = min(self._settings.outbox_batch, self._window * 2)
             self._buffer.sent(event)
             self._on_confirmed(event)
         finally:
-            self._ended(event)
+            self._remove_in_flight(event)
         self._on_ended()
 
-    def _ended(self, event: Event) -> None:
+    def _remove_in_flight(self, event: Event) -> None:
         if self._in_flight.pop(event, None) is not None:
-            self._in_flight_of[event.part] -= 1
+            self._in_flight_by_part[event.part] -= 1
         self._overdue.discard(event)
 
-    def _unanswered(self, event: Event, began: float, reason: str) -> None:
-        """Handle an event without an answer, sent at *began*: decide whether the event or the broker is the cause."""
-        if self._confirmed_from > began:
+    def _handle_unanswered(self, event: Event, sent_at: float, reason: str) -> None:
+        """Handle an event without an answer, sent at *sent_at*: decide whether the event or the broker is the cause."""
+        if self._last_confirmed_sent_at > sent_at:
             self._on_refused(event, f"{reason}, though events sent later were confirmed")
         else:
-            self._silence = mask(reason)
+            self._silence_reason = mask(reason)
             self._put_back(event, reason)
 
     def _put_back(self, event: Event, reason: str) -> None:
         """Put back an event that may not have arrived; it is sent again once the broker is back."""
         self._buffer.put_back(event)
-        self._lost(reason)
+        self._mark_disconnected(reason)
 
     async def end_silent(self) -> None:
         """Cancel events that the broker has not answered in time.
 
         This checks the oldest events regularly, because a timer for each event would cost more.
         """
-        patience = self._settings.publish_timeout_s
+        timeout_s = self._settings.publish_timeout_s
         while True:
-            await asyncio.sleep(patience / 20)
-            limit = time.monotonic() - patience
-            for event, (task, since) in list(self._in_flight.items()):
-                if since > limit:
+            await asyncio.sleep(timeout_s / 20)
+            cutoff = time.monotonic() - timeout_s
+            for event, (task, sent_at) in list(self._in_flight.items()):
+                if sent_at > cutoff:
                     break
                 self._overdue.add(event)
                 task.cancel()
@@ -217,15 +218,17 @@ class Sender:
         """Connect to the broker, and again whenever the connection is lost. This runs until it is cancelled."""
         while True:
             await self._disconnected.wait()
-            if self._failures or self._confirmed_from:
-                self._repeats.tell(
+            if self._failures or self._last_confirmed_sent_at:
+                self._log_throttle.tell(
                     log.warning, "broker.down", reason=self.error, did="waits for the broker; no attempt is counted"
                 )
             await self._publisher.close()
             await self.all_ended()  # they end with the connection, or at the latest by the publish timeout
-            least, most = _BACKOFF_S
+            min_pause_s, max_pause_s = _BACKOFF_S
             if self._failures:
-                await asyncio.sleep(min(most, least * 2 ** min(self._failures, 16)) * random.uniform(0.5, 1.0))
+                await asyncio.sleep(
+                    min(max_pause_s, min_pause_s * 2 ** min(self._failures, 16)) * random.uniform(0.5, 1.0)
+                )
             self._failures += 1
             try:
                 async with asyncio.timeout(_CONNECT_S):
@@ -233,7 +236,7 @@ class Sender:
             except (BrokerDown, TimeoutError) as error:
                 self._failed_connects += 1
                 self.error = mask(str(error)) or f"no answer within {_CONNECT_S:g} s"
-                self._repeats.tell(log.warning, "broker.unreachable", reason=self.error, did="trying again")
+                self._log_throttle.tell(log.warning, "broker.unreachable", reason=self.error, did="trying again")
                 continue
             log.info("broker.connected")
             self.error, self._failed_connects = None, 0
@@ -250,9 +253,9 @@ class Sender:
                 try:
                     await self._publisher.check()
                 except BrokerDown as error:
-                    self._lost(str(error))
+                    self._mark_disconnected(str(error))
 
-    def _lost(self, reason: str) -> None:
+    def _mark_disconnected(self, reason: str) -> None:
         """Note that the connection is lost, so that `keep_connected` connects again."""
         if self.connected:
             self.connected = False

@@ -41,7 +41,7 @@ from supervisor.settings import Settings
 
 Role = Literal["relay", "consume"]
 NO_DATABASE: Final = "the database cannot be reached"
-_COUNTED: Final = (
+_EXPORTED_METRICS: Final = (
     "supervisor_outbox_events",
     "supervisor_consumed_events",
     "supervisor_consumers",
@@ -49,11 +49,11 @@ _COUNTED: Final = (
     "supervisor_log_lines_dropped",
 )
 _TICK_S: Final = 1.0
-_GOOD_FOR: Final = 3
-_TELL_AGAIN_S: Final = 600.0
+_VALID_FOR_INTERVALS: Final = 3
+_LOG_EVERY_S: Final = 600.0
 
 
-class Working(Protocol):
+class RelayOrConsumer(Protocol):
     """A relay or a consumer."""
 
     lateness: Lateness
@@ -70,7 +70,7 @@ class RoleHealth:
         self._role = role
         self._now = now
         self._tick = now()
-        self._working: Working | None = None
+        self._component: RelayOrConsumer | None = None
         self._stopped = False
         self.database_up = True
         """Whether the database answered the last query for the state of the outbox."""
@@ -79,15 +79,15 @@ class RoleHealth:
         """Note that the event loop runs."""
         self._tick = self._now()
 
-    def works(self, working: Working) -> None:
+    def started(self, component: RelayOrConsumer) -> None:
         """Note that the relay or consumer has started."""
-        self._working = working
+        self._component = component
 
     def parts(self) -> Values:
         """When each part of the relay or consumer last succeeded, as gauges."""
-        if self._working is None:
+        if self._component is None:
             return {}
-        lateness = self._working.lateness
+        lateness = self._component.lateness
         return {
             "part_success_age_seconds": {(part,): age for part, age in lateness.since_success().items()},
             "part_trying_seconds": {(part,): age for part, age in lateness.trying().items()},
@@ -105,13 +105,18 @@ class RoleHealth:
 
     def ready(self) -> tuple[bool, dict[str, Any]]:
         """Whether events can be sent or received, and the answer of /readyz."""
-        working = self._working
-        state = "stopped" if self._stopped else "starting" if working is None else "working"
+        component = self._component
+        if self._stopped:
+            state = "stopped"
+        elif component is None:
+            state = "starting"
+        else:
+            state = "working"
         reasons = [] if self.live()[0] else [f"the event loop has not run for {self._now() - self._tick:.0f} s"]
-        if working is None or self._stopped:
+        if component is None or self._stopped:
             reasons.append(f"the {self._role} is {state}")
         else:
-            reasons += working.troubles()
+            reasons += component.troubles()
         if not self.database_up and NO_DATABASE not in reasons:
             reasons.append(NO_DATABASE)
         return not reasons, {
@@ -142,21 +147,22 @@ def run(role: Role, settings: Settings, database_url: str, systemd: Systemd) -> 
 
 
 async def _run(role: Role, settings: Settings, database_url: str, directory: Path, port: int, systemd: Systemd) -> int:
-    health, facts = RoleHealth(role), metrics.Gauges()
+    health = RoleHealth(role)
+    gauges = metrics.Gauges()
     server = HealthServer(
         health,
-        lambda: metrics.render(directory, [facts], only=_COUNTED, database=settings.database_name),
+        lambda: metrics.render(directory, [gauges], only=_EXPORTED_METRICS, database=settings.database_name),
         host=settings.health_host,
         port=port,
     )
     server.start()
     _logger(role).info(f"{role}.page", health_host=settings.health_host, health_port=server.port)
-    watching = asyncio.create_task(_watch(role, settings, database_url, health, facts))
+    watch_task = asyncio.create_task(_watch(role, settings, database_url, health, gauges))
     try:
         return await _work(role, settings, database_url, health, systemd)
     finally:
-        watching.cancel()
-        await asyncio.gather(watching, return_exceptions=True)
+        watch_task.cancel()
+        await asyncio.gather(watch_task, return_exceptions=True)
         server.stop()
 
 
@@ -165,42 +171,45 @@ def _logger(role: Role) -> Any:
 
 
 async def _work(role: Role, settings: Settings, database_url: str, health: RoleHealth, systemd: Systemd) -> int:
-    def begun(working: Working) -> None:
-        health.works(working)
+    def on_started(component: RelayOrConsumer) -> None:
+        health.started(component)
         systemd.ready()
 
     work = roles.relay if role == "relay" else roles.consume
-    stop, ticking = asyncio.Event(), asyncio.create_task(_tick(health))
+    stop = asyncio.Event()
+    tick_task = asyncio.create_task(_tick(health))
     with systemd.reporting(health, stop, settings.drain_timeout_s):
         try:
-            return await work(settings, database_url, until=stop, on_begun=begun)
+            return await work(settings, database_url, until=stop, on_begun=on_started)
         finally:
             health.stopped()
-            ticking.cancel()
+            tick_task.cancel()
 
 
 async def _tick(health: RoleHealth) -> None:
     dropped = 0
     while True:
         health.tick()
-        missing = dropped_lines() - dropped
-        if missing:
-            dropped += missing
-            metrics.metrics().log_lines_dropped.inc(missing)
+        newly_dropped = dropped_lines() - dropped
+        if newly_dropped:
+            dropped += newly_dropped
+            metrics.metrics().log_lines_dropped.inc(newly_dropped)
         await asyncio.sleep(_TICK_S)
 
 
-async def _watch(role: Role, settings: Settings, database_url: str, health: RoleHealth, facts: metrics.Gauges) -> None:
-    log, repeats = _logger(role), LogThrottle(_TELL_AGAIN_S)
+async def _watch(role: Role, settings: Settings, database_url: str, health: RoleHealth, gauges: metrics.Gauges) -> None:
+    log = _logger(role)
+    log_throttle = LogThrottle(_LOG_EVERY_S)
     link = Link(
         database_url,
         name=f"pg-supervisor {role} watch",
         statement_timeout_s=settings.statement_timeout_s,
         connect_timeout_s=settings.connect_timeout_s,
     )
-    every, read_at = settings.watch_every_s, time.monotonic()
+    interval_s = settings.watch_every_s
+    read_at = time.monotonic()
 
-    def of_process() -> Values:
+    def process_gauges() -> Values:
         return {
             "build_info": {(VERSION,): 1},
             "database_up": {(): int(health.database_up)},
@@ -208,22 +217,23 @@ async def _watch(role: Role, settings: Settings, database_url: str, health: Role
             **health.parts(),
         }
 
-    facts.ask(of_process)
+    gauges.ask(process_gauges)
     try:
         while True:
             try:
                 state = await link.call(lambda conn: outbox_sql.state_async(conn, settings.schema_))
             except DatabaseUnavailable as error:
                 health.database_up = False
-                repeats.tell(log.warning, f"{role}.unwatched", reason=first_line(error), did="trying again")
+                log_throttle.tell(log.warning, f"{role}.unwatched", reason=first_line(error), did="trying again")
             except (
                 DatabaseError
             ) as error:  # the database answers: the schema may be missing, or the query took too long
                 health.database_up = True
-                repeats.tell(log.warning, f"{role}.unwatched", reason=first_line(error), did="trying again")
+                log_throttle.tell(log.warning, f"{role}.unwatched", reason=first_line(error), did="trying again")
             else:
-                health.database_up, read_at = True, time.monotonic()
-                facts.put("outbox", of_outbox(state), good_for_s=_GOOD_FOR * every + _TICK_S)
-            await asyncio.sleep(every if health.database_up else min(every, _TICK_S))
+                health.database_up = True
+                read_at = time.monotonic()
+                gauges.put("outbox", of_outbox(state), good_for_s=_VALID_FOR_INTERVALS * interval_s + _TICK_S)
+            await asyncio.sleep(interval_s if health.database_up else min(interval_s, _TICK_S))
     finally:
         await link.close()

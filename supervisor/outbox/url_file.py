@@ -21,18 +21,18 @@ class _FromFile(Generic[Client]):
 
     def __init__(self, address: Address, read: Callable[[], str], make: Callable[[Address], Client]) -> None:
         self._address = address
-        self._read = read
-        self._make = make
-        self._client = self._next = make(address)
-        self._repeats = LogThrottle(every_s=60.0)
+        self._read_url = read
+        self._make_client = make
+        self._client = self._next_client = make(address)
+        self._log_throttle = LogThrottle(every_s=60.0)
 
-    def _read_again(self) -> None:
+    def _reload_url(self) -> None:
         setting = self._address.setting
         try:
-            if (address := Address.parse(self._read(), setting)).text != self._address.text:
-                self._address, self._next = address, self._make(address)
+            if (address := Address.parse(self._read_url(), setting)).text != self._address.text:
+                self._address, self._next_client = address, self._make_client(address)
         except (OSError, UnicodeDecodeError, BrokerRefused) as error:
-            self._repeats.tell(
+            self._log_throttle.tell(
                 log.warning,
                 "broker.url_unusable",
                 setting=f"{setting}_FILE",
@@ -49,8 +49,8 @@ class PublisherFromFile(_FromFile[Publisher]):
 
     async def connect(self) -> None:
         """See Publisher."""
-        self._read_again()
-        self._client = self._next
+        self._reload_url()
+        self._client = self._next_client
         await self._client.connect()
 
     async def publish(self, event: Event) -> None:
@@ -73,15 +73,15 @@ class SubscriberFromFile(_FromFile[Subscriber]):
 
     async def connect(self) -> None:
         """See Subscriber."""
-        self._read_again()
-        self._client = self._next
+        self._reload_url()
+        self._client = self._next_client
         if hasattr(self._client, "note_topics"):
             self._client.note_topics(self._topics)
         await self._client.connect()
 
     async def receive(self, limit: int, wait_s: float) -> list[Delivery]:
         """See Subscriber."""
-        if self._next is not self._client:
+        if self._next_client is not self._client:
             raise BrokerDown("its URL has changed")
         return await self._client.receive(limit, wait_s)
 
@@ -94,5 +94,5 @@ class SubscriberFromFile(_FromFile[Subscriber]):
         try:
             await self._client.check()
         except (BrokerDown, TopicDown):
-            self._read_again()  # Kafka's client reconnects by itself, and would keep the old password
+            self._reload_url()  # Kafka's client reconnects by itself, and would keep the old password
             raise

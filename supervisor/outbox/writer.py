@@ -30,7 +30,7 @@ from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.secrets import mask
 from supervisor.settings import Settings
 
-_MOST_AT_ONCE: Final = 1000
+_MAX_BATCH_SIZE: Final = 1000
 _MAX_ERROR_LENGTH: Final = 500
 _RETRY_S: Final = 0.2
 
@@ -64,11 +64,11 @@ class Writer:
         self._on_stored = on_stored
         self._confirmed: deque[Event] = deque()
         self._refused: deque[tuple[Event, str]] = deque()
-        self._waiting_of: Counter[int] = Counter()
-        self._wanted = asyncio.Event()  # set when there is an answer to store
+        self._waiting_by_part: Counter[int] = Counter()
+        self._wakeup = asyncio.Event()  # set when there is an answer to store
         self._idle = asyncio.Event()
         self._idle.set()
-        self._repeats = LogThrottle(every_s=5.0)
+        self._log_throttle = LogThrottle(every_s=5.0)
         self.counts: Counter[str] = Counter()
         """published, refused, parked: events since the start."""
 
@@ -79,22 +79,22 @@ class Writer:
 
     def waiting_of(self, part: int) -> int:
         """How many answers for one part are not stored yet."""
-        return self._waiting_of[part]
+        return self._waiting_by_part[part]
 
     def confirmed(self, event: Event) -> None:
         """Store that the broker has accepted *event*."""
         self._confirmed.append(event)
-        self._take(event)
+        self._schedule_store(event)
 
     def refused(self, event: Event, reason: str) -> None:
         """Store that the broker has refused *event*."""
         self._refused.append((event, mask(reason)[:_MAX_ERROR_LENGTH].replace("\x00", "?")))
-        self._take(event)
+        self._schedule_store(event)
 
-    def _take(self, event: Event) -> None:
-        self._waiting_of[event.part] += 1
+    def _schedule_store(self, event: Event) -> None:
+        self._waiting_by_part[event.part] += 1
         self._idle.clear()
-        self._wanted.set()
+        self._wakeup.set()
 
     async def all_stored(self) -> None:
         """Wait until all answers are stored."""
@@ -103,8 +103,8 @@ class Writer:
     async def run(self) -> None:
         """Store answers until cancelled."""
         while True:
-            await self._wanted.wait()
-            self._wanted.clear()
+            await self._wakeup.wait()
+            self._wakeup.clear()
             try:
                 with self._lateness.round("store"):
                     while self._confirmed:
@@ -114,7 +114,7 @@ class Writer:
                         await self._store_refused()
                         self._lateness.progressed("store")
             except (DatabaseUnavailable, DatabaseError) as error:
-                self._repeats.tell(
+                self._log_throttle.tell(
                     log.warning,
                     "relay.not_stored",
                     reason=first_line(error),
@@ -122,13 +122,13 @@ class Writer:
                     did="retrying while this relay leads the partitions",
                 )
                 await asyncio.sleep(_RETRY_S)
-                self._wanted.set()
+                self._wakeup.set()
                 continue
             if not self.waiting:
                 self._idle.set()
 
     async def _store_confirmed(self) -> None:
-        batch = list(islice(self._confirmed, _MOST_AT_ONCE))
+        batch = list(islice(self._confirmed, _MAX_BATCH_SIZE))
         settings = self._settings
         still_led = {event: token for event in batch if (token := self._buffer.token(event)) is not None}
         if still_led:
@@ -144,19 +144,19 @@ class Writer:
             )
         for event in batch:
             self._confirmed.popleft()
-            self._waiting_of[event.part] -= 1
+            self._waiting_by_part[event.part] -= 1
             if event in still_led:
                 self._buffer.remove(event)
         self._count("published", len(batch))
         self._on_stored()
 
     async def _store_refused(self) -> None:
-        batch = list(islice(self._refused, _MOST_AT_ONCE))
+        batch = list(islice(self._refused, _MAX_BATCH_SIZE))
         settings = self._settings
         still_led = {event: token for event, _ in batch if (token := self._buffer.token(event)) is not None}
         answers: dict[int, relay_sql.Refusal] = {}
         if still_led:
-            found = await self._link.call(
+            refusals = await self._link.call(
                 lambda conn: relay_sql.refuse_events(
                     conn,
                     settings.schema_,
@@ -171,23 +171,23 @@ class Writer:
                     cap_s=settings.retry_cap_s,
                 )
             )
-            answers = {answer.id: answer for answer in found}
+            answers = {answer.id: answer for answer in refusals}
         for event, reason in batch:
             self._refused.popleft()
-            self._waiting_of[event.part] -= 1
+            self._waiting_by_part[event.part] -= 1
             answer = answers.get(event.id)
             if answer is not None:
-                self._charged(event, reason, answer)
+                self._handle_refusal(event, reason, answer)
             elif event in still_led:
                 # The event is not in the outbox. An earlier try parked it and the answer was lost, or an operator
                 # removed it. Treat its key as held until the database shows whether it is.
                 self._buffer.parked(event)
         self._on_stored()
 
-    def _charged(self, event: Event, reason: str, answer: relay_sql.Refusal) -> None:
+    def _handle_refusal(self, event: Event, reason: str, answer: relay_sql.Refusal) -> None:
         """Handle a stored refusal: the event is tried again later, or it was parked."""
         self._count("refused")
-        facts = {
+        log_fields = {
             "id": event.id,
             "event_id": event.event_id,
             "topic": event.topic,
@@ -197,11 +197,13 @@ class Writer:
         if answer.parked:
             self._count("parked")
             self._buffer.parked(event)
-            self._repeats.tell(log.error, "event.parked", **facts, remedy="supervisor outbox list, replay or drop")
+            self._log_throttle.tell(
+                log.error, "event.parked", **log_fields, remedy="supervisor outbox list, replay or drop"
+            )
         else:
             self._buffer.refused(event, answer.wait_s)
-            self._repeats.tell(log.warning, "event.refused", **facts, again_in_s=round(answer.wait_s, 1))
+            self._log_throttle.tell(log.warning, "event.refused", **log_fields, again_in_s=round(answer.wait_s, 1))
 
-    def _count(self, what: str, events: int = 1) -> None:
-        self.counts[what] += events
-        metrics().outbox_events.labels(what).inc(events)
+    def _count(self, outcome: str, events: int = 1) -> None:
+        self.counts[outcome] += events
+        metrics().outbox_events.labels(outcome).inc(events)

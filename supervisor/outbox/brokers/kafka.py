@@ -54,7 +54,7 @@ they could overtake earlier ones."""
 _CONNECT_S: Final = 5.0
 _CHECK_S: Final = 3.0
 _POLL_S: Final = 0.05
-_MOST_BYTES: Final = 64 << 20
+_MAX_MESSAGE_BYTES: Final = 64 << 20
 _REFUSALS: Final = frozenset(
     {
         KafkaError.MSG_SIZE_TOO_LARGE,
@@ -75,14 +75,14 @@ _REFUSALS: Final = frozenset(
 
 def _security(address: Address) -> tuple[str, str, str | None]:
     """The options security, mechanism and cafile of *address*. Raises BrokerRefused."""
-    given = address.take("security", "mechanism", "cafile", "partitioner")
-    security = given.get("security", "SASL_PLAINTEXT" if address.password else "PLAINTEXT").upper()
+    options = address.take("security", "mechanism", "cafile", "partitioner")
+    security = options.get("security", "SASL_PLAINTEXT" if address.password else "PLAINTEXT").upper()
     if security not in ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"):
         raise BrokerRefused(address.setting, "security must be PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL")
-    mechanism = given.get("mechanism", "PLAIN").upper()
+    mechanism = options.get("mechanism", "PLAIN").upper()
     if mechanism not in ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"):
         raise BrokerRefused(address.setting, "mechanism must be PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512")
-    return security, mechanism, given.get("cafile")
+    return security, mechanism, options.get("cafile")
 
 
 def _servers(address: Address) -> list[str]:
@@ -90,17 +90,17 @@ def _servers(address: Address) -> list[str]:
 
 
 def _partitioner(address: Address) -> str:
-    chosen = address.options.get("partitioner", _PARTITIONERS[0])
-    if chosen not in _PARTITIONERS:
+    partitioner = address.options.get("partitioner", _PARTITIONERS[0])
+    if partitioner not in _PARTITIONERS:
         raise BrokerRefused(address.setting, f"partitioner must be {' or '.join(_PARTITIONERS)}")
-    return chosen
+    return partitioner
 
 
 class KafkaPublisher:
     """Publishes with one idempotent producer; a thread passes its answers to the event loop."""
 
     def __init__(self, address: Address, source: str) -> None:
-        self._shown = address.shown
+        self._display_url = address.shown
         self._source = source
         security, mechanism, cafile = _security(address)
         self._config: dict[str, Any] = {
@@ -111,7 +111,7 @@ class KafkaPublisher:
             "acks": "all",
             "linger.ms": 2,
             "partitioner": _partitioner(address),
-            "message.max.bytes": _MOST_BYTES,
+            "message.max.bytes": _MAX_MESSAGE_BYTES,
             "message.timeout.ms": _REQUEST_MS,
             "request.timeout.ms": _REQUEST_MS // 2,
             "socket.timeout.ms": _REQUEST_MS,
@@ -132,18 +132,18 @@ class KafkaPublisher:
         self._producer: Producer | None = None
         self._poller: threading.Thread | None = None
         self._closing = threading.Event()
-        self._lost: str | None = None
+        self._outage_reason: str | None = None
         """The client's reason why no server of the cluster is reachable; None while one is."""
 
     async def connect(self) -> None:
         """See Publisher."""
         try:
-            self._lost = None
+            self._outage_reason = None
             # Without a logger, the client writes its lines to stderr, unformatted and with passwords.
             producer = Producer(self._config, logger=logging.getLogger("librdkafka"))
             await asyncio.to_thread(producer.list_topics, timeout=_CONNECT_S)
         except KafkaException as error:
-            raise BrokerDown(f"{self._shown}: {first_line(error)}") from error
+            raise BrokerDown(f"{self._display_url}: {first_line(error)}") from error
         self._closing = threading.Event()
         self._producer = producer
         self._poller = threading.Thread(target=_poll, args=(producer, self._closing), name="kafka", daemon=True)
@@ -152,18 +152,18 @@ class KafkaPublisher:
     def _on_error(self, error: KafkaError) -> None:
         """Note an error; the client calls this in its own thread."""
         if error.code() == KafkaError._ALL_BROKERS_DOWN:
-            self._lost = error.str()
+            self._outage_reason = error.str()
 
     async def check(self) -> None:
         """See Publisher."""
-        if self._producer is None or self._lost is not None:
-            raise BrokerDown(f"{self._shown}: {self._lost or 'not connected'}")
+        if self._producer is None or self._outage_reason is not None:
+            raise BrokerDown(f"{self._display_url}: {self._outage_reason or 'not connected'}")
 
     async def publish(self, event: Event) -> None:
         """See Publisher."""
         producer = self._producer
         if producer is None:
-            raise BrokerDown(f"{self._shown}: not connected")
+            raise BrokerDown(f"{self._display_url}: not connected")
         if not _TOPIC.fullmatch(event.topic) or event.topic in (".", ".."):
             raise EventRefused("its topic is not a valid Kafka topic: 1 to 249 characters of A-Z a-z 0-9 . _ -")
         headers: list[tuple[str, str | bytes | None]] = [
@@ -174,8 +174,8 @@ class KafkaPublisher:
         loop = asyncio.get_running_loop()
         answer: asyncio.Future[KafkaError | None] = loop.create_future()
 
-        def answered(error: KafkaError | None, _: Message) -> None:
-            loop.call_soon_threadsafe(_settle, answer, error)
+        def on_delivery(error: KafkaError | None, _: Message) -> None:
+            loop.call_soon_threadsafe(_resolve_future, answer, error)
 
         try:
             producer.produce(
@@ -183,32 +183,32 @@ class KafkaPublisher:
                 event.body,
                 key=None if event.key is None else event.key.encode(),
                 headers=headers,
-                on_delivery=answered,
+                on_delivery=on_delivery,
             )
         except BufferError:
-            raise BrokerDown(f"{self._shown}: the client's queue is full") from None
+            raise BrokerDown(f"{self._display_url}: the client's queue is full") from None
         except KafkaException as error:
-            self._judge(error.args[0])
+            self._raise_for_error(error.args[0])
         refusal = await answer
         if refusal is not None:
-            self._judge(refusal)
+            self._raise_for_error(refusal)
 
-    def _judge(self, error: KafkaError) -> None:
+    def _raise_for_error(self, error: KafkaError) -> None:
         """Raise the error of `Publisher.publish` that *error* means."""
         if error.code() in _REFUSALS:
             raise EventRefused(f"Kafka refused it: {error.str()}")
         if error.code() == KafkaError._MSG_TIMED_OUT:  # perhaps only one partition has no leader
             raise TimeoutError(f"no confirmation within {_REQUEST_MS // 1000} s")
-        raise BrokerDown(f"{self._shown}: {error.str()}")
+        raise BrokerDown(f"{self._display_url}: {error.str()}")
 
     async def close(self) -> None:
         """See Publisher."""
         producer, self._producer = self._producer, None
         if producer is not None:
             self._closing.set()
-            await asyncio.to_thread(self._empty, producer)
+            await asyncio.to_thread(self._purge, producer)
 
-    def _empty(self, producer: Producer) -> None:
+    def _purge(self, producer: Producer) -> None:
         if self._poller is not None:
             self._poller.join()
         # This producer must send nothing after the next one has started. Pending calls of `publish` get an error.
@@ -221,7 +221,7 @@ def _poll(producer: Producer, closing: threading.Event) -> None:
         producer.poll(_POLL_S)
 
 
-def _settle(answer: asyncio.Future[KafkaError | None], error: KafkaError | None) -> None:
+def _resolve_future(answer: asyncio.Future[KafkaError | None], error: KafkaError | None) -> None:
     if not answer.done():
         answer.set_result(error)
 
@@ -235,7 +235,7 @@ class KafkaSubscriber:
                 raise BrokerRefused(
                     "SUPERVISOR_CONSUME", f"{topic!r} is not a valid Kafka topic (wildcards are not supported)"
                 )
-        self._shown = address.shown
+        self._display_url = address.shown
         security, mechanism, cafile = _security(address)
         self._options: dict[str, Any] = {
             "bootstrap_servers": _servers(address),
@@ -257,7 +257,7 @@ class KafkaSubscriber:
         self._topics = topics
         self._group = consumer
         self._consumer: Any = None
-        self._heard_at = 0.0
+        self._received_at = 0.0
 
     async def connect(self) -> None:
         """See Subscriber."""
@@ -266,7 +266,7 @@ class KafkaSubscriber:
             group_id=self._group,
             enable_auto_commit=False,
             auto_offset_reset="earliest",
-            max_partition_fetch_bytes=_MOST_BYTES,
+            max_partition_fetch_bytes=_MAX_MESSAGE_BYTES,
             **self._options,
         )
         # Keep it before it starts, so that `close` can stop it. If a half-started consumer were forgotten, it would
@@ -276,19 +276,19 @@ class KafkaSubscriber:
             await consumer.start()
         except (kafka_errors.KafkaError, OSError) as error:
             await self.close()
-            raise BrokerDown(f"{self._shown}: {first_line(error)}") from error
+            raise BrokerDown(f"{self._display_url}: {first_line(error)}") from error
 
     async def receive(self, limit: int, wait_s: float) -> list[Delivery]:
         """See Subscriber."""
         if self._consumer is None:
-            raise BrokerDown(f"{self._shown}: not connected")
+            raise BrokerDown(f"{self._display_url}: not connected")
         try:
-            found = await self._consumer.getmany(timeout_ms=int(wait_s * 1000), max_records=limit)
+            records_by_partition = await self._consumer.getmany(timeout_ms=int(wait_s * 1000), max_records=limit)
         except (kafka_errors.KafkaError, OSError) as error:
-            raise BrokerDown(f"{self._shown}: {first_line(error)}") from error
-        if found:
-            self._heard_at = time.monotonic()
-        return [_delivery(record) for records in found.values() for record in records]
+            raise BrokerDown(f"{self._display_url}: {first_line(error)}") from error
+        if records_by_partition:
+            self._received_at = time.monotonic()
+        return [_delivery(record) for records in records_by_partition.values() for record in records]
 
     async def ack(self, deliveries: Sequence[Delivery]) -> None:
         """See Subscriber."""
@@ -301,14 +301,14 @@ class KafkaSubscriber:
             async with asyncio.timeout(_REQUEST_MS / 1000):
                 await self._consumer.commit(offsets)
         except (kafka_errors.KafkaError, OSError, TimeoutError) as error:
-            raise BrokerDown(f"{self._shown}: {first_line(error)}") from error
+            raise BrokerDown(f"{self._display_url}: {first_line(error)}") from error
 
     async def check(self) -> None:
         """See Subscriber. This query is needed because the client reconnects by itself and reports no outage."""
         consumer = self._consumer
         if consumer is None:
-            raise BrokerDown(f"{self._shown}: not connected")
-        if time.monotonic() - self._heard_at < _CHECK_S:
+            raise BrokerDown(f"{self._display_url}: not connected")
+        if time.monotonic() - self._received_at < _CHECK_S:
             return
         partitions = consumer.assignment() or {TopicPartition(self._topics[0], 0)}
         try:
@@ -316,16 +316,16 @@ class KafkaSubscriber:
                 await consumer.end_offsets(partitions)
         except (kafka_errors.KafkaError, OSError, TimeoutError) as error:
             reason = first_line(error) if str(error) else f"no answer within {_CHECK_S:g} s"
-            raise BrokerDown(f"{self._shown}: {reason}") from error
+            raise BrokerDown(f"{self._display_url}: {reason}") from error
 
     async def close(self) -> None:
         """See Subscriber."""
         consumer, self._consumer = self._consumer, None
         if consumer is not None:
-            await _stopped(consumer)
+            await _stop_client(consumer)
 
 
-async def _stopped(client: Any) -> None:
+async def _stop_client(client: Any) -> None:
     """Stop *client*, but wait only a second: without its servers, the client would try to leave the group for ever."""
     try:
         async with asyncio.timeout(1.0):
@@ -344,18 +344,18 @@ def _delivery(record: Any) -> Delivery:
         headers=headers,
         handle=record,
         key=attributes.get("partitionkey", key),
-        event_id=attributes.get("id") or _place(record),
+        event_id=attributes.get("id") or _fallback_event_id(record),
     )
 
 
-def _place(record: Any) -> str:
+def _fallback_event_id(record: Any) -> str:
     """An id for a record that has none: its position, timestamp and checksum.
 
     The position alone is not enough: if a topic is deleted and created again, its offsets start at 0 again. Producers
     choose the timestamp, so the checksum of the content is needed too.
     """
-    content = crc32(record.value or b"", crc32(record.key or b""))
-    return f"{record.topic}/{record.partition}/{record.offset}@{record.timestamp}:{content:08x}"
+    checksum = crc32(record.value or b"", crc32(record.key or b""))
+    return f"{record.topic}/{record.partition}/{record.offset}@{record.timestamp}:{checksum:08x}"
 
 
 class KafkaDriver:

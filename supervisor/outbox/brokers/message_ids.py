@@ -19,7 +19,7 @@ from uuid import uuid4
 
 from supervisor.outbox.driver import Delivery
 
-_MOST: Final = 10_000
+_MAX_REMEMBERED: Final = 10_000
 """How many unacknowledged messages are remembered, the newest ones. Older ones were redelivered to other processes."""
 
 
@@ -27,30 +27,30 @@ class MessageIds:
     """The ids that one consumer has given to messages and not acknowledged yet."""
 
     def __init__(self) -> None:
-        self._given: dict[str, bytes] = {}
+        self._hash_by_id: dict[str, bytes] = {}
         """For each id, a hash of the message's content."""
 
     def name(self, deliveries: Sequence[tuple[Delivery, bool]]) -> None:
         """Give an id to each message of a batch that has none. The flag is true if the broker has redelivered it."""
-        before: dict[bytes, list[str]] = {}
-        for event_id, content in self._given.items():
-            before.setdefault(content, []).append(event_id)
+        ids_by_hash: dict[bytes, list[str]] = {}
+        for event_id, content_hash in self._hash_by_id.items():
+            ids_by_hash.setdefault(content_hash, []).append(event_id)
         for delivery, redelivered in deliveries:
             if not delivery.event_id:
-                content = _content(delivery)
-                known = before.get(content) if redelivered else None
-                delivery.event_id = known.pop(0) if known else str(uuid4())
-                self._given[delivery.event_id] = content
-        for event_id in list(self._given)[: max(0, len(self._given) - _MOST)]:
-            del self._given[event_id]
+                content_hash = _content_hash(delivery)
+                earlier_ids = ids_by_hash.get(content_hash) if redelivered else None
+                delivery.event_id = earlier_ids.pop(0) if earlier_ids else str(uuid4())
+                self._hash_by_id[delivery.event_id] = content_hash
+        for event_id in list(self._hash_by_id)[: max(0, len(self._hash_by_id) - _MAX_REMEMBERED)]:
+            del self._hash_by_id[event_id]
 
     def acknowledged(self, deliveries: Sequence[Delivery]) -> None:
         """Forget the ids of acknowledged messages, which are not delivered again."""
         for delivery in deliveries:
-            self._given.pop(delivery.event_id, None)
+            self._hash_by_id.pop(delivery.event_id, None)
 
 
-def _content(delivery: Delivery) -> bytes:
+def _content_hash(delivery: Delivery) -> bytes:
     """A hash of everything that is the same in each delivery of a message.
 
     It leaves out the `x-` headers, in which the server counts deliveries.

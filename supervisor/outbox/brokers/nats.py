@@ -36,7 +36,7 @@ from supervisor.outbox.driver import Address
 from supervisor.outbox.event import Event, EventRefused, TopicDown
 
 _SUBJECT: Final = re.compile(r"[^\s.*>\x00-\x1f\x7f]+(\.[^\s.*>\x00-\x1f\x7f]+)*")
-_KNOWN_S: Final = 1.0
+_STREAM_CACHE_S: Final = 1.0
 _HEADERS: Final = {
     "datacontenttype": "content-type",
     **{name: f"ce-{name}" for name in ("specversion", "id", "type", "source", "time", "partitionkey")},
@@ -64,12 +64,12 @@ class NatsPublisher:
         self._numbers = itertools.count()
         self._pending: dict[str, tuple[str, asyncio.Future[Msg]]] = {}
         """The events in flight by their numbers, each with its topic and the future for the server's reply."""
-        self._taken: dict[str, tuple[float, bool]] = {}
+        self._stream_cache: dict[str, tuple[float, bool]] = {}
 
     async def connect(self) -> None:
         """See Publisher."""
         await self._connection.connect()
-        self._taken.clear()
+        self._stream_cache.clear()
         try:
             self._inbox = self._connection.client.new_inbox()
             await self._connection.client.subscribe(f"{self._inbox}.*", cb=self._on_reply)
@@ -110,25 +110,25 @@ class NatsPublisher:
             raise self._connection.down(first_line(error)) from error
         finally:
             self._pending.pop(number, None)
-        await self._judge(event, reply)
+        await self._check_reply(event, reply)
 
-    async def _judge(self, event: Event, reply: Msg) -> None:
+    async def _check_reply(self, event: Event, reply: Msg) -> None:
         if reply.headers and reply.headers.get("Status") == _NO_RESPONDERS:
             try:
-                taken = await self._takes(event.topic)
-            except NotAllowed as why:
+                has_stream = await self._has_stream(event.topic)
+            except NotAllowed as exc:
                 raise TopicDown(
-                    f"no stream captures its subject, or JetStream is unavailable (the driver cannot tell which): {why}"
+                    f"no stream captures its subject, or JetStream is unavailable (the driver cannot tell which): {exc}"
                 ) from None
-            except NoAnswer as why:
-                raise self._connection.down(str(why)) from why
-            if taken:
+            except NoAnswer as exc:
+                raise self._connection.down(str(exc)) from exc
+            if has_stream:
                 raise self._connection.down("no answer, although a stream captures the subject")
             raise EventRefused(f"no stream captures the subject {event.topic!r}")
         try:
-            confirmed = json.loads(reply.data)
-            error = confirmed.get("error")
-            stream = confirmed.get("stream")
+            ack = json.loads(reply.data)
+            error = ack.get("error")
+            stream = ack.get("stream")
         except (ValueError, AttributeError):
             raise EventRefused("a service other than JetStream answers on its subject") from None
         if error is None and stream:
@@ -162,30 +162,30 @@ class NatsPublisher:
             if topic.lower() == subject and not answer.done():
                 answer.set_exception(EventRefused(f"the broker's user may not publish to {topic!r}"))
 
-    async def _takes(self, subject: str) -> bool:
+    async def _has_stream(self, subject: str) -> bool:
         """Whether a stream takes *subject*. Raises NoAnswer if JetStream does not answer."""
-        known = self._taken.get(subject)
-        if known is not None and time.monotonic() < known[0]:
-            return known[1]
-        found = bool(await self._connection.streams(subject))
-        if len(self._taken) > 10_000:
-            self._taken.clear()
-        self._taken[subject] = (time.monotonic() + _KNOWN_S, found)
-        return found
+        cached = self._stream_cache.get(subject)
+        if cached is not None and time.monotonic() < cached[0]:
+            return cached[1]
+        has_stream = bool(await self._connection.streams(subject))
+        if len(self._stream_cache) > 10_000:
+            self._stream_cache.clear()
+        self._stream_cache[subject] = (time.monotonic() + _STREAM_CACHE_S, has_stream)
+        return has_stream
 
     async def close(self) -> None:
         """See Publisher."""
         await self._connection.close()
 
 
-def _check_size(event: Event, headers: Mapping[str, str], most: int) -> None:
+def _check_size(event: Event, headers: Mapping[str, str], max_bytes: int) -> None:
     """Refuse an event that is too large, because the server would close the connection.
 
     Each header counts with its name, its value and four bytes.
     """
     size = len(event.body) + 16 + sum(len(name) + len(value.encode()) + 4 for name, value in headers.items())
-    if size > most:
-        raise EventRefused(f"it has {size} bytes with its headers, but the server's max_payload is {most}")
+    if size > max_bytes:
+        raise EventRefused(f"it has {size} bytes with its headers, but the server's max_payload is {max_bytes}")
 
 
 class NatsDriver:

@@ -27,6 +27,7 @@ from supervisor.runtime.version import VERSION
 
 ERRORS: Final = (nats.errors.Error, OSError, TimeoutError)
 API_S: Final = 3.0
+"""The timeout for requests to JetStream's API."""
 _PORT: Final = 4222
 _PING_S: Final = 10
 """The interval of pings. If two pings get no answer, the connection is closed."""
@@ -70,17 +71,17 @@ class NatsConnection:
     async def connect(self) -> None:
         """Connect, and check that JetStream answers, if the user may ask it. Raises BrokerDown."""
         address = self._address
-        tls = _Context(ssl.PROTOCOL_TLS_CLIENT)
+        tls = _TrackingSSLContext(ssl.PROTOCOL_TLS_CLIENT)
 
         def secret(text: str) -> Callable[[], str]:
             """A function that returns *text*. The client calls it just before it sends the login."""
 
-            def give() -> str:
+            def get_secret() -> str:
                 if address.scheme == "tls" and not tls.used:
                     raise nats.errors.Error(_NO_TLS)
                 return text
 
-            return give
+            return get_secret
 
         last_error: Exception | None = None
 
@@ -107,8 +108,8 @@ class NatsConnection:
                 ping_interval=_PING_S,
                 max_outstanding_pings=2,
                 error_cb=on_error,  # the call that caused the error fails too, or gets no answer
-                disconnected_cb=self._lost,
-                closed_cb=self._lost,
+                disconnected_cb=self._on_disconnected,
+                closed_cb=self._on_disconnected,
                 pending_size=64 << 20,
                 tls=tls,
                 **options,
@@ -143,22 +144,23 @@ class NatsConnection:
             raise self.down("not connected")
         return self._js
 
-    async def ask(self, what: str, **given: str) -> dict[str, Any]:
+    async def ask(self, endpoint: str, **params: str) -> dict[str, Any]:
         """The answer to a request to JetStream's API. Raises NoAnswer, or BrokerDown if there is no connection."""
-        subject, client = f"$JS.API.{what}", self.client
+        subject = f"$JS.API.{endpoint}"
+        client = self.client
         refused: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         requests = self._requests.setdefault(subject.lower(), set())  # several may ask the same at one time
         requests.add(refused)
-        asking = asyncio.ensure_future(client.request(subject, json.dumps(given).encode(), timeout=API_S))
+        request_task = asyncio.ensure_future(client.request(subject, json.dumps(params).encode(), timeout=API_S))
         try:
-            await asyncio.wait({asking, refused}, return_when=asyncio.FIRST_COMPLETED)
-            if not asking.done():
+            await asyncio.wait({request_task, refused}, return_when=asyncio.FIRST_COMPLETED)
+            if not request_task.done():
                 raise NotAllowed(f"this user may not publish to {subject}")
-            answer: dict[str, Any] = json.loads(asking.result().data)
+            answer: dict[str, Any] = json.loads(request_task.result().data)
         except (*ERRORS, ValueError) as error:
             raise NoAnswer(f"JetStream does not answer ({first_line(error)})") from error
         finally:
-            asking.cancel()
+            request_task.cancel()
             requests.discard(refused)
         if refusal := answer.get("error"):
             raise NoAnswer(f"JetStream does not answer: {refusal.get('description')} ({refusal.get('err_code')})")
@@ -168,15 +170,15 @@ class NatsConnection:
         """The streams that take *subject*, or a part of it if it is a pattern. Raises the errors of `ask`."""
         return (await self.ask("STREAM.NAMES", subject=subject)).get("streams") or []
 
-    def down(self, why: str) -> BrokerDown:
+    def down(self, reason: str) -> BrokerDown:
         """A BrokerDown with the address of the broker."""
-        return BrokerDown(f"{self._address.shown}: {why}")
+        return BrokerDown(f"{self._address.shown}: {reason}")
 
     async def _on_error(self, error: Exception) -> None:
-        found = _NOT_ALLOWED.search(str(error))
-        if found is None:
+        match = _NOT_ALLOWED.search(str(error))
+        if match is None:
             return
-        subject = found[1].lower()
+        subject = match[1].lower()
         requests = self._requests.get(subject)
         if not requests:
             self._on_not_allowed(subject)
@@ -185,7 +187,7 @@ class NatsConnection:
             if not request.done():
                 request.set_result(None)
 
-    async def _lost(self) -> None:
+    async def _on_disconnected(self) -> None:
         self._on_lost()
 
     async def close(self) -> None:
@@ -203,7 +205,7 @@ class NatsConnection:
 _NO_TLS: Final = "the server does not offer TLS, which tls:// requires; nats:// works without it"
 
 
-class _Context(ssl.SSLContext):
+class _TrackingSSLContext(ssl.SSLContext):
     """An SSL context that notes whether it was used, because the client encrypts only if the server asks for it."""
 
     used = False

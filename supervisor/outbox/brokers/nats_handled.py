@@ -20,7 +20,7 @@ _NO_CONSUMER: Final = "(10014)"
 log = get_logger("consumer")
 
 
-class Handled(NamedTuple):
+class HandledEvents(NamedTuple):
     """The events that match *pattern*, have one of these *positions*, and were not stored before *since*."""
 
     pattern: str
@@ -35,12 +35,14 @@ class Handled(NamedTuple):
         return self.since is None or metadata.timestamp.timestamp() >= self.since.timestamp()
 
 
-async def handled_by(connection: NatsConnection, stream: str, topic: str, others: Mapping[str, str]) -> list[Handled]:
-    """What the *others*, JetStream consumers by pattern, have acknowledged of *topic*. Raises the errors of `ask`."""
-    found = []
-    for pattern in (pattern for pattern in others if _overlap(pattern, topic)):
+async def handled_by(
+    connection: NatsConnection, stream: str, topic: str, other_consumers: Mapping[str, str]
+) -> list[HandledEvents]:
+    """What *other_consumers* (names by pattern) have acknowledged of *topic*. Raises the errors of `ask`."""
+    handled = []
+    for pattern in (pattern for pattern in other_consumers if _overlap(pattern, topic)):
         try:
-            info = await connection.ask(f"CONSUMER.INFO.{stream}.{others[pattern]}")
+            info = await connection.ask(f"CONSUMER.INFO.{stream}.{other_consumers[pattern]}")
         except NotAllowed as error:
             log.warning("consumer.may_repeat", topic=pattern, reason=str(error), did="relies on the inbox alone")
         except NoAnswer as error:
@@ -50,17 +52,19 @@ async def handled_by(connection: NatsConnection, stream: str, topic: str, others
             config, since = info["config"], None
             if config["deliver_policy"] not in ("all", "by_start_sequence"):  # an operator has created it
                 since = datetime.fromisoformat(config.get("opt_start_time", info["created"]))
-            found.append(
-                Handled(pattern, range(config.get("opt_start_seq", 0), info["ack_floor"]["stream_seq"] + 1), since)
+            handled.append(
+                HandledEvents(
+                    pattern, range(config.get("opt_start_seq", 0), info["ack_floor"]["stream_seq"] + 1), since
+                )
             )
-    return found
+    return handled
 
 
 def _overlap(first: str, second: str) -> bool:
     """Whether some subject matches both patterns."""
-    for words in zip(first.split("."), second.split("."), strict=False):
-        if ">" in words:
+    for tokens in zip(first.split("."), second.split("."), strict=False):
+        if ">" in tokens:
             return True
-        if "*" not in words and words[0] != words[1]:
+        if "*" not in tokens and tokens[0] != tokens[1]:
             return False
     return first.count(".") == second.count(".")

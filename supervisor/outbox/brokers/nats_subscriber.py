@@ -29,17 +29,18 @@ from nats.js.client import JetStreamContext
 from supervisor.db.connections.link import first_line
 from supervisor.errors import BrokerRefused
 from supervisor.outbox.brokers.nats_connection import API_S, ERRORS, NatsConnection, NoAnswer
-from supervisor.outbox.brokers.nats_handled import Handled, handled_by
+from supervisor.outbox.brokers.nats_handled import HandledEvents, handled_by
 from supervisor.outbox.driver import Address, Delivery, split_headers
 from supervisor.outbox.event import BrokerDown, TopicDown
 
 _FILTER: Final = re.compile(r"([^\s.>\x00-\x1f\x7f]+\.)*([^\s.>\x00-\x1f\x7f]+|>)")
-_NO_NAME: Final = re.compile(r"[^A-Za-z0-9_-]")
+_INVALID_NAME_CHAR: Final = re.compile(r"[^A-Za-z0-9_-]")
 _ACK_WAIT_S: Final = 30.0
-_MOST_UNACKED: Final = 5000
+_MAX_UNACKED: Final = 5000
 _LOOK_S: Final = 10.0
-_AGAIN_S: Final = 1.0
-_LAST_S: Final = 0.2
+"""How often the streams of each topic are looked up again."""
+_RETRY_S: Final = 1.0
+_CLOSE_GRACE_S: Final = 0.2
 """When the connection closes, requested messages may still arrive for this time. They are given back to the server."""
 
 TopicInStream = tuple[str, str]
@@ -59,20 +60,22 @@ class NatsSubscriber:
         self._consumer = consumer
         self._pulls: dict[TopicInStream, Pull] = {}
         self._fetching: dict[TopicInStream, asyncio.Task[list[Msg]]] = {}
-        self._troubles: dict[str, str] = {}
+        self._problems: dict[str, str] = {}
         """For each topic that is not consumed completely, the reason."""
-        self._looking: asyncio.Task[None] | None = None
-        self._look_now = asyncio.Event()
+        self._refresh_task: asyncio.Task[None] | None = None
+        self._refresh_now = asyncio.Event()
         self._in_order = False
         self._all_topics: Sequence[str] = ()
-        self._handled: dict[TopicInStream, list[Handled]] = {}
+        self._handled: dict[TopicInStream, list[HandledEvents]] = {}
 
     def note_topics(self, topics: Sequence[str]) -> None:
         """Skip the events that this consumer has already acknowledged under any of *topics*."""
         self._all_topics = topics
 
     def _durable_name(self, topic: str) -> str:
-        return f"{_NO_NAME.sub('_', self._consumer)}-{_NO_NAME.sub('_', topic)}-{crc32(topic.encode()):08x}"
+        consumer_part = _INVALID_NAME_CHAR.sub("_", self._consumer)
+        topic_part = _INVALID_NAME_CHAR.sub("_", topic)
+        return f"{consumer_part}-{topic_part}-{crc32(topic.encode()):08x}"
 
     def keep_order(self) -> None:
         """Receive one event at a time. Otherwise later events would overtake one that is delivered again."""
@@ -81,19 +84,19 @@ class NatsSubscriber:
     async def connect(self) -> None:
         """See Subscriber. A topic that cannot be consumed does not delay the others; `check` reports it."""
         await self._connection.connect()
-        await self._look()
-        self._looking = asyncio.create_task(self._keep_looking())
+        await self._refresh_consumers()
+        self._refresh_task = asyncio.create_task(self._refresh_loop())
 
-    async def _keep_looking(self) -> None:
+    async def _refresh_loop(self) -> None:
         while True:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_AGAIN_S if self._troubles else _LOOK_S):
-                    await self._look_now.wait()
-                    await asyncio.sleep(_AGAIN_S)
-            self._look_now.clear()
-            await self._look()
+                async with asyncio.timeout(_RETRY_S if self._problems else _LOOK_S):
+                    await self._refresh_now.wait()
+                    await asyncio.sleep(_RETRY_S)
+            self._refresh_now.clear()
+            await self._refresh_consumers()
 
-    async def _look(self) -> None:
+    async def _refresh_consumers(self) -> None:
         """Make sure that each topic has its consumers.
 
         Streams may be created and deleted at any time, and the server may not report that.
@@ -101,38 +104,38 @@ class NatsSubscriber:
         for topic in self._topics:
             try:
                 streams = await self._connection.streams(topic)
-                for place in [place for place in self._pulls if place[0] == topic and place[1] not in streams]:
-                    await self._drop(place)
+                for source in [source for source in self._pulls if source[0] == topic and source[1] not in streams]:
+                    await self._unsubscribe(source)
                 for stream in streams:
-                    await self._join((topic, stream))
+                    await self._subscribe((topic, stream))
             except (BrokerDown, NoAnswer, *ERRORS) as error:
-                self._troubles[topic] = f"{topic!r} is not consumed: {first_line(error)}"
+                self._problems[topic] = f"{topic!r} is not consumed: {first_line(error)}"
             else:
-                self._troubles.pop(topic, None)
+                self._problems.pop(topic, None)
                 if not streams:
-                    self._troubles[topic] = f"no stream captures the subject {topic!r}"
+                    self._problems[topic] = f"no stream captures the subject {topic!r}"
 
-    async def _join(self, place: TopicInStream) -> None:
+    async def _subscribe(self, source: TopicInStream) -> None:
         """Subscribe to the topic's consumer in a stream, and create the consumer if it is missing."""
-        if place in self._pulls:
+        if source in self._pulls:
             try:
-                await self._pulls[place].consumer_info()
+                await self._pulls[source].consumer_info()
             except nats.js.errors.NotFoundError:
-                await self._drop(place)
+                await self._unsubscribe(source)
             else:
                 return
-        topic, stream = place
+        topic, stream = source
         name = self._durable_name(topic)
-        others = {other: self._durable_name(other) for other in self._all_topics if other != topic}
-        self._handled[place] = await handled_by(self._connection, stream, topic, others)
-        config = ConsumerConfig(ack_wait=_ACK_WAIT_S, max_ack_pending=_MOST_UNACKED)
+        other_consumers = {other: self._durable_name(other) for other in self._all_topics if other != topic}
+        self._handled[source] = await handled_by(self._connection, stream, topic, other_consumers)
+        config = ConsumerConfig(ack_wait=_ACK_WAIT_S, max_ack_pending=_MAX_UNACKED)
         pull = await self._connection.js.pull_subscribe(topic, name, stream=stream, config=config)
         if self._in_order and (stored := (await pull.consumer_info()).config).max_ack_pending != 1:
             await self._connection.js.add_consumer(stream, stored.evolve(max_ack_pending=1))
-        self._pulls[place] = pull
+        self._pulls[source] = pull
 
-    async def _drop(self, place: TopicInStream) -> None:
-        pull, fetching = self._pulls.pop(place, None), self._fetching.pop(place, None)
+    async def _unsubscribe(self, source: TopicInStream) -> None:
+        pull, fetching = self._pulls.pop(source, None), self._fetching.pop(source, None)
         if fetching is not None:
             fetching.cancel()
             await asyncio.gather(fetching, return_exceptions=True)
@@ -142,31 +145,31 @@ class NatsSubscriber:
 
     async def receive(self, limit: int, wait_s: float) -> list[Delivery]:
         """See Subscriber."""
-        if self._looking is not None and self._looking.done():
-            self._looking.result()  # a bug: end the consumer, rather than never notice new streams
+        if self._refresh_task is not None and self._refresh_task.done():
+            self._refresh_task.result()  # a bug: end the consumer, rather than never notice new streams
         self._connection.client  # noqa: B018 - raises if the connection is gone
-        each = 1 if self._in_order else max(1, limit // max(1, len(self._pulls)))
-        for place, pull in self._pulls.items():
-            if place not in self._fetching:
-                self._fetching[place] = asyncio.create_task(_fetch(pull, each, wait_s))
+        limit_per_pull = 1 if self._in_order else max(1, limit // max(1, len(self._pulls)))
+        for source, pull in self._pulls.items():
+            if source not in self._fetching:
+                self._fetching[source] = asyncio.create_task(_fetch(pull, limit_per_pull, wait_s))
         if not self._fetching:
             await asyncio.sleep(wait_s)
             return []
         await asyncio.wait(self._fetching.values(), return_when=asyncio.FIRST_COMPLETED)
         messages: list[Msg] = []
-        ended = {place: task for place, task in self._fetching.items() if task.done()}
-        self._fetching = {place: task for place, task in self._fetching.items() if place not in ended}
-        for place, task in ended.items():
+        done_fetches = {source: task for source, task in self._fetching.items() if task.done()}
+        self._fetching = {source: task for source, task in self._fetching.items() if source not in done_fetches}
+        for source, task in done_fetches.items():
             try:
                 for message in task.result():
-                    if any(handled.includes(message) for handled in self._handled[place]):
+                    if any(handled.includes(message) for handled in self._handled[source]):
                         await message.ack()
                     else:
                         messages.append(message)
             except nats.js.errors.Error as error:  # its stream or consumer is gone, or has no leader
-                self._troubles[place[0]] = f"{place[0]!r} is not consumed: {first_line(error)}"
-                await self._drop(place)
-                self._look_now.set()
+                self._problems[source[0]] = f"{source[0]!r} is not consumed: {first_line(error)}"
+                await self._unsubscribe(source)
+                self._refresh_now.set()
             except ERRORS as error:
                 raise self._connection.down(first_line(error)) from error
         return [_delivery(message, encoded=self._connection.encoded) for message in messages]
@@ -183,25 +186,25 @@ class NatsSubscriber:
 
     async def check(self) -> None:
         """See Subscriber. This reports topics that are not consumed; `receive` notices a lost connection."""
-        if self._troubles:
-            raise TopicDown("; ".join(self._troubles.values()))
+        if self._problems:
+            raise TopicDown("; ".join(self._problems.values()))
 
     async def close(self) -> None:
         """See Subscriber."""
-        looking, self._looking = self._looking, None
-        if looking is not None:
-            looking.cancel()
-            await asyncio.gather(looking, return_exceptions=True)
+        refresh_task, self._refresh_task = self._refresh_task, None
+        if refresh_task is not None:
+            refresh_task.cancel()
+            await asyncio.gather(refresh_task, return_exceptions=True)
         fetching = list(self._fetching.values())
         self._fetching.clear()
         self._pulls.clear()
         if fetching:
-            await asyncio.wait(fetching, timeout=_LAST_S)
+            await asyncio.wait(fetching, timeout=_CLOSE_GRACE_S)
             for task in fetching:
                 task.cancel()
-            for found in await asyncio.gather(*fetching, return_exceptions=True):
-                if isinstance(found, list):
-                    await self._give_back(found)
+            for messages in await asyncio.gather(*fetching, return_exceptions=True):
+                if isinstance(messages, list):
+                    await self._give_back(messages)
         await self._connection.close()
 
     async def _give_back(self, messages: Sequence[Msg]) -> None:

@@ -49,9 +49,9 @@ from supervisor.runtime.version import VERSION
 
 _CONNECT_S: Final = 5.0
 _HEARTBEAT_S: Final = 10
-_LONGEST_HEARTBEAT_S: Final = 3600
-_SHORT_BYTES: Final = 255
-_LONGEST_NAME: Final = 127
+_MAX_HEARTBEAT_S: Final = 3600
+_SHORT_STRING_BYTES: Final = 255
+_MAX_NAME_LENGTH: Final = 127
 """The longest name of an exchange and of a virtual host."""
 _NAME: Final = re.compile(r"[a-zA-Z0-9\-_.:@#,/+ ]*")
 """The names of queues and exchanges that the client can send."""
@@ -69,26 +69,25 @@ class RabbitConnection:
         self._address = address
         options = address.take("exchange", "heartbeat")
         self.exchange_name = options.get("exchange", "")
-        if not _NAME.fullmatch(self.exchange_name) or len(self.exchange_name) > _LONGEST_NAME:
+        if not _NAME.fullmatch(self.exchange_name) or len(self.exchange_name) > _MAX_NAME_LENGTH:
             raise BrokerRefused(
                 address.setting,
-                f"exchange={self.exchange_name!r} is not a valid name: up to {_LONGEST_NAME} {_NAME_RULE}",
+                f"exchange={self.exchange_name!r} is not a valid name: up to {_MAX_NAME_LENGTH} {_NAME_RULE}",
             )
         self._vhost = address.path.removeprefix("/") or "/"
-        if len(self._vhost) > _LONGEST_NAME:
-            raise BrokerRefused(address.setting, f"has a virtual host longer than {_LONGEST_NAME} characters")
+        if len(self._vhost) > _MAX_NAME_LENGTH:
+            raise BrokerRefused(address.setting, f"has a virtual host longer than {_MAX_NAME_LENGTH} characters")
         self._heartbeat = options.get("heartbeat", str(_HEARTBEAT_S))
-        if not (self._heartbeat.isdecimal() and 1 <= int(self._heartbeat) <= _LONGEST_HEARTBEAT_S):
-            raise BrokerRefused(
-                address.setting, f"heartbeat must be a number of seconds from 1 to {_LONGEST_HEARTBEAT_S}"
-            )
+        if not (self._heartbeat.isdecimal() and 1 <= int(self._heartbeat) <= _MAX_HEARTBEAT_S):
+            raise BrokerRefused(address.setting, f"heartbeat must be a number of seconds from 1 to {_MAX_HEARTBEAT_S}")
         self._connection: AbstractConnection | None = None
         self.channel: AbstractChannel | None = None
         self.exchange: AbstractExchange | None = None
 
     async def connect(self) -> AbstractConnection:
         """Connect to the first host that answers. Raises BrokerDown."""
-        address, failures = self._address, []
+        address = self._address
+        failures = []
         for host, port in address.hosts:
             try:
                 async with asyncio.timeout(_CONNECT_S):
@@ -132,9 +131,9 @@ class RabbitConnection:
         connection, channel = self._connection, self.channel
         return connection is not None and not connection.is_closed and channel is not None and not channel.is_closed
 
-    def down(self, why: str) -> BrokerDown:
+    def down(self, reason: str) -> BrokerDown:
         """A BrokerDown with the address of the broker."""
-        return BrokerDown(f"{self._address.shown}: {why}")
+        return BrokerDown(f"{self._address.shown}: {reason}")
 
     async def close(self) -> None:
         """Close the connection."""
@@ -153,11 +152,11 @@ class RabbitPublisher:
     def __init__(self, address: Address, source: str) -> None:
         self._connection = RabbitConnection(address)
         self._source = source
-        self._most: int | None = None
+        self._max_message_bytes: int | None = None
         """The server's largest message size; None until an error has shown it."""
         self._one_by_one = 0
         """How many more events are sent one at a time, to find the one that makes the server close the channel."""
-        self._turn = asyncio.Lock()
+        self._one_by_one_lock = asyncio.Lock()
 
     async def connect(self) -> None:
         """See Publisher."""
@@ -173,7 +172,7 @@ class RabbitPublisher:
         if not self._one_by_one:
             await self._publish(event, alone=False)
             return
-        async with self._turn:
+        async with self._one_by_one_lock:
             await self._publish(event, alone=True)
             self._one_by_one = max(0, self._one_by_one - 1)
 
@@ -181,11 +180,11 @@ class RabbitPublisher:
         exchange = self._connection.exchange
         if exchange is None or not self._connection.open:
             raise self._connection.down("not connected")
-        if len(event.topic.encode()) > _SHORT_BYTES:
+        if len(event.topic.encode()) > _SHORT_STRING_BYTES:
             raise EventRefused("its topic is longer than 255 bytes, the limit of a routing key")
         self._check_size(event)
         attributes = event.attributes(self._source)
-        if len(attributes["datacontenttype"].encode()) > _SHORT_BYTES:
+        if len(attributes["datacontenttype"].encode()) > _SHORT_STRING_BYTES:
             raise EventRefused("its datacontenttype is longer than 255 bytes, the limit of a content type")
         headers: dict[str, Any] = dict(event.extras())
         for name, value in attributes.items():
@@ -198,14 +197,16 @@ class RabbitPublisher:
             delivery_mode=aio_pika.DeliveryMode.PERSISTENT,
             message_id=event.event_id,
             timestamp=datetime.fromtimestamp(event.created_at, UTC),
-            type=attributes["type"].encode()[:_SHORT_BYTES].decode(errors="ignore"),  # a header has the whole text
+            type=attributes["type"]
+            .encode()[:_SHORT_STRING_BYTES]
+            .decode(errors="ignore"),  # a header has the whole text
         )
         try:
             await exchange.publish(message, event.topic, mandatory=True)
         except PublishError:
-            where = f"exchange {self._connection.exchange_name!r}" if self._connection.exchange_name else "no queue"
+            target = f"exchange {self._connection.exchange_name!r}" if self._connection.exchange_name else "no queue"
             raise EventRefused(
-                f"no queue is bound to {where} for {event.topic!r}"
+                f"no queue is bound to {target} for {event.topic!r}"
                 if self._connection.exchange_name
                 else f"there is no queue {event.topic!r}"
             ) from None
@@ -222,7 +223,7 @@ class RabbitPublisher:
         except (AMQPError, ChannelInvalidStateError, OSError) as error:
             if isinstance(error, AMQPChannelError):
                 if too_big := _TOO_BIG.search(str(error)):
-                    self._most = int(too_big[1])
+                    self._max_message_bytes = int(too_big[1])
                     self._check_size(event)
                 elif alone:
                     self._one_by_one = 0
@@ -232,8 +233,10 @@ class RabbitPublisher:
             raise self._connection.down(first_line(error)) from error
 
     def _check_size(self, event: Event) -> None:
-        if self._most is not None and len(event.body) > self._most:
-            raise EventRefused(f"it has {len(event.body)} bytes, but the server's max_message_size is {self._most}")
+        if self._max_message_bytes is not None and len(event.body) > self._max_message_bytes:
+            raise EventRefused(
+                f"it has {len(event.body)} bytes, but the server's max_message_size is {self._max_message_bytes}"
+            )
 
     async def close(self) -> None:
         """See Publisher."""
@@ -254,12 +257,14 @@ class RabbitSubscriber:
         for name in self._queues:
             _check_queue(name, exchange)
         for topic in topics:
-            if len(topic.encode()) > _SHORT_BYTES:
-                raise BrokerRefused("SUPERVISOR_CONSUME", f"{topic[:20]!r}... is longer than {_SHORT_BYTES} bytes")
+            if len(topic.encode()) > _SHORT_STRING_BYTES:
+                raise BrokerRefused(
+                    "SUPERVISOR_CONSUME", f"{topic[:20]!r}... is longer than {_SHORT_STRING_BYTES} bytes"
+                )
         self._arrived: asyncio.Queue[_Arrival | None] = asyncio.Queue()
         self._subscriptions: list[QueueSubscription] = []
-        self._keeping: list[asyncio.Task[None]] = []
-        self._unnamed = MessageIds()
+        self._subscription_tasks: list[asyncio.Task[None]] = []
+        self._message_ids = MessageIds()
 
     async def connect(self) -> None:
         """See Subscriber. A queue that cannot be consumed does not delay the others; `check` reports it."""
@@ -274,28 +279,30 @@ class RabbitSubscriber:
             QueueSubscription(name, self._connection.exchange_name, patterns, partial(put, name))
             for name, patterns in self._queues.items()
         ]
-        self._keeping = [asyncio.create_task(subscription.keep(connection)) for subscription in self._subscriptions]
+        self._subscription_tasks = [
+            asyncio.create_task(subscription.keep_subscribed(connection)) for subscription in self._subscriptions
+        ]
         for subscription in self._subscriptions:
-            await subscription.tried.wait()
+            await subscription.first_attempt_done.wait()
 
     async def receive(self, limit: int, wait_s: float) -> list[Delivery]:
         """See Subscriber."""
-        for task in self._keeping:
+        for task in self._subscription_tasks:
             if task.done():
                 task.result()  # a bug: end the consumer, rather than never consume this queue again
         if not self._connection.open:
             raise self._connection.down("connection lost")
-        found: list[_Arrival] = []
+        arrivals: list[_Arrival] = []
         try:
             async with asyncio.timeout(wait_s):
-                found.append(self._require_message(await self._arrived.get()))
+                arrivals.append(self._require_message(await self._arrived.get()))
         except TimeoutError:
             return []
-        while len(found) < limit and not self._arrived.empty():
-            found.append(self._require_message(self._arrived.get_nowait()))
-        deliveries = [_delivery(message, queue) for message, queue in found]
-        self._unnamed.name(
-            [(delivery, bool(message.redelivered)) for delivery, (message, _) in zip(deliveries, found, strict=True)]
+        while len(arrivals) < limit and not self._arrived.empty():
+            arrivals.append(self._require_message(self._arrived.get_nowait()))
+        deliveries = [_delivery(message, queue) for message, queue in arrivals]
+        self._message_ids.name(
+            [(delivery, bool(message.redelivered)) for delivery, (message, _) in zip(deliveries, arrivals, strict=True)]
         )
         return deliveries
 
@@ -315,29 +322,31 @@ class RabbitSubscriber:
             if isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling():
                 raise
             raise self._connection.down(first_line(error)) from error
-        self._unnamed.acknowledged(deliveries)
+        self._message_ids.acknowledged(deliveries)
 
     async def check(self) -> None:
         """See Subscriber. This reports queues that are not consumed; `receive` notices a lost connection."""
-        troubles = [subscription.trouble for subscription in self._subscriptions if subscription.trouble is not None]
-        if troubles:
-            raise TopicDown("; ".join(troubles))
+        problems = [subscription.problem for subscription in self._subscriptions if subscription.problem is not None]
+        if problems:
+            raise TopicDown("; ".join(problems))
 
     async def close(self) -> None:
         """See Subscriber."""
-        keeping, self._keeping = self._keeping, []
-        for task in keeping:
+        tasks, self._subscription_tasks = self._subscription_tasks, []
+        for task in tasks:
             task.cancel()
-        await asyncio.gather(*keeping, return_exceptions=True)
+        await asyncio.gather(*tasks, return_exceptions=True)
         await self._connection.close()
 
 
 def _check_queue(name: str, exchange: str) -> None:
     """Check that the client can send the name of a queue. Raises BrokerRefused."""
     setting = "SUPERVISOR_CONSUMER" if exchange else "SUPERVISOR_CONSUME"
-    if not _NAME.fullmatch(name) or len(name) > _SHORT_BYTES:
+    if not _NAME.fullmatch(name) or len(name) > _SHORT_STRING_BYTES:
         remedy = "" if exchange else "; to use patterns, add an exchange to the URL: ?exchange=NAME"
-        raise BrokerRefused(setting, f"{name!r} is not a valid queue name: up to {_SHORT_BYTES} {_NAME_RULE}{remedy}")
+        raise BrokerRefused(
+            setting, f"{name!r} is not a valid queue name: up to {_SHORT_STRING_BYTES} {_NAME_RULE}{remedy}"
+        )
 
 
 def _delivery(message: AbstractIncomingMessage, queue: str | None) -> Delivery:

@@ -6,7 +6,7 @@ An existing queue is used with its present arguments, such as type and limits. A
 and bound. If the queue is deleted while this consumer uses it, the consumer waits 10 s before it creates one. An
 operator who deletes a queue to change its arguments creates it again, and must not find another queue with that name.
 
-Always true: `trouble` says why nothing arrives from the queue. It is None only while the server has a consumer for the
+Always true: `problem` says why nothing arrives from the queue. It is None only while the server has a consumer for the
 queue and the last check found its bindings.
 
 Elsewhere: the connection, and the messages (rabbitmq.py).
@@ -28,8 +28,8 @@ from supervisor.runtime.pauses import wait_at_most
 PREFETCH: Final = 1000
 MADE_AGAIN_S: Final = 10.0
 """How long this consumer waits for the owner of a deleted queue to create it again."""
-_TRY_S: Final = 5.0
-_AGAIN_S: Final = 1.0
+_SUBSCRIBE_TIMEOUT_S: Final = 5.0
+_RETRY_S: Final = 1.0
 _LOOK_S: Final = 10.0
 """How often the queue is bound again. If its exchange is deleted, the server removes the bindings without a message."""
 
@@ -54,64 +54,64 @@ class QueueSubscription:
         self._patterns = patterns
         self._on_message = on_message
         self._channel: AbstractChannel | None = None
-        self._consumed = False
+        self._has_consumer = False
         """Whether the server has a consumer for the queue."""
         self._lost = asyncio.Event()
-        self._left_until = 0.0
-        self.trouble: str | None = f"the queue {name!r} is not subscribed yet"
-        self.tried = asyncio.Event()
+        self._recreate_at = 0.0
+        self.problem: str | None = f"the queue {name!r} is not subscribed yet"
+        self.first_attempt_done = asyncio.Event()
         """Set after the first try to subscribe, successful or not."""
 
-    async def keep(self, connection: AbstractConnection) -> None:
+    async def keep_subscribed(self, connection: AbstractConnection) -> None:
         """Subscribe, and again whenever the subscription ends. This runs until it is cancelled."""
-        self._channel, self._consumed = None, False
+        self._channel, self._has_consumer = None, False
         while True:
             self._lost.clear()
             try:
-                async with asyncio.timeout(_TRY_S):
-                    await self._find(connection)
-                    if not self._consumed:
+                async with asyncio.timeout(_SUBSCRIBE_TIMEOUT_S):
+                    await self._ensure_queue(connection)
+                    if not self._has_consumer:
                         await self._consume(connection)
             except TimeoutError:
-                self._away(f"no answer within {_TRY_S:g} s")
+                self._set_problem(f"no answer within {_SUBSCRIBE_TIMEOUT_S:g} s")
             except (AMQPError, ChannelInvalidStateError, OSError) as error:
-                self._away(first_line(error))
+                self._set_problem(first_line(error))
             except asyncio.CancelledError:
                 task = asyncio.current_task()
                 if task is None or task.cancelling():
                     raise
-                self._away("connection lost")  # the client cancels calls that wait for the connection
+                self._set_problem("connection lost")  # the client cancels calls that wait for the connection
             else:
-                if self._consumed:
-                    self.trouble = None
-                self.tried.set()
+                if self._has_consumer:
+                    self.problem = None
+                self.first_attempt_done.set()
                 await wait_at_most(self._lost, _LOOK_S)
                 continue
-            self.tried.set()
-            await asyncio.sleep(_AGAIN_S)  # even if `_lost` is set: the server closes the channel with each refusal
+            self.first_attempt_done.set()
+            await asyncio.sleep(_RETRY_S)  # even if `_lost` is set: the server closes the channel with each refusal
 
     async def _consume(self, connection: AbstractConnection) -> None:
         channel = self._channel
         if channel is None or channel.is_closed:
             channel = self._channel = await connection.channel()
             await channel.set_qos(prefetch_count=PREFETCH)
-            channel.close_callbacks.add(self._closed)
-            _on_cancel(await channel.get_underlay_channel(), self._cancelled)
+            channel.close_callbacks.add(self._on_channel_closed)
+            _add_cancel_callback(await channel.get_underlay_channel(), self._on_consumer_cancelled)
         queue = await channel.get_queue(self._name, ensure=False)
-        self._consumed = True  # set it first: the end of the subscription may be reported before `consume` returns
+        self._has_consumer = True  # set it first: the end of the subscription may be reported before `consume` returns
         try:
             await queue.consume(self._on_message)
         except BaseException:
-            self._consumed = False
+            self._has_consumer = False
             raise
 
-    async def _find(self, connection: AbstractConnection) -> None:
+    async def _ensure_queue(self, connection: AbstractConnection) -> None:
         """Make sure that the queue exists and is bound, on its own channel: the server closes it on an error."""
         try:
             async with connection.channel() as channel:
                 await self._bind(await channel.get_queue(self._name))
         except ChannelNotFoundEntity:
-            if time.monotonic() < self._left_until:
+            if time.monotonic() < self._recreate_at:
                 raise
             async with connection.channel() as channel:
                 await self._bind(await channel.declare_queue(self._name, durable=True))
@@ -120,23 +120,23 @@ class QueueSubscription:
         for pattern in self._patterns:
             await queue.bind(self._exchange, pattern)
 
-    def _away(self, reason: str) -> None:
-        self.trouble = f"the queue {self._name!r} is not subscribed: {reason}"
+    def _set_problem(self, reason: str) -> None:
+        self.problem = f"the queue {self._name!r} is not subscribed: {reason}"
 
-    def _cancelled(self, _: object) -> None:
-        self._left_until = time.monotonic() + MADE_AGAIN_S
-        self._end("the server ended the subscription")
+    def _on_consumer_cancelled(self, _: object) -> None:
+        self._recreate_at = time.monotonic() + MADE_AGAIN_S
+        self._end_subscription("the server ended the subscription")
 
-    def _closed(self, _: object, error: BaseException | None) -> None:
-        self._end("its channel was closed" if error is None else first_line(error))
+    def _on_channel_closed(self, _: object, error: BaseException | None) -> None:
+        self._end_subscription("its channel was closed" if error is None else first_line(error))
 
-    def _end(self, reason: str) -> None:
-        self._consumed = False
-        self._away(reason)
+    def _end_subscription(self, reason: str) -> None:
+        self._has_consumer = False
+        self._set_problem(reason)
         self._lost.set()
 
 
-def _on_cancel(channel: Any, callback: Callable[[object], None]) -> None:
+def _add_cancel_callback(channel: Any, callback: Callable[[object], None]) -> None:
     """Have *callback* called when the server cancels a consumer of aiormq's *channel*."""
     if hasattr(channel, "on_consumer_cancel_callbacks"):
         channel.on_consumer_cancel_callbacks.add(callback)

@@ -68,19 +68,20 @@ class Server(NamedTuple):
 
 def state(conn: Connection, schema: str) -> DebeziumState | None:
     """The state of the connector. None if nothing is set up for Debezium."""
-    found = rows_sync(conn, schema, "debezium_state")
-    return DebeziumState(*found[0]) if found else None
+    rows = rows_sync(conn, schema, "debezium_state")
+    return DebeziumState(*rows[0]) if rows else None
 
 
 def server(conn: Connection, schema: str) -> Server:
     """The server that *conn* leads to."""
-    [row], info = rows_sync(conn, schema, "debezium_server"), conn.info
+    [row] = rows_sync(conn, schema, "debezium_server")
+    info = conn.info
     return Server(info.host, info.port, info.server_version, info.get_parameters().get("sslmode", "prefer"), *row)
 
 
 def publication(schema: str, name: str) -> str:
     """One statement that creates the publication, or repairs it."""
-    return _filled(
+    return _format_sql(
         "do $$ begin\n"
         "    if not exists (select from pg_publication where pubname = {text}) then\n"
         "        create publication {name};\n"
@@ -98,7 +99,7 @@ def preparation(schema: str, name: str, database: str) -> str:
 
     RDS and Aurora have no superuser. There a role of theirs gives the right to replicate.
     """
-    role = _filled(
+    role = _format_sql(
         "do $$ begin\n"
         "    if not exists (select from pg_roles where rolname = {text}) then\n"
         "        create role {name} login;\n"
@@ -121,14 +122,14 @@ def preparation(schema: str, name: str, database: str) -> str:
 
 def heartbeat(schema: str, name: str) -> str:
     """The statement that the connector sends as its heartbeat."""
-    return _filled("select {schema}.debezium_beat({text})", schema, name)
+    return _format_sql("select {schema}.debezium_beat({text})", schema, name)
 
 
 def use_debezium(conn: Connection, schema: str, *, source: str, max_bytes: int) -> int:
     """Send waiting and new events through the log. Return how many were waiting. Raises SwitchRefused."""
     total, done = 0, False
     while not done:
-        with _switching(conn):
+        with _switch_transaction(conn):
             [(moved, done)] = rows_sync(
                 conn, schema, "use_debezium", source=source, max_bytes=max_bytes, most=MOST_MOVED
             )
@@ -138,12 +139,12 @@ def use_debezium(conn: Connection, schema: str, *, source: str, max_bytes: int) 
 
 def use_relay(conn: Connection, schema: str) -> None:
     """Keep new events in the outbox, for relays. Raises SwitchRefused."""
-    with _switching(conn):
+    with _switch_transaction(conn):
         rows_sync(conn, schema, "use_relay")
 
 
 @contextmanager
-def _switching(conn: Connection) -> Iterator[None]:
+def _switch_transaction(conn: Connection) -> Iterator[None]:
     try:
         with conn.transaction():
             conn.execute("set transaction isolation level read committed")
@@ -165,6 +166,6 @@ def _switching(conn: Connection) -> Iterator[None]:
         raise SwitchRefused(f"not switched: {first_line(error)}; only the owner of the schema can switch") from error
 
 
-def _filled(text: str, schema: str, name: str, **more: sql.Composable) -> str:
-    names = {"schema": sql.Identifier(schema), "name": sql.Identifier(name), "text": sql.Literal(name), **more}
+def _format_sql(text: str, schema: str, name: str, **extra_names: sql.Composable) -> str:
+    names = {"schema": sql.Identifier(schema), "name": sql.Identifier(name), "text": sql.Literal(name), **extra_names}
     return sql.SQL(text).format(**names).as_string(None)

@@ -19,12 +19,12 @@ from supervisor.db.statements import statement
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
 
-_SEEN: Final = "select {schema}.first_seen(%s::text, %s::text)"
+_FIRST_SEEN_SQL: Final = "select {schema}.first_seen(%s::text, %s::text)"
 
 
 def first_seen(schema: str, consumer: str, event_id: str) -> Operation[bool]:
     """Note the event. Return whether it was new."""
-    [row] = yield from send(schema, _SEEN, consumer, event_id)
+    [row] = yield from send(schema, _FIRST_SEEN_SQL, consumer, event_id)
     return bool(row[0])
 
 
@@ -67,15 +67,15 @@ async def receive(
         How many jobs were added.
     """
     async with AsyncCursor(conn, row_factory=tuple_row) as cur:
-        fresh = 0
+        new_count = 0
         if events:
             document = f"[{','.join(job for _, job in events)}]"
-            await cur.execute(statement("receive", schema), (consumer, [known_as for known_as, _ in events], document))
+            await cur.execute(statement("receive", schema), (consumer, [event_id for event_id, _ in events], document))
             row = await cur.fetchone()
-            fresh = int(row[0]) if row else 0
+            new_count = int(row[0]) if row else 0
         for event in parked:
             await cur.execute(statement("park_received", schema), (consumer, *event))
-        return fresh
+        return new_count
 
 
 async def note_subscriptions(
@@ -91,8 +91,8 @@ async def parked_after(
     conn: AsyncConnection, schema: str, *, consumer: str, at: datetime, after: int, limit: int
 ) -> list[ParkedEntry]:
     """The next events that were parked after the time *at*, or at that time with an id above *after*."""
-    found = await rows(conn, schema, "parked_received", consumer=consumer, at=at, after=after, limit=limit)
-    return [ParkedEntry(*row) for row in found]
+    parked_rows = await rows(conn, schema, "parked_received", consumer=consumer, at=at, after=after, limit=limit)
+    return [ParkedEntry(*row) for row in parked_rows]
 
 
 async def parked_in_order(

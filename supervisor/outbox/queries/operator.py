@@ -21,6 +21,7 @@ MOST_PER_PART: Final = 2000
 """The most pending events that are counted in each of the 64 parts."""
 
 PLACES: Final = {"pending": "outbox_pending", "parked": "outbox_parked", "sent": "outbox_sent"}
+"""The statement that lists the events of each status."""
 
 
 class OutboxState(NamedTuple):
@@ -65,12 +66,12 @@ def relays(conn: Connection, schema: str) -> list[dict[str, Any]]:
 
 
 def events(
-    conn: Connection, schema: str, place: str, *, topic: str | None = None, after: int = -1, limit: int = 50
+    conn: Connection, schema: str, status: str, *, topic: str | None = None, after: int = -1, limit: int = 50
 ) -> list[dict[str, Any]]:
     """List events that are pending, parked or sent. Sent events come newest first, others from the id *after* on."""
     with conn.cursor(row_factory=dict_row) as cur:
         return cur.execute(
-            statement(PLACES[place], schema), {"topic": topic, "after": after, "limit": limit}
+            statement(PLACES[status], schema), {"topic": topic, "after": after, "limit": limit}
         ).fetchall()
 
 

@@ -21,32 +21,32 @@ if TYPE_CHECKING:
 
 PublishAnswer: TypeAlias = "tuple[int, str]"
 
-_ONE: Final = """
+_PUBLISH_SQL: Final = """
 select id, event::text
   from {schema}.publish(topic => %s::text, payload => %s::jsonb, key => %s::text, headers => %s::jsonb,
                         event_id => %s::uuid)
 """
 
-_MANY: Final = "select id, event::text from {schema}.publish_many(%s::jsonb) order by ord"
+_PUBLISH_MANY_SQL: Final = "select id, event::text from {schema}.publish_many(%s::jsonb) order by ord"
 
 
 def one(schema: str, event: NewEvent) -> Operation[PublishAnswer]:
     """Add one event. Return (id, event id)."""
     args = event.topic, event.payload_json, event.key, event.headers_json, event.event_id_text
-    [row] = yield from send(schema, _ONE, *args)
+    [row] = yield from send(schema, _PUBLISH_SQL, *args)
     return row[0], row[1]
 
 
 def many(schema: str, documents: Sequence[str]) -> Operation[list[PublishAnswer]]:
     """Add the events of the JSON arrays *documents*, all or none. Return (id, event id) of each, in their order."""
 
-    def added() -> Operation[list[PublishAnswer]]:
+    def send_documents() -> Operation[list[PublishAnswer]]:
         answers: list[PublishAnswer] = []
         for document in documents:
-            answers += [(row[0], row[1]) for row in (yield from send(schema, _MANY, document))]
+            answers += [(row[0], row[1]) for row in (yield from send(schema, _PUBLISH_MANY_SQL, document))]
         return answers
 
     if len(documents) < 2:
-        return (yield from added())
-    answers: list[PublishAnswer] = yield Block(added())
+        return (yield from send_documents())
+    answers: list[PublishAnswer] = yield Block(send_documents())
     return answers

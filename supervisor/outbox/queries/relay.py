@@ -43,8 +43,8 @@ class TransactionSnapshot:
     @classmethod
     def parse(cls, text: str) -> TransactionSnapshot:
         """Read PostgreSQL's text form, xmin:xmax:xip,xip."""
-        _, following, running = text.split(":")
-        return cls(int(following), frozenset(int(each) for each in running.split(",") if each))
+        _, xmax, open_xids = text.split(":")
+        return cls(int(xmax), frozenset(int(xid) for xid in open_xids.split(",") if xid))
 
 
 class Row(NamedTuple):
@@ -88,7 +88,7 @@ async def lead_parts(
     lease_s: float,
 ) -> list[Lead]:
     """Report that the relay runs, and take a fair share of the free parts. Return all parts that it leads now."""
-    found = await rows(
+    result_rows = await rows(
         conn,
         schema,
         "lead_parts",
@@ -103,7 +103,7 @@ async def lead_parts(
         detail=json.dumps(detail),
         lease_s=lease_s,
     )
-    return [Lead(*row) for row in found]
+    return [Lead(*row) for row in result_rows]
 
 
 async def give_parts(conn: AsyncConnection, schema: str, *, relay: int, parts: Iterable[int]) -> None:
@@ -141,9 +141,10 @@ async def read_outbox(
 ) -> tuple[TransactionSnapshot, list[Row]]:
     """Read the pending events that were not read before, in the parts of *positions* (part, position).
 
-    The answer has the snapshot of this read too. The next call needs it as *since*.
+    The answer has the snapshot of this read too. The next call needs it as *since*. *each* limits the rows of one
+    part, and *most_late* the rows at or below the positions.
     """
-    found = await rows(
+    result_rows = await rows(
         conn,
         schema,
         "read_outbox",
@@ -155,7 +156,7 @@ async def read_outbox(
         since=None if since is None else str(since.next),
         most_late=most_late,
     )
-    return TransactionSnapshot.parse(found[0][0]), [Row(*row[1:]) for row in found if row[2] is not None]
+    return TransactionSnapshot.parse(result_rows[0][0]), [Row(*row[1:]) for row in result_rows if row[2] is not None]
 
 
 async def confirm_events(
@@ -168,7 +169,7 @@ async def confirm_events(
     keep_payload: bool,
 ) -> int:
     """Remove events from the outbox that the broker has confirmed. Each is (part, token, id). Return how many left."""
-    found = await rows(
+    result_rows = await rows(
         conn,
         schema,
         "confirm_events",
@@ -179,7 +180,7 @@ async def confirm_events(
         keep=keep,
         keep_payload=keep_payload,
     )
-    return int(found[0][0])
+    return int(result_rows[0][0])
 
 
 async def refuse_events(
@@ -196,7 +197,7 @@ async def refuse_events(
 
     An event is missing in the answer if this relay no longer leads its part.
     """
-    found = await rows(
+    result_rows = await rows(
         conn,
         schema,
         "refuse_events",
@@ -209,7 +210,7 @@ async def refuse_events(
         base_s=base_s,
         cap_s=cap_s,
     )
-    return [Refusal(*row) for row in found]
+    return [Refusal(*row) for row in result_rows]
 
 
 async def held_keys(conn: AsyncConnection, schema: str, *, parts: Iterable[int]) -> list[tuple[int, str]]:
@@ -228,7 +229,7 @@ async def tidy(
     ddl: bool = True,
 ) -> int:
     """Remove one batch of old rows. Return how many were removed, or -1 if another process does this now."""
-    found = await rows(
+    result_rows = await rows(
         conn,
         schema,
         "tidy_outbox",
@@ -238,4 +239,4 @@ async def tidy(
         ddl=ddl,
         limit=limit,
     )
-    return int(found[0][0])
+    return int(result_rows[0][0])

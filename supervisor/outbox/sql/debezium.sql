@@ -47,19 +47,19 @@ $fn$;
 create or replace function {schema}.kafka_headers(p_event {schema}.outbox, p_source text) returns jsonb
 language plpgsql stable as $fn$
 declare
-    v_given jsonb := '{}';
-    v_other jsonb;
+    v_headers     jsonb := '{}';
+    v_nonstandard jsonb;
 begin
     if p_event.headers <> '{}' then
         select jsonb_object_agg(
                    case when n.lowered = 'ce-datacontenttype' then 'content-type'
-                        when n.lowered like 'ce-%' then 'ce_' || substr(n.lowered, 4)
+                        when n.lowered like 'ce-%' then 'ce_' || substr(n.lowered, length('ce-') + 1)
                         else h.key end,
                    regexp_replace(coalesce(h.value, 'null'), '[[:cntrl:]]', ' ', 'g'))
-          into v_given
+          into v_headers
           from jsonb_each_text(p_event.headers) as h, lower(h.key collate "C") as n (lowered)
          where h.key not in ('content-type', 'ce_type', 'ce_source', 'ce_time', 'ce_partitionkey');
-        v_other := nullif(v_given - array[
+        v_nonstandard := nullif(v_headers - array[
             'content-type', 'ce_specversion', 'ce_id', 'ce_type', 'ce_source', 'ce_time', 'ce_partitionkey',
             'ce_subject', 'ce_dataschema', 'traceparent', 'tracestate', 'baggage'], '{}');
     end if;
@@ -68,8 +68,8 @@ begin
             'content-type', 'application/json', 'ce_type', p_event.topic, 'ce_source', p_source,
             'ce_time', to_char(p_event.created_at at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.US"Z"'),
             'ce_partitionkey', regexp_replace(p_event.key, '[[:cntrl:]]', ' ', 'g'))
-        || coalesce(v_given, '{}')
-        || jsonb_build_object('ce_specversion', '1.0', 'ce_id', p_event.event_id, 'supervisor-headers', v_other::text));
+        || coalesce(v_headers, '{}')
+        || jsonb_build_object('ce_specversion', '1.0', 'ce_id', p_event.event_id, 'supervisor-headers', v_nonstandard::text));
 end
 $fn$;
 
@@ -181,10 +181,10 @@ $fn$;
 create or replace function {schema}.debezium_beat(p_name text) returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 declare
-    v_used text := (select m.name from {schema}.debezium_mode() m);
+    v_active_connector text := (select m.name from {schema}.debezium_mode() m);
 begin
-    if v_used <> p_name then
-        raise exception 'events go to connector %, not to %: run `supervisor outbox switch relay` first', v_used, p_name
+    if v_active_connector <> p_name then
+        raise exception 'events go to connector %, not to %: run `supervisor outbox switch relay` first', v_active_connector, p_name
             using errcode = '55000';
     end if;
     delete from {schema}.outbox_connector c where c.name <> p_name;
@@ -241,11 +241,11 @@ begin
     end if;
     moved := 0;
     for v_event in
-        with gone as (
+        with deleted as (
             delete from {schema}.outbox o
              where o.ctid = any (array(select w.ctid from {schema}.outbox w order by w.part, w.id limit p_most))
             returning o.*)
-        select * from gone order by gone.id
+        select * from deleted order by deleted.id
     loop
         perform {schema}.log_event(v_event.id, v_event.topic, {schema}.kafka_message(v_event, p_source, p_max_bytes));
         moved := moved + 1;

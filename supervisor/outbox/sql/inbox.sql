@@ -31,7 +31,7 @@ language sql
 set plan_cache_mode = force_generic_plan
 set enable_seqscan = off
 set enable_nestloop = off as $fn$
-    with wanted as materialized (
+    with candidates as materialized (
         select u.event_id, s.source, min(u.ord) as ord
           from unnest(p_event_ids, p_sources) with ordinality as u (event_id, source, ord)
          cross join lateral (
@@ -41,13 +41,13 @@ set enable_nestloop = off as $fn$
          -- This is a subselect and not a join, so that the server always looks up the rows one by one.
          where (select true from only {schema}.inbox i where i.consumer = p_consumer and i.event_id = u.event_id) is null
          group by u.event_id, s.source),
-    fresh as (
+    inserted as (
         -- The rows are inserted in a fixed order, so that two consumers of the same events cannot deadlock.
         insert into {schema}.inbox_received (consumer, event_id, source)
-        select p_consumer, w.event_id, w.source from wanted w order by w.event_id collate "C", w.source collate "C"
+        select p_consumer, w.event_id, w.source from candidates w order by w.event_id collate "C", w.source collate "C"
             on conflict do nothing
         returning event_id, source)
-    select w.ord from fresh join wanted w on w.event_id = fresh.event_id and w.source = fresh.source
+    select w.ord from inserted join candidates w on w.event_id = inserted.event_id and w.source = inserted.source
 $fn$;
 
 -- note_overtaken: record that parked events can no longer become jobs in the order of their keys. Internal.
@@ -70,21 +70,21 @@ $fn$;
 create or replace function {schema}.receive(p_consumer text, p_event_ids text[], p_jobs jsonb) returns integer
 language plpgsql {pinned_scans} as $fn$
 declare
-    v_sources text[] := array(
+    v_sources   text[] := array(
         select j.value -> 'headers' -> 'event' ->> 'source'
           from jsonb_array_elements(p_jobs) with ordinality as j (value, ord) order by j.ord);
-    v_jobs    jsonb;
-    v_fresh   integer;
+    v_jobs      jsonb;
+    v_new_count integer;
 begin
-    select jsonb_agg(p_jobs -> (n.ord - 1)::integer order by n.ord), count(*) into v_jobs, v_fresh
+    select jsonb_agg(p_jobs -> (n.ord - 1)::integer order by n.ord), count(*) into v_jobs, v_new_count
       from {schema}.note_received(p_consumer, p_event_ids, v_sources) as n;
-    if v_fresh > 0 then
+    if v_new_count > 0 then
         if v_jobs @? '$[*].ordering_key' then
             perform {schema}.note_overtaken(p_consumer, array(select jsonb_array_elements(v_jobs) ->> 'ordering_key'), null);
         end if;
         perform from {schema}.enqueue_many(v_jobs);
     end if;
-    return v_fresh;
+    return v_new_count;
 end
 $fn$;
 
@@ -192,7 +192,7 @@ begin
               join pg_catalog.pg_class c on c.oid = i.inhrelid
              where p_ddl and i.inhparent = format('%I.outbox_sent', {schema_literal})::regclass
                and c.relname ~ '^outbox_sent_[0-9]{8}$'
-               and to_date(substr(c.relname, 13), 'YYYYMMDD') + 1 < clock_timestamp() - greatest(p_keep_sent, '0')
+               and to_date(substr(c.relname, length('outbox_sent_') + 1), 'YYYYMMDD') + 1 < clock_timestamp() - greatest(p_keep_sent, '0')
              order by 1 limit 1
         loop
             execute format('drop table %I.%I', {schema_literal}, v_name);

@@ -67,13 +67,13 @@ returns table (ord integer, id bigint, event uuid)
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 #variable_conflict use_column
 declare
-    v_bad record;
-    v_ids regclass := pg_get_serial_sequence(format('%I.outbox', {schema_literal}), 'id');
+    v_invalid  record;
+    v_sequence regclass := pg_get_serial_sequence(format('%I.outbox', {schema_literal}), 'id');
 begin
     if jsonb_typeof(events) is distinct from 'array' then
         raise exception 'events must be a JSON array, not %', coalesce(jsonb_typeof(events), 'null') using errcode = '22023';
     end if;
-    select e.ordinality as ord, p.problem into v_bad
+    select e.ordinality as ord, p.problem into v_invalid
       from jsonb_array_elements(events) with ordinality as e (value, ordinality)
      cross join lateral jsonb_to_record(case when jsonb_typeof(e.value) = 'object' then e.value else '{}' end)
                      as x (topic text, payload jsonb, key text, headers jsonb)
@@ -82,23 +82,23 @@ begin
      where p.problem is not null
      order by e.ordinality limit 1;
     if found then
-        raise exception 'event refused: events[%]: %', v_bad.ord - 1, v_bad.problem using errcode = '22023';
+        raise exception 'event refused: events[%]: %', v_invalid.ord - 1, v_invalid.problem using errcode = '22023';
     end if;
     return query
-    with wanted as materialized (
+    with new_events as materialized (
         select e.ordinality::integer as ord, x.topic, coalesce(x.payload, '{}') as payload, x.key,
                coalesce(x.headers, '{}') as headers, coalesce(x.event_id, gen_random_uuid()) as event_id,
                -- Assign the transaction id first and then the row ids, in array order, as the table's defaults do.
                pg_current_xact_id() as xid,
-               nextval(v_ids) as id
+               nextval(v_sequence) as id
           from jsonb_array_elements(events) with ordinality as e (value, ordinality)
          cross join lateral jsonb_to_record(e.value)
                          as x (topic text, payload jsonb, key text, headers jsonb, event_id uuid)
          order by e.ordinality),
     added as (
         insert into {schema}.outbox (id, topic, payload, key, headers, event_id)
-        select w.id, w.topic, w.payload, w.key, w.headers, w.event_id from wanted w)
-    select w.ord, w.id, w.event_id from wanted w order by w.ord;
+        select w.id, w.topic, w.payload, w.key, w.headers, w.event_id from new_events w)
+    select w.ord, w.id, w.event_id from new_events w order by w.ord;
 end
 $fn$;
 

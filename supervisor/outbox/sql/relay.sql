@@ -29,40 +29,40 @@ language plpgsql {pinned_joins} set enable_material = off as $fn$
 #variable_conflict use_column
 begin
     return query
-    with look as materialized (
-        select pg_current_snapshot() as seen),
-    led as materialized (
+    with this_read as materialized (
+        select pg_current_snapshot() as xact_snapshot),
+    led_parts as materialized (
         select u.part, u.pos, u.ord from unnest(p_parts, p_pos) with ordinality as u (part, pos, ord)),
     -- `offset 0` makes the server look up rows of the outbox one by one. Otherwise, if the statistics say that the
     -- outbox is empty, it might read the whole table with all dead rows, and join afterwards.
     recent as materialized (
-        select o.part, o.id from look, unnest(p_open) as open (xid)
+        select o.part, o.id from this_read, unnest(p_open) as open (xid)
          cross join lateral (select o.part, o.id from {schema}.outbox o where o.xid = open.xid offset 0) o
-         where pg_visible_in_snapshot(open.xid, look.seen)
+         where pg_visible_in_snapshot(open.xid, this_read.xact_snapshot)
         union all
         -- Rows that were copied from another server can have transaction ids that lie in this server's future.
-        select o.part, o.id from {schema}.outbox o where o.xid >= p_since and o.xid < (select pg_snapshot_xmax(look.seen) from look)),
-    below as materialized (
+        select o.part, o.id from {schema}.outbox o where o.xid >= p_since and o.xid < (select pg_snapshot_xmax(this_read.xact_snapshot) from this_read)),
+    late_ids as materialized (
         select r.part, r.id from recent r
-         where exists (select from led where led.part = r.part and r.id <= led.pos)
+         where exists (select from led_parts where led_parts.part = r.part and r.id <= led_parts.pos)
          order by r.id limit p_most_late),
     late as materialized (
-        select o.* from below b
+        select o.* from late_ids b
          cross join lateral (select o.* from {schema}.outbox o where o.part = b.part and o.id = b.id offset 0) o),
-    fresh as materialized (
-        select o.* from led
+    new_rows as materialized (
+        select o.* from led_parts
          cross join lateral (
-               select o.* from {schema}.outbox o where o.part = led.part and o.id > led.pos
+               select o.* from {schema}.outbox o where o.part = led_parts.part and o.id > led_parts.pos
                 order by o.part, o.id limit p_each) o
          limit case when (select count(*) from late) < p_most_late
                      and not exists (select from {schema}.outbox_handover h where h.slot > '')
                     then p_limit else 0 end),
-    found as (
-        select true as late, l.* from late l union all select false, f.* from fresh f)
-    select look.seen::text, f.late, f.id, f.part, f.topic, f.key, f.event_id::text, f.payload::text,
+    all_rows as (
+        select true as late, l.* from late l union all select false, f.* from new_rows f)
+    select this_read.xact_snapshot::text, f.late, f.id, f.part, f.topic, f.key, f.event_id::text, f.payload::text,
            f.headers::text, extract(epoch from f.created_at)::float8, f.attempts,
            greatest(0, extract(epoch from f.retry_at - clock_timestamp()))::float8
-      from look left join found f on true;
+      from this_read left join all_rows f on true;
 end
 $fn$;
 
@@ -79,11 +79,12 @@ create or replace function {schema}.lead_parts(
 language plpgsql as $fn$
 #variable_conflict use_column
 declare
-    c_cut_off constant jsonb := '{"cut_off": true}';
-    v_all     integer;
-    v_able    integer;
-    v_share   integer;
-    v_mine    integer;
+    c_parts     constant numeric := 64.0;
+    c_cut_off   constant jsonb := '{"cut_off": true}';
+    v_relays    integer;
+    v_connected integer;
+    v_share     integer;
+    v_own_parts integer;
 begin
     insert into {schema}.relay as r (id, name, host, pid, version, broker, state, waiting, detail, expires_at)
     values (p_relay, p_name, p_host, p_pid, p_version, p_broker, p_state, p_waiting, p_detail,
@@ -91,18 +92,18 @@ begin
         on conflict (id) do update
        set state = excluded.state, waiting = excluded.waiting, detail = excluded.detail, expires_at = excluded.expires_at;
     perform {schema}.end_handover();
-    select count(*), count(*) filter (where not r.detail @> c_cut_off) into v_all, v_able
+    select count(*), count(*) filter (where not r.detail @> c_cut_off) into v_relays, v_connected
       from {schema}.relay r where r.state = 'leading' and r.expires_at > clock_timestamp();
-    v_share := case when v_able = 0 then ceil(64.0 / greatest(1, v_all)) when p_detail @> c_cut_off then 0 else ceil(64.0 / v_able) end;
-    select count(*) into v_mine from {schema}.outbox_part p where p.holder = p_relay;
-    if p_state = 'leading' and v_mine < v_share then
-        with free as materialized (
+    v_share := case when v_connected = 0 then ceil(c_parts / greatest(1, v_relays)) when p_detail @> c_cut_off then 0 else ceil(c_parts / v_connected) end;
+    select count(*) into v_own_parts from {schema}.outbox_part p where p.holder = p_relay;
+    if p_state = 'leading' and v_own_parts < v_share then
+        with free_parts as materialized (
             select p.part from {schema}.outbox_part p
              where p.holder is null
                 or not exists (select from {schema}.relay r where r.id = p.holder and r.expires_at > clock_timestamp())
-             order by p.part limit v_share - v_mine
+             order by p.part limit v_share - v_own_parts
                for no key update of p skip locked)
-        update {schema}.outbox_part p set holder = p_relay, token = p.token + 1 from free where p.part = free.part;
+        update {schema}.outbox_part p set holder = p_relay, token = p.token + 1 from free_parts where p.part = free_parts.part;
     end if;
     return query
     select p.part, p.token, p.low, v_share from {schema}.outbox_part p where p.holder = p_relay order by p.part;
@@ -153,24 +154,24 @@ create or replace function {schema}.confirm_events(
 language plpgsql {pinned_joins} set enable_sort = off as $fn$
 begin
     return query
-    with led as materialized (
+    with led_parts as materialized (
         -- No lock against a change of leader is needed: the broker has the event, so deleting it is always safe.
         select p.part, p.token from {schema}.outbox_part p where p.part = any (p_parts) and p.holder = p_relay),
-    mine as materialized (
+    confirmed as materialized (
         -- Look the rows up by key, then delete them by ctid: see read_outbox.
         select o.tid from unnest(p_parts, p_tokens, p_ids) as c (part, token, id)
          cross join lateral (
                select o.ctid as tid from {schema}.outbox o where o.part = c.part and o.id = c.id offset 0) o
-         where exists (select from led where led.part = c.part and led.token = c.token)),
-    gone as (
-        delete from {schema}.outbox o using mine where o.ctid = mine.tid
+         where exists (select from led_parts where led_parts.part = c.part and led_parts.token = c.token)),
+    deleted as (
+        delete from {schema}.outbox o using confirmed where o.ctid = confirmed.tid
         returning o.id, o.created_at, o.attempts, o.topic, o.key, o.event_id, o.payload, o.headers),
-    kept as (
+    archived as (
         insert into {schema}.outbox_sent (id, sent_at, created_at, attempts, topic, key, event_id, payload, headers)
         select g.id, clock_timestamp(), g.created_at, g.attempts, g.topic, g.key, g.event_id,
                case when p_keep_payload then g.payload end, case when p_keep_payload then g.headers end
-          from gone g where p_keep)
-    select g.id from gone g;
+          from deleted g where p_keep)
+    select g.id from deleted g;
 end
 $fn$;
 
@@ -230,16 +231,16 @@ create or replace function {schema}.replay_events(p_ids bigint[]) returns setof 
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 begin
     return query
-    with back as (
+    with unparked as (
         delete from {schema}.outbox_parked p where p.id = any (p_ids) returning p.*),
     low as (
         update {schema}.outbox_part t set low = least(t.low, b.low)
-          from (select b.part, min(b.id) - 1 as low from back b group by b.part) b
+          from (select b.part, min(b.id) - 1 as low from unparked b group by b.part) b
          where t.part = b.part and t.low > b.low),
     added as (
         insert into {schema}.outbox (id, created_at, topic, key, event_id, payload, headers)
-        select b.id, b.created_at, b.topic, b.key, b.event_id, b.payload, b.headers from back b order by b.id)
-    select b.id from back b order by b.id;
+        select b.id, b.created_at, b.topic, b.key, b.event_id, b.payload, b.headers from unparked b order by b.id)
+    select b.id from unparked b order by b.id;
     perform pg_notify({schema_literal} || '.outbox', 'released');
 end
 $fn$;
