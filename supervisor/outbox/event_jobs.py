@@ -102,14 +102,10 @@ def matches(pattern: str, topic: str) -> bool:
             return len(topic_words) > index
         if word == "#":
             pattern_tail = pattern_words[index + 1 :]
-            return (
-                any(
-                    matches(".".join(pattern_tail), ".".join(topic_words[start:]))
-                    for start in range(index, len(topic_words))
-                )
-                if pattern_tail
-                else True
-            )
+            if not pattern_tail:
+                return True
+            starts = range(index, len(topic_words))
+            return any(matches(".".join(pattern_tail), ".".join(topic_words[start:])) for start in starts)
         if index >= len(topic_words) or (word != "*" and word != topic_words[index]):
             return False
     return len(pattern_words) == len(topic_words)

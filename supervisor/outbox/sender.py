@@ -226,9 +226,8 @@ class Sender:
             await self.all_ended()  # they end with the connection, or at the latest by the publish timeout
             min_pause_s, max_pause_s = _BACKOFF_S
             if self._failures:
-                await asyncio.sleep(
-                    min(max_pause_s, min_pause_s * 2 ** min(self._failures, 16)) * random.uniform(0.5, 1.0)
-                )
+                pause_s = min(max_pause_s, min_pause_s * 2 ** min(self._failures, 16))
+                await asyncio.sleep(pause_s * random.uniform(0.5, 1.0))
             self._failures += 1
             try:
                 async with asyncio.timeout(_CONNECT_S):

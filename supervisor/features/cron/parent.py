@@ -279,9 +279,8 @@ def _parts(entries: Sequence[Open]) -> Iterator[Sequence[Open]]:
     batch: list[Open] = []
     ticks = 0
     for entry in (entry for entry in entries if not entry.keyed or entry.next_at is None):
-        max_ticks = min(
-            entry.missed, 1 + int((entry.now - (entry.next_at or entry.now)).total_seconds())
-        )  # one a second
+        overdue_s = int((entry.now - (entry.next_at or entry.now)).total_seconds())
+        max_ticks = min(entry.missed, 1 + overdue_s)  # at most one tick per second
         if len(batch) == _MAX_BATCH_SIZE or ticks + max_ticks > _MAX_TICKS:
             yield batch
             batch, ticks = [], 0

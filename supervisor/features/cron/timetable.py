@@ -116,9 +116,8 @@ class Timetable:
             if self._every_s:
                 yield from _multiples(timedelta(seconds=self._every_s), moment)
             else:
-                yield from (self._ticks_by_wall_clock if self._follows_wall_clock else self._ticks_by_elapsed_time)(
-                    moment.astimezone(UTC)
-                )
+                ticks_after = self._ticks_by_wall_clock if self._follows_wall_clock else self._ticks_by_elapsed_time
+                yield from ticks_after(moment.astimezone(UTC))
         except OverflowError:
             return  # after the year 9999
 

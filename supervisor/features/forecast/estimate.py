@@ -157,10 +157,8 @@ def _wait_range(facts: ForecastFacts) -> tuple[float, float]:
             early_s += _EARLY_FACTOR * work_s / capacity.batch / min(all_slots, calls)
         if is_own or not is_at_limit or (facts.kind in facts.capacities and facts.capacities[facts.kind].is_isolated):
             batch_size = capacity.batch if is_own and observed_s else 1  # recent batches may have been small
-            late_s += (
-                _LATE_FACTOR * work_s / batch_size / min(usable_slots, calls)
-                + count / capacity.batch * capacity.start_s
-            )
+            startup_s = count / capacity.batch * capacity.start_s
+            late_s += _LATE_FACTOR * work_s / batch_size / min(usable_slots, calls) + startup_s
     if observed_s > _EARLY_FACTOR * late_s:
         late_s = _LATE_FACTOR * observed_s
     if facts.rate:

@@ -125,9 +125,8 @@ def says_away(error: BaseException | None) -> bool:
     """Whether *error* indicates that an external service is unreachable or temporarily unavailable."""
     if error is None:
         return False
-    causes = with_causes(
-        error, kept_in("reason"), depth=_MAX_CAUSE_DEPTH, members=True
-    )  # urllib keeps the cause in `reason`
+    # urllib keeps the cause in `reason`.
+    causes = with_causes(error, kept_in("reason"), depth=_MAX_CAUSE_DEPTH, members=True)
     try:
         return any(_is_connection_error(cause) or _is_temporary_failure(cause) for cause in causes)
     except Exception:  # a property of the error raised, so treat it as an ordinary failure

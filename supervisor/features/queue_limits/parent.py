@@ -188,7 +188,8 @@ def _allows_more_jobs(previous: _CachedSettings, current: _CachedSettings) -> bo
 
     Any change to a rate limit or to `max_per_worker` counts, and the next claim finds out whether a job can start.
     """
-    if current.counted and previous.rate_limit is not None and current[3:5] != previous[3:5]:
+    rate_changed = (current.rate_limit, current.rate_period_s) != (previous.rate_limit, previous.rate_period_s)
+    if current.counted and previous.rate_limit is not None and rate_changed:
         return True
     if current.counted and previous.max_per_worker is not None and current.max_per_worker != previous.max_per_worker:
         return True

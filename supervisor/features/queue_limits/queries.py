@@ -151,7 +151,6 @@ class Counting:
             self._ids += row[0]
             self._tokens += row[1]
             self._cursor = row[2], row[3], row[4]
-        self._next_statement = (
-            "count_queue" if self._next_statement == "running_of" and self._cursor[0] is None else "running_of"
-        )
+        has_read_all = self._next_statement == "running_of" and self._cursor[0] is None
+        self._next_statement = "count_queue" if has_read_all else "running_of"
         return None
