@@ -16,7 +16,7 @@ if sys.version_info >= (3, 14):
         """The signature of *fn*."""
         return inspect.signature(fn, annotation_format=Format.FORWARDREF)
 
-    def written_in(fn: Callable[..., object]) -> dict[str, Any]:
+    def raw_annotations_of(fn: Callable[..., object]) -> dict[str, Any]:
         """Return the annotations of *fn*, which may be strings or forward references."""
         return get_annotations(fn, format=Format.FORWARDREF)
 
@@ -26,6 +26,6 @@ else:
         """The signature of *fn*."""
         return inspect.signature(fn)
 
-    def written_in(fn: Callable[..., object]) -> dict[str, Any]:
+    def raw_annotations_of(fn: Callable[..., object]) -> dict[str, Any]:
         """Return the annotations of *fn*, which may be strings."""
         return inspect.get_annotations(fn)

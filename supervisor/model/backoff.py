@@ -81,8 +81,8 @@ def evaluate(function: BackoffFunction, attempt: int) -> tuple[float | None, str
         (seconds, None), or (None, problem). With a problem the default wait applies, and the caller logs the problem.
     """
     try:
-        answer = function(attempt)
-        seconds = answer.total_seconds() if isinstance(answer, timedelta) else answer
+        delay = function(attempt)
+        seconds = delay.total_seconds() if isinstance(delay, timedelta) else delay
         if isinstance(seconds, bool) or not isinstance(seconds, int | float):
             return None, f"backoff function returned {type(seconds).__name__}, not seconds"
         if not 0 <= seconds <= MAX_DELAY_S:  # NaN compares false with everything

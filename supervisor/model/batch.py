@@ -44,7 +44,7 @@ from supervisor.runtime import encryption
 T = TypeVar("T")
 
 MAX_BATCH: Final = 1000
-_BEFORE: Final = '{"item":'
+_ITEM_PREFIX: Final = '{"item":'
 
 
 class Batch(list[T]):
@@ -87,20 +87,22 @@ class Batch(list[T]):
         return services.transaction_of_all()
 
 
-def outcomes(answer: object, count: int) -> Sequence[object]:
+def outcomes(return_value: object, count: int) -> Sequence[object]:
     """Return the result or exception of each of *count* jobs, given the batch handler's return value.
 
     Raises:
         TypeError: It is neither None nor a list with an entry for each job.
     """
-    if answer is None:
+    if return_value is None:
         return [None] * count
-    if not isinstance(answer, list | tuple):
-        shown = type(answer).__name__
-        raise TypeError(f"a batch handler must return None, or a list with an entry for each job, not {shown}")
-    if len(answer) != count:
-        raise TypeError(f"a batch handler must return an entry for each job: it got {count} and returned {len(answer)}")
-    return answer
+    if not isinstance(return_value, list | tuple):
+        type_name = type(return_value).__name__
+        raise TypeError(f"a batch handler must return None, or a list with an entry for each job, not {type_name}")
+    if len(return_value) != count:
+        raise TypeError(
+            f"a batch handler must return an entry for each job: it got {count} and returned {len(return_value)}"
+        )
+    return return_value
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,16 +111,16 @@ class BatchSignature(Signature):
 
     Attributes:
         parameter: The parameter that receives the batch.
-        one: The signature of a dummy function that takes one item. Encoding and decoding delegate to it.
+        item_signature: The signature of a dummy function that takes one item. Encoding and decoding delegate to it.
     """
 
     parameter: str
-    one: Signature
+    item_signature: Signature
 
     @property
     def defaults(self) -> dict[str, Any]:
         """The fields of an item, each with its default value; None if it has none."""
-        item: Any = self.one.model.model_fields["item"].annotation
+        item: Any = self.item_signature.model.model_fields["item"].annotation
         if typing.get_origin(item) is dict:
             return {}  # any key is allowed
         fields = getattr(item, "model_fields", {})
@@ -136,10 +138,10 @@ class BatchSignature(Signature):
     def encode(self, values: Any) -> JsonText:
         """Return the payload for an item, or for a mapping of its fields. Raises InvalidJob."""
         try:
-            text = self.one.encode({"item": values})
+            text = self.item_signature.encode({"item": values})
         except InvalidJob as error:
             raise InvalidJob(error.field.replace("payload.item", "payload", 1), error.reason) from None
-        return JsonText(text[len(_BEFORE) : -1])
+        return JsonText(text[len(_ITEM_PREFIX) : -1])
 
     def encode_many(self, payloads: Sequence[Any]) -> Sequence[JsonText]:
         """Do the same as `encode` for each of *payloads*."""
@@ -147,23 +149,26 @@ class BatchSignature(Signature):
 
     def item(self, text: str | bytes) -> Any:
         """Decode the payload *text* into an item. Raises PayloadInvalid or UnknownArguments."""
-        plain = text if isinstance(text, str) else text.decode()
-        if plain.startswith(encryption.START):
-            plain = encryption.open_(plain)
+        decoded = text if isinstance(text, str) else text.decode()
+        if decoded.startswith(encryption.START):
+            decoded = encryption.open_(decoded)
         try:
-            return self.one.bind(f"{_BEFORE}{plain}}}", None)["item"]
+            return self.item_signature.bind(f"{_ITEM_PREFIX}{decoded}}}", None)["item"]
         except PayloadInvalid as error:
             raise type(error)(self.kind, re.sub(r"(^|[,:] )item\.", r"\1", error.reason)) from None
 
-    def call_with(self, batch: Batch[Any], made: Mapping[StartHook[Any], Any] | None) -> dict[str, Any]:
+    def call_with(self, batch: Batch[Any], hook_values: Mapping[StartHook[Any], Any] | None) -> dict[str, Any]:
         """Return the keyword arguments of the call for *batch*."""
-        return {self.parameter: batch, **{name: made[hook] for name, hook in self.provided.items() if made is not None}}
+        return {
+            self.parameter: batch,
+            **{name: hook_values[hook] for name, hook in self.provided.items() if hook_values is not None},
+        }
 
     def bind(
-        self, text: str | bytes, job: Job | None, made: Mapping[StartHook[Any], Any] | None = None
+        self, text: str | bytes, job: Job | None, hook_values: Mapping[StartHook[Any], Any] | None = None
     ) -> dict[str, Any]:
         """Return the keyword arguments of a call for one job."""
-        return self.call_with(Batch([self.item(text)], [] if job is None else [job]), made)
+        return self.call_with(Batch([self.item(text)], [] if job is None else [job]), hook_values)
 
 
 def signature_of(kind: str, fn: Callable[..., object], batch: object) -> Signature:
@@ -201,24 +206,26 @@ def _read_batch(kind: str, fn: Callable[..., object], size: object) -> BatchSign
     if isinstance(size, bool) or not isinstance(size, int) or not 1 <= size <= MAX_BATCH:
         raise InvalidHandler(kind, f"batch must be a number from 1 to {MAX_BATCH:,}")
     provided = provided_to(fn)
-    own = [name for name in inspected(fn).parameters if name not in provided]
+    parameters = [name for name in inspected(fn).parameters if name not in provided]
     annotations = annotations_of(kind, fn, provided)
-    if len(own) != 1 or typing.get_origin(annotations.get(own[0])) is not Batch:
+    if len(parameters) != 1 or typing.get_origin(annotations.get(parameters[0])) is not Batch:
         raise InvalidHandler(
             kind, "a batch handler takes one parameter, such as `documents: Batch[Document]`, and values of start hooks"
         )
-    [item] = typing.get_args(annotations[own[0]])
+    [item] = typing.get_args(annotations[parameters[0]])
     if not _has_fields(item):
-        shown = getattr(item, "__name__", item)
-        raise InvalidHandler(kind, f"Batch[{shown}]: an item must be a dataclass, a TypedDict or a pydantic model")
+        type_name = getattr(item, "__name__", item)
+        raise InvalidHandler(kind, f"Batch[{type_name}]: an item must be a dataclass, a TypedDict or a pydantic model")
 
-    def one(item: Any) -> None: ...
+    def one(item: Any) -> None: ...  # takes one item; the payload's model is named after it
 
     one.__annotations__ = {"item": item}
     one.__module__ = fn.__module__
-    made = read(kind, one)
-    same = {field.name: getattr(made, field.name) for field in dataclasses.fields(made)}
-    return BatchSignature(**{**same, "provided": provided}, parameter=own[0], one=made)
+    item_signature = read(kind, one)
+    field_values = {field.name: getattr(item_signature, field.name) for field in dataclasses.fields(item_signature)}
+    return BatchSignature(
+        **{**field_values, "provided": provided}, parameter=parameters[0], item_signature=item_signature
+    )
 
 
 def _has_fields(item: Any) -> bool:

@@ -24,7 +24,7 @@ from typing import (
 
 from supervisor.errors import InvalidJob
 from supervisor.model.job_options import Enqueued
-from supervisor.model.keys import filled, filled_many, with_braces
+from supervisor.model.keys import fill_keys_many, filled, with_braces
 from supervisor.model.new_job import UNDECLARED_PRIORITY, NewJob, SimilarJobs, explain_unknown_option, job_options
 from supervisor.model.options import EnqueueOptions, combined
 from supervisor.model.payload import EMPTY, JsonText
@@ -59,7 +59,7 @@ class Enqueuer(Protocol):
     def one(
         self,
         conn: UserConn | AsyncUserConn,
-        like: NewJob,
+        like: NewJob,  # the template job, which has everything except the payload
         payload: JsonText,
         on_conflict: str | None,
         schema: str | None,
@@ -85,8 +85,8 @@ class BoundHandler(Generic[P]):
     def __init__(self, owner: Owner, options: EnqueueOptions) -> None:
         self._owner = owner
         self._options = options
-        self._like: NewJob | None = None
-        self._unfilled: Mapping[str, Any] = {}
+        self._template_job: NewJob | None = None
+        self._key_templates: Mapping[str, Any] = {}
 
     def at(self, **options: Unpack[EnqueueOptions]) -> BoundHandler[P]:
         """Set options for the jobs that you enqueue next, such as a delay, a priority or a unique key.
@@ -124,13 +124,15 @@ class BoundHandler(Generic[P]):
             payload = signature.encode(signature.given(args, kwargs))
         except InvalidJob as error:
             if conn is not None:
-                _sender().check(conn)  # it may be meant as the first argument of the handler
+                _get_enqueuer().check(conn)  # it may be meant as the first argument of the handler
             self._reject_option(error, kwargs, "enqueue(conn, ...)")
             raise
-        like = self._like or self._checked()
-        if self._unfilled:
-            like = self._job(payload)
-        return _sender().one(conn, like, payload, self._options.get("on_conflict"), self._options.get("schema"))
+        template = self._template_job or self._build_template_job()
+        if self._key_templates:
+            template = self._build_job(payload)
+        return _get_enqueuer().one(
+            conn, template, payload, self._options.get("on_conflict"), self._options.get("schema")
+        )
 
     @overload
     def enqueue_many(self, conn: UserConn, payloads: Iterable[Mapping[str, object]], /) -> list[Enqueued]: ...
@@ -147,16 +149,16 @@ class BoundHandler(Generic[P]):
 
         Returns one `Enqueued` per mapping, in the same order. Raises the same exceptions as `enqueue`.
         """
-        listed = [payload if type(payload) is dict else _arguments(payload) for payload in payloads]
-        texts = self._owner.signature.encode_many(listed) if listed else []
+        argument_maps = [payload if type(payload) is dict else _check_mapping(payload) for payload in payloads]
+        texts = self._owner.signature.encode_many(argument_maps) if argument_maps else []
         jobs: Sequence[NewJob] = []
-        if listed:
-            first = self._job(texts[0])
-            if "tags" in self._unfilled:
-                jobs = [self._job(text) for text in texts]
+        if argument_maps:
+            first = self._build_job(texts[0])
+            if "tags" in self._key_templates:
+                jobs = [self._build_job(text) for text in texts]
             else:
-                jobs = SimilarJobs(first, texts, filled_many(self._unfilled, texts, self._owner.arguments))
-        return _sender().many(conn, jobs, self._options.get("on_conflict"), self._options.get("schema"))
+                jobs = SimilarJobs(first, texts, fill_keys_many(self._key_templates, texts, self._owner.arguments))
+        return _get_enqueuer().many(conn, jobs, self._options.get("on_conflict"), self._options.get("schema"))
 
     def new_job(self, /, *args: P.args, **kwargs: P.kwargs) -> NewJob:
         """Build a job with these arguments, without enqueuing it.
@@ -166,14 +168,14 @@ class BoundHandler(Generic[P]):
         """
         signature = self._owner.signature
         try:
-            return self._job(signature.encode(signature.given(args, kwargs)))
+            return self._build_job(signature.encode(signature.given(args, kwargs)))
         except InvalidJob as error:
             self._reject_option(error, kwargs, "new_job(...)")
             raise
 
     def from_payload(self, payload: Mapping[str, object]) -> NewJob:
         """Build a job from a mapping of arguments, without enqueuing it. Otherwise the same as `new_job`."""
-        return self._job(self._owner.signature.encode(_arguments(payload)))
+        return self._build_job(self._owner.signature.encode(_check_mapping(payload)))
 
     def _reject_option(self, error: InvalidJob, kwargs: Mapping[str, object], call: str) -> None:
         """Raise *error* with a hint if it is about an enqueue option that was passed as a handler's argument."""
@@ -182,36 +184,38 @@ class BoundHandler(Generic[P]):
             hint = f"To set the enqueue option, write .at({name}=...).{call}"
             raise InvalidJob(error.field, f"{error.reason}. {hint}") from None
 
-    def _job(self, payload: JsonText) -> NewJob:
+    def _build_job(self, payload: JsonText) -> NewJob:
         """Return a job with the already validated *payload*, and with its key templates filled in."""
-        job = (self._like or self._checked()).with_payload(payload)
-        return job.with_keys(filled(self._unfilled, payload, self._owner.arguments)) if self._unfilled else job
+        job = (self._template_job or self._build_template_job()).with_payload(payload)
+        return (
+            job.with_keys(filled(self._key_templates, payload, self._owner.arguments)) if self._key_templates else job
+        )
 
-    def _checked(self) -> NewJob:
+    def _build_template_job(self) -> NewJob:
         """Validate the options, and cache a template job that has everything except the payload."""
         owner = self._owner
         # The handler's timeout is not stored, so the worker applies the one that is declared when the job runs.
         options = combined({**owner.settled, "unique_key": owner.unique_key, **owner.more}, job_options(self._options))
         try:
-            like = NewJob(owner.kind, EMPTY, **options)
+            template = NewJob(owner.kind, EMPTY, **options)
         except TypeError as error:
             explain_unknown_option(error, options)
             raise
-        object.__setattr__(like, "as_given", True)
+        object.__setattr__(template, "as_given", True)
         if not owner._has_priority and self._options.get("priority") is None:
-            object.__setattr__(like, "priority", UNDECLARED_PRIORITY)
-        self._unfilled = with_braces(options)
-        self._like = like
-        return like
+            object.__setattr__(template, "priority", UNDECLARED_PRIORITY)
+        self._key_templates = with_braces(options)
+        self._template_job = template
+        return template
 
 
-def _arguments(payload: Mapping[str, object]) -> Mapping[str, object]:
+def _check_mapping(payload: Mapping[str, object]) -> Mapping[str, object]:
     if not isinstance(payload, Mapping):
         raise InvalidJob("payload", f"must be a mapping of arguments, not {type(payload).__name__}")
     return payload
 
 
-def _sender() -> Enqueuer:
+def _get_enqueuer() -> Enqueuer:
     if _enqueuer is None:
         raise RuntimeError("import supervisor, not only supervisor.handler: the client is not loaded")
     return _enqueuer

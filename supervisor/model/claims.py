@@ -13,7 +13,7 @@ from supervisor.model.outcome import Outcome
 SUSPECTS: Final = 1000
 """Added to a suspect's priority to put it in a separate lane. Any priority above half of this value means a suspect."""
 EPOCH: Final = "1970-01-01 00:00:00.000000+00"
-_ZERO: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_EPOCH_DATETIME: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 CLAIM_BYTES: Final = 16 * 2**20
 """A claim stops returning large payloads once their total size reaches this many bytes."""
@@ -28,13 +28,13 @@ class Mark(NamedTuple):
 
 def mark_at(epoch_us: int) -> str:
     """Convert microseconds since 1970 to the text format of `Mark.at`."""
-    return (_ZERO + timedelta(microseconds=epoch_us)).isoformat(" ", "microseconds")[:-3]
+    return (_EPOCH_DATETIME + timedelta(microseconds=epoch_us)).isoformat(" ", "microseconds")[:-3]
 
 
 def epoch_us(at: str) -> int:
     """Convert `Mark.at` to microseconds since 1970."""
     when = datetime.strptime(at[:26], "%Y-%m-%d %H:%M:%S.%f").replace(tzinfo=UTC)
-    return (when - _ZERO) // timedelta(microseconds=1)
+    return (when - _EPOCH_DATETIME) // timedelta(microseconds=1)
 
 
 class Lane(NamedTuple):
@@ -116,7 +116,7 @@ class DueJobs(NamedTuple):
     is_limited: bool = False
     expiring: Sequence[bool] = ()
     mark: Mark = Mark()
-    more: bool = False
+    more: bool = False  # the scan stopped at its row limit
 
 
 class WorkAnswer(NamedTuple):

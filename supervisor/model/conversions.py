@@ -34,15 +34,15 @@ _PLAIN_FORMS: Final = {
 
 
 @lru_cache(1024)
-def _plain_form(kind: type) -> str | None:
-    forms = (_PLAIN_FORMS.get((base.__module__.partition(".")[0], base.__name__)) for base in kind.__mro__)
+def _plain_form(cls: type) -> str | None:
+    forms = (_PLAIN_FORMS.get((base.__module__.partition(".")[0], base.__name__)) for base in cls.__mro__)
     return next(filter(None, forms), None)
 
 
 def fetched_type(annotation: Any) -> Any:
     """Return the annotation for what `fetched` makes of a value. Only the result of a Django task changes its type."""
-    kind = get_origin(annotation) or annotation
-    return str if isinstance(kind, type) and _plain_form(kind) == "id" else annotation
+    cls = get_origin(annotation) or annotation
+    return str if isinstance(cls, type) and _plain_form(cls) == "id" else annotation
 
 
 def fetched(value: Any) -> Any:
@@ -58,15 +58,15 @@ def fetched(value: Any) -> Any:
 
 
 def _fetched(value: Any, depth: int) -> Any:
-    kind: Any = type(value)
-    if kind in _SCALARS or depth > MAX_DEPTH:
+    cls: Any = type(value)
+    if cls in _SCALARS or depth > MAX_DEPTH:
         return value
-    if kind in (list, tuple):
-        return value if _SCALARS.issuperset(map(type, value)) else kind(_fetched(member, depth + 1) for member in value)
-    if kind is dict:
+    if cls in (list, tuple):
+        return value if _SCALARS.issuperset(map(type, value)) else cls(_fetched(member, depth + 1) for member in value)
+    if cls is dict:
         is_flat = _SCALARS.issuperset(map(type, value.values()))
         return value if is_flat else {key: _fetched(member, depth + 1) for key, member in value.items()}
-    match _plain_form(kind):
+    match _plain_form(cls):
         case "rows":
             return _fetched([list(row) if isinstance(row, tuple) else row for row in value], depth + 1)
         case "dict":

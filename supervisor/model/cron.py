@@ -41,7 +41,7 @@ _NICKNAMES: Final = {
     "@midnight": "0 0 * * *",
     "@hourly": "0 * * * *",
 }
-_ZONE_BEFORE: Final = re.compile(r"""\s*(?:CRON_TZ|TZ)\s*=\s*(["']?)([^\s"']+)\1\s+(.*)""", re.DOTALL)
+_ZONE_PREFIX: Final = re.compile(r"""\s*(?:CRON_TZ|TZ)\s*=\s*(["']?)([^\s"']+)\1\s+(.*)""", re.DOTALL)
 
 
 class _Default(str):
@@ -103,20 +103,20 @@ class Cron:
     names_zone: bool = field(init=False, repr=False, compare=False)
     """Whether the time zone was given explicitly."""
     # Kept for the warnings that `Handler` emits, because only it knows the schedule's name.
-    _typed: str = field(init=False, repr=False, compare=False)
-    _year: str | None = field(init=False, repr=False, compare=False)
+    _typed: str = field(init=False, repr=False, compare=False)  # the expression as it was given
+    _year: str | None = field(init=False, repr=False, compare=False)  # the warning about a year field
 
     def __post_init__(self) -> None:
-        typed = self.expression
-        expression, zone = read_timing(typed, self.every, None if self.tz == "UTC" else self.tz)
+        original = self.expression
+        expression, zone = read_timing(original, self.every, None if self.tz == "UTC" else self.tz)
         object.__setattr__(self, "expression", expression)
         object.__setattr__(self, "names_zone", zone is not None or self.tz is not _NO_ZONE)
         object.__setattr__(self, "tz", zone or "UTC")
         Timetable(self.expression, self.tz)
         check_missed(self.missed)
         check_jitter(self.jitter)
-        object.__setattr__(self, "_typed", typed)
-        object.__setattr__(self, "_year", year_field(typed))
+        object.__setattr__(self, "_typed", original)
+        object.__setattr__(self, "_year", year_field(original))
         if (reason := misleading_step(expression)) is not None:
             warnings.warn(f"cron {self.expression!r} {reason}", RuntimeWarning, stacklevel=3)
 
@@ -160,22 +160,26 @@ def read_line(line: Any, zone: str | None = None) -> tuple[Any, str | None]:
     if not isinstance(line, str):
         return line, zone  # Timetable rejects it
     line = re.sub(r"[^\S\0-\x7f]", " ", line)  # such as a no-break space, which the database would not split at
-    found = _ZONE_BEFORE.fullmatch(line)
-    if found is not None:
-        named, line = found[2], found[3]
-        if zone is not None and zone != named:
+    match = _ZONE_PREFIX.fullmatch(line)
+    if match is not None:
+        line_zone, line = match[2], match[3]
+        if zone is not None and zone != line_zone:
             raise InvalidSchedule(
-                "tz", f"is {zone[:60]}, but the expression begins with {named[:60]}: give one of them"
+                "tz", f"is {zone[:60]}, but the expression begins with {line_zone[:60]}: give one of them"
             )
-        zone = named
-    word = line.strip().lower()
-    if word in _NICKNAMES:
-        return _NICKNAMES[word], zone
-    if word.startswith("@"):
-        reason = "is an interval or an event, not a time" if word.startswith(("@every", "@reboot")) else "is not known"
-        reason += ": use the option every" if word.startswith("@every") else ""
-        known = ", ".join(_NICKNAMES)
-        raise InvalidSchedule("cron", f"{word.split()[0][:20]} {reason}; known are {known}, or five fields: {FORM}")
+        zone = line_zone
+    nickname = line.strip().lower()
+    if nickname in _NICKNAMES:
+        return _NICKNAMES[nickname], zone
+    if nickname.startswith("@"):
+        reason = (
+            "is an interval or an event, not a time" if nickname.startswith(("@every", "@reboot")) else "is not known"
+        )
+        reason += ": use the option every" if nickname.startswith("@every") else ""
+        nicknames = ", ".join(_NICKNAMES)
+        raise InvalidSchedule(
+            "cron", f"{nickname.split()[0][:20]} {reason}; known are {nicknames}, or five fields: {FORM}"
+        )
     return re.sub(r"(?<!\S)\?(?!\S)", "*", line), zone
 
 
@@ -190,6 +194,6 @@ def check_missed(missed: object) -> int:
     if missed == "once":
         return 1
     if isinstance(missed, bool) or not isinstance(missed, int) or not 1 <= missed <= MAX_MISSED:
-        found = missed if isinstance(missed, int) else type(missed).__name__
-        raise InvalidSchedule("missed", f'must be "skip", "once" or a number from 1 to {MAX_MISSED}, not {found}')
+        actual = missed if isinstance(missed, int) else type(missed).__name__
+        raise InvalidSchedule("missed", f'must be "skip", "once" or a number from 1 to {MAX_MISSED}, not {actual}')
     return missed

@@ -34,8 +34,8 @@ from supervisor.model.hooks import StartHook
 from supervisor.model.isolation import check_isolation
 from supervisor.model.job import Job
 from supervisor.model.job_options import check_int, check_seconds
-from supervisor.model.keys import Arguments, arguments_of, filled, named_in, warn_if_named, with_braces
-from supervisor.model.options import OPTIONS, USUAL, EnqueueOptions, check_each, check_more, combined
+from supervisor.model.keys import Arguments, arguments_of, filled, template_arguments, warn_if_template, with_braces
+from supervisor.model.options import OPTIONS, USUAL, EnqueueOptions, check_extra_options, check_option_values, combined
 from supervisor.model.parameters import parameters_of
 from supervisor.model.payload import JsonText, check_key, check_name, check_text
 from supervisor.model.replay import REPLAYS, Replay, usual
@@ -53,10 +53,10 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 
 _MAX_KILL_AFTER_S: Final = 3600.0
-_USUAL_KILL_AFTER_S: Final = 5.0
+_DEFAULT_KILL_AFTER_S: Final = 5.0
 _MAX_ENTRIES: Final = 100
 _MAX_ENTRY_BYTES: Final = 16 * 1024  # of a payload, which is read each time the schedule is checked
-_MAY_LOSE_IT: Final = {
+_FORBIDDEN_IN_FAILURE_HANDLER: Final = {
     "unique_key": "another job could hold the key",
     "start_within": "it could expire",
     "ordering_key": "it could be blocked by the job that is waiting for it",
@@ -197,26 +197,28 @@ class Handler(BoundHandler[P]):
             self.kind = check_name("kind", kind)
             self.aliases = tuple(dict.fromkeys(check_name("aliases", alias) for alias in aliases if alias != kind))
             # Strip the marker types of USUAL: a handler's options count as explicitly set, even the defaults.
-            self.queue = str(_checked("queue", queue))
-            self.priority = int(_checked("priority", priority))
+            self.queue = str(_check_option("queue", queue))
+            self.priority = int(_check_option("priority", priority))
             self._has_priority = priority is not USUAL["priority"]
-            self.max_attempts = int(_checked("max_attempts", max_attempts))
-            self.max_crashes = int(_checked("max_crashes", max_crashes))
-            self.timeout = None if timeout is None else _checked("timeout", timeout)
-            self.progress_timeout = None if progress_timeout is None else _checked("progress_timeout", progress_timeout)
+            self.max_attempts = int(_check_option("max_attempts", max_attempts))
+            self.max_crashes = int(_check_option("max_crashes", max_crashes))
+            self.timeout = None if timeout is None else _check_option("timeout", timeout)
+            self.progress_timeout = (
+                None if progress_timeout is None else _check_option("progress_timeout", progress_timeout)
+            )
             self.own_kill_after = (
                 None if kill_after is None else check_seconds("kill_after", kill_after, _MAX_KILL_AFTER_S, zero=True)
             )
-            self.kill_after = _USUAL_KILL_AFTER_S if self.own_kill_after is None else self.own_kill_after
+            self.kill_after = _DEFAULT_KILL_AFTER_S if self.own_kill_after is None else self.own_kill_after
             self.unique_key = None if unique_key is None else check_key("unique_key", unique_key)
             self.version = None if version is None else check_int("version", version, 1, 2**31 - 1)
             self.max_memory_mb = None if max_memory_mb is None else check_int("max_memory_mb", max_memory_mb, 1, 10**9)
             self.max_processes = None if max_processes is None else check_int("max_processes", max_processes, 1, 1024)
-            self.more = check_each(more)
+            self.more = check_option_values(more)
             # A key requires its limits. Limits without a key are allowed, because each job may supply the key.
-            own = combined(self.more, {"unique_key": unique_key})
-            del own["unique_key"]
-            check_more(own, unique_key)
+            job_options = combined(self.more, {"unique_key": unique_key})
+            del job_options["unique_key"]
+            check_extra_options(job_options, unique_key)
         except InvalidJob as error:
             raise InvalidHandler(str(kind), f"{error.field}: {error.reason}") from None
         if backoff is not None and not isinstance(backoff, Backoff) and not callable(backoff):
@@ -231,7 +233,7 @@ class Handler(BoundHandler[P]):
         if batch is None and "batch_window" in self.more:
             raise InvalidHandler(kind, "batch_window needs batch: say how many jobs a call may have, as in batch=100")
         self.rehearse = rehearse
-        self._follow_with(when_dead)
+        self._set_when_dead(when_dead)
         self.on_failure = on_failure
         self.alert = None if on_failure is None else _follow_up_of(kind, "on_failure", on_failure)
         self.signature = signature_of(kind, fn, batch)
@@ -243,19 +245,21 @@ class Handler(BoundHandler[P]):
             raise InvalidHandler(kind, "main_thread is for synchronous handlers: an async def runs on the event loop")
         check_isolation(kind, isolated, max_memory_mb, max_processes)
         self.isolated = isolated
-        self.replay, self.steps, self.main_thread = replay, steps, bool(main_thread)
+        self.replay = replay
+        self.steps = steps
+        self.main_thread = bool(main_thread)
         self.expects_steps = batch is None and (self.signature.job_parameter is not None if steps is None else steps)
         self.arguments = arguments_of(fn, self.signature.defaults, self.signature.required)
-        self._keys = with_braces({"unique_key": unique_key, **self.more})
+        self._key_templates = with_braces({"unique_key": unique_key, **self.more})
         try:
             self.needs = Needs(needs, self.signature.defaults)
-            self._named = named_in(self._keys, self.arguments)
+            self._template_arguments = template_arguments(self._key_templates, self.arguments)
         except InvalidJob as error:
             raise InvalidHandler(kind, f"{error.field}: {error.reason}") from None
-        warn_if_named("queue", self.queue, self.arguments)
+        warn_if_template("queue", self.queue, self.arguments)
         self.returns = _returns(kind, fn, result_for, max_result_bytes, each=batch is not None)
         self.cron = tuple(cron)
-        self.entries = self._entries(cron, own)
+        self.entries = self._cron_entries(cron, job_options)
         self._warn_of_pitfalls(needs)
 
     def _warn_of_pitfalls(self, needs: object) -> None:
@@ -268,25 +272,25 @@ class Handler(BoundHandler[P]):
             if schedule._year:
                 warn(f"schedule {entry.name!r}: cron {schedule._typed!r} {schedule._year}")
 
-    def _follow_with(self, when_dead: Handler[...] | None) -> None:
+    def _set_when_dead(self, when_dead: Handler[...] | None) -> None:
         self.when_dead = when_dead
         self.follow_up = None if when_dead is None else _follow_up_of(self.kind, "when_dead", when_dead)
 
-    def _entries(self, cron: Sequence[Cron], options: Mapping[str, Any]) -> tuple[CronEntry, ...]:
+    def _cron_entries(self, cron: Sequence[Cron], options: Mapping[str, Any]) -> tuple[CronEntry, ...]:
         """Convert *cron* to its stored form, validating names and payloads against this handler."""
         if len(cron) > _MAX_ENTRIES:
             raise InvalidHandler(self.kind, f"cron: has {len(cron)} schedules, the limit is {_MAX_ENTRIES}")
-        made: dict[str, CronEntry] = {}
+        entries: dict[str, CronEntry] = {}
         for schedule in cron:
             try:
                 if schedule.name is None and len(cron) > 1:
                     raise InvalidSchedule("name", "is required if a handler has several schedules: Cron(..., name=...)")
                 name = self.kind if schedule.name is None else f"{self.kind}:{check_name('name', schedule.name, 100)}"
-                if name in made:
+                if name in entries:
                     raise InvalidSchedule("name", f"two schedules are named {schedule.name!r}")
                 payload = self.signature.encode(schedule.payload or {})
                 check_text("payload", payload, max_bytes=_MAX_ENTRY_BYTES)
-                keys = filled(self._keys, payload, self.arguments)
+                keys = filled(self._key_templates, payload, self.arguments)
             except InvalidSchedule as error:
                 raise InvalidHandler(self.kind, f"{error.field}: {error.reason}") from None
             except InvalidJob as error:
@@ -294,12 +298,12 @@ class Handler(BoundHandler[P]):
                     self.kind, f"schedule {schedule.expression!r}: {error.field}: {error.reason}"
                 ) from None
             unique_key = keys.pop("unique_key", self.unique_key)
-            made[name] = CronEntry(
+            entries[name] = CronEntry(
                 name, self.kind, schedule.expression, schedule.tz, check_missed(schedule.missed), payload,
                 self.queue, self.priority, self.max_attempts, self.max_crashes, unique_key,
                 json.dumps({**options, **keys}), check_jitter(schedule.jitter),
             )  # fmt: skip
-        return tuple(made.values())
+        return tuple(entries.values())
 
     @property
     def model(self) -> type[BaseModel]:
@@ -321,31 +325,37 @@ class Handler(BoundHandler[P]):
         """The options that apply to jobs enqueued by kind name, in the format of `enqueue_many`, without defaults.
         `arguments` describes the arguments that the key templates use.
         """
-        named: dict[str, Any] = {name: value for name, value in self.settled.items() if value != USUAL[name]}
-        named |= {"arguments": self._named} if self._named else {}
-        return named | ({} if self.unique_key is None else {"unique_key": self.unique_key}) | dict(self.more)
+        options: dict[str, Any] = {name: value for name, value in self.settled.items() if value != USUAL[name]}
+        options |= {"arguments": self._template_arguments} if self._template_arguments else {}
+        return options | ({} if self.unique_key is None else {"unique_key": self.unique_key}) | dict(self.more)
 
     def for_service(self, kill_after_s: float) -> dict[str, Any]:
         """Return the declaration that a supervisor stores in the database: `declared`, and details about running."""
-        ends: dict[str, Any] = {"kill_after": kill_after_s if self.own_kill_after is None else self.own_kill_after}
-        ends |= {} if self.follow_up is None else {"when_dead": self.follow_up}
+        run_details: dict[str, Any] = {
+            "kill_after": kill_after_s if self.own_kill_after is None else self.own_kill_after
+        }
+        run_details |= {} if self.follow_up is None else {"when_dead": self.follow_up}
         timeouts = [seconds for seconds in (self.timeout, self.progress_timeout) if seconds is not None]
         # The stored expression no longer has the `?` that identifies the AWS cron format.
         years = {
-            entry.name: why for entry, schedule in zip(self.entries, self.cron, strict=True) if (why := schedule._year)
+            entry.name: reason
+            for entry, schedule in zip(self.entries, self.cron, strict=True)
+            if (reason := schedule._year)
         }
         diagnostics = ({"timeout_s": min(timeouts)} if timeouts else {}) | ({"schedules": years} if years else {})
         diagnostics |= {} if self.batch is None else {"batch": self.batch}
-        ends |= {"diagnostics": diagnostics} if diagnostics else {}
+        run_details |= {"diagnostics": diagnostics} if diagnostics else {}
         # A batch handler's parameters are not stored, because only the item class knows which fields it accepts.
-        return self.declared | ends | ({"parameters": parameters_of(self.signature)} if self.batch is None else {})
+        return (
+            self.declared | run_details | ({"parameters": parameters_of(self.signature)} if self.batch is None else {})
+        )
 
     @property
     def place(self) -> str:
         """The function's name, file and line, for use in messages."""
         code = getattr(inspect.unwrap(self.fn), "__code__", None)
-        where = f" ({code.co_filename}:{code.co_firstlineno})" if code is not None else ""
-        return f"{self.module}.{self.fn.__qualname__}{where}"
+        location = f" ({code.co_filename}:{code.co_firstlineno})" if code is not None else ""
+        return f"{self.module}.{self.fn.__qualname__}{location}"
 
     def encode(self, /, *args: P.args, **kwargs: P.kwargs) -> JsonText:
         """Return the JSON payload for these arguments. Raises InvalidJob if an argument is invalid."""
@@ -376,15 +386,15 @@ class Handler(BoundHandler[P]):
             passed = inspected(self.fn).bind_partial(*args, **kwargs).arguments
             for name, hook in self.signature.provided.items():
                 if name not in passed:
-                    why = f"only a worker fills it, by the start hook {hook.name}"
-                    raise TypeError(f"{self.fn.__qualname__}() needs {name}=...: {why}")
+                    reason = f"only a worker fills it, by the start hook {hook.name}"
+                    raise TypeError(f"{self.fn.__qualname__}() needs {name}=...: {reason}")
         return self.fn(*args, **kwargs)
 
     def __repr__(self) -> str:
         return f"<handler {self.kind!r} {self.place}>"
 
 
-def _checked(name: str, value: object) -> Any:
+def _check_option(name: str, value: object) -> Any:
     return OPTIONS[name].type.check(name, value)
 
 
@@ -393,34 +403,36 @@ def _returns(kind: str, fn: Callable[..., Any], result_for: object, max_bytes: o
         return None
     try:
         kept_s = check_seconds("result_for", result_for, MAX_KEPT_S)
-        most = check_int("max_result_bytes", max_bytes, 1, MOST_BYTES)
+        limit = check_int("max_result_bytes", max_bytes, 1, MOST_BYTES)
     except InvalidJob as error:
         raise InvalidHandler(kind, f"{error.field}: {error.reason}") from None
-    return Returns(kind, fn, kept_s=kept_s, max_bytes=most, each=each)
+    return Returns(kind, fn, kept_s=kept_s, max_bytes=limit, each=each)
 
 
-def _follow_up_of(kind: str, option: str, follows: Handler[...]) -> dict[str, Any]:
-    """Validate *follows* as the failure handler *option* of *kind*, and return what SQL needs to enqueue its job."""
-    if not isinstance(follows, Handler):
-        raise InvalidHandler(kind, f"{option} must be a function with @handler, not {type(follows).__name__}")
+def _follow_up_of(kind: str, option: str, failure_handler: Handler[...]) -> dict[str, Any]:
+    """Validate *failure_handler* as the *option* of *kind*, and return what SQL needs to enqueue its job."""
+    if not isinstance(failure_handler, Handler):
+        raise InvalidHandler(kind, f"{option} must be a function with @handler, not {type(failure_handler).__name__}")
 
-    def refused(reason: str) -> InvalidHandler:
-        return InvalidHandler(kind, f"{option}: {follows.kind!r} {reason}")
+    def invalid(reason: str) -> InvalidHandler:
+        return InvalidHandler(kind, f"{option}: {failure_handler.kind!r} {reason}")
 
-    signature, options = follows.signature, {**follows.declared, **follows.settled}
+    signature = failure_handler.signature
+    options = {**failure_handler.declared, **failure_handler.settled}
     types = {name: signature.model.model_fields[field].annotation for name, field in signature.fields.items()}
-    named = [name for name, annotation in types.items() if annotation is Ended]
-    if follows.batch is not None:
-        raise refused("is a batch handler: give one that takes a single `ended: Ended`")
-    if len(named) != 1:
-        raise refused("must have one parameter of the type Ended, as in `def undo(ended: Ended)`")
-    if others := sorted(signature.required - {*named}):
-        raise refused(f"needs {others[0]!r}, but gets only {named[0]!r}: read `{named[0]}.payload[{others[0]!r}]`")
-    for name, why in _MAY_LOSE_IT.items():
+    ended_parameters = [name for name, annotation in types.items() if annotation is Ended]
+    if failure_handler.batch is not None:
+        raise invalid("is a batch handler: give one that takes a single `ended: Ended`")
+    if len(ended_parameters) != 1:
+        raise invalid("must have one parameter of the type Ended, as in `def undo(ended: Ended)`")
+    [parameter] = ended_parameters
+    if missing := sorted(signature.required - {parameter}):
+        raise invalid(f"needs {missing[0]!r}, but gets only {parameter!r}: read `{parameter}.payload[{missing[0]!r}]`")
+    for name, risk in _FORBIDDEN_IN_FAILURE_HANDLER.items():
         if name in options:
-            raise refused(f"has a {name}, so {why}: leave that out")
+            raise invalid(f"has a {name}, so {risk}: leave that out")
     if options.pop("arguments", None) and (keys := with_braces({**options, "tags": None})):
-        raise refused(
+        raise invalid(
             f"names an argument in its {next(iter(keys))}, which a failure handler cannot fill: use a fixed key"
         )
-    return {"parameter": named[0], "job": {**options, "kind": follows.kind, "as_given": True}}
+    return {"parameter": parameter, "job": {**options, "kind": failure_handler.kind, "as_given": True}}

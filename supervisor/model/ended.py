@@ -57,11 +57,11 @@ class EndedStep(BaseModel):
 
     @model_validator(mode="before")
     @classmethod
-    def _read(cls, given: Any) -> Any:
-        if isinstance(given, dict) and given.get("identity"):
-            known = _opened(given["identity"])
-            given = {**given, "item": known.get("item"), "has_compensation": "compensation" in known}
-        return _with_stored(given, "value")
+    def _read(cls, data: Any) -> Any:
+        if isinstance(data, dict) and data.get("identity"):
+            identity = _decrypt(data["identity"])
+            data = {**data, "item": identity.get("item"), "has_compensation": "compensation" in identity}
+        return _decode_stored(data, "value")
 
 
 class EndedJob(BaseModel):
@@ -83,8 +83,8 @@ class EndedJob(BaseModel):
 
     @model_validator(mode="before")
     @classmethod
-    def _read(cls, given: Any) -> Any:
-        return _with_stored(given, "result")
+    def _read(cls, data: Any) -> Any:
+        return _decode_stored(data, "result")
 
 
 class Ended(BaseModel):
@@ -149,19 +149,19 @@ class Ended(BaseModel):
 
     @field_validator("payload", mode="before")
     @classmethod
-    def _read(cls, given: Any) -> Any:
-        return _opened(given)
+    def _read(cls, data: Any) -> Any:
+        return _decrypt(data)
 
 
-def _with_stored(given: Any, field: str) -> Any:
+def _decode_stored(data: Any, field: str) -> Any:
     """Decode the key `stored` into *field*. It is encrypted, or a JSON string, which preserves the order of keys."""
-    if not isinstance(given, dict) or "stored" not in given:
-        return given
-    stored = given["stored"]
-    return {**given, field: json.loads(stored) if isinstance(stored, str) else _opened(stored)}
+    if not isinstance(data, dict) or "stored" not in data:
+        return data
+    stored = data["stored"]
+    return {**data, field: json.loads(stored) if isinstance(stored, str) else _decrypt(stored)}
 
 
-def _opened(value: Any) -> Any:
+def _decrypt(value: Any) -> Any:
     if encryption.key_of(value) is None:
         return value
     return json.loads(encryption.open_(json.dumps({name: value[name] for name in ("key_id", "encrypted")})))

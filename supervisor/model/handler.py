@@ -265,14 +265,16 @@ def handler(
         raise TypeError(f"handler() got an unexpected keyword argument {unknown[0]!r}")
     if callable(kind):
         raise InvalidHandler(getattr(kind, "__name__", "?"), 'give it a name: @handler("some.kind")')
-    entries = _cron(kind, cron, {"tz": tz, "missed": missed, "payload": payload, "every": every, "jitter": jitter})
+    entries = _schedules_of(
+        kind, cron, {"tz": tz, "missed": missed, "payload": payload, "every": every, "jitter": jitter}
+    )
 
     def declare(fn: Callable[..., Any]) -> Handler[...]:
         if not (inspect.isfunction(fn) or inspect.ismethod(fn)):
             raise InvalidHandler(kind, f"must decorate a function, not {type(fn).__name__}")
         if inspect.isgeneratorfunction(fn) or inspect.isasyncgenfunction(fn):
             raise InvalidHandler(kind, "is a generator: calling it would run nothing; use return instead of yield")
-        made: Handler[...] = Handler(
+        new_handler: Handler[...] = Handler(
             kind,
             fn,
             queue=queue,
@@ -304,37 +306,39 @@ def handler(
             max_processes=max_processes,
             max_memory_mb=max_memory_mb,
         )
-        _register(made)
-        return made
+        _register(new_handler)
+        return new_handler
 
     return cast(HandlerDecorator, declare)
 
 
-def _spelled_out(signature: inspect.Signature) -> inspect.Signature:
+def _expand_options(signature: inspect.Signature) -> inspect.Signature:
     """Replace `**more` in *signature* with the options in DECLARED, so that `help()` and completion show them."""
-    *named, more = signature.parameters.values()
-    each = [inspect.Parameter(name, more.KEYWORD_ONLY, default=None) for name in DECLARED]
-    return signature.replace(parameters=[*named, *each])
+    *parameters, var_keyword = signature.parameters.values()
+    options = [inspect.Parameter(name, var_keyword.KEYWORD_ONLY, default=None) for name in DECLARED]
+    return signature.replace(parameters=[*parameters, *options])
 
 
-vars(handler)["__signature__"] = _spelled_out(inspect.signature(handler))
+vars(handler)["__signature__"] = _expand_options(inspect.signature(handler))
 
 
-def _cron(kind: str, cron: object, options: Mapping[str, Any]) -> tuple[Cron, ...]:
+def _schedules_of(kind: str, cron: object, options: Mapping[str, Any]) -> tuple[Cron, ...]:
     """Normalize the `cron` argument and its related *options*, such as `tz`, into `Cron` objects."""
-    given = {name: value for name, value in options.items() if value is not None}
-    if cron is None and "every" in given:
+    set_options = {name: value for name, value in options.items() if value is not None}
+    if cron is None and "every" in set_options:
         cron = ""
     if not isinstance(cron, str):
-        found = (cron,) if isinstance(cron, Cron) else () if cron is None else cron
-        if given:
-            where = "cron is missing" if cron is None else "give them in each Cron(...)"
-            raise InvalidHandler(kind, f"{', '.join(given)}: {where}")
-        if not isinstance(found, Sequence) or not all(isinstance(schedule, Cron) for schedule in found):
+        schedules: object = () if cron is None else cron
+        if isinstance(cron, Cron):
+            schedules = (cron,)
+        if set_options:
+            problem = "cron is missing" if cron is None else "give them in each Cron(...)"
+            raise InvalidHandler(kind, f"{', '.join(set_options)}: {problem}")
+        if not isinstance(schedules, Sequence) or not all(isinstance(schedule, Cron) for schedule in schedules):
             raise InvalidHandler(kind, "cron: must be an expression, a Cron, or a list of them")
-        return tuple(found)
+        return tuple(schedules)
     try:
-        return (Cron(cron, **given),)
+        return (Cron(cron, **set_options),)
     except InvalidSchedule as error:
         raise InvalidHandler(kind, f"{error.field}: {error.reason}") from None
 
@@ -343,8 +347,10 @@ def _register(new: Handler[...]) -> None:
     names = (new.kind, *new.aliases)
     entries = {entry.name for entry in new.entries}
     for other in {*_registry.values()}:
-        if not _same_function(other, new) and (taken := entries & {entry.name for entry in other.entries}):
-            raise InvalidHandler(new.kind, f"the schedule name {taken.pop()!r} is already used by {other.place}")
+        if not _same_function(other, new) and (duplicate_names := entries & {entry.name for entry in other.entries}):
+            raise InvalidHandler(
+                new.kind, f"the schedule name {duplicate_names.pop()!r} is already used by {other.place}"
+            )
     for name in names:
         old = _registry.get(name)
         if old is not None and not _same_function(old, new):

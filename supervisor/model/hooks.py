@@ -49,7 +49,7 @@ ErrorFunction = TypeVar("ErrorFunction", bound=Callable[Concatenate[Job, Any, ..
 EnqueueFunction = TypeVar("EnqueueFunction", bound=Callable[[], Mapping[str, Any] | None])
 
 START_TIMEOUT_S: Final = 60.0
-_MOST_TIMEOUT_S: Final = 86_400.0
+_MAX_TIMEOUT_S: Final = 86_400.0
 
 
 class Provided:
@@ -144,7 +144,7 @@ class StartHook(Hook, Generic[T]):
             raise InvalidHook(self.name, f"lazy must be True or False, not {lazy!r}")
         self.lazy = lazy
         try:
-            self.timeout = check_seconds("timeout", timeout, _MOST_TIMEOUT_S)
+            self.timeout = check_seconds("timeout", timeout, _MAX_TIMEOUT_S)
         except InvalidJob as error:
             raise InvalidHook(self.name, f"timeout: {error.reason}") from None
         self.__doc__ = fn.__doc__
@@ -251,9 +251,9 @@ def on_worker_start(
     """
 
     def declare(fn: Callable[..., Any], /) -> StartHook[Any]:
-        made = StartHook[Any](fn, timeout, lazy=lazy)
-        _add(_hooks.life, made)
-        return made
+        hook = StartHook[Any](fn, timeout, lazy=lazy)
+        _register(_hooks.life, hook)
+        return hook
 
     return cast(StartDecorator, declare) if fn is None else declare(fn)
 
@@ -268,7 +268,7 @@ def on_worker_stop(fn: StopFunction) -> StopFunction:
     hook = Hook(fn)
     if hook.yields:
         raise InvalidHook(hook.name, "is a generator, so calling it would run nothing: write it without yield")
-    _add(_hooks.life, hook)
+    _register(_hooks.life, hook)
     return fn
 
 
@@ -296,7 +296,7 @@ def middleware(fn: Around) -> Around:
     hook = Hook(fn, given=1)
     if not hook.yields:
         raise InvalidHook(hook.name, "must yield once, at the place where the handler runs")
-    _add(_hooks.around, hook)
+    _register(_hooks.around, hook)
     return fn
 
 
@@ -317,7 +317,7 @@ def on_error(fn: ErrorFunction) -> ErrorFunction:
     hook = Hook(fn, given=2)
     if hook.yields:
         raise InvalidHook(hook.name, "is a generator, so calling it would run nothing: write it without yield")
-    _add(_hooks.errors, hook)
+    _register(_hooks.errors, hook)
     return fn
 
 
@@ -345,7 +345,7 @@ def on_enqueue(fn: EnqueueFunction) -> EnqueueFunction:
         raise InvalidHook(hook.name, "must be a plain function, without async and yield: synchronous code calls it too")
     if hook.takes:
         raise InvalidHook(hook.name, "cannot use the value of a start hook, because it also runs outside workers")
-    _add(_hooks.enqueues, hook)
+    _register(_hooks.enqueues, hook)
     return fn
 
 
@@ -357,7 +357,7 @@ def provided_to(fn: Callable[..., Any]) -> Mapping[str, StartHook[Any]]:
     }
 
 
-def _add(hooks: list[Hook], new: Hook) -> None:
+def _register(hooks: list[Hook], new: Hook) -> None:
     """Append *new*, or replace the hook of the same name if its module was imported again."""
     for index, old in enumerate(hooks):
         if old.name == new.name and "<locals>" not in new.name:

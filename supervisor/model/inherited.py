@@ -19,7 +19,7 @@ from typing import Any, Final
 from supervisor.errors import InvalidJob
 from supervisor.model.steps import INHERITED_HEADER
 
-_OF_TRACES_AND_CRON: Final = frozenset({"traceparent", "tracestate", "baggage", "sentry-trace", "schedule", "tick"})
+_TRACE_AND_CRON_HEADERS: Final = frozenset({"traceparent", "tracestate", "baggage", "sentry-trace", "schedule", "tick"})
 
 
 def inherited_names(headers: Mapping[str, Any]) -> list[str]:
@@ -39,7 +39,7 @@ def inherited_names(headers: Mapping[str, Any]) -> list[str]:
 
 def of_application(headers: Mapping[str, Any]) -> list[str]:
     """The names of *headers*, without those that the queue and tracers add."""
-    return [name for name in headers if name not in _OF_TRACES_AND_CRON and not name.startswith("supervisor-")]
+    return [name for name in headers if name not in _TRACE_AND_CRON_HEADERS and not name.startswith("supervisor-")]
 
 
 def batch_key(headers: str, batch_by: Sequence[str] | None, *, has_hook: bool) -> str:
@@ -50,17 +50,17 @@ def batch_key(headers: str, batch_by: Sequence[str] | None, *, has_hook: bool) -
     """
     if not (batch_by or has_hook or INHERITED_HEADER in headers):
         return ""
-    own = json.loads(headers)
+    job_headers = json.loads(headers)
     try:
-        names = inherited_names(own)
+        names = inherited_names(job_headers)
     except InvalidJob:  # an invalid list, stored through SQL: any header could be meant
         return headers
     if has_hook:
-        names += of_application(own)
+        names += of_application(job_headers)
     if batch_by is not None:
-        names = [*batch_by] if all(own.get(name) is not None for name in batch_by) else [*batch_by, *names]
-    equal = {name: own[name] for name in names if own.get(name) is not None}
-    return json.dumps(equal, sort_keys=True) if equal else ""
+        names = [*batch_by] if all(job_headers.get(name) is not None for name in batch_by) else [*batch_by, *names]
+    shared_headers = {name: job_headers[name] for name in names if job_headers.get(name) is not None}
+    return json.dumps(shared_headers, sort_keys=True) if shared_headers else ""
 
 
 def handed_on_by_all(headers: Sequence[str], batch_by: Sequence[str] | None) -> str:
@@ -70,11 +70,19 @@ def handed_on_by_all(headers: Sequence[str], batch_by: Sequence[str] | None) -> 
     """
     if batch_by is None:
         return headers[0]
-    each = [json.loads(text) for text in dict.fromkeys(headers)]
+    all_headers = [json.loads(text) for text in dict.fromkeys(headers)]
     try:
-        listed = {*batch_by, *(name for own in each for name in inherited_names(own))}
+        listed_names = {*batch_by, *(name for job_headers in all_headers for name in inherited_names(job_headers))}
     except InvalidJob:  # all jobs of this batch have identical headers, and an enqueue in it raises the error
         return headers[0]
-    equal = {name: value for name, value in each[0].items() if all(own.get(name) == value for own in each)}
-    names = [name for name in listed if all(own.get(name) == equal.get(name) for own in each)]
-    return json.dumps({**equal, INHERITED_HEADER: sorted(names)})
+    shared_headers = {
+        name: value
+        for name, value in all_headers[0].items()
+        if all(job_headers.get(name) == value for job_headers in all_headers)
+    }
+    names = [
+        name
+        for name in listed_names
+        if all(job_headers.get(name) == shared_headers.get(name) for job_headers in all_headers)
+    ]
+    return json.dumps({**shared_headers, INHERITED_HEADER: sorted(names)})

@@ -23,12 +23,12 @@ MAX_ITEM_CHARS = 2048
 
 def check_item(item: object) -> int | str:
     """Return the stored form of *item*, an integer or a string. Raises InvalidJob."""
-    plain = _plain(item)
-    if isinstance(plain, str) and re.search("[\\0\\ud800-\\udfff]", plain):  # PostgreSQL cannot read these
-        plain = ascii(plain)
-    if len(str(plain)) > MAX_ITEM_CHARS:
-        raise InvalidJob("item", f"has {len(str(plain))} characters, the limit is {MAX_ITEM_CHARS}: give its id")
-    return plain
+    normalized = _normalize(item)
+    if isinstance(normalized, str) and re.search("[\\0\\ud800-\\udfff]", normalized):  # PostgreSQL cannot read these
+        normalized = ascii(normalized)
+    if len(str(normalized)) > MAX_ITEM_CHARS:
+        raise InvalidJob("item", f"has {len(str(normalized))} characters, the limit is {MAX_ITEM_CHARS}: give its id")
+    return normalized
 
 
 def wholes_of(item: int | str) -> list[tuple[str, ...]]:
@@ -40,14 +40,14 @@ def wholes_of(item: int | str) -> list[tuple[str, ...]]:
     return [tuple(map(str, parts[: end + 1])) for end in range(len(parts))]
 
 
-def _plain(item: object) -> int | str:
+def _normalize(item: object) -> int | str:
     if isinstance(item, Enum):
-        return _plain(item.value)
+        return _normalize(item.value)
     if isinstance(item, Integral):
         return int(item)
     if isinstance(item, str | UUID | date | Decimal | PurePath):
         return str(item)
     if isinstance(item, tuple | list):  # a tuple comes back from a step as a list
-        return json.dumps([None if part is None else str(_plain(part)) for part in item], ensure_ascii=False)
+        return json.dumps([None if part is None else str(_normalize(part)) for part in item], ensure_ascii=False)
     allowed = "a string, an integer, a UUID, a date, a path, an enum or a tuple of these"
     raise InvalidJob("item", f"must be {allowed}, not {type(item).__name__}: give its id")

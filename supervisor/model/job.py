@@ -43,8 +43,8 @@ T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
 MAX_NOTE_CHARS: Final = 200
-_AS_BEFORE: Final[Any] = ...
-_ROUNDING: Final = 1e-6
+_UNCHANGED: Final[Any] = ...
+_ROUNDING_TOLERANCE: Final = 1e-6
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -151,7 +151,7 @@ class Job:
             raise RuntimeError(f"job {self.id} runs outside a worker: there is no transaction to finish it in")
         return self.services.transaction()
 
-    def progress(self, share: float = _AS_BEFORE, note: str | None = None) -> None:
+    def progress(self, share: float = _UNCHANGED, note: str | None = None) -> None:
         """Report the progress of this run.
 
         The progress is shown by `supervisor jobs show`, the dashboard and the `jobs` view while the job runs. This
@@ -167,11 +167,13 @@ class Job:
         Raises:
             ValueError: `share` is not a number from 0 to 1.
         """
-        if share is _AS_BEFORE:
-            share, note = self._reported[0], self._reported[1] if note is None else note
+        if share is _UNCHANGED:
+            share, last_note = self._reported
+            if note is None:
+                note = last_note
         if isinstance(share, bool) or not isinstance(share, int | float):
             raise ValueError(f"progress must be a number from 0 to 1, not {type(share).__name__}")
-        if not math.isfinite(share) or not -_ROUNDING <= share <= 1 + _ROUNDING:
+        if not math.isfinite(share) or not -_ROUNDING_TOLERANCE <= share <= 1 + _ROUNDING_TOLERANCE:
             raise ValueError(f"progress must be a number from 0 to 1, not {share!r}")
         if note is not None:
             note = str(note).replace("\0", "").encode("utf-8", "replace").decode()

@@ -71,38 +71,38 @@ class EnqueuedBatch(NamedTuple):
     then: Enqueued
 
 
-def parents(value: object, most: int | None = MAX_PARENTS) -> list[int]:
-    """Return the distinct ids of the prerequisite jobs in *value*. Raises InvalidJob if there are more than *most*."""
+def parents(value: object, maximum: int | None = MAX_PARENTS) -> list[int]:
+    """Return the distinct ids of the prerequisite jobs in *value*. Raises InvalidJob for more than *maximum*."""
     if isinstance(value, str | Enqueued) or not isinstance(value, Iterable):
         raise InvalidJob("after", f"must be several jobs, as in after=[job], not {type(value).__name__}")
     ids: dict[int, None] = {}
     for parent in value:
         ids[check_int("after", parent.id if isinstance(parent, Enqueued) else parent, 1, _MAX_ID)] = None
-    if most is not None and len(ids) > most:
-        raise InvalidJob("after", f"has {len(ids)} jobs, the limit is {most}: use enqueue_batch")
+    if maximum is not None and len(ids) > maximum:
+        raise InvalidJob("after", f"has {len(ids)} jobs, the limit is {maximum}: use enqueue_batch")
     return list(ids)
 
 
-def check_int(name: str, value: object, least: int, most: int) -> int:
-    """Return *value* if it is a whole number between *least* and *most*."""
+def check_int(name: str, value: object, minimum: int, maximum: int) -> int:
+    """Return *value* if it is a whole number between *minimum* and *maximum*."""
     if isinstance(value, bool) or not isinstance(value, int):
         raise InvalidJob(name, f"must be a whole number, not {type(value).__name__}")
-    if not least <= value <= most:
-        raise InvalidJob(name, f"must be between {least} and {most}")
+    if not minimum <= value <= maximum:
+        raise InvalidJob(name, f"must be between {minimum} and {maximum}")
     return value
 
 
-def check_timeout(name: str, value: object, most: float) -> float:
+def check_timeout(name: str, value: object, maximum: float) -> float:
     """Return a timeout in seconds. A negative *value*, as computed from a past deadline, becomes 0."""
     seconds = value.total_seconds() if isinstance(value, timedelta) else value
-    return 0.0 if isinstance(seconds, int | float) and seconds < 0 else check_seconds(name, value, most, zero=True)
+    return 0.0 if isinstance(seconds, int | float) and seconds < 0 else check_seconds(name, value, maximum, zero=True)
 
 
-def check_seconds(name: str, value: object, most: float, *, zero: bool = False) -> float:
-    """Return *value*, seconds or a timedelta, as seconds up to *most*. 0 is allowed only if *zero* is true."""
+def check_seconds(name: str, value: object, maximum: float, *, zero: bool = False) -> float:
+    """Return *value*, seconds or a timedelta, as seconds up to *maximum*. 0 is allowed only if *zero* is true."""
     seconds = value.total_seconds() if isinstance(value, timedelta) else value
     if isinstance(seconds, bool) or not isinstance(seconds, int | float):
         raise InvalidJob(name, f"must be seconds or a timedelta, not {type(value).__name__}")
-    if not math.isfinite(seconds) or seconds > most or seconds < 0 or (seconds == 0 and not zero):
-        raise InvalidJob(name, f"must be {'0 or more' if zero else 'more than 0'} and at most {most:,.0f} seconds")
+    if not math.isfinite(seconds) or seconds > maximum or seconds < 0 or (seconds == 0 and not zero):
+        raise InvalidJob(name, f"must be {'0 or more' if zero else 'more than 0'} and at most {maximum:,.0f} seconds")
     return float(seconds)

@@ -33,25 +33,25 @@ _SECRETS: Final = (SecretStr, SecretBytes, Secret)
 _LISTS: Final = (list, tuple, set, frozenset, collections.deque)
 _UNTYPED: Final = (Any, object)
 
-_MASKED: Final = (
+_MASKED_REASON: Final = (
     "is a secret, so only asterisks would be stored: pass a reference to the secret, or its plain value if that may "
     "be stored in the database"
 )
 
 
-def change(sent: object, read: object, annotation: object) -> tuple[str, str] | None:
-    """Return where and how *read* differs from *sent*. *annotation* is the declared type of the parameter or field.
+def change(sent: object, received: object, annotation: object) -> tuple[str, str] | None:
+    """Return where and how *received* differs from *sent*. *annotation* is the declared type of the parameter or field.
 
     Returns:
         A path below the value, such as ".items[3]", and the reason; None if nothing is lost.
     """
-    return _change(sent, read, _untyped(annotation))
+    return _change(sent, received, _is_untyped(annotation))
 
 
 def secret_in(value: object, depth: int = 32) -> tuple[str, str] | None:
     """Return where *value* has a secret, and the reason for refusing it, as `change` does. None if it has none."""
     if isinstance(value, _SECRETS):
-        return "", _MASKED
+        return "", _MASKED_REASON
     parts: list[tuple[str, object]] = []
     if (fields := _fields(value)) is not None:
         parts = [(f".{name}", getattr(value, name, None)) for name in fields]
@@ -60,33 +60,33 @@ def secret_in(value: object, depth: int = 32) -> tuple[str, str] | None:
     elif isinstance(value, _LISTS):
         parts = [(f"[{index}]", member) for index, member in enumerate(value)]
     for path, member in parts if depth else ():
-        if (found := secret_in(member, depth - 1)) is not None:
-            return path + found[0], found[1]
+        if (problem := secret_in(member, depth - 1)) is not None:
+            return path + problem[0], problem[1]
     return None
 
 
-def _change(sent: object, read: object, untyped: bool) -> tuple[str, str] | None:
+def _change(sent: object, received: object, untyped: bool) -> tuple[str, str] | None:
     """Like `change`. *untyped* says whether the declared type accepts any value here."""
     fields = _fields(sent)
     if fields is not None:
-        return _of_fields(sent, fields, read, untyped)
-    if isinstance(sent, Mapping) and isinstance(read, Mapping):
-        return _of_mapping(sent, read, untyped)
-    if isinstance(sent, set | frozenset) and isinstance(read, set | frozenset):
-        return None if sent == read else ("", "would arrive with other members")
-    if isinstance(sent, _LISTS) and isinstance(read, _LISTS) and len(sent) == len(read):
-        for index, (member, other) in enumerate(zip(sent, read, strict=True)):
-            found = _change(member, other, untyped)
-            if found is not None:
-                return f"[{index}]{found[0]}", found[1]
+        return _change_in_fields(sent, fields, received, untyped)
+    if isinstance(sent, Mapping) and isinstance(received, Mapping):
+        return _change_in_mapping(sent, received, untyped)
+    if isinstance(sent, set | frozenset) and isinstance(received, set | frozenset):
+        return None if sent == received else ("", "would arrive with other members")
+    if isinstance(sent, _LISTS) and isinstance(received, _LISTS) and len(sent) == len(received):
+        for index, (member, other) in enumerate(zip(sent, received, strict=True)):
+            problem = _change(member, other, untyped)
+            if problem is not None:
+                return f"[{index}]{problem[0]}", problem[1]
         return None
-    if _same(sent, read) or (untyped and _is_usual_form(sent, read)):
+    if _is_same_value(sent, received) or (untyped and _is_documented_form(sent, received)):
         return None
     if isinstance(sent, _SECRETS):
-        return "", _MASKED
-    if type(sent) is type(read):
+        return "", _MASKED_REASON
+    if type(sent) is type(received):
         return "", "would change when it is converted to JSON and back"
-    return "", f"is a {type(sent).__name__}, and would arrive as {type(read).__name__}: declare one exact type"
+    return "", f"is a {type(sent).__name__}, and would arrive as {type(received).__name__}: declare one exact type"
 
 
 def _fields(value: object) -> Mapping[str, object] | None:
@@ -107,65 +107,75 @@ def _hints(owner: Any) -> dict[str, Any]:
         return {}
 
 
-def _of_fields(sent: object, fields: Mapping[str, object], read: object, untyped: bool) -> tuple[str, str] | None:
-    if untyped and isinstance(read, Mapping):
+def _change_in_fields(
+    sent: object, fields: Mapping[str, object], received: object, untyped: bool
+) -> tuple[str, str] | None:
+    if untyped and isinstance(received, Mapping):
         plain = sent.model_dump(by_alias=True) if isinstance(sent, BaseModel) else dataclasses.asdict(sent)  # type: ignore[call-overload]
-        return _change(plain, read, untyped)
-    if not isinstance(sent, type(read)):
-        return "", f"is a {type(sent).__name__}, and would arrive as {type(read).__name__}: add a field that differs"
+        return _change(plain, received, untyped)
+    if not isinstance(sent, type(received)):
+        return (
+            "",
+            f"is a {type(sent).__name__}, and would arrive as {type(received).__name__}: add a field that differs",
+        )
     for name, annotation in fields.items():
-        if not hasattr(read, name):
-            return f".{name}", f"is not a field of {type(read).__name__}, the declared type, and would be lost"
-        found = change(getattr(sent, name), getattr(read, name), annotation)
-        if found is not None:
-            return f".{name}{found[0]}", found[1]
+        if not hasattr(received, name):
+            return f".{name}", f"is not a field of {type(received).__name__}, the declared type, and would be lost"
+        problem = change(getattr(sent, name), getattr(received, name), annotation)
+        if problem is not None:
+            return f".{name}{problem[0]}", problem[1]
     return None
 
 
-def _of_mapping(sent: Mapping[Any, object], read: Mapping[Any, object], untyped: bool) -> tuple[str, str] | None:
+def _change_in_mapping(
+    sent: Mapping[Any, object], received: Mapping[Any, object], untyped: bool
+) -> tuple[str, str] | None:
     for key, value in sent.items():
-        if key not in read:
+        if key not in received:
             if isinstance(key, str):
                 return "", "has a key that would be lost"
             kind = type(key).__name__
             return "", f"has a key of type {kind}, which would arrive as text: declare it, as in dict[{kind}, ...]"
-        found = _change(value, read[key], untyped)
-        if found is not None:
-            return f".{key}{found[0]}" if isinstance(key, str) else f"[?]{found[0]}", found[1]
-    return None if len(sent) == len(read) else ("", "would arrive with more keys")
+        problem = _change(value, received[key], untyped)
+        if problem is not None:
+            return f".{key}{problem[0]}" if isinstance(key, str) else f"[?]{problem[0]}", problem[1]
+    return None if len(sent) == len(received) else ("", "would arrive with more keys")
 
 
-def _same(sent: object, read: object) -> bool:
-    """Whether *read* is the value *sent*: equal, and of the same type or a base type of it."""
-    if isinstance(sent, datetime) and isinstance(read, datetime):
+def _is_same_value(sent: object, received: object) -> bool:
+    """Whether *received* is the value *sent*: equal, and of the same type or a base type of it."""
+    if isinstance(sent, datetime) and isinstance(received, datetime):
         # During the repeated hour of a DST change, datetimes in different zones never compare equal.
-        return sent.utcoffset() == read.utcoffset() and _on_the_clock(sent) == _on_the_clock(read)
-    if isinstance(sent, float) and isinstance(read, int | float):
-        return sent == read or (sent != sent and read != read)
-    if not isinstance(sent, type(read)):
+        return sent.utcoffset() == received.utcoffset() and _wall_clock(sent) == _wall_clock(received)
+    if isinstance(sent, float) and isinstance(received, int | float):
+        return sent == received or (sent != sent and received != received)
+    if not isinstance(sent, type(received)):
         return False
     try:
-        return type(sent).__eq__ is object.__eq__ or bool(sent == read)  # without __eq__ the values cannot be compared
+        # Without __eq__ the values cannot be compared.
+        return type(sent).__eq__ is object.__eq__ or bool(sent == received)
     except Exception:  # raised by the user's type
         return False
 
 
-def _on_the_clock(moment: datetime) -> datetime:
+def _wall_clock(moment: datetime) -> datetime:
     return moment.replace(tzinfo=None, fold=0)
 
 
-def _is_usual_form(sent: object, read: object) -> bool:
-    """Whether *read* is the documented form of *sent* where no type is declared."""
+def _is_documented_form(sent: object, received: object) -> bool:
+    """Whether *received* is the documented form of *sent* where no type is declared."""
     if isinstance(sent, Enum):
-        return _change(sent.value, read, True) is None
-    if not isinstance(read, str) or isinstance(sent, bytes | bytearray | memoryview | SecretStr | SecretBytes | Secret):
+        return _change(sent.value, received, True) is None
+    if not isinstance(received, str) or isinstance(
+        sent, bytes | bytearray | memoryview | SecretStr | SecretBytes | Secret
+    ):
         return False
     if isinstance(sent, datetime | date | time | timedelta | UUID):
-        return bool(to_jsonable_python(sent) == read)
-    return str(sent) == read
+        return bool(to_jsonable_python(sent) == received)
+    return str(sent) == received
 
 
-def _untyped(annotation: object) -> bool:
+def _is_untyped(annotation: object) -> bool:
     """Whether *annotation* has a part that accepts any value. Models and dataclasses are checked field by field."""
     try:
         return _cached_untyped(annotation)
@@ -178,21 +188,22 @@ def _find_untyped(annotation: Any) -> bool:
         return True
     value = getattr(annotation, "__value__", None)  # of `type Name = ...`
     if value is not None:
-        return _untyped(value)
-    origin, parts = typing.get_origin(annotation), typing.get_args(annotation)
+        return _is_untyped(value)
+    origin = typing.get_origin(annotation)
+    parts = typing.get_args(annotation)
     if origin is Annotated:
-        return _untyped(parts[0])
+        return _is_untyped(parts[0])
     if origin in (typing.Union, UnionType):
-        return any(_untyped(part) for part in parts)
+        return any(_is_untyped(part) for part in parts)
     if origin is None:
         if is_typeddict(annotation) or hasattr(annotation, "_field_defaults"):  # or a NamedTuple
-            return any(_untyped(part) for part in _hints(annotation).values() or [Any])
+            return any(_is_untyped(part) for part in _hints(annotation).values() or [Any])
         return (
             isinstance(annotation, type)
             and issubclass(annotation, (*_LISTS, Mapping, collections.abc.Iterable))
             and (not issubclass(annotation, str | bytes | bytearray | BaseModel | Enum))
         )
-    return any(_untyped(part) for part in parts if part is not Ellipsis)
+    return any(_is_untyped(part) for part in parts if part is not Ellipsis)
 
 
 _cached_untyped = lru_cache(1024)(_find_untyped)

@@ -36,17 +36,17 @@ the payload has the form {"args": [...], "kwargs": {...}}, and is the index in a
 """
 
 _BRACES: Final = re.compile(r"\{([^{}.\[!:]+)([.\[!:][^{} ]*)?\}")
-_DECLARED: Final = re.compile(r"\{([^\W\d]\w*)([.\[!:][^{}]*)?\}")
+_PLACEHOLDER: Final = re.compile(r"\{([^\W\d]\w*)([.\[!:][^{}]*)?\}")
 _KEPT_CHARACTERS: Final = 200  # an overlong key is cut to this length, followed by a digest of the whole key
-_FORWARDED: Final = "_supervisor_arguments"
+_ARGUMENTS_ATTRIBUTE: Final = "_supervisor_arguments"
 
 
 def with_braces(options: Mapping[str, Any]) -> dict[str, Any]:
     """Return the keys in the validated *options* that contain braces, and all tags if any of them does."""
-    found: dict[str, Any] = {name: key for name in KEYS if isinstance(key := options.get(name), str) and "{" in key}
+    templates: dict[str, Any] = {name: key for name in KEYS if isinstance(key := options.get(name), str) and "{" in key}
     if any("{" in tag for tag in options.get("tags") or ()):
-        found["tags"] = list(options["tags"])
-    return found
+        templates["tags"] = list(options["tags"])
+    return templates
 
 
 def filled(keys: Mapping[str, Any], payload: str, arguments: Arguments) -> dict[str, Any]:
@@ -57,86 +57,90 @@ def filled(keys: Mapping[str, Any], payload: str, arguments: Arguments) -> dict[
     """
     values = json.loads(payload, parse_float=Decimal) if keys else {}
     return {
-        option: sorted({_filled_tag(tag, values, arguments) for tag in key})
+        option: sorted({_fill_tag(tag, values, arguments) for tag in key})
         if option == "tags"
-        else _filled(option, key, values, arguments)
+        else _fill_key(option, key, values, arguments)
         for option, key in keys.items()
     }
 
 
 def unfilled(keys: Mapping[str, str], payload: str, arguments: Arguments) -> list[tuple[str, str]]:
     """Return (option, name) for each placeholder in *keys* that matches no argument, so that `filled` keeps it."""
-    named = [(option, name) for option, key in keys.items() for name, _ in _DECLARED.findall(key)]
-    values = json.loads(payload, parse_float=Decimal) if named else {}
-    return [(option, name) for option, name in named if name not in arguments and name not in values]
+    placeholders = [(option, name) for option, key in keys.items() for name, _ in _PLACEHOLDER.findall(key)]
+    values = json.loads(payload, parse_float=Decimal) if placeholders else {}
+    return [(option, name) for option, name in placeholders if name not in arguments and name not in values]
 
 
-def filled_many(keys: Mapping[str, str], payloads: Sequence[str], arguments: Arguments) -> dict[str, list[str]]:
+def fill_keys_many(keys: Mapping[str, str], payloads: Sequence[str], arguments: Arguments) -> dict[str, list[str]]:
     """Like `filled`, for many *payloads*. Return one list per key, in the order of the payloads."""
     if isinstance(payloads, Columns):
-        lists = {option: made for option, key in keys.items() if (made := _by_column(key, payloads, arguments))}
-        if len(lists) == len(keys):
-            return lists
-    each = [filled(keys, payload, arguments) for payload in payloads] if keys else []
-    return {option: [options[option] for options in each] for option in keys}
+        columns = {
+            option: column for option, key in keys.items() if (column := _fill_by_column(key, payloads, arguments))
+        }
+        if len(columns) == len(keys):
+            return columns
+    keys_per_job = [filled(keys, payload, arguments) for payload in payloads] if keys else []
+    return {option: [options[option] for options in keys_per_job] for option in keys}
 
 
-def _by_column(key: str, payloads: Columns, arguments: Arguments) -> list[str] | None:
+def _fill_by_column(key: str, payloads: Columns, arguments: Arguments) -> list[str] | None:
     """Fill *key* for all *payloads* at once. Return None unless each placeholder is a column and each key is valid."""
     parts = _BRACES.split(key)
-    texts, names, more = parts[::3], parts[1::3], parts[2::3]
+    texts, names, suffixes = parts[::3], parts[1::3], parts[2::3]
     columns = [payloads.column(name) for name in names]
-    if not names or any(more) or not all(columns) or any("position" in arguments.get(name, ()) for name in names):
+    if not names or any(suffixes) or not all(columns) or any("position" in arguments.get(name, ()) for name in names):
         return None
-    words = (column if set(map(type, column)) <= {str, int} else map(_text, column) for column in columns)
-    made = list(map("%s".join(text.replace("%", "%%") for text in texts).__mod__, zip(*words, strict=True)))
-    return made if all(made) and max(map(len, made)) <= MAX_KEY_BYTES // 4 else None  # 4 bytes a character at most
+    text_columns = (column if set(map(type, column)) <= {str, int} else map(_text, column) for column in columns)
+    keys = list(map("%s".join(text.replace("%", "%%") for text in texts).__mod__, zip(*text_columns, strict=True)))
+    return keys if all(keys) and max(map(len, keys)) <= MAX_KEY_BYTES // 4 else None  # 4 bytes a character at most
 
 
-def filled_for_schedule(declared: Mapping[str, Any], own: Container[str], payload: str) -> dict[str, Any]:
+def filled_for_schedule(declared: Mapping[str, Any], schedule_keys: Container[str], payload: str) -> dict[str, Any]:
     """Return the handler's filled keys for an encrypted schedule, and their templates (`keys_to_fill` in SQL).
 
     Args:
-        own: The keys that the schedule sets itself.
+        schedule_keys: The keys that the schedule sets itself.
     """
-    keys = {name: key for name, key in with_braces(declared).items() if name not in own}
+    keys = {name: key for name, key in with_braces(declared).items() if name not in schedule_keys}
     arguments = declared.get("arguments", {})
     return {"from": {**keys, "arguments": arguments}, "keys": filled(keys, payload, arguments)}
 
 
-def named_in(keys: Mapping[str, Any], arguments: Arguments) -> dict[str, Mapping[str, Any]]:
+def template_arguments(keys: Mapping[str, Any], arguments: Arguments) -> dict[str, Mapping[str, Any]]:
     """Return the *arguments* that the templates in a handler's *keys* refer to.
 
     Raises:
         InvalidJob: A key refers to an argument, but also has braces that cannot be filled. In a fair_key all braces
             must refer to arguments, because a constant fair_key is useless.
     """
-    named: dict[str, Mapping[str, Any]] = {}
+    used_arguments: dict[str, Mapping[str, Any]] = {}
     for option, key in keys.items():
         if option == "tags":
-            named |= {name: arguments[name] for tag in key for name, _ in _BRACES.findall(tag) if name in arguments}
+            used_arguments |= {
+                name: arguments[name] for tag in key for name, _ in _BRACES.findall(tag) if name in arguments
+            }
             continue
-        found = _DECLARED.findall(key)
-        if option != "fair_key" and not any(name in arguments for name, _ in found):
+        placeholders = _PLACEHOLDER.findall(key)
+        if option != "fair_key" and not any(name in arguments for name, _ in placeholders):
             continue
-        for name, more in found:
-            if more or name not in arguments:
-                known = "braces must hold the name of an argument, as in 'sync:{account}'"
-                raise InvalidJob(option, f"{key!r}: {known}; {name + more!r} is not an argument")
-            named[name] = arguments[name]
-    return named
+        for name, suffix in placeholders:
+            if suffix or name not in arguments:
+                rule = "braces must hold the name of an argument, as in 'sync:{account}'"
+                raise InvalidJob(option, f"{key!r}: {rule}; {name + suffix!r} is not an argument")
+            used_arguments[name] = arguments[name]
+    return used_arguments
 
 
-def warn_if_named(option: str, text: str, arguments: Arguments) -> None:
+def warn_if_template(option: str, text: str, arguments: Arguments) -> None:
     """Warn if *text* looks like a template, although *option* does not support templates."""
     if any(name in arguments for name, _ in _BRACES.findall(text)):
-        said = f"{option}: {text!r} keeps its braces: only keys, tags and needs are filled. Use .at({option}=...)"
-        warnings.warn(said, RuntimeWarning, stacklevel=1)
+        message = f"{option}: {text!r} keeps its braces: only keys, tags and needs are filled. Use .at({option}=...)"
+        warnings.warn(message, RuntimeWarning, stacklevel=1)
 
 
 def arguments_of(fn: Callable[..., Any], defaults: Mapping[str, Any], required: frozenset[str]) -> Arguments:
     """Return the arguments of the handler *fn*, whose payload has the names of *defaults*."""
-    forwarded: Arguments | None = getattr(fn, _FORWARDED, None)
+    forwarded: Arguments | None = getattr(fn, _ARGUMENTS_ATTRIBUTE, None)
     if forwarded is not None:
         return forwarded
     return {name: {} if name in required else _default(value) for name, value in defaults.items()}
@@ -144,20 +148,20 @@ def arguments_of(fn: Callable[..., Any], defaults: Mapping[str, Any], required: 
 
 def arguments_of_call(target: Callable[..., Any], skipped: int) -> Arguments:
     """Describe the parameters of *target*, except the first *skipped*, for a payload of `args` and `kwargs`."""
-    found: dict[str, Mapping[str, Any]] = {}
+    arguments: dict[str, Mapping[str, Any]] = {}
     for position, parameter in enumerate([*inspect.signature(target).parameters.values()][skipped:]):
         if parameter.kind not in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
             default = {} if parameter.default is parameter.empty else _default(parameter.default)
-            found[parameter.name] = {
+            arguments[parameter.name] = {
                 "position": None if parameter.kind is parameter.KEYWORD_ONLY else position,
                 **default,
             }
-    return found
+    return arguments
 
 
 def forward(fn: Callable[..., Any], arguments: Arguments) -> None:
     """Make the key templates of the handler *fn* refer to the *arguments* of the function that it wraps."""
-    setattr(fn, _FORWARDED, arguments)
+    setattr(fn, _ARGUMENTS_ATTRIBUTE, arguments)
 
 
 def _default(value: object) -> dict[str, Any]:
@@ -166,57 +170,61 @@ def _default(value: object) -> dict[str, Any]:
     return {}
 
 
-def _filled_tag(tag: str, values: Mapping[str, Any], arguments: Arguments) -> str:
+def _fill_tag(tag: str, values: Mapping[str, Any], arguments: Arguments) -> str:
     try:
-        [made] = check_tags("tags", [_filled("tags", tag, values, arguments)])
+        [filled_tag] = check_tags("tags", [_fill_key("tags", tag, values, arguments)])
     except InvalidJob as error:
         warnings.warn(f"the tag {tag!r} is stored with its braces: {error.reason}", RuntimeWarning, stacklevel=1)
         return tag
-    return made
+    return filled_tag
 
 
-def _filled(option: str, key: str, values: Mapping[str, Any], arguments: Arguments) -> str:
-    def part(found: re.Match[str]) -> str:
-        name = found[1]
+def _fill_key(option: str, key: str, values: Mapping[str, Any], arguments: Arguments) -> str:
+    def substitute(match: re.Match[str]) -> str:
+        name = match[1]
         if name not in arguments and name not in values:
-            return found[0]
-        given = _given(name, values, arguments.get(name, {}))
-        if found[2]:
+            return match[0]
+        candidates = _look_up_argument(name, values, arguments.get(name, {}))
+        if match[2]:
             problem = ": braces must hold only the name of an argument"
-        elif not given:
+        elif not candidates:
             problem = ": the payload lacks this argument"
-        elif isinstance(given[0], list | dict):
+        elif isinstance(candidates[0], list | dict):
             problem = " with a list or an object: give the job its own key"
         else:
-            return _text(given[0])
+            return _text(candidates[0])
         if option != "fair_key":
-            raise InvalidJob(option, f"{found[0]} cannot be filled{problem}")
-        said = f"fair_key: {found[0]} cannot be filled{problem}. These jobs share one fair_key"
-        warnings.warn(said, RuntimeWarning, stacklevel=1)
-        return found[0]
+            raise InvalidJob(option, f"{match[0]} cannot be filled{problem}")
+        message = f"fair_key: {match[0]} cannot be filled{problem}. These jobs share one fair_key"
+        warnings.warn(message, RuntimeWarning, stacklevel=1)
+        return match[0]
 
-    made = _BRACES.sub(part, key)
-    if not made and option == "fair_key":
+    filled_key = _BRACES.sub(substitute, key)
+    if not filled_key and option == "fair_key":
         return key
-    if not made:
+    if not filled_key:
         raise InvalidJob(option, f"{key} is empty with these arguments: put a fixed text before the braces")
-    if len(data := made.encode()) > MAX_KEY_BYTES:
-        return f"{made[:_KEPT_CHARACTERS]}#{hashlib.sha256(data).hexdigest()}"
-    return made
+    if len(data := filled_key.encode()) > MAX_KEY_BYTES:
+        return f"{filled_key[:_KEPT_CHARACTERS]}#{hashlib.sha256(data).hexdigest()}"
+    return filled_key
 
 
-def _given(name: str, values: Mapping[str, Any], argument: Mapping[str, Any]) -> list[Any]:
+def _look_up_argument(name: str, values: Mapping[str, Any], argument: Mapping[str, Any]) -> list[Any]:
     """Return [value] for the argument *name*, or [] if it has no value. None is a valid value."""
     if "position" in argument:
         args, position = values.get("args"), argument["position"]
         values = kwargs if isinstance(kwargs := values.get("kwargs"), dict) else {}
         if name not in values and isinstance(args, list) and position is not None and position < len(args):
             return [args[position]]
-    return [values[name]] if name in values else [argument["default"]] if "default" in argument else []
+    if name in values:
+        return [values[name]]
+    return [argument["default"]] if "default" in argument else []
 
 
 def _text(value: object) -> str:
     if isinstance(value, float | Decimal):  # 1.0 and 1 are the same number in JSON
         digits = format(Decimal(str(value)), "f") if value else "0"
         return digits.rstrip("0").rstrip(".") if "." in digits else digits
-    return "" if value is None else value if isinstance(value, str) else json.dumps(value)
+    if value is None:
+        return ""
+    return value if isinstance(value, str) else json.dumps(value)

@@ -14,28 +14,28 @@ from typing import Any, Final
 
 from pydantic import VERSION, ValidationError
 
-_REFUSES: Final = tuple(map(int, VERSION.split(".")[:2])) < (2, 12)
+_REJECTS_LARGE_FLOATS: Final = tuple(map(int, VERSION.split(".")[:2])) < (2, 12)
 
 
-def taking_large_floats(validate_json: Callable[..., Any]) -> Callable[..., Any]:
+def accept_large_floats(validate_json: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap pydantic's *validate_json* so that it accepts an integer of any length as a float."""
-    if not _REFUSES:
+    if not _REJECTS_LARGE_FLOATS:
         return validate_json
 
     def validate(text: str | bytes, **options: Any) -> Any:
         try:
             return validate_json(text, **options)
         except ValidationError as error:
-            refused = [detail for detail in error.errors(include_url=False) if detail["type"] == "float_type"]
-            numbers = [
+            float_errors = [detail for detail in error.errors(include_url=False) if detail["type"] == "float_type"]
+            integer_errors = [
                 detail
-                for detail in refused
+                for detail in float_errors
                 if type(detail["input"]) is int and abs(detail["input"]) <= sys.float_info.max
             ]
-            if not numbers:
+            if not integer_errors:
                 raise
         document = json.loads(text)
-        for detail in numbers:
+        for detail in integer_errors:
             document = _with_float(document, detail["loc"], detail["input"])
         return validate_json(json.dumps(document), **options)
 
@@ -46,9 +46,9 @@ def _with_float(value: Any, path: tuple[int | str, ...], number: int) -> Any:
     """Convert the *number* at *path* in *value* to a float. Path segments that name union members are skipped."""
     if not isinstance(value, dict | list):
         return float(number) if value == number else value
-    for place, part in enumerate(path):
+    for index, part in enumerate(path):
         if part in (value if isinstance(value, dict) else range(len(value))):
             container: Any = value
-            container[part] = _with_float(container[part], path[place + 1 :], number)
+            container[part] = _with_float(container[part], path[index + 1 :], number)
             break
     return value

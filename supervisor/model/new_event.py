@@ -82,36 +82,36 @@ class NewEvent:
     event_id_text: str | None = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
-        derive = object.__setattr__  # the dataclass is frozen, and only this method may set fields
+        set_field = object.__setattr__  # the dataclass is frozen, and only this method may set fields
         try:
             check_name("topic", self.topic, MAX_TOPIC_BYTES)
             if is_reserved(self.topic):
                 raise InvalidEvent("topic", f"is {RESERVED_RULE}")
             if self.key is not None:
                 check_key("key", self.key)
-            derive(self, "payload_json", _payload_json(self.payload))
+            set_field(self, "payload_json", _payload_json(self.payload))
             headers = self.headers
             if isinstance(headers, Mapping) and INHERITED_HEADER in headers:
                 headers = {**headers, INHERITED_HEADER: json.dumps(inherited_names(headers))}
-            derive(self, "headers_json", encode_headers(headers))
-        except InvalidJob as refused:
-            raise InvalidEvent(refused.field, refused.reason) from None
+            set_field(self, "headers_json", encode_headers(headers))
+        except InvalidJob as error:
+            raise InvalidEvent(error.field, error.reason) from None
         for name, value in (headers or {}).items():
             _check_header(name, value)
-        derive(self, "event_id_text", _uuid_text(self.event_id))
+        set_field(self, "event_id_text", _uuid_text(self.event_id))
 
     def with_headers(self, more: Mapping[str, str]) -> NewEvent:
         """Return a copy with *more* headers. Return self if one of them is already set, or they cannot be stored."""
-        own = {} if self.headers_json == EMPTY else json.loads(self.headers_json)
-        if any(name in own for name in more):
+        own_headers = {} if self.headers_json == EMPTY else json.loads(self.headers_json)
+        if any(name in own_headers for name in more):
             return self
         try:
-            merged = encode_headers({**own, **more})
+            merged = encode_headers({**own_headers, **more})
         except InvalidJob:
             return self
-        made = copy(self)
-        object.__setattr__(made, "headers_json", merged)
-        return made
+        event = copy(self)
+        object.__setattr__(event, "headers_json", merged)
+        return event
 
     def element(self) -> str:
         """This event as an element of a bulk's JSON array."""
@@ -133,15 +133,15 @@ def _payload_json(payload: Mapping[str, Any] | str | None) -> JsonText:
 
 def _check_header(name: str, value: object) -> None:
     """Validate one header. Brokers send headers as text lines or short fields, so values must be one-line scalars."""
-    place = f"headers.{name}"
+    path = f"headers.{name}"
     if not HEADER_NAME.fullmatch(name):
-        raise InvalidEvent(place, f"has a name that is not {HEADER_NAME_RULE}")
+        raise InvalidEvent(path, f"has a name that is not {HEADER_NAME_RULE}")
     if name.lower() in ("ce-id", "ce-specversion"):
-        raise InvalidEvent(place, "is set by the relay: give event_id instead")
+        raise InvalidEvent(path, "is set by the relay: give event_id instead")
     if not isinstance(value, str | int | float | bool):
-        raise InvalidEvent(place, f"must be text, a number or a boolean, not {type(value).__name__}")
+        raise InvalidEvent(path, f"must be text, a number or a boolean, not {type(value).__name__}")
     if isinstance(value, str) and any(char in value for char in "\r\n"):
-        raise InvalidEvent(place, "holds a line break")
+        raise InvalidEvent(path, "holds a line break")
 
 
 def _uuid_text(event_id: UUID | str | None) -> str | None:

@@ -36,7 +36,7 @@ from supervisor.model.options import (
     JobFields,
     UsualNumber,
     UsualText,
-    check_more,
+    check_extra_options,
 )
 from supervisor.model.options import MAX_TRIES as MAX_TRIES
 from supervisor.model.payload import EMPTY, JsonText, check_json, check_key, check_name, encode, encode_headers
@@ -44,8 +44,8 @@ from supervisor.model.payload_bulk import Columns
 from supervisor.model.steps import INHERITED_HEADER
 from supervisor.runtime import encryption
 
-_UNCHOSEN: Final = (UsualText, UsualNumber)
-_DELAYS: Final = ("delay", "countdown", "eta")  # what other queues call `in_` and `run_at`
+_DEFAULT_TYPES: Final = (UsualText, UsualNumber)
+_DELAY_SYNONYMS: Final = ("delay", "countdown", "eta")  # what other queues call `in_` and `run_at`
 
 
 class _Undeclared(int):
@@ -54,7 +54,8 @@ class _Undeclared(int):
 
 UNDECLARED_PRIORITY: Final = _Undeclared(0)
 
-_LATEST: Final = datetime(9999, 12, 31, tzinfo=UTC)  # representable in every time zone; the table has the same bound
+# Representable in every time zone; the table has the same bound.
+_MAX_RUN_AT: Final = datetime(9999, 12, 31, tzinfo=UTC)
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,19 +100,25 @@ class NewJob(JobFields, Generic[Result_co]):
             check_key("unique_key", self.unique_key)
         if self.run_at is not None and self.in_ is not None:
             raise InvalidJob("in_", "give run_at or in_, not both")
-        derive = object.__setattr__  # the dataclass is frozen, and only this method may set fields
-        derive(self, "payload_json", _payload_json(self.payload))
-        derive(self, "headers_json", encode_headers(self.headers))
+        set_field = object.__setattr__  # the dataclass is frozen, and only this method may set fields
+        set_field(self, "payload_json", _payload_json(self.payload))
+        set_field(self, "headers_json", encode_headers(self.headers))
         if self.headers:
             inherited_names(self.headers)
-        derive(self, "run_at_text", None if self.run_at is None else check_run_at(self.run_at))
-        derive(self, "delay_s", None if self.in_ is None else check_seconds("in_", self.in_, MAX_DELAY_S, zero=True))
-        derive(
+        set_field(self, "run_at_text", None if self.run_at is None else check_run_at(self.run_at))
+        set_field(self, "delay_s", None if self.in_ is None else check_seconds("in_", self.in_, MAX_DELAY_S, zero=True))
+        set_field(
             self, "timeout_s", None if self.timeout is None else check_seconds("timeout", self.timeout, MAX_TIMEOUT_S)
         )
-        more = _more_of(self)
-        chosen = more != _NO_MORE  # most jobs have none of them and need no check
-        derive(self, "more", check_more(dict(zip(MORE, more, strict=True)), self.unique_key) if chosen else {})
+        extra_values = _extra_options_of(self)
+        has_extra_options = extra_values != _NO_EXTRA_OPTIONS  # most jobs have none of them and need no check
+        set_field(
+            self,
+            "more",
+            check_extra_options(dict(zip(MORE, extra_values, strict=True)), self.unique_key)
+            if has_extra_options
+            else {},
+        )
 
     @property
     def plain(self) -> bool:
@@ -121,75 +128,75 @@ class NewJob(JobFields, Generic[Result_co]):
     @property
     def decided(self) -> dict[str, object]:
         """The options in USUAL that were set explicitly. The database takes the rest from the handler's declaration."""
-        return {name: value for name in USUAL if type(value := getattr(self, name)) not in _UNCHOSEN}
+        return {name: value for name in USUAL if type(value := getattr(self, name)) not in _DEFAULT_TYPES}
 
     def _copy(self) -> NewJob:
-        made = copy(self)
-        object.__setattr__(made, "memo", {})
-        return made
+        job = copy(self)
+        object.__setattr__(job, "memo", {})
+        return job
 
     def with_headers(self, more: Mapping[str, str]) -> NewJob:
         """Return a copy with *more* headers. Return self if one of them is already set, or they cannot be stored."""
-        own = {} if self.headers_json == EMPTY else json.loads(self.headers_json)
-        if any(name in own for name in more):
+        own_headers = {} if self.headers_json == EMPTY else json.loads(self.headers_json)
+        if any(name in own_headers for name in more):
             return self
         try:
-            merged = encode_headers({**own, **more})
+            merged = encode_headers({**own_headers, **more})
         except InvalidJob:
             return self
-        made = self._copy()
-        object.__setattr__(made, "headers_json", merged)
-        return made
+        job = self._copy()
+        object.__setattr__(job, "headers_json", merged)
+        return job
 
     def inheriting(self, headers: Mapping[str, Any]) -> NewJob:
         """Return this job with *headers* added and listed as inherited. Its own values take precedence.
 
         Raises InvalidJob if they cannot be stored.
         """
-        own = {} if self.headers_json == EMPTY else json.loads(self.headers_json)
-        merged = {name: value for name, value in headers.items() if value is not None} | own
-        listed = inherited_names(own)
-        if not (names := [name for name in merged if name in headers or name in listed]):
+        own_headers = {} if self.headers_json == EMPTY else json.loads(self.headers_json)
+        merged = {name: value for name, value in headers.items() if value is not None} | own_headers
+        listed_names = inherited_names(own_headers)
+        if not (names := [name for name in merged if name in headers or name in listed_names]):
             return self
-        made = self._copy()
-        object.__setattr__(made, "headers_json", encode_headers({**merged, INHERITED_HEADER: sorted(names)}))
-        return made
+        job = self._copy()
+        object.__setattr__(job, "headers_json", encode_headers({**merged, INHERITED_HEADER: sorted(names)}))
+        return job
 
     def with_header(self, name: str, value: str | float) -> NewJob:
         """Return a copy with the header *name* set. Raises InvalidJob if the headers cannot be stored."""
-        own = {} if self.headers_json == EMPTY else json.loads(self.headers_json)
-        made = self._copy()
-        object.__setattr__(made, "headers_json", encode_headers({**own, name: value}))
-        return made
+        own_headers = {} if self.headers_json == EMPTY else json.loads(self.headers_json)
+        job = self._copy()
+        object.__setattr__(job, "headers_json", encode_headers({**own_headers, name: value}))
+        return job
 
     def _with_default_priority(self, priority: int) -> NewJob:
         """Return this job with *priority*, unless one was chosen for it."""
         if self.priority is not UNDECLARED_PRIORITY and "priority" in self.decided:
             return self
-        made = self._copy()
-        object.__setattr__(made, "priority", priority)
-        return made
+        job = self._copy()
+        object.__setattr__(job, "priority", priority)
+        return job
 
     def with_payload(self, payload: JsonText) -> NewJob:
         """Return this job with another payload."""
-        made = self._copy()
-        object.__setattr__(made, "payload", payload)
-        object.__setattr__(made, "payload_json", payload)
-        return made
+        job = self._copy()
+        object.__setattr__(job, "payload", payload)
+        object.__setattr__(job, "payload_json", payload)
+        return job
 
     @property
     def keys(self) -> dict[str, str]:
         """The job's keys, by option name."""
-        own = {"unique_key": self.unique_key, **self.more}
-        return {name: own[name] for name in KEYS if own.get(name) is not None}
+        options = {"unique_key": self.unique_key, **self.more}
+        return {name: options[name] for name in KEYS if options.get(name) is not None}
 
     def with_keys(self, keys: Mapping[str, Any]) -> NewJob:
         """Return a copy with these *keys* and tags, which must already be valid."""
-        made = self._copy()
+        job = self._copy()
         for name, key in keys.items():
-            object.__setattr__(made, name, key)
-        object.__setattr__(made, "more", {**self.more, **{name: keys[name] for name in keys if name in MORE}})
-        return made
+            object.__setattr__(job, name, key)
+        object.__setattr__(job, "more", {**self.more, **{name: keys[name] for name in keys if name in MORE}})
+        return job
 
     def filled(self, declared: Mapping[str, Any]) -> NewJob:
         """Return this job with the templates in its keys and tags filled in, including those that its handler declares.
@@ -215,29 +222,29 @@ class NewJob(JobFields, Generic[Result_co]):
 
     def element_head(self, on_conflict: str) -> str:
         """Return the text of `element` up to the payload."""
-        named = {"kind": self.kind, **self.chosen(on_conflict)}
-        options = json.dumps(named, ensure_ascii=False, separators=(",", ":"))
+        fields = {"kind": self.kind, **self.chosen(on_conflict)}
+        options = json.dumps(fields, ensure_ascii=False, separators=(",", ":"))
         headers = "" if self.headers_json == EMPTY else f',"headers":{self.headers_json}'
         return f'{options[:-1]}{headers},"payload":'
 
     def chosen(self, on_conflict: str) -> dict[str, object]:
         """Return the options that were set, except the headers, with the names and units that `enqueue_many` takes."""
-        named = self.decided
+        fields = self.decided
         if self.run_at_text is not None:
-            named["run_at"] = self.run_at_text
+            fields["run_at"] = self.run_at_text
         if self.delay_s is not None:
-            named["delay"] = self.delay_s
+            fields["delay"] = self.delay_s
         if self.timeout_s is not None:
-            named["timeout"] = self.timeout_s
+            fields["timeout"] = self.timeout_s
         if self.more:
-            named.update(self.more)
+            fields.update(self.more)
         if self.unique_key is not None:
-            named["unique_key"] = self.unique_key
+            fields["unique_key"] = self.unique_key
         if self.unique_key is not None or on_conflict == "replace":  # the handler may declare the key
-            named["on_conflict"] = on_conflict
+            fields["on_conflict"] = on_conflict
         if self.as_given:
-            named["as_given"] = True
-        return named
+            fields["as_given"] = True
+        return fields
 
 
 class SimilarJobs(Sequence[NewJob]):
@@ -274,8 +281,8 @@ class SimilarJobs(Sequence[NewJob]):
     def document(self, on_conflict: str) -> str:
         """Return the jobs in the compact format of the SQL function `enqueue_many`: `like` and `each`."""
         keys = "".join(f',"{name}":{json.dumps(keys, ensure_ascii=False)}' for name, keys in self.keys.items())
-        like = self.first.element_head(on_conflict)
-        return f'{{"like":{like}{EMPTY}}},"each":{{"payload":[{",".join(self.texts())}]{keys}}}}}'
+        shared_head = self.first.element_head(on_conflict)
+        return f'{{"like":{shared_head}{EMPTY}}},"each":{{"payload":[{",".join(self.texts())}]{keys}}}}}'
 
     def texts(self) -> Iterator[str]:
         """Yield the payloads as plain text, for callers that need no JsonText."""
@@ -288,13 +295,14 @@ def similar(jobs: Sequence[NewJob]) -> SimilarJobs | None:
         return jobs
     first = jobs[0]
     keys = {name: [*map(attrgetter(name), jobs)] for name in first.keys}
-    own = {name: first.more[name] for name in keys if name in first.more}
+    first_keys = {name: first.more[name] for name in keys if name in first.more}
     if (
-        len(set(map(_common_of, jobs))) > 1
+        len(set(map(_shared_fields_of, jobs))) > 1
         or any(len(set(map(type, map(attrgetter(name), jobs)))) > 1 for name in USUAL)  # only some set the option
-        or any(None in each for each in keys.values())
+        or any(None in column for column in keys.values())
         or any(
-            (job.unique_key is None) != (first.unique_key is None) or {**job.more, **own} != first.more for job in jobs
+            (job.unique_key is None) != (first.unique_key is None) or {**job.more, **first_keys} != first.more
+            for job in jobs
         )
     ):
         return None
@@ -328,9 +336,9 @@ def elements(jobs: Sequence[NewJob], on_conflict: str) -> Iterable[str]:
     return [f"{head}{payload}}}" for payload in jobs.texts()]
 
 
-_common_of: Final = attrgetter("kind", "run_at_text", "delay_s", "timeout_s", "headers_json", "as_given", *USUAL)
-_more_of: Final = attrgetter(*MORE)
-_NO_MORE: Final = (None,) * len(MORE)
+_shared_fields_of: Final = attrgetter("kind", "run_at_text", "delay_s", "timeout_s", "headers_json", "as_given", *USUAL)
+_extra_options_of: Final = attrgetter(*MORE)
+_NO_EXTRA_OPTIONS: Final = (None,) * len(MORE)
 
 
 def _payload_json(payload: Mapping[str, Any] | str | None) -> JsonText:
@@ -349,15 +357,15 @@ def check_run_at(run_at: datetime) -> str:
         when = run_at.astimezone(UTC)
     except OverflowError:
         raise InvalidJob("run_at", "is outside the years 1 to 9999 in UTC") from None
-    if when > _LATEST:
-        raise InvalidJob("run_at", f"must not be later than {_LATEST:%Y-%m-%d}")
+    if when > _MAX_RUN_AT:
+        raise InvalidJob("run_at", f"must not be later than {_MAX_RUN_AT:%Y-%m-%d}")
     return when.isoformat()
 
 
 def job_options(options: Mapping[str, Any]) -> dict[str, Any]:
     """Return the *options* that are arguments of NewJob. Unknown names are kept, so that NewJob rejects them."""
-    sending = ("on_conflict", "schema")
-    return {name: value for name, value in options.items() if value is not None and name not in sending}
+    call_options = ("on_conflict", "schema")
+    return {name: value for name, value in options.items() if value is not None and name not in call_options}
 
 
 def explain_unknown_option(error: TypeError, options: Mapping[str, Any]) -> None:
@@ -365,7 +373,7 @@ def explain_unknown_option(error: TypeError, options: Mapping[str, Any]) -> None
     for name in options:
         if f"unexpected keyword argument {name!r}" not in str(error):
             continue
-        if name in _DELAYS:
+        if name in _DELAY_SYNONYMS:
             hint = "To run the job later, pass in_=SECONDS or run_at=DATETIME"
         else:
             hint = (

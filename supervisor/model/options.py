@@ -37,7 +37,7 @@ MAX_RATE: Final = 1_000_000  # of jobs; with a rate_cost the limit may be higher
 MAX_STARTS_PER_S: Final = 5000  # of a rate_key
 MAX_TAGS: Final = 32
 MAX_TAG_CHARACTERS: Final = 100
-_LIVING: Final = ("queued", "running")
+_ACTIVE_STATES: Final = ("queued", "running")
 
 
 class UsualText(str):
@@ -108,41 +108,41 @@ class Option(NamedTuple):
         return f"--{self.flag or self.name.replace('_', '-')}"
 
 
-def _whole(least: int, most: int) -> OptionType:
-    return OptionType("int", lambda name, value: check_int(name, value, least, most), (least, most))
+def _integer(minimum: int, maximum: int) -> OptionType:
+    return OptionType("int", lambda name, value: check_int(name, value, minimum, maximum), (minimum, maximum))
 
 
-def _length(most: float, least: float = 0) -> OptionType:
+def _duration(maximum: float, minimum: float = 0) -> OptionType:
     def check(name: str, value: object) -> float:
-        seconds = check_seconds(name, value, most)
-        if seconds < least:
-            raise InvalidJob(name, f"must be at least {least:g} second")
+        seconds = check_seconds(name, value, maximum)
+        if seconds < minimum:
+            raise InvalidJob(name, f"must be at least {minimum:g} second")
         return seconds
 
-    return OptionType("interval", check, (least, most))
+    return OptionType("interval", check, (minimum, maximum))
 
 
 def _one_of(literal: object) -> OptionType:
-    *others, last = words = get_args(literal)
+    *others, last = choices = get_args(literal)
 
     def check(name: str, value: object) -> object:
-        if value not in words:
+        if value not in choices:
             raise InvalidJob(name, f"must be {', '.join(map(repr, others))} or {last!r}")
         return value
 
-    return OptionType("text", check, words=words)
+    return OptionType("text", check, words=choices)
 
 
-def _states(name: str, value: object) -> list[str]:
-    listed = list(value) if isinstance(value, Iterable) and not isinstance(value, str) else []
-    if not listed or not all(state in get_args(State) for state in listed):
+def _check_states(name: str, value: object) -> list[str]:
+    states = list(value) if isinstance(value, Iterable) and not isinstance(value, str) else []
+    if not states or not all(state in get_args(State) for state in states):
         raise InvalidJob(name, f"must be one or more of {', '.join(get_args(State))}")
-    return list(dict.fromkeys(listed))
+    return list(dict.fromkeys(states))
 
 
 def check_tags(name: str, value: object) -> list[str]:
     """Validate the tags *value*, and return them sorted and without duplicates."""
-    if not _is_several(value):
+    if not _is_collection(value):
         raise InvalidJob(name, f'must be a list, tuple or set of texts, as in ["vip"], not {type(value).__name__}')
     tags = sorted({check_name(name, tag, 4 * MAX_TAG_CHARACTERS) for tag in value})
     if len(tags) > MAX_TAGS:
@@ -155,26 +155,27 @@ def check_tags(name: str, value: object) -> list[str]:
     return tags
 
 
-def _is_several(value: object) -> TypeGuard[Collection[object]]:
+def _is_collection(value: object) -> TypeGuard[Collection[object]]:
     """Whether *value* is a collection. An iterator is not accepted, because options may be read more than once."""
     return isinstance(value, Collection) and not isinstance(value, str | bytes | Mapping)
 
 
 _KEY: Final = OptionType("text", check_key)
-_OF_HANDLER: Final = " (default: the handler's)."
+_DEFAULT_HELP: Final = " (default: the handler's)."
 
 # The order is that of the parameters of `enqueue`, which callers may give by position.
 _TABLE: Final = (
-    Option("queue", OptionType("text", check_name), f"The job's queue{_OF_HANDLER}"),
-    Option("priority", _whole(MIN_PRIORITY, MAX_PRIORITY), f"-100 to 100; a smaller number runs sooner{_OF_HANDLER}"),
+    Option("queue", OptionType("text", check_name), f"The job's queue{_DEFAULT_HELP}"),
+    Option("priority", _integer(MIN_PRIORITY, MAX_PRIORITY),
+           f"-100 to 100; a smaller number runs sooner{_DEFAULT_HELP}"),
     Option("run_at", OptionType("timestamptz"), "Run the job at this time: 2030-01-31T09:00:00+01:00.", Where.JOB,
            flag="at"),
     Option("delay", OptionType("interval"), "Run the job after this time: 90 (seconds), 10s, 5m, 1h30m, 2d.", Where.JOB,
            keyword="in_", flag="in"),
-    Option("max_attempts", _whole(1, MAX_TRIES), f"The job is dead after this many failed attempts{_OF_HANDLER}"),
-    Option("max_crashes", _whole(0, MAX_TRIES),
-           f"The job is dead after this many crashes; with 0, no crash is retried{_OF_HANDLER}"),
-    Option("timeout", _length(MAX_TIMEOUT_S), f"How long one run may take{_OF_HANDLER}"),
+    Option("max_attempts", _integer(1, MAX_TRIES), f"The job is dead after this many failed attempts{_DEFAULT_HELP}"),
+    Option("max_crashes", _integer(0, MAX_TRIES),
+           f"The job is dead after this many crashes; with 0, no crash is retried{_DEFAULT_HELP}"),
+    Option("timeout", _duration(MAX_TIMEOUT_S), f"How long one run may take{_DEFAULT_HELP}"),
     Option("unique_key", _KEY, "Prevent duplicates: at most one job holds this key at a time."),
     Option("on_conflict", _one_of(OnConflict), "What to do if another job holds the key.", Where.JOB, default="'skip'"),
     Option("headers", OptionType("jsonb"), "A header to store with the job; repeatable.",
@@ -183,31 +184,34 @@ _TABLE: Final = (
     Option("on_dead", _one_of(OnDead), "If this job is dead, run the next job with its ordering key, or block it.",
            key="ordering_key"),
     Option("concurrency_key", _KEY, "Jobs with the same key share a limit on how many run at once."),
-    Option("concurrency_limit", _whole(1, 10_000), "How many jobs of the concurrency key may run at once.",
+    Option("concurrency_limit", _integer(1, 10_000), "How many jobs of the concurrency key may run at once.",
            key="concurrency_key"),
     Option("rate_key", _KEY, "Jobs with the same key share a limit on how many start in a period."),
-    Option("rate_limit", _whole(1, 10**9), "How many jobs of the rate key may start in a period.", key="rate_key"),
-    Option("rate_period", _length(366 * 86_400.0, 1), "The period of the rate limit.", key="rate_key"),
+    Option("rate_limit", _integer(1, 10**9), "How many jobs of the rate key may start in a period.", key="rate_key"),
+    Option("rate_period", _duration(366 * 86_400.0, 1), "The period of the rate limit.", key="rate_key"),
     Option("after", OptionType("bigint[]", lambda _, value: parents(value)),
            "A job that must be done before this one starts; repeatable.", Where.JOB),
     Option("after_failed", _one_of(AfterFailed), "What to do if a job in --after is dead or cancelled.", Where.JOB,
            default="'hold'"),
-    Option("unique_for", _length(MAX_DELAY_S), "Hold the key for this long after the enqueue, even if the job is done.",
+    Option("unique_for", _duration(MAX_DELAY_S),
+           "Hold the key for this long after the enqueue, even if the job is done.",
            key="unique_key"),
-    Option("unique_states", OptionType("text[]", _states), "A state in which the job holds the key; repeatable.",
+    Option("unique_states", OptionType("text[]", _check_states), "A state in which the job holds the key; repeatable.",
            key="unique_key", flag="unique-state"),
-    Option("start_within", _length(MAX_DELAY_S), "Cancel the job if it has not started this long after it is due."),
-    Option("rate_cost", _whole(1, 10**9), "How much of the rate limit this job uses up (default: 1).", key="rate_key"),
+    Option("start_within", _duration(MAX_DELAY_S), "Cancel the job if it has not started this long after it is due."),
+    Option("rate_cost", _integer(1, 10**9),
+           "How much of the rate limit this job uses up (default: 1).", key="rate_key"),
     Option("fair_key", _KEY, "Share the queue fairly between jobs with different keys, such as tenants."),
-    Option("fair_weight", _whole(1, 10), "The fair key's share of the queue, relative to other keys (default: 1).",
+    Option("fair_weight", _integer(1, 10), "The fair key's share of the queue, relative to other keys (default: 1).",
            key="fair_key"),
     Option("as_given", OptionType("boolean"), "", Where(0), default="false"),
     Option("tags", OptionType("text[]", check_tags), "A label for finding the job later; repeatable.", flag="tag"),
-    Option("finish_within", _length(MAX_DELAY_S), "The job is dead if it is not done this long after it is due."),
-    Option("progress_timeout", _length(MAX_TIMEOUT_S), f"How long a run may go without progress{_OF_HANDLER}"),
-    Option("max_delay", _length(MAX_DELAY_S), "With --on-conflict replace: postpone the job by at most this in total.",
+    Option("finish_within", _duration(MAX_DELAY_S), "The job is dead if it is not done this long after it is due."),
+    Option("progress_timeout", _duration(MAX_TIMEOUT_S), f"How long a run may go without progress{_DEFAULT_HELP}"),
+    Option("max_delay", _duration(MAX_DELAY_S),
+           "With --on-conflict replace: postpone the job by at most this in total.",
            key="unique_key"),
-    Option("batch_window", _length(86_400.0, 0.001),
+    Option("batch_window", _duration(86_400.0, 0.001),
            "Without --at or --in: round the due time up to a multiple of this."),
 )  # fmt: skip
 
@@ -227,67 +231,78 @@ MORE: Final = tuple(name for name in OPTIONS if name not in (*PLAIN, "unique_key
 DECLARED: Final = tuple(name for name in MORE if Where.HANDLER in OPTIONS[name].where and name != "progress_timeout")
 #: The key options. These and the tags may be templates.
 KEYS: Final = tuple(option.name for option in _TABLE if option.type is _KEY)
-BELONGS: Final[Mapping[str, str]] = {option.name: option.key for option in _TABLE if option.key}
-_TOGETHER: Final = (("concurrency_key", "concurrency_limit"), ("rate_key", "rate_limit"), ("rate_key", "rate_period"))
+KEY_OF_OPTION: Final[Mapping[str, str]] = {option.name: option.key for option in _TABLE if option.key}
+_REQUIRED_PAIRS: Final = (
+    ("concurrency_key", "concurrency_limit"),
+    ("rate_key", "rate_limit"),
+    ("rate_key", "rate_period"),
+)
 
 
-def check_more(given: Mapping[str, Any], unique_key: str | None) -> dict[str, Any]:
-    """Validate the *given* options of MORE, and return them in the format of `enqueue_many`.
+def check_extra_options(options: Mapping[str, Any], unique_key: str | None) -> dict[str, Any]:
+    """Validate the *options* of MORE, and return them in the format of `enqueue_many`.
 
     Raises:
         InvalidJob: An option is invalid, or another option that it requires is missing.
     """
-    made = check_each(given)
-    if not made:
-        return made
-    for name, key in BELONGS.items():
-        if name in made and (unique_key if key == "unique_key" else made.get(key)) is None:
+    validated = check_option_values(options)
+    if not validated:
+        return validated
+    for name, key in KEY_OF_OPTION.items():
+        if name in validated and (unique_key if key == "unique_key" else validated.get(key)) is None:
             if name == "max_delay":  # the database checks this, because only it knows a handler's key by name
                 continue
             raise InvalidJob(key, f"must be given with {name}")
-    for key, needed in _TOGETHER:
-        if key in made and needed not in made:
-            raise InvalidJob(needed, f"must be given with {key}")
-    ended = [state for state in made.get("unique_states", ()) if state not in _LIVING]
-    if ended and "unique_for" not in made:
+    for key, required in _REQUIRED_PAIRS:
+        if key in validated and required not in validated:
+            raise InvalidJob(required, f"must be given with {key}")
+    final_states = [state for state in validated.get("unique_states", ()) if state not in _ACTIVE_STATES]
+    if final_states and "unique_for" not in validated:
         raise InvalidJob(
-            "unique_for", f"must be given with {ended[0]!r} in unique_states: a key cannot be held forever"
+            "unique_for", f"must be given with {final_states[0]!r} in unique_states: a key cannot be held forever"
         )
-    return made
+    return validated
 
 
-def check_each(given: Mapping[str, Any]) -> dict[str, Any]:
-    """Like `check_more`, but without checking for required companions, which may be set elsewhere."""
-    made = {name: OPTIONS[name].type.check(name, value) for name, value in given.items() if value is not None}
-    made = {name: value for name, value in made.items() if value != []}  # an empty `after` or `tags`
-    if "rate_cost" in made:
-        if "rate_limit" in made and made["rate_cost"] > made["rate_limit"]:
-            raise InvalidJob("rate_cost", f"must be at most {made['rate_limit']}, the rate_limit")
-        return made
-    if "rate_limit" in made:
-        check_int("rate_limit", made["rate_limit"], 1, MAX_RATE)
-    if "rate_limit" in made and "rate_period" in made and made["rate_limit"] > MAX_STARTS_PER_S * made["rate_period"]:
-        found = f"{made['rate_limit']} in {made['rate_period']:g} s"
-        raise InvalidJob("rate_limit", f"is {found}, must be {MAX_STARTS_PER_S} a second or less")
-    return made
+def check_option_values(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Like `check_extra_options`, but without checking for required companions, which may be set elsewhere."""
+    validated = {name: OPTIONS[name].type.check(name, value) for name, value in options.items() if value is not None}
+    validated = {name: value for name, value in validated.items() if value != []}  # an empty `after` or `tags`
+    if "rate_cost" in validated:
+        if "rate_limit" in validated and validated["rate_cost"] > validated["rate_limit"]:
+            raise InvalidJob("rate_cost", f"must be at most {validated['rate_limit']}, the rate_limit")
+        return validated
+    if "rate_limit" in validated:
+        check_int("rate_limit", validated["rate_limit"], 1, MAX_RATE)
+    if (
+        "rate_limit" in validated
+        and "rate_period" in validated
+        and validated["rate_limit"] > MAX_STARTS_PER_S * validated["rate_period"]
+    ):
+        rate = f"{validated['rate_limit']} in {validated['rate_period']:g} s"
+        raise InvalidJob("rate_limit", f"is {rate}, must be {MAX_STARTS_PER_S} a second or less")
+    return validated
 
 
 def overridden(earlier: Mapping[str, Any], later: Mapping[str, Any]) -> dict[str, Any]:
     """Merge *later* into *earlier*. Only tags accumulate. Invalid tags are kept, so that validation rejects them."""
-    made = {**earlier, **later}
+    merged = {**earlier, **later}
     if (first := earlier.get("tags")) is not None and "tags" in later:
         second = () if later["tags"] is None else later["tags"]
-        made["tags"] = first if not _is_several(first) else (*first, *second) if _is_several(second) else second
-    return made
+        if not _is_collection(first):
+            merged["tags"] = first
+        else:
+            merged["tags"] = (*first, *second) if _is_collection(second) else second
+    return merged
 
 
-def combined(own: Mapping[str, Any], chosen: Mapping[str, Any]) -> dict[str, Any]:
-    """Merge a handler's *own* options with those *chosen* for a job. Drop its own ones whose key the job lacks."""
-    made = overridden(own, chosen)
+def combined(handler_options: Mapping[str, Any], job_options: Mapping[str, Any]) -> dict[str, Any]:
+    """Merge *handler_options* with *job_options*. Drop those of the handler whose key the job lacks."""
+    merged = overridden(handler_options, job_options)
     return {
         name: value
-        for name, value in made.items()
-        if name not in BELONGS or name in chosen or made.get(BELONGS[name]) is not None
+        for name, value in merged.items()
+        if name not in KEY_OF_OPTION or name in job_options or merged.get(KEY_OF_OPTION[name]) is not None
     }
 
 

@@ -87,8 +87,9 @@ REJECTED: Final = "rejected"
 #: Precedes the reason on its way to the database, if the run's replay did not match the recorded steps.
 DIVERGED_PREFIX: Final = "~"
 
-#: The error of a run that was interrupted because its worker was recycled.
+#: The error of a run that may have timed out because of another job.
 FROZEN: Final = "a timeout passed while one of several jobs had frozen its worker"
+#: The error of a run that was interrupted because its worker was recycled.
 RECYCLED: Final = (
     f"{RECYCLED_PREFIX} its worker had reached a limit and was recycled. From the third time in a row, this "
     "counts as an attempt. Raise SUPERVISOR_DRAIN_TIMEOUT_S or the limit (SUPERVISOR_MAX_RSS_MB, _MAX_JOBS, "
@@ -102,14 +103,14 @@ _MAX_MESSAGE_CHARS: Final = 2000
 _MAX_MASKED_CHARS: Final = 8000
 _MAX_FRAMES: Final = 200
 _MAX_CAUSES: Final = 3
-_LONGEST_CHAIN: Final = 10_000
+_MAX_CHAIN_DEPTH: Final = 10_000
 _MAX_NOTES_CHARS: Final = 1000
 _MAX_MEMBERS: Final = 3
 _MAX_MEMBER_CHARS: Final = 200
-_MAX_KNOWN_FRAMES: Final = 200
+_FRAMES_CACHE_SIZE: Final = 200
 
 # A cache of formatted tracebacks. Each entry keeps its code objects alive, so the ids in its key cannot be reused.
-_known_frames: dict[tuple[tuple[int, int, int], ...], tuple[str, list[CodeType]]] = {}
+_frames_cache: dict[tuple[tuple[int, int, int], ...], tuple[str, list[CodeType]]] = {}
 
 
 def _seconds(after: timedelta | float) -> float:
@@ -122,7 +123,7 @@ def _seconds(after: timedelta | float) -> float:
     return float(seconds)
 
 
-def _asked_for(after: timedelta | float | str | None) -> float | None:
+def _parse_retry_after(after: timedelta | float | str | None) -> float | None:
     """Return *after* in seconds. A string is parsed as a Retry-After header: seconds, or a date.
 
     The header comes from a remote service, so an invalid one returns None instead of raising. So does a delay below one
@@ -136,10 +137,10 @@ def _asked_for(after: timedelta | float | str | None) -> float | None:
         seconds = float(after)
     except ValueError:
         try:
-            at = parsedate_to_datetime(after)
+            retry_at = parsedate_to_datetime(after)
         except (ValueError, OverflowError):
             return None
-        seconds = at.replace(tzinfo=at.tzinfo or UTC).timestamp() - time.time()
+        seconds = retry_at.replace(tzinfo=retry_at.tzinfo or UTC).timestamp() - time.time()
     return min(seconds, MAX_DELAY_S) if seconds >= 1 else None
 
 
@@ -158,7 +159,7 @@ class Retry(Exception):
 
     def __init__(self, after: timedelta | float | str | None = None, reason: str | None = None) -> None:
         super().__init__(after, reason)
-        self.after: float | None = _asked_for(after)
+        self.after: float | None = _parse_retry_after(after)
         self.reason = reason
 
     def __str__(self) -> str:
@@ -208,7 +209,7 @@ class Unavailable(Exception):
         if not need:
             raise ValueError("need must be the name of what is unavailable")
         self.need = need
-        self.retry_after: float | None = _asked_for(retry_after)
+        self.retry_after: float | None = _parse_retry_after(retry_after)
         self.reason = reason
 
     def __str__(self) -> str:
@@ -256,9 +257,9 @@ class InDoubt(Exception):
     """
 
 
-_DEAD: Final = (SignalTimeout, MessageTimeout, JobsFailed, InvalidResult, PayloadInvalid)
+_FATAL_ERRORS: Final = (SignalTimeout, MessageTimeout, JobsFailed, InvalidResult, PayloadInvalid)
 _FOR_OTHER_WORKERS: Final = (UnknownArguments, CannotDecrypt, UnknownKind)
-_PRECEDENCE: Final = (InDoubt, InvalidStep, Reject, Cancel, *_DEAD, *_FOR_OTHER_WORKERS, Unavailable, Retry)
+_PRECEDENCE: Final = (InDoubt, InvalidStep, Reject, Cancel, *_FATAL_ERRORS, *_FOR_OTHER_WORKERS, Unavailable, Retry)
 
 
 def decisive(error: BaseException) -> BaseException:
@@ -266,11 +267,11 @@ def decisive(error: BaseException) -> BaseException:
     if not isinstance(error, BaseExceptionGroup):
         return error
     members = errors_in(error)
-    for kind in _PRECEDENCE:
-        if found := [member for member in members if isinstance(member, kind)]:
-            return max(found, key=_asked_s)
+    for error_type in _PRECEDENCE:
+        if matches := [member for member in members if isinstance(member, error_type)]:
+            return max(matches, key=_requested_delay_s)
     if members and all(isinstance(member, Snooze) for member in members):
-        return max(members, key=_asked_s)
+        return max(members, key=_requested_delay_s)
     return error
 
 
@@ -279,7 +280,7 @@ def errors_in(error: BaseException) -> list[BaseException]:
     return [leaf for leaf in leaves(error) if not isinstance(leaf, CancelledError | Waiting)]
 
 
-def _asked_s(error: BaseException) -> float:
+def _requested_delay_s(error: BaseException) -> float:
     """Return the delay that *error* requests, in seconds."""
     if isinstance(error, Unavailable):
         return error.retry_after or 0.0
@@ -288,8 +289,8 @@ def _asked_s(error: BaseException) -> float:
 
 def is_failure(error: BaseException | None) -> bool:
     """Whether *error* is an ordinary failure of a step, as opposed to a control-flow exception such as Retry."""
-    decides = (Retry, Snooze, Cancel, InDoubt, InvalidStep, Unavailable)
-    return isinstance(error, Exception) and not isinstance(decisive(error), decides)
+    control_flow_types = (Retry, Snooze, Cancel, InDoubt, InvalidStep, Unavailable)
+    return isinstance(error, Exception) and not isinstance(decisive(error), control_flow_types)
 
 
 @dataclass(frozen=True, slots=True)
@@ -353,42 +354,44 @@ class Outcome:
 
     def after_handling(self, step: str, job_id: int) -> Outcome:
         """This outcome, with an error that also says why a plain retry does not repeat the failed *step*."""
-        headline, _, rest = (self.error or "").partition("\n")
-        why = (
+        headline, _, details = (self.error or "").partition("\n")
+        explanation = (
             f"  no retry: the handler has acted on the error of step {step!r}, so that step stays failed. It ran "
             "another step after the error, which may have reversed earlier work, such as a payment. If it is safe "
             f"to run the failed step again, preview the retry with: {preview_retry(job_id, step)}"
         )
-        return replace(self, error=_fit("\n".join(filter(None, [headline, why, rest]))))
+        return replace(self, error=_storable_text("\n".join(filter(None, [headline, explanation, details]))))
 
     @classmethod
     def interrupted_after_commit(cls, error: str | None) -> Outcome:
         """The handler was interrupted with *error*, and then finished its job in a transaction that only cleaned up."""
-        headline, _, rest = (error or "interrupted").partition("\n")
-        why = (
+        headline, _, details = (error or "interrupted").partition("\n")
+        explanation = (
             "  no retry: after the interruption, the handler committed job.transaction(), and a retry would repeat its "
             "writes. Its work may be incomplete: check that, and enqueue the job again if necessary. For cleanup in "
             "`finally` or `except`, use a connection of your own"
         )
-        return cls(JobEvent.DEAD, _fit("\n".join(filter(None, [headline, why, rest]))), None, "committed")
+        return cls(
+            JobEvent.DEAD, _storable_text("\n".join(filter(None, [headline, explanation, details]))), None, "committed"
+        )
 
     @classmethod
     def timed_out(cls, seconds: float) -> Outcome:
         """The handler ran longer than its timeout of *seconds*: a failure."""
-        said = f"{TIMEOUT_PREFIX} still running after {seconds:g} s (the job's timeout)"
-        return cls(JobEvent.FAILED, said, None, "timeout")
+        message = f"{TIMEOUT_PREFIX} still running after {seconds:g} s (the job's timeout)"
+        return cls(JobEvent.FAILED, message, None, "timeout")
 
     @classmethod
     def stalled(cls, seconds: float) -> Outcome:
         """The handler has reported no progress for *seconds*: a failure."""
-        said = f"{TIMEOUT_PREFIX} no call of job.progress() for {seconds:g} s (the job's progress_timeout)"
-        return cls(JobEvent.FAILED, said, None, "timeout")
+        message = f"{TIMEOUT_PREFIX} no call of job.progress() for {seconds:g} s (the job's progress_timeout)"
+        return cls(JobEvent.FAILED, message, None, "timeout")
 
     def at(self, stack: str) -> Outcome:
         """Return this outcome with *stack*, captured when the run was stopped, in place of a traceback."""
         if not stack or self.error is None:
             return self
-        return replace(self, error=_fit(self.error.partition("\n")[0] + "\n" + stack))
+        return replace(self, error=_storable_text(self.error.partition("\n")[0] + "\n" + stack))
 
     @classmethod
     def from_exception(cls, exc: BaseException) -> Outcome:
@@ -396,8 +399,8 @@ class Outcome:
         try:
             if (member := decisive(exc)) is not exc:
                 outcome = cls.from_exception(member)
-                others = _members("beside", [error for error in errors_in(exc) if error is not member])
-                return replace(outcome, error=outcome.error and _fit("\n".join([outcome.error, *others])))
+                others = _describe_members("beside", [error for error in errors_in(exc) if error is not member])
+                return replace(outcome, error=outcome.error and _storable_text("\n".join([outcome.error, *others])))
             if isinstance(exc, Retry):
                 delay = None if exc.after is None else _seconds(exc.after)
                 return cls(JobEvent.FAILED, _headline(exc), delay, "retry")
@@ -417,18 +420,18 @@ class Outcome:
                 return cls(JobEvent.DEAD, _headline(exc), None, "result")
             if isinstance(exc, JobsFailed) and exc._is_compensated:  # its own text is fixed: steps may have recorded it
                 remedy = "Once this job is compensated, retry it without them: it enqueues new child jobs"
-                return cls(JobEvent.DEAD, _fit(_headline(exc).replace(exc._REMEDY, remedy)), None, "jobs")
-            for kind, reason in _DEAD_BY:
-                if isinstance(exc, kind):
+                return cls(JobEvent.DEAD, _storable_text(_headline(exc).replace(exc._REMEDY, remedy)), None, "jobs")
+            for error_type, reason in _DEAD_REASONS:
+                if isinstance(exc, error_type):
                     return cls(JobEvent.DEAD, _headline(exc), None, reason)
             if isinstance(exc, UnknownKind):
                 return cls(JobEvent.UNKNOWN, _headline(exc), None, "unknown_kind")
-        except BaseException as broken:
-            return cls.failed(broken)
+        except BaseException as inner_error:
+            return cls.failed(inner_error)
         return cls.failed(exc)
 
 
-_DEAD_BY: Final = (
+_DEAD_REASONS: Final = (
     (InDoubt, "in_doubt"),
     (InvalidStep, "step"),
     (SignalTimeout, "signal"),
@@ -443,60 +446,60 @@ _EXPIRED: Final = Outcome(JobEvent.EXPIRED, reason="expired")
 
 def need_name(name: str) -> str:
     """Return *name* as it is stored: without NUL, and not too long."""
-    return _fit(name).encode()[:MAX_NEED_BYTES].decode("utf-8", "ignore")
+    return _storable_text(name).encode()[:MAX_NEED_BYTES].decode("utf-8", "ignore")
 
 
 def _error_text(exc: BaseException) -> str:
     """Return the headline, the full name of the class, the causes and the last frames of *exc*."""
     parts = [_headline(exc)]
-    kind = type(exc)
-    if kind.__module__ != "builtins":  # several libraries may have a class of this name
-        parts.append(f"{CLASS_PREFIX}{kind.__module__}.{kind.__qualname__}")
+    error_type = type(exc)
+    if error_type.__module__ != "builtins":  # several libraries may have a class of this name
+        parts.append(f"{CLASS_PREFIX}{error_type.__module__}.{error_type.__qualname__}")
     try:
-        parts += _notes(exc) + _causes(exc)
+        parts += _notes(exc) + _describe_causes(exc)
         if isinstance(exc, BaseExceptionGroup):
-            parts += _members("contains", errors_in(exc))
+            parts += _describe_members("contains", errors_in(exc))
         frames = _frames(exc.__traceback__)
         if frames:
             parts.append(TRACEBACK_HEADER)
             parts.append(frames)
     except BaseException:
         parts.append("  (traceback could not be read)")
-    return _fit("\n".join(parts))
+    return _storable_text("\n".join(parts))
 
 
-def _causes(exc: BaseException) -> list[str]:
+def _describe_causes(exc: BaseException) -> list[str]:
     """Describe the nearest causes of *exc* and its root cause, with the members of those that are groups."""
-    _, *causes = with_causes(exc, shown_before, depth=_LONGEST_CHAIN)
+    _, *causes = with_causes(exc, shown_before, depth=_MAX_CHAIN_DEPTH)
     lines = []
     for cause in causes[:-1][: _MAX_CAUSES - 1] + causes[-1:]:
         if cause is causes[-1]:
-            lines += _left_out(len(causes) - _MAX_CAUSES)
+            lines += _omitted_causes(len(causes) - _MAX_CAUSES)
         lines += [f"{CAUSE_PREFIX}{_headline(cause)}{_origin(cause)}", *_notes(cause)]
         if isinstance(cause, BaseExceptionGroup):
-            lines += _members("which contains", errors_in(cause))
+            lines += _describe_members("which contains", errors_in(cause))
     return lines
 
 
-def _members(word: str, errors: list[BaseException]) -> list[str]:
+def _describe_members(label: str, errors: list[BaseException]) -> list[str]:
     """Describe each of the first *errors* of a group, with its root cause."""
 
-    def brief(relation: str, one: BaseException) -> list[str]:
-        headline = _headline(one)
-        cut = "..." if len(headline) > _MAX_MEMBER_CHARS else ""
-        return [f"  {relation} {headline[:_MAX_MEMBER_CHARS]}{cut}{_origin(one)}", *_notes(one)]
+    def describe(relation: str, error: BaseException) -> list[str]:
+        headline = _headline(error)
+        ellipsis = "..." if len(headline) > _MAX_MEMBER_CHARS else ""
+        return [f"  {relation} {headline[:_MAX_MEMBER_CHARS]}{ellipsis}{_origin(error)}", *_notes(error)]
 
     lines = []
     for member in errors[:_MAX_MEMBERS]:
-        lines += brief(word, member)
-        _, *causes = with_causes(member, shown_before, depth=_LONGEST_CHAIN)
+        lines += describe(label, member)
+        _, *causes = with_causes(member, shown_before, depth=_MAX_CHAIN_DEPTH)
         if causes:
-            lines += _left_out(len(causes) - 1) + brief("  caused by", causes[-1])
-    more = len(errors) - _MAX_MEMBERS
-    return [*lines, f"  and {more} more"] if more > 0 else lines
+            lines += _omitted_causes(len(causes) - 1) + describe("  caused by", causes[-1])
+    omitted = len(errors) - _MAX_MEMBERS
+    return [*lines, f"  and {omitted} more"] if omitted > 0 else lines
 
 
-def _left_out(causes: int) -> list[str]:
+def _omitted_causes(causes: int) -> list[str]:
     return [f"  [... {causes} more {'cause' if causes == 1 else 'causes'} ...]"] if causes > 0 else []
 
 
@@ -522,20 +525,21 @@ def _origin(exc: BaseException) -> str:
 
 def _frames(trace: TracebackType | None) -> str:
     """Format the innermost frames. The text is cached, because formatting is slow and many jobs fail alike."""
-    codes, lines, last = [], [], trace
-    while last is not None:
-        codes.append(code := last.tb_frame.f_code)
-        lines.append((id(code), last.tb_lasti, last.tb_lineno))
-        last = last.tb_next
+    codes, lines, entry = [], [], trace
+    while entry is not None:
+        code = entry.tb_frame.f_code
+        codes.append(code)
+        lines.append((id(code), entry.tb_lasti, entry.tb_lineno))
+        entry = entry.tb_next
     key = tuple(lines[-_MAX_FRAMES:])
-    if (known := _known_frames.get(key)) is None:
-        if len(_known_frames) >= _MAX_KNOWN_FRAMES:
-            _known_frames.clear()
-        known = _known_frames[key] = _written(trace), codes[-_MAX_FRAMES:]
-    return known[0]
+    if (cached := _frames_cache.get(key)) is None:
+        if len(_frames_cache) >= _FRAMES_CACHE_SIZE:
+            _frames_cache.clear()
+        cached = _frames_cache[key] = _format_frames(trace), codes[-_MAX_FRAMES:]
+    return cached[0]
 
 
-def _written(trace: TracebackType | None) -> str:
+def _format_frames(trace: TracebackType | None) -> str:
     """Format the frames, collapsing this package's own. Half of MAX_ERROR_BYTES is left for the message."""
     frames = [mask(frame) for frame in traceback.format_tb(trace, limit=-_MAX_FRAMES)]
     if (outer := sum(1 for _ in traceback.walk_tb(trace)) - _MAX_FRAMES) > 0:
@@ -553,7 +557,7 @@ def _headline(exc: BaseException) -> str:
     if len(message) > _MAX_MESSAGE_CHARS:
         message = message[:_MAX_MESSAGE_CHARS] + TRUNCATED.format(length=len(message))
     name = type(exc).__name__
-    return _fit(f"{name}: {message}" if message else name)
+    return _storable_text(f"{name}: {message}" if message else name)
 
 
 def _without_passwords(message: str) -> str:
@@ -564,9 +568,9 @@ def _without_passwords(message: str) -> str:
     return mask(message[:_MAX_MASKED_CHARS]) + message[_MAX_MASKED_CHARS:]
 
 
-def _fit(text: str) -> str:
+def _storable_text(text: str) -> str:
     """Make *text* valid for PostgreSQL, and cut out its middle if it exceeds MAX_ERROR_BYTES."""
-    fitting = whole = text.replace("\x00", "").encode("utf-8", "replace").decode()
-    while (size := len(fitting.encode())) > MAX_ERROR_BYTES:
-        fitting = cut_middle(whole, len(fitting) * MAX_ERROR_BYTES // size)
-    return fitting
+    shortened = full_text = text.replace("\x00", "").encode("utf-8", "replace").decode()
+    while (size := len(shortened.encode())) > MAX_ERROR_BYTES:
+        shortened = cut_middle(full_text, len(shortened) * MAX_ERROR_BYTES // size)
+    return shortened

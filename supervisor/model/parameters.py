@@ -21,16 +21,18 @@ def parameters_of(signature: Signature) -> dict[str, dict[str, Any]]:
 
     A parameter is `plain` if it accepts every value of those types.
     """
-    found = {}
+    parameters = {}
     for name, field in signature.fields.items():
         info = signature.model.model_fields[field]
         types = None if info.metadata else _types(info.annotation)  # a validator may take any type
-        found[name] = {"required": name in signature.required and info.is_required(), "types": types}
-        found[name]["plain"] = types is not None and not {"array", "object"} & {*types}
-    return found
+        parameters[name] = {"required": name in signature.required and info.is_required(), "types": types}
+        parameters[name]["plain"] = types is not None and not {"array", "object"} & {*types}
+    return parameters
 
 
 def _types(annotation: object) -> list[str] | None:
     members = get_args(annotation) if get_origin(annotation) in (Union, UnionType) else (annotation,)
-    words = [word for member in members for known, word in _JSON_TYPES if (get_origin(member) or member) is known]
-    return words if len(words) == len(members) else None
+    names = [
+        name for member in members for python_type, name in _JSON_TYPES if (get_origin(member) or member) is python_type
+    ]
+    return names if len(names) == len(members) else None

@@ -49,7 +49,7 @@ class JsonText(str):
     __slots__ = ()
 
 
-class _Refused(Exception):
+class _UnstorableValue(Exception):
     """A value cannot be stored. Its path is collected as the recursion unwinds."""
 
     def __init__(self, reason: str) -> None:
@@ -83,8 +83,8 @@ def encode_value(value: Any, *, field: str, max_bytes: int, nul: bool = False) -
     if type(value) is not dict or not _is_simple(value):
         try:
             value = _plain(value, 1, nul)
-        except _Refused as refused:
-            raise InvalidJob(field + "".join(reversed(refused.path)), refused.reason) from None
+        except _UnstorableValue as error:
+            raise InvalidJob(field + "".join(reversed(error.path)), error.reason) from None
     data = to_json(value)
     if len(data) > max_bytes:
         problem = f"is {len(data)} bytes encoded, the limit is {max_bytes}: store it elsewhere and pass a reference"
@@ -149,8 +149,8 @@ def json_text(data: bytes, field: str = "payload") -> str:
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
         name = encoding.upper().removesuffix("-SIG")
-        found = f"byte 0x{data[error.start]:02x} in line {line}"
-        raise InvalidJob(field, f"is not {name} text ({found}): write it in UTF-8") from None
+        location = f"byte 0x{data[error.start]:02x} in line {line}"
+        raise InvalidJob(field, f"is not {name} text ({location}): write it in UTF-8") from None
 
 
 def parse_json(text: str, field: str) -> Any:
@@ -201,7 +201,7 @@ def check_text(field: str, value: object, *, max_bytes: int) -> str:
 
 def check_name(field: str, value: object, max_bytes: int = MAX_NAME_BYTES) -> str:
     """Return *value* if it can name a kind or a queue: any text of one line without spaces around it."""
-    return _checked_name(field, value, max_bytes) if type(value) is str else _check_name(field, value, max_bytes)
+    return _cached_check_name(field, value, max_bytes) if type(value) is str else _check_name(field, value, max_bytes)
 
 
 def _check_name(field: str, value: object, max_bytes: int) -> str:
@@ -213,7 +213,7 @@ def _check_name(field: str, value: object, max_bytes: int) -> str:
     return name
 
 
-_checked_name = lru_cache(1024)(_check_name)  # names are few, and each job has two
+_cached_check_name = lru_cache(1024)(_check_name)  # names are few, and each job has two
 
 
 def check_key(field: str, value: object, max_bytes: int = MAX_KEY_BYTES) -> str:
@@ -250,52 +250,52 @@ def _is_simple(value: dict[Any, Any]) -> bool:
 
 
 def _plain(value: Any, depth: int, nul: bool) -> Any:
-    """Return *value* made of dict, list, str, int, float, bool and None. Raises `_Refused` if that is impossible."""
+    """Return *value* made of dict, list, str, int, float, bool and None. Raises `_UnstorableValue`."""
     kind = type(value)
     if kind is str:
         problem = _text_problem(value, nul)
         if problem is not None:
-            raise _Refused(problem)
+            raise _UnstorableValue(problem)
         return value
     if value is None or kind is bool:
         return value
     if kind is int:
         if value.bit_length() > _MAX_INT_BITS:
-            raise _Refused(f"is a number of more than {_MAX_INT_BITS} bits")
+            raise _UnstorableValue(f"is a number of more than {_MAX_INT_BITS} bits")
         return value
     if kind is float:
         if not math.isfinite(value):
-            raise _Refused("is not a finite number, which JSON does not know")
+            raise _UnstorableValue("is not a finite number, which JSON does not know")
         # jsonb stores 1e23 as exactly 10^23, and returns an integer that differs from the float.
         return int(value) if abs(value) >= _FLOAT_IS_INTEGER and not nul else value
     if isinstance(value, Mapping):
         _check_depth(depth)
-        return {_plain_key(key, nul): _under(f".{key}", item, depth, nul) for key, item in value.items()}
+        return {_plain_key(key, nul): _plain_member(f".{key}", item, depth, nul) for key, item in value.items()}
     if isinstance(value, list | tuple):
         _check_depth(depth)
-        return [_under(index, item, depth, nul) for index, item in enumerate(value)]
+        return [_plain_member(index, item, depth, nul) for index, item in enumerate(value)]
     return _plain_other(value, depth, nul)
 
 
 def _check_depth(depth: int) -> None:
     if depth > MAX_DEPTH:
-        raise _Refused(f"is nested deeper than {MAX_DEPTH} levels")
+        raise _UnstorableValue(f"is nested deeper than {MAX_DEPTH} levels")
 
 
-def _under(segment: str | int, item: Any, depth: int, nul: bool) -> Any:
+def _plain_member(segment: str | int, item: Any, depth: int, nul: bool) -> Any:
     try:
         return _plain(item, depth + 1, nul)
-    except _Refused as refused:
-        refused.path.append(segment if isinstance(segment, str) else f"[{segment}]")
+    except _UnstorableValue as error:
+        error.path.append(segment if isinstance(segment, str) else f"[{segment}]")
         raise
 
 
 def _plain_key(key: Any, nul: bool) -> str:
     if not isinstance(key, str):
-        raise _Refused(f"has a key of type {type(key).__name__}; keys must be text: {ascii(key)[:60]}")
+        raise _UnstorableValue(f"has a key of type {type(key).__name__}; keys must be text: {ascii(key)[:60]}")
     problem = _text_problem(key, nul)
     if problem is not None:
-        raise _Refused(f"has a key that {problem}: {key[:60]!a}")
+        raise _UnstorableValue(f"has a key that {problem}: {key[:60]!a}")
     return str.__str__(key)  # a subclass, such as an enum, may print itself in any way
 
 
@@ -308,13 +308,13 @@ def _plain_other(value: Any, depth: int, nul: bool) -> Any:
             # The base's own conversion: a subclass may print itself in any way.
             return _plain(base.__str__(value) if base is str else base(value), depth, nul)
     if isinstance(value, Decimal) and not value.is_finite():
-        raise _Refused("is not a finite number, which JSON does not know")
+        raise _UnstorableValue("is not a finite number, which JSON does not know")
     if isinstance(value, datetime | date | time | timedelta | UUID | Decimal):
         from pydantic_core import to_jsonable_python  # only payloads with such values pay for the import
 
         return to_jsonable_python(value)
     hint = "; encode bytes as text first" if isinstance(value, bytes | bytearray | memoryview) else ""
-    raise _Refused(f"is a {type(value).__name__}, which has no JSON form{hint}")
+    raise _UnstorableValue(f"is a {type(value).__name__}, which has no JSON form{hint}")
 
 
 EMPTY: Final = JsonText("{}")

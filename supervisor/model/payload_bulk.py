@@ -22,10 +22,10 @@ from typing import Any, Final, overload
 
 from supervisor.model.payload import MAX_PAYLOAD_BYTES, SIMPLE_INT_BITS, JsonText
 
-_WORDS: Final[Mapping[object, str]] = {None: "null", True: "true", False: "false"}
+_JSON_LITERALS: Final[Mapping[object, str]] = {None: "null", True: "true", False: "false"}
 #: The most bytes that a character takes in a JSON text, as in \u001f.
-_MOST_BYTES: Final = 6
-_LARGEST: Final = 2**SIMPLE_INT_BITS - 1
+_MAX_BYTES_PER_CHAR: Final = 6
+_MAX_INT: Final = 2**SIMPLE_INT_BITS - 1
 
 
 class Columns(Sequence[JsonText]):
@@ -47,14 +47,14 @@ class Columns(Sequence[JsonText]):
     def __getitem__(self, index: int | slice) -> JsonText | Sequence[JsonText]:
         if isinstance(index, slice):
             return Columns(self._names, [column[index] for column in self._values])
-        return JsonText(self._format() % tuple(_word(column[index]) for column in self._values))
+        return JsonText(self._format() % tuple(_encode_scalar(column[index]) for column in self._values))
 
     def __iter__(self) -> Iterator[JsonText]:
         return map(JsonText, self.texts())
 
     def texts(self) -> Iterator[str]:
         """Yield the same texts as an iteration does, but as plain str."""
-        return map(self._format().__mod__, zip(*map(_words, self._values), strict=True))
+        return map(self._format().__mod__, zip(*map(_encode_column, self._values), strict=True))
 
     def selected(self, positions: Sequence[int]) -> Columns:
         """Return the payloads at *positions*."""
@@ -80,29 +80,29 @@ def columns(payloads: Sequence[Mapping[str, Any]], types: Mapping[str, Collectio
     names = list(payloads[0])
     if set(map(type, payloads)) != {dict} or set(map(len, payloads)) != {len(names)}:
         return None
-    most = MAX_PAYLOAD_BYTES - len(names) * 4
+    bytes_left = MAX_PAYLOAD_BYTES - len(names) * 4
     values = []
     for name in names:
         try:
             column = list(map(itemgetter(name), payloads))
         except KeyError:
             return None
-        size = _size(column, types.get(name, ()))
+        size = _max_encoded_size(column, types.get(name, ()))
         if size is None:
             return None
-        most -= size + _MOST_BYTES * len(name)
+        bytes_left -= size + _MAX_BYTES_PER_CHAR * len(name)
         values.append(column)
-    return Columns(names, values) if values and most >= 0 else None
+    return Columns(names, values) if values and bytes_left >= 0 else None
 
 
-def _size(column: Sequence[Any], types: Collection[type]) -> int | None:
+def _max_encoded_size(column: Sequence[Any], types: Collection[type]) -> int | None:
     """Return an upper bound on the encoded size of a value in *column*, or None if one needs full validation."""
-    found = set(map(type, column))
-    if not found.issubset(types):
+    column_types = set(map(type, column))
+    if not column_types.issubset(types):
         return None
     size = len("false")
-    if str in found:
-        texts = column if len(found) == 1 else [value for value in column if type(value) is str]
+    if str in column_types:
+        texts = column if len(column_types) == 1 else [value for value in column if type(value) is str]
         if any("\x00" in text for text in texts):
             return None
         if not all(map(str.isascii, texts)):
@@ -111,24 +111,24 @@ def _size(column: Sequence[Any], types: Collection[type]) -> int | None:
                     text.encode()
             except UnicodeEncodeError:  # a lone surrogate
                 return None
-        size = _MOST_BYTES * max(map(len, texts)) + len('""')
-    if int in found:
-        numbers = column if len(found) == 1 else [value for value in column if type(value) is int]
-        if max(numbers) > _LARGEST or min(numbers) < -_LARGEST:
+        size = _MAX_BYTES_PER_CHAR * max(map(len, texts)) + len('""')
+    if int in column_types:
+        numbers = column if len(column_types) == 1 else [value for value in column if type(value) is int]
+        if max(numbers) > _MAX_INT or min(numbers) < -_MAX_INT:
             return None
-        size = max(size, len(str(-_LARGEST)))
+        size = max(size, len(str(-_MAX_INT)))
     return size
 
 
-def _words(column: Sequence[Any]) -> Iterator[Any]:
+def _encode_column(column: Sequence[Any]) -> Iterator[Any]:
     """Yield for each value its JSON form, or a value that prints like it."""
-    found = set(map(type, column))
-    if found == {int}:
+    column_types = set(map(type, column))
+    if column_types == {int}:
         return iter(column)
-    return map(encode_basestring if found == {str} else _word, column)
+    return map(encode_basestring if column_types == {str} else _encode_scalar, column)
 
 
-def _word(value: Any) -> str:
+def _encode_scalar(value: Any) -> str:
     if type(value) is str:
         return encode_basestring(value)
-    return str(value) if type(value) is int else _WORDS[value]
+    return str(value) if type(value) is int else _JSON_LITERALS[value]

@@ -11,7 +11,7 @@ from supervisor.model.options import MAX_TIMEOUT_S
 PROGRESS_HEADER: Final = "supervisor-progress-timeout"
 
 
-def progress_timeout_of(headers: str, of_handler: float | None) -> float | None:
+def progress_timeout_of(headers: str, handler_timeout: float | None) -> float | None:
     """The limit of the job with these *headers* (JSON text), in seconds: its own, or else that of its handler."""
-    own = json.loads(headers).get(PROGRESS_HEADER) if PROGRESS_HEADER in headers else None
-    return own if isinstance(own, int | float) and 0 < own <= MAX_TIMEOUT_S else of_handler
+    job_timeout = json.loads(headers).get(PROGRESS_HEADER) if PROGRESS_HEADER in headers else None
+    return job_timeout if isinstance(job_timeout, int | float) and 0 < job_timeout <= MAX_TIMEOUT_S else handler_timeout

@@ -12,18 +12,18 @@ Replay: TypeAlias = Literal["inferred", "strict"]
 REPLAYS: Final = get_args(Replay)
 VARIABLE: Final = "SUPERVISOR_REPLAY"
 
-_of_process: Replay | None = None
+_process_default: Replay | None = None
 
 
 def use(replay: Replay) -> None:
     """Set the default mode for this process, from the supervisor's settings."""
-    global _of_process
-    _of_process = replay
+    global _process_default
+    _process_default = replay
 
 
 def usual() -> str:
     """Return the mode for handlers that declare none. Tests have no settings, so they use the environment."""
-    replay = _of_process or os.environ.get(VARIABLE, "").strip() or "inferred"
+    replay = _process_default or os.environ.get(VARIABLE, "").strip() or "inferred"
     if replay not in REPLAYS:
         raise SettingsInvalid([f"{VARIABLE}: must be 'inferred' or 'strict', not {replay!r}"])
     return replay

@@ -26,53 +26,59 @@ from supervisor.runtime.formatting import with_article
 
 RetryOn: TypeAlias = "Mapping[type[BaseException], Backoff | BackoffFunction | None]"
 
-_DECIDE_THEMSELVES = (Retry, Snooze, Cancel, InDoubt, Unavailable)
+_FIXED_OUTCOME_ERRORS = (Retry, Snooze, Cancel, InDoubt, Unavailable)
 
 
-def check_retry_on(given: object) -> RetryOn:
-    """Validate *given* and return an immutable copy. Raises ValueError for an invalid entry."""
-    if not isinstance(given, Mapping):
+def check_retry_on(rules: object) -> RetryOn:
+    """Validate *rules* and return an immutable copy. Raises ValueError for an invalid entry."""
+    if not isinstance(rules, Mapping):
         raise ValueError(
-            f"retry_on must map exception classes to waits, not be {with_article(type(given).__name__)}. For example, "
+            f"retry_on must map exception classes to waits, not be {with_article(type(rules).__name__)}. For example, "
             "retry_on={ConnectionError: Backoff(), Exception: None} retries only connection errors"
         )
-    for error, wait in given.items():
+    for error, backoff in rules.items():
         if not (isinstance(error, type) and issubclass(error, BaseException)):
             raise ValueError(f"retry_on: {error!r} is not an exception class")
-        if issubclass(error, _DECIDE_THEMSELVES):
+        if issubclass(error, _FIXED_OUTCOME_ERRORS):
             raise ValueError(f"retry_on: {error.__name__} already decides what happens to the job")
-        if wait is not None and not isinstance(wait, Backoff) and (isinstance(wait, type) or not callable(wait)):
+        if (
+            backoff is not None
+            and not isinstance(backoff, Backoff)
+            and (isinstance(backoff, type) or not callable(backoff))
+        ):
             raise ValueError(
                 f"retry_on: {error.__name__} needs a Backoff, a function of the attempt, or None for no further attempt"
             )
-    return MappingProxyType(dict(given))
+    return MappingProxyType(dict(rules))
 
 
 def judged(outcome: Outcome, error: BaseException, rules: RetryOn, attempt: int) -> Outcome:
     """Apply *rules* to the *outcome* that *error* caused. Errors with a fixed outcome keep it."""
     if outcome.event not in (JobEvent.FAILED, JobEvent.UNAVAILABLE):
         return outcome
-    waits = list(_waits(error, rules))
-    if not waits:
+    backoffs = list(_matching_backoffs(error, rules))
+    if not backoffs:
         return outcome
-    if None in waits:
+    if None in backoffs:
         return replace(outcome, event=JobEvent.DEAD, delay=None, reason="no_retry", need=None)
-    return replace(outcome, backoff=max(waits, key=lambda wait: _length(wait, attempt)))
+    return replace(outcome, backoff=max(backoffs, key=lambda backoff: _delay_s(backoff, attempt)))
 
 
-def _waits(error: BaseException, rules: RetryOn) -> Iterator[Backoff | BackoffFunction | None]:
+def _matching_backoffs(error: BaseException, rules: RetryOn) -> Iterator[Backoff | BackoffFunction | None]:
     """Yield the entry of *error*. For a group that has no entry as a group, yield those of its errors."""
-    left = [error]
-    while left:
-        one = left.pop()
-        found = next((kind for kind in type(one).__mro__ if kind in rules), None)
-        if isinstance(one, BaseExceptionGroup) and (found is None or not issubclass(found, BaseExceptionGroup)):
-            left += one.exceptions
-        elif found is not None and not all(isinstance(leaf, _DECIDE_THEMSELVES) for leaf in leaves(one)):
-            yield rules[found]
+    pending = [error]
+    while pending:
+        current = pending.pop()
+        rule_class = next((kind for kind in type(current).__mro__ if kind in rules), None)
+        if isinstance(current, BaseExceptionGroup) and (
+            rule_class is None or not issubclass(rule_class, BaseExceptionGroup)
+        ):
+            pending += current.exceptions
+        elif rule_class is not None and not all(isinstance(leaf, _FIXED_OUTCOME_ERRORS) for leaf in leaves(current)):
+            yield rules[rule_class]
 
 
-def _length(wait: Backoff | BackoffFunction | None, attempt: int) -> float:
-    if isinstance(wait, Backoff):
-        return wait.upper(attempt)
-    return 0.0 if wait is None else evaluate(wait, attempt)[0] or 0.0
+def _delay_s(backoff: Backoff | BackoffFunction | None, attempt: int) -> float:
+    if isinstance(backoff, Backoff):
+        return backoff.upper(attempt)
+    return 0.0 if backoff is None else evaluate(backoff, attempt)[0] or 0.0

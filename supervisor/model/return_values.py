@@ -25,9 +25,9 @@ from pydantic import ConfigDict, PydanticUserError, TypeAdapter, ValidationError
 from pydantic_core import PydanticSerializationError, to_json
 
 from supervisor.errors import InvalidHandler, InvalidJob, InvalidResult
-from supervisor.model.annotations import written_in
+from supervisor.model.annotations import raw_annotations_of
 from supervisor.model.conversions import fetched, fetched_type, is_equal
-from supervisor.model.large_floats import taking_large_floats
+from supervisor.model.large_floats import accept_large_floats
 from supervisor.model.losses import first_loss, first_type_change, is_same_plain_data
 from supervisor.model.payload import SIMPLE_INT_BITS, JsonText, encode_value
 from supervisor.runtime.formatting import with_article
@@ -58,22 +58,26 @@ class Returned:
     """
 
     def __init__(self, fn: Callable[..., object], *, each: bool = False) -> None:
-        annotation = _entry(_annotation(fn)) if each else _annotation(fn)
+        annotation = _entry_type(_return_annotation(fn)) if each else _return_annotation(fn)
         try:
             try:
                 self._adapter = TypeAdapter[Any](annotation, config=_CONFIG)
             except PydanticUserError:  # a model has a config of its own
                 self._adapter = TypeAdapter[Any](annotation)
         except Exception as error:
-            raise Unstorable(f"its return type has no JSON form: {_first(error).partition('. Set `')[0]}") from error
-        self._read = taking_large_floats(self._adapter.validate_json)
-        self._as_it_is = tuple(kind for kind in (type(None), int) if annotation is kind or annotation is Any)
+            raise Unstorable(
+                f"its return type has no JSON form: {_first_line(error).partition('. Set `')[0]}"
+            ) from error
+        self._validate_json = accept_large_floats(self._adapter.validate_json)
+        self._simple_types = tuple(kind for kind in (type(None), int) if annotation is kind or annotation is Any)
 
     def as_it_is(self, value: object) -> str | None:
         """Return the JSON text of None or an integer without using pydantic, if possible. Many steps return these."""
-        if type(value) not in self._as_it_is:
+        if type(value) not in self._simple_types:
             return None
-        return "null" if type(value) is not int else str(value) if value.bit_length() <= SIMPLE_INT_BITS else None
+        if type(value) is not int:
+            return "null"
+        return str(value) if value.bit_length() <= SIMPLE_INT_BITS else None
 
     def encode(
         self, value: object, *, field: str, max_bytes: int, nul: bool = False, by_name: bool = False
@@ -90,7 +94,7 @@ class Returned:
             )
         except PydanticSerializationError as error:
             raise Unfit(
-                f"{with_article(type(value).__name__)} does not fit its return type: {_first(error, quoted=True)}"
+                f"{with_article(type(value).__name__)} does not fit its return type: {_first_line(error, quoted=True)}"
             ) from None
         except Exception as error:  # serializers are the user's code
             raise Unstorable(f"writing it as JSON raised {type(error).__name__}") from error
@@ -104,9 +108,9 @@ class Returned:
         try:
             declared = self._adapter.validate_python(value)
             plain = self._adapter.dump_python(declared, mode="json", by_alias=True, warnings=False)
-            read = self._read(to_json(plain).decode(), by_alias=True, by_name=True)
-            if is_equal(value, read) and _has_same_containers(declared, read):
-                return read
+            restored = self._validate_json(to_json(plain).decode(), by_alias=True, by_name=True)
+            if is_equal(value, restored) and _has_same_containers(declared, restored):
+                return restored
         except Exception as error:  # validators and serializers are the user's code
             raise Unfit(f"converting it raised {type(error).__name__}") from None
         raise Unfit("converting it would change it")
@@ -114,7 +118,7 @@ class Returned:
     def decode(self, text: str) -> Any:
         """Return the value that was stored as *text*. Raises Unstorable if it no longer fits the annotation."""
         try:
-            return self._read(text, by_alias=True, by_name=True)
+            return self._validate_json(text, by_alias=True, by_name=True)
         except ValidationError as error:
             first = error.errors(include_url=False, include_input=False, include_context=False)[0]
             path = "".join(f".{part}" for part in first["loc"])
@@ -152,7 +156,7 @@ class Returns:
         self.kept_s = kept_s
         self.max_bytes = max_bytes
         try:
-            self._form = Returned(fn, each=each)
+            self._codec = Returned(fn, each=each)
         except Unstorable as error:
             raise InvalidHandler(kind, f"result_for: {error}") from error
 
@@ -162,72 +166,74 @@ class Returns:
         Raises:
             InvalidResult: it does not fit the annotation, has no JSON form, or is too large.
         """
-        return self._encoded(value)[0]
+        return self._encode_or_convert(value)[0]
 
     def encode_for_workflow(self, value: object) -> ChildResult:
         """Do what `encode` does for a child job, and add the form in which a step would record *value*."""
-        if (simple := self._form.as_it_is(value)) is not None and len(simple) <= self.max_bytes:
+        if (simple := self._codec.as_it_is(value)) is not None and len(simple) <= self.max_bytes:
             return ChildResult(simple)
-        text, value = self._encoded(value)
+        text, value = self._encode_or_convert(value)
         try:
-            exact = self._exactly(value)
+            exact = self._encode_exactly(value)
         except Exception as error:  # comparing values runs the user's code
             with suppress(Exception):  # the first error is the one to report
                 if not isinstance(value, Iterator):  # it is used up
-                    return ChildResult(text, self._exactly(self._form.converted(value)))
+                    return ChildResult(text, self._encode_exactly(self._codec.converted(value)))
             return ChildResult(text, None, str(error) if isinstance(error, Unstorable) else type(error).__name__)
         survives_jsonb = exact == text and "{" not in text and "-0.0" not in text
         return ChildResult(text, None if survives_jsonb else exact)
 
-    def _exactly(self, value: object) -> JsonText:
+    def _encode_exactly(self, value: object) -> JsonText:
         """Return a text from which *value* is restored unchanged. Raises Unstorable."""
         loss = None
         for by_name in (False, True):  # a model may serialize under different field names than it parses
             try:
-                text = self._form.encode(value, field="result", max_bytes=MOST_BYTES, nul=True, by_name=by_name)
-                read = self._form.decode(text)
+                text = self._codec.encode(value, field="result", max_bytes=MOST_BYTES, nul=True, by_name=by_name)
+                restored = self._codec.decode(text)
             except Unstorable as error:
                 loss = str(error)
                 continue
-            if is_same_plain_data(value, read):
+            if is_same_plain_data(value, restored):
                 return text
-            if (loss := first_type_change(value, read) or first_loss(value, read)) is None:
+            if (loss := first_type_change(value, restored) or first_loss(value, restored)) is None:
                 return text
         raise Unstorable(loss)
 
-    def _encoded(self, value: object) -> tuple[JsonText, object]:
+    def _encode_or_convert(self, value: object) -> tuple[JsonText, object]:
         try:
-            return self._form.encode(value, field="result", max_bytes=self.max_bytes), value
+            return self._codec.encode(value, field="result", max_bytes=self.max_bytes), value
         except Unstorable as error:
             with suppress(Unstorable):
-                converted = self._form.converted(fetched(value))
-                return self._form.encode(converted, field="result", max_bytes=self.max_bytes), converted
+                converted = self._codec.converted(fetched(value))
+                return self._codec.encode(converted, field="result", max_bytes=self.max_bytes), converted
             raise InvalidResult(self.kind, str(error)) from error.__cause__
 
     def decode(self, text: str) -> Any:
         """Return the result that was stored as *text*. Raises Unstorable if it does not fit the annotation."""
-        return self._form.decode(text)
+        return self._codec.decode(text)
 
 
 def returns_nothing(fn: Callable[..., object], *, each: bool = False) -> bool:
     """Whether the return annotation of *fn* allows only None. *each* is as for `Returned`."""
     try:
-        whole = _annotation(fn)
+        annotation = _return_annotation(fn)
     except Unstorable:
         return False
-    return whole is NoneType or (each and _entry(whole) in (None, NoneType))
+    return annotation is NoneType or (each and _entry_type(annotation) in (None, NoneType))
 
 
-def _annotation(fn: Callable[..., object]) -> Any:
+def _return_annotation(fn: Callable[..., object]) -> Any:
     while isinstance(fn, partial):
         fn = fn.func
     inner = inspect.unwrap(fn)
     if not (inspect.isroutine(inner) or inspect.isclass(inner)):  # an object that can be called
         inner = type(inner).__call__
-    written = written_in(inner).get("return", Any)
+    raw_annotation = raw_annotations_of(inner).get("return", Any)
     try:
-        found = typing.get_type_hints(
-            SimpleNamespace(__annotations__={"return": written}), getattr(inner, "__globals__", {}), include_extras=True
+        hints = typing.get_type_hints(
+            SimpleNamespace(__annotations__={"return": raw_annotation}),
+            getattr(inner, "__globals__", {}),
+            include_extras=True,
         )
     except NameError as error:
         raise Unstorable(
@@ -236,40 +242,40 @@ def _annotation(fn: Callable[..., object]) -> Any:
         ) from error
     except (TypeError, SyntaxError) as error:
         raise Unstorable(f"its return type cannot be read: {error}") from error
-    return fetched_type(_awaited(found["return"]))
+    return fetched_type(_without_coroutines(hints["return"]))
 
 
-def _awaited(annotation: Any) -> Any:
+def _without_coroutines(annotation: Any) -> Any:
     """Leave coroutines out of a union. A function such as `enqueue` returns its result, or a coroutine for it."""
     if typing.get_origin(annotation) not in (typing.Union, UnionType):
         return annotation
     parts = typing.get_args(annotation)
-    kept = tuple(part for part in parts if typing.get_origin(part) is not Coroutine)
-    return typing.Union[kept] if 0 < len(kept) < len(parts) else annotation  # noqa: UP007 - made at run time
+    members = tuple(part for part in parts if typing.get_origin(part) is not Coroutine)
+    return typing.Union[members] if 0 < len(members) < len(parts) else annotation  # noqa: UP007 - made at run time
 
 
-def _has_same_containers(declared: Any, read: Any) -> bool:
+def _has_same_containers(declared: Any, restored: Any) -> bool:
     """Whether JSON has kept each tuple and set in *declared*. It does not where the annotation allows anything."""
-    if isinstance(declared, dict) and isinstance(read, dict):
-        return all(map(_has_same_containers, declared.values(), read.values()))
+    if isinstance(declared, dict) and isinstance(restored, dict):
+        return all(map(_has_same_containers, declared.values(), restored.values()))
     if isinstance(declared, list | tuple | set | frozenset):
-        return type(declared) is type(read) and (
-            isinstance(read, set | frozenset) or all(map(_has_same_containers, declared, read))
+        return type(declared) is type(restored) and (
+            isinstance(restored, set | frozenset) or all(map(_has_same_containers, declared, restored))
         )
     return True
 
 
-def _entry(annotation: Any) -> Any:
+def _entry_type(annotation: Any) -> Any:
     """Return the type of the entries of a list of type *annotation*, without exceptions."""
     entries = typing.get_args(annotation)
     if typing.get_origin(annotation) not in (list, Sequence) or not entries:
         return Any
     parts = typing.get_args(entries[0]) if typing.get_origin(entries[0]) in (typing.Union, UnionType) else entries
-    kept = [part for part in parts if not (isinstance(part, type) and issubclass(part, BaseException))]
-    return typing.Union[tuple(kept)] if kept else None  # noqa: UP007 - made at run time
+    members = [part for part in parts if not (isinstance(part, type) and issubclass(part, BaseException))]
+    return typing.Union[tuple(members)] if members else None  # noqa: UP007 - made at run time
 
 
-def _first(error: BaseException, *, quoted: bool = False) -> str:
+def _first_line(error: BaseException, *, quoted: bool = False) -> str:
     """Return the first line of *error*. If *quoted*, it may contain the value, so return only the expected type."""
     text = (str(error).strip().splitlines() or [type(error).__name__])[0]
     if quoted:

@@ -26,12 +26,12 @@ from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError,
 from pydantic.errors import PydanticSchemaGenerationError
 
 from supervisor.errors import CannotDecrypt, InvalidHandler, InvalidJob, PayloadInvalid, UnknownArguments
-from supervisor.model.annotations import inspected, written_in
+from supervisor.model.annotations import inspected, raw_annotations_of
 from supervisor.model.hooks import StartHook, provided_to
 from supervisor.model.job import Job
 from supervisor.model.job_views import AsyncJob, SyncJob
 from supervisor.model.json_round_trip import change
-from supervisor.model.large_floats import taking_large_floats
+from supervisor.model.large_floats import accept_large_floats
 from supervisor.model.payload import JsonText, encode, encode_flat
 from supervisor.model.payload_bulk import columns
 from supervisor.runtime import encryption
@@ -52,7 +52,11 @@ _CONFIG: Final = ConfigDict(
 #: Values of exactly these types are serialized unchanged, whatever else the parameter accepts.
 _PLAIN_TYPES: Final = frozenset({str, int, bool, NoneType})
 _MAX_PROBLEMS: Final = 5
-_UNKNOWN: Final = ("extra_forbidden", "unexpected_keyword_argument")  # the second is reported for dataclasses
+# The second is reported for dataclasses.
+_UNKNOWN_FIELD_ERRORS: Final = (
+    "extra_forbidden",
+    "unexpected_keyword_argument",
+)
 #: What pydantic's error types `NAME_type` and `NAME_parsing` expect, by NAME.
 _EXPECTED: Final = {
     "int": "an integer", "float": "a number", "decimal": "a decimal number", "bool": "a boolean", "string": "a string",
@@ -62,7 +66,7 @@ _EXPECTED: Final = {
     "url": "a URL", "date_from_datetime": "a date", "datetime_from_date": "a datetime",
 }  # fmt: skip
 _EXPECTED_BY_TYPE: Final = {
-    **{f"{name}_{how}": words for name, words in _EXPECTED.items() for how in ("type", "parsing")},
+    **{f"{name}_{suffix}": description for name, description in _EXPECTED.items() for suffix in ("type", "parsing")},
     **dict.fromkeys(("enum", "literal_error"), "one of the values that its type allows"),
     "int_from_float": "an integer",
 }
@@ -100,8 +104,8 @@ class Signature:
     @property
     def defaults(self) -> dict[str, Any]:
         """The default value of each payload field, or None if it has none."""
-        found = {name: self.model.model_fields[field].default for name, field in self.fields.items()}
-        return {name: None if name in self.required else default for name, default in found.items()}
+        defaults = {name: self.model.model_fields[field].default for name, field in self.fields.items()}
+        return {name: None if name in self.required else default for name, default in defaults.items()}
 
     def given(self, args: Sequence[object], kwargs: Mapping[str, object]) -> dict[str, object]:
         """Return the arguments of a call by name, as Python would assign them. The worker adds the Job later."""
@@ -128,9 +132,9 @@ class Signature:
                 return flat
         try:
             # Unknown names are passed to the model too, which refuses them.
-            checked = self.model.model_validate(dict(values))
+            validated = self.model.model_validate(dict(values))
             include = {self.fields[name] for name in values}
-            plain = checked.model_dump(mode="json", include=include, by_alias=True, round_trip=True, warnings=False)
+            plain = validated.model_dump(mode="json", include=include, by_alias=True, round_trip=True, warnings=False)
         except ValidationError as error:
             for name in values.keys() & self.provided.keys():
                 reason = f"the start hook {self.provided[name].name} provides it in the worker: leave it out"
@@ -140,16 +144,16 @@ class Signature:
             raise InvalidJob("payload", f"a parameter type of {self.kind} raised {type(error).__name__}") from error
         text = encode(plain)
         try:
-            read = self.read_json(text)
+            restored = self.read_json(text)
         except ValidationError as error:
             name, reason = _first_problem(error)
             raise InvalidJob(name, f"is written in a form its own type does not read back: {reason}") from None
         for name in values:
             field = self.fields[name]
             annotation = self.model.model_fields[field].annotation
-            found = change(getattr(checked, field), getattr(read, field), annotation)
-            if found is not None:
-                raise InvalidJob(f"payload.{name}{found[0]}", found[1])
+            problem = change(getattr(validated, field), getattr(restored, field), annotation)
+            if problem is not None:
+                raise InvalidJob(f"payload.{name}{problem[0]}", problem[1])
         return text
 
     def encode_many(self, payloads: Sequence[Mapping[str, object]]) -> Sequence[JsonText]:
@@ -162,12 +166,12 @@ class Signature:
         return [self.encode(payload) for payload in payloads]
 
     def bind(
-        self, text: str | bytes, job: Job | None, made: Mapping[StartHook[Any], Any] | None = None
+        self, text: str | bytes, job: Job | None, hook_values: Mapping[StartHook[Any], Any] | None = None
     ) -> dict[str, Any]:
         """Decode the payload *text* into keyword arguments for the handler.
 
         Args:
-            made: The values of this worker's start hooks.
+            hook_values: The values of this worker's start hooks.
 
         Raises:
             UnknownArguments: The payload is valid, except that it has unknown fields.
@@ -179,13 +183,15 @@ class Signature:
         try:
             values = self.read_json(text).__dict__
         except ValidationError as error:
-            newer = all(problem["type"] in _UNKNOWN for problem in error.errors(include_url=False))
-            if newer and self.fields.keys() - {"celery"} == {"args", "kwargs"}:
+            only_unknown_fields = all(
+                problem["type"] in _UNKNOWN_FIELD_ERRORS for problem in error.errors(include_url=False)
+            )
+            if only_unknown_fields and self.fields.keys() - {"celery"} == {"args", "kwargs"}:
                 fields = ", ".join(_path(problem["loc"]) for problem in error.errors()[:_MAX_PROBLEMS])
                 unknown = UnknownArguments(self.kind, fields)
                 unknown._of_task = True
                 raise unknown from None
-            raise (UnknownArguments if newer else PayloadInvalid)(self.kind, _describe(error)) from None
+            raise (UnknownArguments if only_unknown_fields else PayloadInvalid)(self.kind, _describe(error)) from None
         except CannotDecrypt:  # from an encrypted part of a failure handler's payload (ended.py)
             raise
         except Exception as error:  # a validator of the user's types
@@ -194,9 +200,9 @@ class Signature:
             values[name] = values.pop(field)
         if self.job_parameter is not None:
             values[self.job_parameter] = job
-        if self.provided and made is not None:
+        if self.provided and hook_values is not None:
             for name, hook in self.provided.items():
-                values[name] = made[hook]
+                values[name] = hook_values[hook]
         return values  # type: ignore[no-any-return]
 
 
@@ -238,13 +244,13 @@ def read(kind: str, fn: Callable[..., object]) -> Signature:
     return Signature(
         kind=kind,
         model=model,
-        read_json=taking_large_floats(model.__pydantic_validator__.validate_json),
+        read_json=accept_large_floats(model.__pydantic_validator__.validate_json),
         fields=fields,
         positional=tuple(positional),
         job_parameter=job_parameter,
         provided=provided,
         renamed=renamed,
-        plain={name: found for name, found in types.items() if found},
+        plain={name: plain_types for name, plain_types in types.items() if plain_types},
         required=frozenset(name for name, field in fields.items() if definitions[field][1] is ...),
     )
 
@@ -252,8 +258,8 @@ def read(kind: str, fn: Callable[..., object]) -> Signature:
 def _plain_types(annotation: object) -> frozenset[type]:
     """Return the parameter's types if all of them can bypass pydantic, or else an empty set."""
     parts = typing.get_args(annotation) if typing.get_origin(annotation) in (typing.Union, UnionType) else (annotation,)
-    found = frozenset(NoneType if part is None else part for part in parts)
-    return found if found <= _PLAIN_TYPES else frozenset()
+    plain_types = frozenset(NoneType if part is None else part for part in parts)
+    return plain_types if plain_types <= _PLAIN_TYPES else frozenset()
 
 
 def annotations_of(kind: str, fn: Callable[..., object], provided: Container[str]) -> dict[str, Any]:
@@ -262,11 +268,13 @@ def annotations_of(kind: str, fn: Callable[..., object], provided: Container[str
     """
     inner = inspect.unwrap(fn)
     try:
-        written = {
-            name: value for name, value in written_in(inner).items() if name != "return" and name not in provided
+        raw_annotations = {
+            name: value
+            for name, value in raw_annotations_of(inner).items()
+            if name != "return" and name not in provided
         }
         scope = getattr(inner, "__globals__", {})
-        return typing.get_type_hints(SimpleNamespace(__annotations__=written), scope, include_extras=True)
+        return typing.get_type_hints(SimpleNamespace(__annotations__=raw_annotations), scope, include_extras=True)
     except NameError as error:
         reason = f"its annotations name {error.name!r}, which is not there at run time: import it at module level"
         raise InvalidHandler(kind, f"{reason}, outside `if TYPE_CHECKING`") from error
@@ -290,26 +298,28 @@ def _model(kind: str, fn: Callable[..., object], definitions: dict[str, Any]) ->
     try:
         model: type[BaseModel] = create_model(name, __config__=_CONFIG, __module__=fn.__module__, **definitions)
     except Exception as error:
-        raise InvalidHandler(kind, _unusable(definitions, error)) from error
+        raise InvalidHandler(kind, _explain_unusable_type(definitions, error)) from error
     if not model.__pydantic_complete__:
         raise InvalidHandler(kind, "a type in its parameters is not defined yet: define it above the handler")
     return model
 
 
-def _unusable(definitions: Mapping[str, Any], error: Exception) -> str:
+def _explain_unusable_type(definitions: Mapping[str, Any], error: Exception) -> str:
     """Say which parameter has a type that pydantic cannot take."""
     for field, (annotation, _) in definitions.items():
-        shown = annotation.__name__ if isinstance(annotation, type) else str(annotation)
+        type_name = annotation.__name__ if isinstance(annotation, type) else str(annotation)
         try:
             TypeAdapter(annotation)
         except PydanticSchemaGenerationError:
-            return f"parameter {field!r} has type {shown}, which has no JSON form; use JSON types or a pydantic model"
+            return (
+                f"parameter {field!r} has type {type_name}, which has no JSON form; use JSON types or a pydantic model"
+            )
         except Exception as cause:
-            return f"parameter {field!r} has type {shown}, which cannot be used: {str(cause).splitlines()[0]}"
+            return f"parameter {field!r} has type {type_name}, which cannot be used: {str(cause).splitlines()[0]}"
     return f"its parameters cannot be a payload: {str(error).splitlines()[0]}"
 
 
-def _of_json(problem: str) -> str:
+def _with_utf8_hint(problem: str) -> str:
     """Add a hint to the JSON parser's *problem*: it reports invalid UTF-8 as an invalid escape."""
     return problem + ("; it has text that is not UTF-8" if "invalid escape" in problem else "")
 
@@ -321,21 +331,21 @@ def _describe(error: ValidationError) -> str:
     nested too deeply.
     """
     problems = error.errors(include_url=False, include_context=False, include_input=False)
-    shown = [
+    summaries = [
         f"{_path(problem['loc']) or 'payload'} "
-        f"({_of_json(problem['msg']) if problem['type'] == 'json_invalid' else problem['type']})"
+        f"({_with_utf8_hint(problem['msg']) if problem['type'] == 'json_invalid' else problem['type']})"
         for problem in problems[:_MAX_PROBLEMS]
     ]
     if len(problems) > _MAX_PROBLEMS:
-        shown.append(f"and {len(problems) - _MAX_PROBLEMS} more")
-    explained = ", ".join(filter(None, map(_in_words, problems[:_MAX_PROBLEMS])))
-    return ", ".join(shown) + (f": {explained}" if explained else "")
+        summaries.append(f"and {len(problems) - _MAX_PROBLEMS} more")
+    explained = ", ".join(filter(None, map(_explain_problem, problems[:_MAX_PROBLEMS])))
+    return ", ".join(summaries) + (f": {explained}" if explained else "")
 
 
-def _in_words(problem: ErrorDetails) -> str:
+def _explain_problem(problem: ErrorDetails) -> str:
     """Explain *problem* without its value. Return an empty string if there is nothing to add to its type."""
     path = _path(problem["loc"]) or "payload"
-    if problem["type"] in _UNKNOWN:
+    if problem["type"] in _UNKNOWN_FIELD_ERRORS:
         return f"{path} is not a {'parameter of the handler' if len(problem['loc']) == 1 else 'known field'}"
     expected = _EXPECTED_BY_TYPE.get(problem["type"])
     return f"{path} must be {expected}" if expected else ""
@@ -344,12 +354,14 @@ def _in_words(problem: ErrorDetails) -> str:
 def _first_problem(error: ValidationError) -> tuple[str, str]:
     problem, *others = error.errors(include_url=False, include_context=False, include_input=False)
     path = _path(problem["loc"])
-    reasons = {"missing": "is missing", **dict.fromkeys(_UNKNOWN, "is not a parameter of the handler")}
+    reasons = {"missing": "is missing", **dict.fromkeys(_UNKNOWN_FIELD_ERRORS, "is not a parameter of the handler")}
     reason = reasons.get(problem["type"], f"does not fit ({problem['type']})")
     if expected := _EXPECTED_BY_TYPE.get(problem["type"]):
         reason += f": it must be {expected}"
-    elif problem["type"] == "missing" and (unknown := [detail for detail in others if detail["type"] in _UNKNOWN]):
-        reason += f", and {_in_words(unknown[0])}"  # probably a misspelling of the missing name
+    elif problem["type"] == "missing" and (
+        unknown := [detail for detail in others if detail["type"] in _UNKNOWN_FIELD_ERRORS]
+    ):
+        reason += f", and {_explain_problem(unknown[0])}"  # probably a misspelling of the missing name
     return f"payload.{path}" if path else "payload", reason
 
 

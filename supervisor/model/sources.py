@@ -16,25 +16,25 @@ JOB_TYPES: Final = ("Job", "AsyncJob", "SyncJob")
 def sources_of(function: Callable[..., Any]) -> Iterator[tuple[FunctionType, ast.AST]]:
     """Each of these functions with its tree, whose lines are those of its file."""
     package = str(getattr(function, "__module__", "")).partition(".")[0]
-    left: list[Any] = [getattr(function, "__func__", function)]
-    read = set()
-    while left:
-        one = left.pop()
-        if issubclass(type(one), type) and one not in read:
-            read.add(one)
-            left += vars(one).values()
-        one = inspect.unwrap(one) if type(one) is FunctionType else None
-        if type(one) is not FunctionType or one in read or is_library(one.__globals__, package):
+    pending: list[Any] = [getattr(function, "__func__", function)]
+    visited = set()
+    while pending:
+        candidate = pending.pop()
+        if issubclass(type(candidate), type) and candidate not in visited:
+            visited.add(candidate)
+            pending += vars(candidate).values()
+        candidate = inspect.unwrap(candidate) if type(candidate) is FunctionType else None
+        if type(candidate) is not FunctionType or candidate in visited or is_library(candidate.__globals__, package):
             continue
-        read.add(one)
+        visited.add(candidate)
         try:
-            lines, first = inspect.getsourcelines(one)
+            lines, first_line = inspect.getsourcelines(candidate)
             indented = lines[0][0].isspace()
-            tree = ast.increment_lineno(parse("if True:\n" * indented + "".join(lines)), first - 1 - indented)
+            tree = ast.increment_lineno(parse("if True:\n" * indented + "".join(lines)), first_line - 1 - indented)
         except (OSError, SyntaxError):  # it has no file, or is a lambda in the middle of a statement
             continue
-        yield one, tree
-        left += [named_by(node, one) for node in ast.walk(tree)]
+        yield candidate, tree
+        pending += [named_by(node, candidate) for node in ast.walk(tree)]
 
 
 @cache
@@ -59,4 +59,6 @@ def named_by(node: ast.AST, function: FunctionType) -> object:
 
 def name_of(node: ast.AST | None) -> str:
     """The name of a variable or an attribute. Empty for any other *node*."""
-    return node.id if isinstance(node, ast.Name) else node.attr if isinstance(node, ast.Attribute) else ""
+    if isinstance(node, ast.Name):
+        return node.id
+    return node.attr if isinstance(node, ast.Attribute) else ""

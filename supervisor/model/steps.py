@@ -117,26 +117,26 @@ def current_step() -> str | None:
 
 def round_of(headers: str) -> int:
     """Return how often the job with these *headers* (JSON text) has restarted."""
-    found = json.loads(headers).get(ROUND_HEADER) if ROUND_HEADER in headers else 0
-    return found if isinstance(found, int) else 0
+    restarts = json.loads(headers).get(ROUND_HEADER) if ROUND_HEADER in headers else 0
+    return restarts if isinstance(restarts, int) else 0
 
 
 def undone_steps(headers: str) -> dict[str, Any]:
     """Return the value of UNDONE_HEADER in *headers* (JSON text)."""
-    found = json.loads(headers).get(UNDONE_HEADER) if UNDONE_HEADER in headers else None
-    return found if isinstance(found, dict) else {}
+    undone = json.loads(headers).get(UNDONE_HEADER) if UNDONE_HEADER in headers else None
+    return undone if isinstance(undone, dict) else {}
 
 
 def undone_by(undone: dict[str, Any], name: str, branch: str, turn: int) -> object:
     """Return the job that last compensated this use of the step *name*, or None. *undone* is from `undone_steps`."""
-    found = undone.get(name)
-    return found.get(f"{turn} {branch}", found.get("all")) if isinstance(found, dict) else found
+    entry = undone.get(name)
+    return entry.get(f"{turn} {branch}", entry.get("all")) if isinstance(entry, dict) else entry
 
 
 def forgotten_uses(undone: dict[str, Any], name: str) -> dict[str, str]:
     """Return the uses of the step *name* that were discarded with a compensated one, by argument digest."""
-    found = undone.get(name)
-    return found.get("items", {}) if isinstance(found, dict) else {}
+    entry = undone.get(name)
+    return entry.get("items", {}) if isinstance(entry, dict) else {}
 
 
 class Waiting(BaseException):

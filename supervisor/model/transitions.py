@@ -93,14 +93,14 @@ class RunEnd(NamedTuple):
         move: The effect on the job.
         story: The text in the job's event history, or None for no entry.
         log: The level and the event name to log if the job is queued again, or None.
-        dead_of: The reason to report if this outcome makes the job dead. None means that the run supplies it.
+        dead_reason: The reason to report if this outcome makes the job dead. None means that the run supplies it.
         on_board: The event to record on the scoreboard instead, which has no room for this outcome's details.
     """
 
     move: Move
     story: str | None = None
     log: tuple[str, str] | None = None
-    dead_of: str | None = None
+    dead_reason: str | None = None
     on_board: JobEvent | None = None
 
 
@@ -188,5 +188,5 @@ def apply(status: Status, event: JobEvent) -> Move:
     """
     move = TRANSITIONS.get((status, event))
     if move is None:
-        raise IllegalMove(status, event, [known for start, known in TRANSITIONS if start == status])
+        raise IllegalMove(status, event, [allowed for from_status, allowed in TRANSITIONS if from_status == status])
     return move

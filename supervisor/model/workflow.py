@@ -58,18 +58,23 @@ def workflow(
     """
     if callable(kind):
         raise InvalidHandler(getattr(kind, "__name__", "?"), 'give it a name: @workflow("some.kind")')
-    given: dict[str, Any] = {**options}
-    if given.get("replay") == "inferred" or given.get("steps") is False or given.get("batch") is not None:
+    handler_options: dict[str, Any] = {**options}
+    if (
+        handler_options.get("replay") == "inferred"
+        or handler_options.get("steps") is False
+        or handler_options.get("batch") is not None
+    ):
         raise InvalidHandler(kind, 'a workflow cannot have `batch`, `steps=False` or `replay="inferred"`: use @handler')
-    if compensate and given.get("when_dead") is not None:
+    if compensate and handler_options.get("when_dead") is not None:
         raise InvalidHandler(kind, "give `compensate` or `when_dead`, not both. For an alert, use `on_failure`")
 
     def declare(fn: Callable[..., Any]) -> Handler[...]:
-        made: Handler[...] = handler(kind, **{**given, "replay": "strict"})(fn)
-        made.is_workflow, made.keep_payload = True, bool(keep_payload)
-        made.pass_on_priority = bool(pass_on_priority)
+        new_handler: Handler[...] = handler(kind, **{**handler_options, "replay": "strict"})(fn)
+        new_handler.is_workflow = True
+        new_handler.keep_payload = bool(keep_payload)
+        new_handler.pass_on_priority = bool(pass_on_priority)
         if compensate:
-            declare_compensations(made, compensate)
-        return made
+            declare_compensations(new_handler, compensate)
+        return new_handler
 
     return cast(HandlerDecorator, declare)

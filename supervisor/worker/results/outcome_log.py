@@ -31,12 +31,12 @@ from supervisor.model.transitions import RUN_ENDS, JobEvent
 from supervisor.runtime.log import LogThrottle, enabled, get_logger, is_short, keeps_up
 from supervisor.worker.run import Run
 
-_EVERY_S: Final = 1.0
-_MOST_SHOWN: Final = 1000  # lines of one worker in a second, in the format `short`
+_THROTTLE_S: Final = 1.0
+_MAX_LINES_PER_S: Final = 1000  # lines of one worker in a second, in the format `short`
 _EXPIRED: Final = ("warning", "job.expired")
 _REJECTED: Final = ("info", "job.rejected")
 _NO_KEY: Final = ("error", "job.no_key")
-_OVER: Final = {"dead": ("error", "job.dead"), "cancelled": ("info", "job.cancelled")}
+_BY_FINAL_STATUS: Final = {"dead": ("error", "job.dead"), "cancelled": ("info", "job.cancelled")}
 
 log = get_logger("worker")
 
@@ -45,51 +45,51 @@ class OutcomeLog:
     """Logs how runs ended."""
 
     def __init__(self) -> None:
-        self._repeats = LogThrottle(_EVERY_S)
+        self._log_throttle = LogThrottle(_THROTTLE_S)
         self._levels: dict[str, str] = {}
         self._debug = enabled("debug")
-        self._second = self._shown = 0
+        self._second = self._line_count = 0
         self.each: Final = self._debug or (is_short() and enabled("info"))
         """Whether every outcome is logged, including successes."""
 
-    def stored(self, run: Run, answer: SettledJob) -> None:
-        """Log the outcome of *run*, which did not succeed. *answer* holds the job's new state."""
+    def stored(self, run: Run, settled_job: SettledJob) -> None:
+        """Log the outcome of *run*, which did not succeed. *settled_job* holds the job's new state."""
         outcome = run.outcome
         if outcome is None:
             return
         too_late = outcome.event == JobEvent.EXPIRED
-        over = _EXPIRED if too_late and answer.status != "dead" else _OVER.get(answer.status)
-        if over is None and outcome.reason == "no_key":
-            over = _NO_KEY
-        elif answer.status == "cancelled" and outcome.reason == REJECTED:
-            over = _REJECTED
-        level, event = over or RUN_ENDS[outcome.event].log or ("", "")
+        log_as = _EXPIRED if too_late and settled_job.status != "dead" else _BY_FINAL_STATUS.get(settled_job.status)
+        if log_as is None and outcome.reason == "no_key":
+            log_as = _NO_KEY
+        elif settled_job.status == "cancelled" and outcome.reason == REJECTED:
+            log_as = _REJECTED
+        level, event = log_as or RUN_ENDS[outcome.event].log or ("", "")
         if not event or (level == "debug" and not self.each):
             return
         level = "info" if level == "debug" and not self._debug else level
         suppressed = self._allow(event, run)
         if suppressed is None:
             return
-        facts = run.log_fields() | {"max_attempts": run.job.max_attempts}
+        fields = run.log_fields() | {"max_attempts": run.job.max_attempts}
         if run.started:
-            facts["took_s"] = round(run.ended - run.started, 3)
+            fields["took_s"] = round(run.ended - run.started, 3)
         if outcome.error:
-            facts["error"] = outcome.error.partition("\n")[0]
-        if answer.status == "dead":
-            dead_of = None if outcome.reason == "no_key" else RUN_ENDS[outcome.event].dead_of
+            fields["error"] = outcome.error.partition("\n")[0]
+        if settled_job.status == "dead":
+            dead_reason = None if outcome.reason == "no_key" else RUN_ENDS[outcome.event].dead_reason
             # A run that was cancelled or claimed too late can only leave its job dead because of a deadline.
             stopped = (run.stop_reason if run.started else outcome.reason) == "cancel"
-            facts["reason"] = "deadline" if stopped or too_late else dead_of or outcome.reason
-        elif answer.status == "queued" and answer.due_in_s is not None:
-            facts["retry_in_s"] = round(max(0.0, answer.due_in_s), 3)
+            fields["reason"] = "deadline" if stopped or too_late else dead_reason or outcome.reason
+        elif settled_job.status == "queued" and settled_job.due_in_s is not None:
+            fields["retry_in_s"] = round(max(0.0, settled_job.due_in_s), 3)
         if suppressed:
-            facts["suppressed"] = suppressed
+            fields["suppressed"] = suppressed
         self._levels[event] = level
-        getattr(log, level)(event, **facts)
+        getattr(log, level)(event, **fields)
 
     def log_suppressed(self, *, all_: bool = False) -> None:
         """Log the counts of suppressed lines that no later line has reported. Use *all_* before the process ends."""
-        for key, suppressed in self._repeats.overdue(all_=all_):
+        for key, suppressed in self._log_throttle.overdue(all_=all_):
             if isinstance(key, tuple):
                 event, kind = key
                 getattr(log, self._levels[event])(event, kind=kind, suppressed=suppressed)
@@ -99,8 +99,8 @@ class OutcomeLog:
         if not self.each or (suppressed := self._allow("job.done", run)) is None:
             return
         level = self._levels["job.done"] = "debug" if self._debug else "info"
-        more = {"suppressed": suppressed} if suppressed else {}
-        getattr(log, level)("job.done", **run.log_fields(), took_s=round(run.ended - run.started, 3), **more)
+        extra_fields = {"suppressed": suppressed} if suppressed else {}
+        getattr(log, level)("job.done", **run.log_fields(), took_s=round(run.ended - run.started, 3), **extra_fields)
 
     def _allow(self, event: str, run: Run) -> int | None:
         """Return None to suppress this line, or else the number of lines suppressed before it."""
@@ -108,8 +108,8 @@ class OutcomeLog:
             return 0
         if self.each:
             second = int(time.monotonic())
-            self._shown = self._shown + 1 if second == self._second else 1
+            self._line_count = self._line_count + 1 if second == self._second else 1
             self._second = second
-            if self._shown <= _MOST_SHOWN and keeps_up():
+            if self._line_count <= _MAX_LINES_PER_S and keeps_up():
                 return 0
-        return self._repeats.allow((event, run.job.kind))
+        return self._log_throttle.allow((event, run.job.kind))
