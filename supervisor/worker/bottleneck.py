@@ -24,32 +24,34 @@ class BottleneckWatch:
         self._jobs = jobs
         self._pacer = pacer
         self._pools = pools
-        self._seen: deque[Bottleneck] = deque(maxlen=_REMEMBERED_TICKS)
-        self._repeats = LogThrottle(60.0)
+        self._recent: deque[Bottleneck] = deque(maxlen=_REMEMBERED_TICKS)
+        self._log_throttle = LogThrottle(60.0)
 
     def tick(self) -> Bottleneck:
         """Check the worker, and return what has limited it most often in the last five seconds."""
-        self._seen.append(found := self._current())
-        is_pool = found in (Bottleneck.CONNECTIONS, Bottleneck.SERVER_CONNECTIONS)
+        bottleneck = self._current()
+        self._recent.append(bottleneck)
+        is_pool = bottleneck in (Bottleneck.CONNECTIONS, Bottleneck.SERVER_CONNECTIONS)
         if reason := self._pools.connect_error:
-            self._repeats.tell(log.warning, "pool.unavailable", reason=reason, did="trying again")
-        elif is_pool and self._seen.count(found) >= _WARN_AFTER_TICKS:
+            self._log_throttle.tell(log.warning, "pool.unavailable", reason=reason, did="trying again")
+        elif is_pool and self._recent.count(bottleneck) >= _WARN_AFTER_TICKS:
             self._warn_of_long_waits()
-        return max(Bottleneck, key=self._seen.count)
+        return max(Bottleneck, key=self._recent.count)
 
     def _warn_of_long_waits(self) -> None:
         kinds = set(self._pacer.connections.limits)
-        did = "left further jobs of these kinds in the queue, and their slots to other kinds"
+        action = "left further jobs of these kinds in the queue, and their slots to other kinds"
         if not self._pacer.is_on:
-            before, did = time.monotonic() - LONG_WAIT_S, "let them wait in their slots, because pacing is off"
-            kinds = {run.job.kind for run, since in self._pools.waiters() if run is not None and since <= before}
+            cutoff = time.monotonic() - LONG_WAIT_S
+            action = "let them wait in their slots, because pacing is off"
+            kinds = {run.job.kind for run, since in self._pools.waiters() if run is not None and since <= cutoff}
         if kinds:
-            self._repeats.tell(
+            self._log_throttle.tell(
                 log.warning,
                 "pool.exhausted",
                 kinds=sorted(kinds),
                 reason="jobs are waiting for a connection, because handlers are using all of this worker's pool",
-                did=did,
+                did=action,
                 remedy=self._pools.remedy,
             )
 

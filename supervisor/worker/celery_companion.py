@@ -29,8 +29,8 @@ from supervisor.wire.companion import DRAINED, DRAINING, DRAINING_NAME, READY_NA
 from supervisor.wire.messages import CompanionWanted, Message
 from supervisor.worker.leftovers import subprocesses
 
-_LOOK_EVERY_S: Final = 0.01
-_ANNOUNCE_S: Final = 1.0
+_POLL_INTERVAL_S: Final = 0.01
+_ANNOUNCE_TIMEOUT_S: Final = 1.0
 
 
 class Companion:
@@ -65,11 +65,11 @@ class Companion:
                 report = "" if self.beat_problem is None else json.dumps(self.beat_problem())
                 try:
                     self._sock.sendall(f"{report}\n".encode())
-                    if not (said := self._sock.recv(1)):
+                    if not (command := self._sock.recv(1)):
                         break
                 except TimeoutError:
                     continue
-                {DRAINING: self.draining, DRAINED: self.drained}[said].set()
+                {DRAINING: self.draining, DRAINED: self.drained}[command].set()
         self.orphaned = True
         self.draining.set()
         self.drained.set()
@@ -99,18 +99,19 @@ def run(companion: Companion, settings: Settings) -> None:
 
 async def wait_until_ready(shared_dir: str, send: Callable[[Message], object], draining: asyncio.Event) -> None:
     """In a worker: request a companion if the handlers need one, and wait until it has started for the first time."""
-    ready, until = Path(shared_dir, READY_NAME), time.monotonic() + READY_S
+    ready_file = Path(shared_dir, READY_NAME)
+    deadline = time.monotonic() + READY_S
     if this_worker.integration is None or draining.is_set():
         return
     send(CompanionWanted(tuple(kind for kind, handler in registry().items() if handler.task_rules is not None)))
-    while not ready.exists() and not draining.is_set():  # noqa: ASYNC240 - no job runs yet
-        if time.monotonic() >= until:
-            ready.touch()  # noqa: ASYNC240 - later workers do not wait again
-        await asyncio.sleep(_LOOK_EVERY_S)
+    while not ready_file.exists() and not draining.is_set():  # noqa: ASYNC240 - no job runs yet
+        if time.monotonic() >= deadline:
+            ready_file.touch()  # noqa: ASYNC240 - later workers do not wait again
+        await asyncio.sleep(_POLL_INTERVAL_S)
 
 
 def wait_until_announced(shared_dir: str) -> None:
     """In an exiting worker: during a shutdown, wait briefly for the companion to announce it."""
-    until = time.monotonic() + _ANNOUNCE_S
-    while Path(shared_dir, DRAINING_NAME).exists() and time.monotonic() < until:
-        time.sleep(_LOOK_EVERY_S)
+    deadline = time.monotonic() + _ANNOUNCE_TIMEOUT_S
+    while Path(shared_dir, DRAINING_NAME).exists() and time.monotonic() < deadline:
+        time.sleep(_POLL_INTERVAL_S)

@@ -28,9 +28,9 @@ _PROTECTED_POLL_S: Final = 0.05
 _CUT_GRACE_S: Final = 0.5
 _LAST_STORE_S: Final = 0.7
 """Added to _CUT_GRACE_S, this must be less than the parent's delay before a kill, so that Drained is still sent."""
-_EXPORT_S: Final = 2.0
-_LEAST_EXPORT_S: Final = 0.2
-_SHUTDOWNS: Final = ("drain", "stop", "signal", "parent_lost")
+_MAX_EXPORT_S: Final = 2.0
+_MIN_EXPORT_S: Final = 0.2
+_SHUTDOWN_REASONS: Final = ("drain", "stop", "signal", "parent_lost")
 """The reasons for a drain whose deadline also applies to protected runs."""
 
 logger = get_logger("worker")
@@ -59,21 +59,21 @@ class WorkerDrain:
     @property
     def export_s(self) -> float:
         """The timeout for flushing logs or traces. All results are stored, so it may use the rest of the drain."""
-        return min(_EXPORT_S, max(_LEAST_EXPORT_S, self.left_s))
+        return min(_MAX_EXPORT_S, max(_MIN_EXPORT_S, self.left_s))
 
-    def ask(self, reason: str, deadline: float | None = None) -> None:
+    def request(self, reason: str, deadline: float | None = None) -> None:
         """Note a request to drain by *deadline*, or within the drain timeout. The earliest deadline applies."""
         deadline = time.monotonic() + self._timeout_s if deadline is None else deadline
-        self.is_shutdown |= reason in _SHUTDOWNS
+        self.is_shutdown |= reason in _SHUTDOWN_REASONS
         self._orphaned |= reason == "parent_lost"
         if self._deadline is None or deadline < self._deadline:
             self._deadline = deadline
             self._deadline_moved.set()
 
     async def end_jobs(
-        self, executor: Executor, claim_loop: ClaimLoop, claiming: asyncio.Task[None], session: Session
+        self, executor: Executor, claim_loop: ClaimLoop, claim_task: asyncio.Task[None], session: Session
     ) -> Drained:
-        """Let the running jobs finish or interrupt them, and store the results. *claiming* runs *claim_loop*."""
+        """Let the running jobs finish or interrupt them, and store the results. *claim_task* runs *claim_loop*."""
         finished_before = claim_loop.jobs_done
         while not self.is_shutdown and any(run.protected for run in executor.running.values()):
             self._deadline = time.monotonic() + self._timeout_s
@@ -89,7 +89,7 @@ class WorkerDrain:
         claim_loop.close()
         try:
             async with asyncio.timeout(self.left_s + _LAST_STORE_S):
-                await claiming
+                await claim_task
                 if not executor.running and not claim_loop.unstored_runs():
                     await session.close()  # otherwise the parent queues the jobs on the scoreboard again
         except (TimeoutError, DatabaseUnavailable) as error:
@@ -103,7 +103,7 @@ class WorkerDrain:
             interrupted |= claim_loop.unstored_runs()
         return Drained(finished, claim_loop.released, len(interrupted), closed=not session.id)
 
-    def log_cut(self, executor: Executor) -> None:
+    def log_interrupted(self, executor: Executor) -> None:
         """Log the jobs that still run as the process exits.
 
         Without a parent, the session stays open until its lease expires. Closing it now would let other workers start
@@ -126,22 +126,22 @@ class WorkerDrain:
             return "find out why the parent process died"
         return "raise SUPERVISOR_DRAIN_TIMEOUT_S, and the platform's grace period above it"
 
-    async def _wait_while(self, busy: Callable[[], bool]) -> None:
-        """Wait until *busy* returns false or the deadline passes. The deadline may change meanwhile."""
-        while busy():
-            left = self.left_s
-            if left <= 0:
+    async def _wait_while(self, is_busy: Callable[[], bool]) -> None:
+        """Wait until *is_busy* returns false or the deadline passes. The deadline may change meanwhile."""
+        while is_busy():
+            left_s = self.left_s
+            if left_s <= 0:
                 return
             # Polling is cheap, and up to 10 ms late. An event would have to be set wherever a run can end.
             self._deadline_moved.clear()
             try:
-                async with asyncio.timeout(min(left, 0.01)):
+                async with asyncio.timeout(min(left_s, 0.01)):
                     await self._deadline_moved.wait()
             except TimeoutError:
                 continue
 
 
-async def quietly(closing: Coroutine[None, None, None]) -> None:
+async def close_quietly(closing: Coroutine[None, None, None]) -> None:
     """Await *closing*, and only log a failure: all results are stored, so a broken connection does no harm."""
     try:
         await closing

@@ -28,8 +28,9 @@ from supervisor.runtime.log import LogThrottle, get_logger
 IDLE_S: Final = 1.0
 
 log = get_logger("worker")
-_repeats = LogThrottle(60.0)
-_inherited: Final[list[object]] = []  # in a fork: freeing these could make drivers close the worker's connections
+_log_throttle = LogThrottle(60.0)
+# In a fork: freeing these could make drivers close the worker's connections.
+_inherited_connections: Final[list[object]] = []
 
 
 def flask_middleware() -> tuple[Hook, ...]:
@@ -37,11 +38,12 @@ def flask_middleware() -> tuple[Hook, ...]:
     flask = sys.modules.get("flask")
     if flask is None or not flask.has_app_context():
         return ()
-    app, shared = flask.current_app._get_current_object(), vars(flask.g._get_current_object())
+    app = flask.current_app._get_current_object()
+    shared_globals = vars(flask.g._get_current_object())
 
     def in_own_context(_: object) -> Iterator[None]:
         with app.app_context() as context:
-            vars(context.g).update(shared)  # values from start hooks are shared by all jobs
+            vars(context.g).update(shared_globals)  # values from start hooks are shared by all jobs
             yield
 
     return (Hook(in_own_context, given=1),)
@@ -52,7 +54,7 @@ class AsyncConnections:
 
     def __init__(self) -> None:
         self.maybe_broken = False
-        self._idle_since: float | None = None
+        self._release_at: float | None = None
 
     def note_error(self, error: BaseException) -> None:
         """Note that a handler has raised *error*: after a database error, connections may be broken."""
@@ -72,11 +74,11 @@ class AsyncConnections:
         running jobs.
         """
         if running:
-            self._idle_since = None
-        elif self._idle_since is None:
-            self._idle_since = time.monotonic() + IDLE_S
-        elif time.monotonic() >= self._idle_since:
-            self._idle_since = float("inf")
+            self._release_at = None
+        elif self._release_at is None:
+            self._release_at = time.monotonic() + IDLE_S
+        elif time.monotonic() >= self._release_at:
+            self._release_at = float("inf")
             if django_connections() is not None:
                 from asgiref.sync import SyncToAsync
 
@@ -97,15 +99,15 @@ def _close_if_stale(wrapper: Any) -> None:
         wrapper.close_if_unusable_or_obsolete()
 
 
-def give_back_pooled_connections() -> None:
+def release_pooled_connections() -> None:
     """Return this thread's pooled connections to Django's pool, where other threads may be waiting for them."""
     if "django.db" in sys.modules:
-        _for_each_open(lambda wrapper: wrapper.close() if _pooled(wrapper) else None)
+        _for_each_open(lambda wrapper: wrapper.close() if _is_pooled(wrapper) else None)
 
 
 def give_back_connections() -> None:
     """Release this thread's connections as at the end of a request. CONN_MAX_AGE decides which stay open."""
-    _for_each_open(lambda wrapper: wrapper.close() if _pooled(wrapper) else wrapper.close_if_unusable_or_obsolete())
+    _for_each_open(lambda wrapper: wrapper.close() if _is_pooled(wrapper) else wrapper.close_if_unusable_or_obsolete())
 
 
 def close_all_connections() -> None:
@@ -115,37 +117,39 @@ def close_all_connections() -> None:
 
 def close_pools() -> None:
     """Close Django's connection pools, whose threads would not survive a fork."""
-    found = django_connections()
-    for wrapper in () if found is None else found.all(initialized_only=True):
-        if _pooled(wrapper):
+    connections = django_connections()
+    for wrapper in () if connections is None else connections.all(initialized_only=True):
+        if _is_pooled(wrapper):
             wrapper.close_pool()
 
 
 def atomic_blocks() -> list[tuple[Any, Any]]:
     """The `atomic()` blocks that this thread is in, as (connection, block) pairs."""
-    found = django_connections()
-    wrappers = () if found is None else found.all(initialized_only=True)
+    connections = django_connections()
+    wrappers = () if connections is None else connections.all(initialized_only=True)
     return [(wrapper, block) for wrapper in wrappers for block in wrapper.atomic_blocks]
 
 
 def forget_connections() -> None:
     """In a fork: make Django and SQLAlchemy reconnect. Processes that share a socket receive each other's replies."""
-    if (found := django_connections()) is not None:
-        for database in found.settings.values():
+    if (connections := django_connections()) is not None:
+        for database in connections.settings.values():
             database["OPTIONS"].pop("pool", None)  # the pool has the worker's connections
-        for wrapper in found.all(initialized_only=True):
+        for wrapper in connections.all(initialized_only=True):
             if wrapper.vendor != "sqlite":  # it has no socket, and may be in memory
-                _inherited.append(wrapper.connection)
+                _inherited_connections.append(wrapper.connection)
                 wrapper.connection = None
     if (sqlalchemy := sys.modules.get("sqlalchemy")) is not None:
 
-        def replace(conn: object, record: Any, lent: Any) -> None:
+        def replace(conn: object, record: Any, proxy: Any) -> None:
             if "opened_in_fork" not in record.info and "sqlite" not in type(conn).__module__:
-                _inherited.append(conn)
-                record.dbapi_connection = lent.dbapi_connection = None
+                _inherited_connections.append(conn)
+                record.dbapi_connection = proxy.dbapi_connection = None
                 raise sqlalchemy.exc.DisconnectionError("the connection belongs to the worker")
 
-        sqlalchemy.event.listen(sqlalchemy.pool.Pool, "connect", lambda _, new: new.info.update(opened_in_fork=True))
+        sqlalchemy.event.listen(
+            sqlalchemy.pool.Pool, "connect", lambda _, new_record: new_record.info.update(opened_in_fork=True)
+        )
         sqlalchemy.event.listen(sqlalchemy.pool.Pool, "checkout", replace)
 
 
@@ -155,30 +159,30 @@ def django_connections() -> Any:
     return None if django is None or conf is None or not conf.settings.configured else django.connections
 
 
-def _for_each_open(do: Callable[[Any], None]) -> None:
-    """Call *do* with each open connection of this thread that is not in a transaction."""
-    found = django_connections()
-    if found is None:
+def _for_each_open(action: Callable[[Any], None]) -> None:
+    """Call *action* with each open connection of this thread that is not in a transaction."""
+    connections = django_connections()
+    if connections is None:
         return
     try:
-        wrappers = found.all(initialized_only=True)
+        wrappers = connections.all(initialized_only=True)
     except Exception as error:  # the settings have no usable databases: a run that needs one gets this error
-        _not_closed(error)
+        _warn_not_closed(error)
         return
     for wrapper in wrappers:
         if wrapper.connection is not None and not wrapper.in_atomic_block:
             try:
-                do(wrapper)
+                action(wrapper)
             except Exception as error:  # a driver or a Django backend failed: the run will get its own error
-                _not_closed(error)
+                _warn_not_closed(error)
 
 
-def _pooled(wrapper: Any) -> bool:
+def _is_pooled(wrapper: Any) -> bool:
     return getattr(wrapper, "pool", None) is not None
 
 
-def _not_closed(error: Exception) -> None:
-    _repeats.tell(log.warning, "connection.not_closed", reason=repr(error), framework="django")
+def _warn_not_closed(error: Exception) -> None:
+    _log_throttle.tell(log.warning, "connection.not_closed", reason=repr(error), framework="django")
 
 
 def _may_be_closed(connection: Any) -> bool:

@@ -71,8 +71,8 @@ def _import(name: str) -> None:
 
 
 def _submodules(name: str, module: object) -> list[str]:
-    found = pkgutil.iter_modules(getattr(module, "__path__", ()))
-    return [f"{name}.{submodule.name}" for submodule in found if not submodule.name.startswith("_")]
+    submodules = pkgutil.iter_modules(getattr(module, "__path__", ()))
+    return [f"{name}.{submodule.name}" for submodule in submodules if not submodule.name.startswith("_")]
 
 
 def _adopt_django_settings() -> None:

@@ -31,9 +31,9 @@ from supervisor.worker.lazy_hooks import LazyHooks, in_new_thread
 
 T = TypeVar("T")
 
-_REPORT_S: Final = 5.0
+_ERROR_HOOK_TIMEOUT_S: Final = 5.0
 """How long an error hook may take. Its job keeps its slot meanwhile."""
-_LEAST_STOP_S: Final = 0.5
+_MIN_STOP_S: Final = 0.5
 """The minimum time that a stop hook gets, even if the jobs have used up the drain timeout."""
 _NOTHING: Final = object()
 
@@ -54,7 +54,7 @@ class StartFailed(Exception):
         return f"the start hook {self.hook.name} raised {type(self.error).__name__}: {self.error}"
 
 
-class _Made(dict[StartHook[Any], Any]):
+class _HookValues(dict[StartHook[Any], Any]):
     def __missing__(self, hook: StartHook[Any]) -> Any:
         raise LookupError(f"the start hook {hook.name} has not run in this process")
 
@@ -78,17 +78,17 @@ class RunningHooks:
             run there, because a browser or an SQLite connection works only in the thread that has opened it.
     """
 
-    def __init__(self, call: CallPlain = directly, for_life: CallPlain | None = None) -> None:
+    def __init__(self, call: CallPlain = directly, call_lifecycle_hook: CallPlain | None = None) -> None:
         self.call = call
-        self._for_life = for_life or call  # calls synchronous start and stop hooks
-        self.made: dict[StartHook[Any], Any] = _Made()
+        self._call_lifecycle_hook = call_lifecycle_hook or call  # calls synchronous start and stop hooks
+        self.made: dict[StartHook[Any], Any] = _HookValues()
         self.around: tuple[Hook, ...] = ()
         self.errors: tuple[Hook, ...] = ()
-        self._ends: list[tuple[Hook, Callable[[], Awaitable[object]]]] = []
+        self._teardowns: list[tuple[Hook, Callable[[], Awaitable[object]]]] = []
         self._order: dict[Hook, int] = {}
         self.lazy = LazyHooks(self._begin_lazy)
         self.in_handler_thread: CallPlain | None = None
-        self._repeats = LogThrottle(5.0)
+        self._log_throttle = LogThrottle(5.0)
 
     # ---- the life of a worker
 
@@ -124,18 +124,20 @@ class RunningHooks:
                 try:
                     await self.load(hook.takes.values(), on_begin)
                     on_begin(hook)
-                    self.made[hook] = await self._begin(hook, call or self._for_life, self._for_life)
+                    self.made[hook] = await self._begin(
+                        hook, call or self._call_lifecycle_hook, self._call_lifecycle_hook
+                    )
                 except (Exception, SystemExit) as error:
                     raise StartFailed(hook, error) from error
             else:
-                self._ends.append((hook, lambda hook=hook: self._call(hook)))  # type: ignore[misc]
+                self._teardowns.append((hook, lambda hook=hook: self._call(hook)))  # type: ignore[misc]
         self.around = (*(() if one_run else flask_middleware()), *hooks.around)
         self.errors = tuple(hooks.errors)
 
-    def missing(self, taken: Iterable[StartHook[Any]]) -> list[StartHook[Any]]:
-        """The lazy hooks that have yet to run for a job whose handler has *taken* these values."""
-        of_every_job = [start for hook in (*self.around, *self.errors) for start in hook.takes.values()]
-        return [hook for hook in (*of_every_job, *taken) if hook in self.lazy.pending]
+    def missing(self, handler_hooks: Iterable[StartHook[Any]]) -> list[StartHook[Any]]:
+        """The lazy hooks that have yet to run for a job whose handler takes the values of *handler_hooks*."""
+        needed_by_every_job = [start for hook in (*self.around, *self.errors) for start in hook.takes.values()]
+        return [hook for hook in (*needed_by_every_job, *handler_hooks) if hook in self.lazy.pending]
 
     async def load(self, hooks: Iterable[StartHook[Any]], on_begin: Callable[[StartHook[Any]], object]) -> None:
         """Call the lazy ones among *hooks* as part of the worker's start."""
@@ -161,44 +163,49 @@ class RunningHooks:
         self.made[hook] = await self._begin(hook, call, call)
 
     async def _begin(self, hook: StartHook[Any], call: CallPlain, at_stop: CallPlain) -> Any:
-        made = await call(lambda: hook.fn(**self.given(hook)))
-        if inspect.iscoroutine(made):
-            return await made
+        result = await call(lambda: hook.fn(**self.given(hook)))
+        if inspect.iscoroutine(result):
+            return await result
         if not hook.yields:
-            return made
-        value = await (anext(made, _NOTHING) if hook.is_async else call(lambda: next(made, _NOTHING)))
+            return result
+        value = await (anext(result, _NOTHING) if hook.is_async else call(lambda: next(result, _NOTHING)))
         if value is _NOTHING:
             raise RuntimeError("it returned without yielding")
-        self._ends.append((hook, lambda: self._finish(hook, made, at_stop)))
+        self._teardowns.append((hook, lambda: self._finish(hook, result, at_stop)))
         return value
 
-    async def _finish(self, hook: Hook, made: Any, call: CallPlain) -> None:
+    async def _finish(self, hook: Hook, generator: Any, call: CallPlain) -> None:
         """Run the rest of a start hook's generator, after its `yield`."""
-        over = await (anext(made, _NOTHING) if hook.is_async else call(lambda: next(made, _NOTHING)))
-        if over is not _NOTHING:
+        second_value = await (anext(generator, _NOTHING) if hook.is_async else call(lambda: next(generator, _NOTHING)))
+        if second_value is not _NOTHING:
             raise RuntimeError("it yields twice")
 
-    async def stop(self, patience_s: Callable[[], float]) -> None:
-        """Run the stop hooks and the start hooks' teardown, in reverse order. *patience_s* returns the time left."""
-        self._ends.sort(key=lambda end: self._order[end[0]])  # lazy hooks have run out of turn
-        while self._ends:
-            hook, end = self._ends.pop()
+    async def stop(self, time_left_s: Callable[[], float]) -> None:
+        """Run the stop hooks and the start hooks' teardown, in reverse order. *time_left_s* returns the time left."""
+        self._teardowns.sort(key=lambda teardown: self._order[teardown[0]])  # lazy hooks have run out of turn
+        while self._teardowns:
+            hook, teardown = self._teardowns.pop()
             if not self.lazy.pending.keys().isdisjoint(hook.takes.values()):
                 continue
             try:
-                async with asyncio.timeout(max(_LEAST_STOP_S, patience_s())):
-                    await end()
+                async with asyncio.timeout(max(_MIN_STOP_S, time_left_s())):
+                    await teardown()
             except BaseException as error:
                 metrics().errors.labels("hook").inc()
                 log.error("hook.failed", hook=hook.name, at="stop", reason=repr(error), exc_info=error)
 
     async def _call(self, hook: Hook, *arguments: Any) -> None:
-        call, taken = self._for_life, hook.takes.values()
-        if self.in_handler_thread is not None and taken and all(start.lazy and not start.is_async for start in taken):
+        call = self._call_lifecycle_hook
+        handler_hooks = hook.takes.values()
+        if (
+            self.in_handler_thread is not None
+            and handler_hooks
+            and all(start.lazy and not start.is_async for start in handler_hooks)
+        ):
             call = in_one_context(self.in_handler_thread)
-        answer = await call(lambda: hook.fn(*arguments, **self.given(hook)))
-        if inspect.iscoroutine(answer):
-            await answer
+        result = await call(lambda: hook.fn(*arguments, **self.given(hook)))
+        if inspect.iscoroutine(result):
+            await result
 
     def given(self, hook: Hook) -> dict[str, Any]:
         """The values from start hooks that *hook* takes, by parameter name."""
@@ -228,29 +235,31 @@ class RunningHooks:
         """Call the error hooks for a failed attempt. Synchronous hooks run in a thread, so they may block."""
         for hook in self.errors:
             try:
-                given = self.given(hook)
+                hook_values = self.given(hook)
                 if thread is None:
-                    async with asyncio.timeout(_REPORT_S):
+                    async with asyncio.timeout(_ERROR_HOOK_TIMEOUT_S):
                         await (
-                            hook.fn(job, error, **given)
+                            hook.fn(job, error, **hook_values)
                             if hook.is_async
-                            else asyncio.to_thread(hook.fn, job, error, **given)
+                            else asyncio.to_thread(hook.fn, job, error, **hook_values)
                         )
                 elif hook.is_async:
-                    asyncio.run_coroutine_threadsafe(hook.fn(job, error, **given), thread.loop).result(_REPORT_S)
+                    asyncio.run_coroutine_threadsafe(hook.fn(job, error, **hook_values), thread.loop).result(
+                        _ERROR_HOOK_TIMEOUT_S
+                    )
                 else:
-                    hook.fn(job, error, **given)
-            except BaseException as broken:
+                    hook.fn(job, error, **hook_values)
+            except BaseException as hook_error:
                 metrics().errors.labels("hook").inc()
-                self._repeats.tell(
+                self._log_throttle.tell(
                     log.error,
                     "hook.failed",
                     hook=hook.name,
                     at="error",
                     job_id=job.id,
                     kind=job.kind,
-                    reason=repr(broken),
-                    exc_info=broken,
+                    reason=repr(hook_error),
+                    exc_info=hook_error,
                 )
 
 
@@ -267,13 +276,13 @@ class HandlerThread:
     waits_for: Callable[[asyncio.Task[Any] | None], None]
 
 
-def in_thread(work: Coroutine[Any, Any, T]) -> T:
-    """Drive the coroutine *work* to completion in the current thread, without an event loop. It must not suspend."""
+def in_thread(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Drive *coroutine* to completion in the current thread, without an event loop. It must not suspend."""
     try:
-        work.send(None)
+        coroutine.send(None)
     except StopIteration as end:
         return end.value  # type: ignore[no-any-return]
-    work.close()
+    coroutine.close()
     raise RuntimeError("code that runs in a handler's thread awaited something that needs an event loop")
 
 
@@ -284,62 +293,62 @@ class Layers:
         self._hooks = hooks
         self._job = job
         self._thread = thread
-        self._opened: list[tuple[Hook, Any]] = []
+        self._entered_middleware: list[tuple[Hook, Any]] = []
 
     async def enter(self) -> BaseException | None:
         """Run each middleware up to its `yield`. If one raises, return the exception: the handler must not run."""
         try:
             for hook in self._hooks.around:
-                made = hook.fn(self._job, **self._hooks.given(hook))
+                generator = hook.fn(self._job, **self._hooks.given(hook))
                 if not hook.is_async:
-                    await self._hooks.call(partial(_enter_plain, hook, made))
+                    await self._hooks.call(partial(_enter_sync, hook, generator))
                 elif self._thread is None:
-                    await _enter(hook, made)
+                    await _enter(hook, generator)
                 else:
-                    made = _OnLoop(hook, made, self._thread)
-                    made.enter()
-                self._opened.append((hook, made))
+                    generator = _MiddlewareOnLoop(hook, generator, self._thread)
+                    generator.enter()
+                self._entered_middleware.append((hook, generator))
         except BaseException as error:
             return error
         return None
 
     async def leave(self, error: BaseException | None) -> BaseException | None:
         """Resume each middleware, passing it the handler's *error*, if any. Return the run's final exception."""
-        while self._opened:
-            hook, made = self._opened.pop()
+        while self._entered_middleware:
+            hook, generator = self._entered_middleware.pop()
             if not hook.is_async:
-                error = await self._hooks.call(partial(_leave_plain, hook, made, error))
+                error = await self._hooks.call(partial(_leave_sync, hook, generator, error))
             elif self._thread is None:
-                error = await _leave(hook, made, error)
+                error = await _leave(hook, generator, error)
             else:
-                error = made.leave(error)
+                error = generator.leave(error)
         return error
 
 
-class _OnLoop:
+class _MiddlewareOnLoop:
     """An async middleware around a synchronous handler. It runs in one task on the event loop while the
     thread waits.
     """
 
-    def __init__(self, hook: Hook, made: AsyncGenerator[Any, None], thread: HandlerThread) -> None:
+    def __init__(self, hook: Hook, generator: AsyncGenerator[Any, None], thread: HandlerThread) -> None:
         self._hook = hook
-        self._made = made
+        self._generator = generator
         self._loop = loop = thread.loop
         self._waits_for = thread.waits_for
         self._entered: concurrent.futures.Future[contextvars.Context] = concurrent.futures.Future()
-        self._left: concurrent.futures.Future[BaseException | None]
-        self._go_on: asyncio.Future[BaseException | None] = loop.create_future()
+        self._exited: concurrent.futures.Future[BaseException | None]
+        self._handler_ended: asyncio.Future[BaseException | None] = loop.create_future()
 
     def enter(self) -> None:
-        self._left = asyncio.run_coroutine_threadsafe(self._run(), self._loop)
-        waiting: Iterable[concurrent.futures.Future[Any]] = (self._entered, self._left)
+        self._exited = asyncio.run_coroutine_threadsafe(self._run(), self._loop)
+        waiting: Iterable[concurrent.futures.Future[Any]] = (self._entered, self._exited)
         concurrent.futures.wait(waiting, return_when=concurrent.futures.FIRST_COMPLETED)
         if not self._entered.done():
             self._result()
         adopt(self._entered.result())  # the handler sees context variables that the middleware set
 
     def leave(self, error: BaseException | None) -> BaseException | None:
-        self._loop.call_soon_threadsafe(self._go_on.set_result, error)
+        self._loop.call_soon_threadsafe(self._handler_ended.set_result, error)
         try:
             return self._result()
         except BaseException as raised:
@@ -348,18 +357,18 @@ class _OnLoop:
     async def _run(self) -> BaseException | None:
         self._waits_for(asyncio.current_task())
         try:
-            await _enter(self._hook, self._made)
+            await _enter(self._hook, self._generator)
             self._waits_for(None)
             self._entered.set_result(contextvars.copy_context())
-            error = await self._go_on
+            error = await self._handler_ended
             self._waits_for(asyncio.current_task())
-            return await _leave(self._hook, self._made, error)
+            return await _leave(self._hook, self._generator, error)
         finally:
             self._waits_for(None)
 
     def _result(self) -> BaseException | None:
         try:
-            return self._left.result()
+            return self._exited.result()
         except concurrent.futures.CancelledError:
             raise asyncio.CancelledError from None
 
@@ -374,55 +383,55 @@ def adopt(context: contextvars.Context) -> None:
 # ---- one generator
 
 
-def _enter_plain(hook: Hook, made: Generator[Any, None, None]) -> None:
-    if next(made, _NOTHING) is _NOTHING:
-        raise _unentered(hook)
+def _enter_sync(hook: Hook, generator: Generator[Any, None, None]) -> None:
+    if next(generator, _NOTHING) is _NOTHING:
+        raise _no_yield_error(hook)
 
 
-async def _enter(hook: Hook, made: AsyncGenerator[Any, None]) -> None:
-    if await anext(made, _NOTHING) is _NOTHING:
-        raise _unentered(hook)
+async def _enter(hook: Hook, generator: AsyncGenerator[Any, None]) -> None:
+    if await anext(generator, _NOTHING) is _NOTHING:
+        raise _no_yield_error(hook)
 
 
-def _leave_plain(hook: Hook, made: Generator[Any, None, None], error: BaseException | None) -> BaseException | None:
+def _leave_sync(hook: Hook, generator: Generator[Any, None, None], error: BaseException | None) -> BaseException | None:
     """Resume the generator after its `yield`, and return the resulting exception, if any."""
     try:
         if error is None:
-            next(made)
+            next(generator)
         else:
-            made.throw(error)
+            generator.throw(error)
     except StopIteration:
         return error
     except BaseException as raised:
-        return _counts(raised, error)
-    return _yields_again(hook)
+        return _unwrap_stop_iteration(raised, error)
+    return _second_yield_error(hook)
 
 
-async def _leave(hook: Hook, made: AsyncGenerator[Any, None], error: BaseException | None) -> BaseException | None:
-    """Do what `_leave_plain` does, for an async generator."""
+async def _leave(hook: Hook, generator: AsyncGenerator[Any, None], error: BaseException | None) -> BaseException | None:
+    """Do what `_leave_sync` does, for an async generator."""
     try:
         if error is None:
-            await anext(made)
+            await anext(generator)
         else:
-            await made.athrow(error)
+            await generator.athrow(error)
     except StopAsyncIteration:
         return error
     except BaseException as raised:
-        return _counts(raised, error)
-    return _yields_again(hook)
+        return _unwrap_stop_iteration(raised, error)
+    return _second_yield_error(hook)
 
 
-def _counts(raised: BaseException, error: BaseException | None) -> BaseException:
+def _unwrap_stop_iteration(raised: BaseException, error: BaseException | None) -> BaseException:
     """Return *raised*, or *error* if Python has only wrapped it: a generator cannot raise a StopIteration."""
     wrapped = isinstance(error, StopIteration | StopAsyncIteration) and raised.__cause__ is error
     return error if wrapped and error is not None else raised
 
 
-def _unentered(hook: Hook) -> RuntimeError:
+def _no_yield_error(hook: Hook) -> RuntimeError:
     return RuntimeError(f"the middleware {hook.name} returned without yielding, so the handler was not called")
 
 
-def _yields_again(hook: Hook) -> RuntimeError:
+def _second_yield_error(hook: Hook) -> RuntimeError:
     return RuntimeError(f"the middleware {hook.name} yields twice")
 
 
@@ -434,7 +443,7 @@ def in_one_context(send: CallPlain) -> CallPlain:
     """
     context = contextvars.Context()
 
-    async def call_plain(call: Callable[[], Any]) -> Any:
+    async def call_in_context(call: Callable[[], Any]) -> Any:
         context.run(adopt, contextvars.copy_context())
 
         def guarded() -> tuple[Any, BaseException | None]:
@@ -449,4 +458,4 @@ def in_one_context(send: CallPlain) -> CallPlain:
             raise error
         return value
 
-    return call_plain
+    return call_in_context

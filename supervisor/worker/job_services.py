@@ -28,7 +28,7 @@ class WorkerRunServices:
 
     __slots__ = ("_run", "_shared", "_steps", "root")
     in_test = False
-    stands_in = False
+    stands_in = False  # no connection of a test or a dry run replaces the application's own
 
     def __init__(self, run: Run, shared: SharedServices) -> None:
         self._run = run

@@ -14,15 +14,16 @@ class LateHooks:
 
     running: RunningHooks | None = None
 
-    async def load(self, wanted: Iterable[StartHook[Any]], made: dict[StartHook[Any], Any]) -> None:
-        """Call those of the *wanted* hooks that have no value in *made*, and add their values."""
+    async def load(self, hooks: Iterable[StartHook[Any]], values: dict[StartHook[Any], Any]) -> None:
+        """Call those of *hooks* that are not in *values*, and add their values to it."""
         if self.running is None:
-            self.running, self._turn = RunningHooks(asyncio.to_thread), asyncio.Lock()
-            self.running.made = made
-        for hook in wanted:
-            if hook not in made:
-                await self.load(hook.takes.values(), made)
-                async with self._turn:
+            self.running = RunningHooks(asyncio.to_thread)
+            self._lock = asyncio.Lock()
+            self.running.made = values
+        for hook in hooks:
+            if hook not in values:
+                await self.load(hook.takes.values(), values)
+                async with self._lock:
                     await self.running.start(Hooks([hook], [], []), one_run=True)
 
     async def stop(self) -> None:

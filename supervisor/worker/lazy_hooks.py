@@ -54,22 +54,22 @@ class LazyHooks:
                 raise error
 
     async def _attempt(self, hook: StartHook[Any]) -> BaseException | None:
-        overdue = f"the start hook {hook.name} has exceeded its timeout of {hook.timeout:g} s"
+        timeout_message = f"the start hook {hook.name} has exceeded its timeout of {hook.timeout:g} s"
         if hook.name == self.timed_out:
-            return TimeoutError(overdue)
-        limit = asyncio.timeout(hook.timeout)
+            return TimeoutError(timeout_message)
+        timeout = asyncio.timeout(hook.timeout)
         try:
-            async with limit:
+            async with timeout:
                 await self._call(hook)
         except (Exception, SystemExit) as error:
             metrics().errors.labels("hook").inc()
-            if limit.expired():
-                self.on_timeout(overdue)
-                return TimeoutError(overdue)
+            if timeout.expired():
+                self.on_timeout(timeout_message)
+                return TimeoutError(timeout_message)
             log.error("hook.failed", hook=hook.name, at="start", reason=repr(error), exc_info=error)
             return error if isinstance(error, Exception) else RuntimeError(f"{hook.name} raised {error!r}")
         finally:
-            if self.retries and not limit.expired():
+            if self.retries and not timeout.expired():
                 del self._calls[hook]
         del self.pending[hook]
         return None

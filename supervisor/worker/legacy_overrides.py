@@ -12,7 +12,7 @@ from supervisor.patches import seeds
 from supervisor.runtime import application_log, log, this_worker
 from supervisor.settings import Settings
 
-_POINT: Final = "worker_process"
+_COMPATIBILITY_POINT: Final = "worker_process"
 _warned_of_level = False
 
 
@@ -20,16 +20,18 @@ def adopt_logging(settings: Settings, *, after_start_hooks: bool = False) -> Non
     """Route the application's logging to the worker's log. Warn if its levels hide lines that the settings ask for."""
     global _warned_of_level
     log.adopt_logging()
-    if (stricter := application_log.stricter_setting(wanted := getattr(logging, settings.log_level.upper()))) is None:
+    level = getattr(logging, settings.log_level.upper())
+    stricter_setting = application_log.stricter_setting(level)
+    if stricter_setting is None:
         return
-    if _is_kept():
+    if _keeps_old_behaviour():
         if not after_start_hooks:  # release 0.3.0 overrode only what an import had set
-            application_log.lower_levels(wanted)
-    elif ("log_level" in settings.model_fields_set or _is_unknown()) and not _warned_of_level:
+            application_log.lower_levels(level)
+    elif ("log_level" in settings.model_fields_set or _is_release_unknown()) and not _warned_of_level:
         _warned_of_level = True
         log.get_logger("worker").warning(
             "log.level_overridden",
-            reason=f"SUPERVISOR_LOG_LEVEL is {settings.log_level}, but the application {stricter}. "
+            reason=f"SUPERVISOR_LOG_LEVEL is {settings.log_level}, but the application {stricter_setting}. "
             "Lines may be missing from the log and from `jobs logs`",
             remedy="change that in the application's logging settings, or raise SUPERVISOR_LOG_LEVEL. "
             f"With {compatibility.VARIABLE}=0.3, SUPERVISOR_LOG_LEVEL overrides the application, as in release 0.3",
@@ -38,30 +40,32 @@ def adopt_logging(settings: Settings, *, after_start_hooks: bool = False) -> Non
 
 def renew_seeds() -> None:
     """Reseed the random number generators, so that workers do not share a sequence."""
-    if seeds.renew(even_if_given=_is_0_3()) and _is_unknown():
+    if seeds.renew(even_if_given=_expects_0_3()) and _is_release_unknown():
         compatibility.warn_of_change(
-            _POINT, None, ("an import has seeded numpy or torch, so all workers generate the same random numbers")
+            _COMPATIBILITY_POINT,
+            None,
+            ("an import has seeded numpy or torch, so all workers generate the same random numbers"),
         )
 
 
 def detaches_sessions(kind: str) -> bool:
     """Whether a subprocess that a handler of *kind* has started in a new session outlives the worker."""
-    if _is_0_3():
+    if _expects_0_3():
         return False
-    if _is_unknown():
-        compatibility.warn_of_change(_POINT, kind, "a subprocess in a new session outlives its worker")
+    if _is_release_unknown():
+        compatibility.warn_of_change(_COMPATIBILITY_POINT, kind, "a subprocess in a new session outlives its worker")
     return True
 
 
-def _is_unknown() -> bool:
+def _is_release_unknown() -> bool:
     """Whether the expected release is unknown. This never applies to Celery, which 0.3 did not support."""
     return this_worker.integration is None and compatibility.is_unknown()
 
 
-def _is_kept() -> bool:
-    return this_worker.integration is None and compatibility.is_kept(_POINT)
+def _keeps_old_behaviour() -> bool:
+    return this_worker.integration is None and compatibility.is_kept(_COMPATIBILITY_POINT)
 
 
-def _is_0_3() -> bool:
+def _expects_0_3() -> bool:
     """Whether exactly 0.3 is expected. Release 0.2 did not touch seeds or subprocesses either."""
-    return _is_kept() and compatibility.expected() == "0.3"
+    return _keeps_old_behaviour() and compatibility.expected() == "0.3"

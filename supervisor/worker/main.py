@@ -66,7 +66,7 @@ from supervisor.worker.claiming.claim_order import LaneMarks
 from supervisor.worker.claiming.claim_reports import ClaimReports
 from supervisor.worker.claiming.claim_size import prefetch_of
 from supervisor.worker.claiming.session import Session
-from supervisor.worker.drain import WorkerDrain, quietly
+from supervisor.worker.drain import WorkerDrain, close_quietly
 from supervisor.worker.features import WorkerFeatures, declarations
 from supervisor.worker.hooks import RunningHooks, in_one_context
 from supervisor.worker.isolation.crash_suspects import isolate
@@ -95,7 +95,7 @@ from supervisor.worker.vitals import Vitals
 
 _TICK_S: Final = 0.25
 _LINK_NAME: Final = "pg-supervisor worker"
-_EXTRA_ATTEMPTS: Final = 3  # to open a session; jobs wait in their slots for an extra worker
+_EXTRA_WORKER_ATTEMPTS: Final = 3  # to open a session; jobs wait in their slots for an extra worker
 
 logger = get_logger("worker")
 
@@ -129,7 +129,9 @@ class Worker:
         self._limits = WorkerLimits(
             config.settings, handlers, stop_claiming=self._stop_claiming, recycle=self._ask_for_recycling
         )
-        self._hooks = RunningHooks(for_life=None if main_thread is None else in_one_context(main_thread.call_hook))
+        self._hooks = RunningHooks(
+            call_lifecycle_hook=None if main_thread is None else in_one_context(main_thread.call_hook)
+        )
         self._hooks.lazy.timed_out = config.timed_out_hook
         self._hooks.lazy.on_timeout = self._replace_worker
         self._start_hooks = StartHooks(self._hooks, self._heed_sigterm if main_thread is None else None)
@@ -148,7 +150,7 @@ class Worker:
         metrics.register_labels("queue", sorted({h.queue for h in self._handlers.values()}))
         counts = self._counts = RunMetrics(metrics.metrics(), self._board)
         if config.number == 0:
-            counts.show_zeros((handler.queue, kind) for kind, handler in self._handlers.items())
+            counts.initialize_series((handler.queue, kind) for kind, handler in self._handlers.items())
         link = self._new_link(_LINK_NAME)
         pools = HandlerPools(
             config.database_url,
@@ -189,10 +191,10 @@ class Worker:
             on_full=self._reports.full,
             on_paced=self._reports.paced,
         )
-        limits = RunTimeouts(self._board, settings.kill_after_s)
+        timeouts = RunTimeouts(self._board, settings.kill_after_s)
         steps_link = further_link("pg-supervisor steps")
         steps = workflow_engine.step_store(
-            steps_link, settings.schema_, self._session, counts, limits, self._draining.begun.is_set
+            steps_link, settings.schema_, self._session, counts, timeouts, self._draining.begun.is_set
         )
         self._progress = Progress(link, settings.schema_, lambda: self._session.id)
         self._executor: Executor = Executor(
@@ -203,14 +205,14 @@ class Worker:
             handlers=self._handlers,
             shared=SharedServices(
                 Transactions(
-                    pools, settings.schema_, settings.keep_level, lambda: self._session.id, counts.step_ended, limits
+                    pools, settings.schema_, settings.keep_level, lambda: self._session.id, counts.step_ended, timeouts
                 ),
                 self._progress.report,
                 steps,
                 self._handlers,
                 self._traces,
                 self._hooks,
-                limits,
+                timeouts,
             ),
             sink=self._claim_loop,
             lease_until=self._session.lease_until,
@@ -233,15 +235,15 @@ class Worker:
             self._limits.defers_task_limit = self._runs_handlers
         if self._is_extra:
             self._become_extra()
-        own = self._handlers.get(config.kind)
-        taken = None if not self._is_extra else () if own is None else own.signature.provided.values()
+        own_handler = self._handlers.get(config.kind)
+        handler_hooks = () if own_handler is None else own_handler.signature.provided.values()
         loop = asyncio.get_running_loop()
         self._heed_sigterm()
         self._channel = Channel(self._sock, on_message=self._on_message, on_eof=self._parent_gone)
         with gevent_check.around_start_hooks(), workflow_engine.around_start_hooks(self._handlers):
-            leaves = await self._start_hooks.call(self._channel.send, taken)
-        if leaves is not None:
-            self._drain(leaves)
+            drain_reason = await self._start_hooks.call(self._channel.send, handler_hooks if self._is_extra else None)
+        if drain_reason is not None:
+            self._drain(drain_reason)
         if hooks().life:
             self._executor.calls.adopt_context()
             legacy_overrides.adopt_logging(settings, after_start_hooks=True)
@@ -257,8 +259,8 @@ class Worker:
                 self._channel.send(self._ready())
                 self._claim_loop.wake()
                 await self._until_draining()
-            code = await self._shut_down(claim_loop, link, pools)
-            return exit_codes.SOFTWARE if leaves == "start_hook" else code
+            exit_code = await self._shut_down(claim_loop, link, pools)
+            return exit_codes.SOFTWARE if drain_reason == "start_hook" else exit_code
         finally:
             ticker.cancel()
 
@@ -266,37 +268,53 @@ class Worker:
         config = self._config
         self._vitals.has_slots = False
         self._claim_loop.stop_claiming()
-        self._claim_loop.taken = taken = TakenCalls(self._send, lambda: None)
+        self._claim_loop.taken = taken_calls = TakenCalls(self._send, lambda: None)
         if config.role is Role.QUARANTINE:
-            taken.publish = Intake(self._executor, config.kind, self._send).report
+            taken_calls.publish = Intake(self._executor, config.kind, self._send).report
         elif self._settings.max_rss_mb:
-            taken.publish = self._vitals.show_progress
+            taken_calls.publish = self._vitals.show_progress
         if config.role is Role.ISOLATED:
             self._leftovers = RunLeftovers(Path(config.metrics_dir))
             self._fitness = self._executor.calls.invoker.fitness = Fitness()
-            taken.before_end = self._retire_if_unfit
+            taken_calls.before_end = self._retire_if_unfit
             self._hooks.lazy.retries = False  # a call during a run would count towards its max_memory_mb
-            own = self._handlers.get(config.kind)
-            main_thread = self._main_thread if own is not None and needs_main_thread(self._settings, own) else None
+            own_handler = self._handlers.get(config.kind)
+            main_thread = (
+                self._main_thread
+                if own_handler is not None and needs_main_thread(self._settings, own_handler)
+                else None
+            )
             self._hooks.in_handler_thread = partial(in_handler_thread, main_thread or self._executor.calls.threads)
 
     def _ready(self) -> Ready:
         rss = self._limits.birth_rss = resident_bytes()
         queues = metrics.known_labels("queue")
-        on_loop = tuple(kind for kind, handler in self._handlers.items() if handler.is_async)
+        async_kinds = tuple(kind for kind, handler in self._handlers.items() if handler.is_async)
         if self._is_extra:  # the regular workers have described the handlers
-            return Ready(os.getpid(), self._session.id, (), rss, queues, async_kinds=on_loop)
+            return Ready(os.getpid(), self._session.id, (), rss, queues, async_kinds=async_kinds)
         kinds = tuple(sorted(self._handlers))
-        entries = tuple(entry for kind in kinds for entry in self._handlers[kind].entries if entry.kind == kind)
+        cron_entries = tuple(entry for kind in kinds for entry in self._handlers[kind].entries if entry.kind == kind)
         declared = {
             kind: json.dumps(handler.for_service(self._settings.kill_after_s) | declarations(handler))
             for kind, handler in sorted(self._handlers.items())
         }
         isolated = tuple(needs_of(kind, handler) for kind, handler in self._handlers.items() if handler.isolated)
-        in_main = tuple(kind for kind, handler in self._handlers.items() if needs_main_thread(self._settings, handler))
+        main_thread_kinds = tuple(
+            kind for kind, handler in self._handlers.items() if needs_main_thread(self._settings, handler)
+        )
         batches = {kind: handler.batch for kind, handler in self._handlers.items() if handler.batch}
         return Ready(
-            os.getpid(), self._session.id, kinds, rss, queues, entries, declared, on_loop, isolated, in_main, batches
+            os.getpid(),
+            self._session.id,
+            kinds,
+            rss,
+            queues,
+            cron_entries,
+            declared,
+            async_kinds,
+            isolated,
+            main_thread_kinds,
+            batches,
         )
 
     def _heed_sigterm(self) -> None:
@@ -314,9 +332,9 @@ class Worker:
             await self._draining.begun.wait()
         except asyncio.CancelledError:
             # A handler must have cancelled all tasks, including those of the pools and of other jobs.
-            this = asyncio.current_task()
-            if this is not None:
-                this.uncancel()  # otherwise asyncio.timeout would mistake it for its own (before Python 3.11.4)
+            task = asyncio.current_task()
+            if task is not None:
+                task.uncancel()  # otherwise asyncio.timeout would mistake it for its own (before Python 3.11.4)
             self._replace_worker("a handler cancelled the worker's own tasks")
 
     def _replace_worker(self, reason: str) -> None:
@@ -349,8 +367,10 @@ class Worker:
     def _retire_if_unfit(self) -> None:
         if self._fitness is not None and (reason := self._fitness.reason_to_replace()) is not None:
             self._send(Retiring((), None))
-            if (own := self._handlers.get(self._config.kind)) is not None and own.isolated == "reuse":
-                logger.info("extra_worker.recycling", kind=own.kind, reason=reason, jobs=self._claim_loop.jobs_done)
+            if (own_handler := self._handlers.get(self._config.kind)) is not None and own_handler.isolated == "reuse":
+                logger.info(
+                    "extra_worker.recycling", kind=own_handler.kind, reason=reason, jobs=self._claim_loop.jobs_done
+                )
 
     def _runs_handlers(self) -> bool:
         return any(run.task_rules is None for run in self._executor.running.values())
@@ -361,7 +381,7 @@ class Worker:
 
     async def _open_session(self) -> bool:
         """Open the session, and retry for as long as the database is unreachable; False if a drain begins first."""
-        pauses, repeats = Pauses(0.05, 2.0), log.LogThrottle(5.0)
+        pauses, throttle = Pauses(0.05, 2.0), log.LogThrottle(5.0)
         failures = 0
         while not self._draining.begun.is_set():
             try:
@@ -369,12 +389,12 @@ class Worker:
                 return True
             except DatabaseUnavailable as error:
                 reason = error.reason
-                repeats.tell(logger.debug, "database.unreachable", reason=reason, slot=self._config.number)
+                throttle.tell(logger.debug, "database.unreachable", reason=reason, slot=self._config.number)
             except Exception as error:
                 reason = first_line(error)
-                repeats.tell(logger.error, "session.refused", reason=reason, slot=self._config.number)
+                throttle.tell(logger.error, "session.refused", reason=reason, slot=self._config.number)
             failures += 1
-            if self._is_extra and failures == _EXTRA_ATTEMPTS:
+            if self._is_extra and failures == _EXTRA_WORKER_ATTEMPTS:
                 self._send(BootFailed("", f"it could not open its session: {reason}", no_session=True))
                 self._drain("done")
             await wait_at_most(self._draining.begun, pauses.next_s() * (0.5 + jitter.random()))
@@ -399,15 +419,15 @@ class Worker:
                 if message.all_back_to_us is not None:
                     self._marks.set_all_back(mark_at(message.all_back_to_us))
                 # The parent is notified for all queues, so claim by id only from a queue that this worker serves.
-                named = message.job if message.queue is not None and self._marks.serves(message.queue) else None
-                if named is None or self._executor.jobs.calls:
+                job_id = message.job if message.queue is not None and self._marks.serves(message.queue) else None
+                if job_id is None or self._executor.jobs.calls:
                     self._executor.pacer.woken()
                 self._answer_if_busy()
-                self._claim_loop.wake(named)
+                self._claim_loop.wake(job_id)
             case Lanes():
                 self._marks.publish(
-                    [(Lane(m.queue, m.priority), Mark(mark_at(m.at_us), m.id)) for m in message.lanes],
-                    [Lane(gone.queue, gone.priority) for gone in message.remove],
+                    [(Lane(mark.queue, mark.priority), Mark(mark_at(mark.at_us), mark.id)) for mark in message.lanes],
+                    [Lane(removed.queue, removed.priority) for removed in message.remove],
                 )
             case Foreign():
                 self._marks.leave_to_others(message.kinds)
@@ -443,7 +463,7 @@ class Worker:
             case HandBack():
                 self._executor.release_queue(message.queue)
             case Isolate():
-                self._isolating = asyncio.get_running_loop().create_task(self._isolate(message))
+                self._isolate_task = asyncio.get_running_loop().create_task(self._isolate(message))
             case Fence():
                 self._executor.fence()
             case Drain():
@@ -466,8 +486,8 @@ class Worker:
         else:
             self._counts.woken()
 
-    async def _isolate(self, asked: Isolate) -> None:
-        self._channel.send(await isolate(self._executor, self._claim_loop, here=asked.here))
+    async def _isolate(self, request: Isolate) -> None:
+        self._channel.send(await isolate(self._executor, self._claim_loop, here=request.here))
 
     def _parent_gone(self) -> None:
         """Drain, because the parent has died. This worker renews its own lease meanwhile."""
@@ -480,7 +500,7 @@ class Worker:
         self._drain("parent_lost")
 
     def _drain(self, reason: str, deadline: float | None = None) -> None:
-        self._draining.ask(reason, deadline)
+        self._draining.request(reason, deadline)
         if not self._draining.begun.is_set():
             (logger.debug if reason == "done" else logger.info)(
                 "worker.draining",
@@ -517,10 +537,10 @@ class Worker:
         self._channel.send(drained if self._leftovers is None else replace(drained, threads=self._leftovers.threads()))
         await self._channel.flush(0.5)
         if self._executor.running:
-            drain.log_cut(self._executor)
+            drain.log_interrupted(self._executor)
         else:
-            await quietly(pools.close())
-        await quietly(link.close())
+            await close_quietly(pools.close())
+        await close_quietly(link.close())
         await self._features.close(drain.export_s)
         self._traces.stop(drain.export_s)
         return exit_codes.CUT if drained.interrupted else exit_codes.OK
@@ -543,8 +563,8 @@ class Worker:
             self._vitals.tick()
             if self._executor.running or self._freezes.is_sampling:
                 self._freezes.tick()
-            if (patched := gevent_check.problem()) is not None:
-                self._replace_worker(patched)
+            if (gevent_problem := gevent_check.problem()) is not None:
+                self._replace_worker(gevent_problem)
             self._limits.tick(len(self._executor.running))
             self._retire_if_idle()
             self._counts.tick()

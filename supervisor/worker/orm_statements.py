@@ -22,7 +22,7 @@ def watch_sqlalchemy() -> None:
         try:
             _listen_to_engines()
         except Exception as error:
-            _report("SQLAlchemy", repr(error))
+            _warn_unwatched("SQLAlchemy", repr(error))
 
 
 def watch_django() -> None:
@@ -33,13 +33,13 @@ def watch_django() -> None:
             for connection in connections.all(initialized_only=True):
                 _wrap(connection)
     except Exception as error:
-        _report("Django", repr(error))
+        _warn_unwatched("Django", repr(error))
 
 
 @cache
-def _report(library: str, reason: str) -> None:
-    did = "does not warn about its queries outside steps"
-    get_logger("worker").warning("workflow.unwatched", library=library, reason=reason, did=did)
+def _warn_unwatched(library: str, reason: str) -> None:
+    action = "does not warn about its queries outside steps"
+    get_logger("worker").warning("workflow.unwatched", library=library, reason=reason, did=action)
 
 
 @cache
@@ -47,7 +47,7 @@ def _listen_to_engines() -> None:
     from sqlalchemy import event
     from sqlalchemy.engine import Engine
 
-    event.listen(Engine, "before_cursor_execute", _of_sqlalchemy)
+    event.listen(Engine, "before_cursor_execute", _on_sqlalchemy_statement)
 
 
 @cache
@@ -58,16 +58,19 @@ def _listen_to_connections() -> None:
 
 
 def _wrap(connection: Any, **_: object) -> None:
-    if _of_django not in connection.execute_wrappers:
-        connection.execute_wrappers.insert(0, _of_django)  # an open `execute_wrapper` block removes the last one
+    if _on_django_statement not in connection.execute_wrappers:
+        # An open `execute_wrapper` block removes the last one.
+        connection.execute_wrappers.insert(0, _on_django_statement)
 
 
-def _of_sqlalchemy(_connection: object, _cursor: object, statement: str, *_: object) -> None:
+def _on_sqlalchemy_statement(_connection: object, _cursor: object, statement: str, *_: object) -> None:
     if (workflow := inside_workflow.get()) is not None:
         workflow.uses_database(statement)
 
 
-def _of_django(execute: Callable[..., Any], sql: str, params: Any, many: bool, context: dict[str, Any]) -> Any:
+def _on_django_statement(
+    execute: Callable[..., Any], sql: str, params: Any, many: bool, context: dict[str, Any]
+) -> Any:
     if (workflow := inside_workflow.get()) is not None:
         workflow.uses_database(sql, context["connection"])
     return execute(sql, params, many, context)

@@ -13,13 +13,13 @@ from supervisor.worker.claiming.session import Session
 async def keep_alive(link: Link, session: Session, settings: Settings) -> None:
     """Renew *session* as often as the parent would, until this task is cancelled or the session is closed."""
     while session.id:
-        sent = time.monotonic()
+        sent_at = time.monotonic()
         try:
             renewed = await link.call(
                 lambda conn: sessions_sql.renew(conn, settings.schema_, sessions=[session.id], lease_s=settings.lease_s)
             )
             if session.id in renewed:
-                session.note_renewal(sent)
+                session.note_renewal(sent_at)
         except (DatabaseUnavailable, DatabaseError):
             await asyncio.sleep(min(0.2, settings.renew_every_s))
             continue

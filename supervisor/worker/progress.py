@@ -20,8 +20,8 @@ from supervisor.errors import DatabaseUnavailable
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.worker.run import Run, RunKey
 
-_EVERY_S: Final = 1.0
-_MOST: Final = 500
+_STORE_INTERVAL_S: Final = 1.0
+_MAX_BATCH_SIZE: Final = 500
 
 log = get_logger("worker")
 
@@ -35,9 +35,9 @@ class Progress:
         self._session = session
         self._latest: dict[RunKey, tuple[Run, float, str | None]] = {}
         self._stored: dict[RunKey, tuple[float, str | None]] = {}
-        self._sending: asyncio.Task[None] | None = None
-        self._sent_at = -_EVERY_S
-        self._repeats = LogThrottle()
+        self._send_task: asyncio.Task[None] | None = None
+        self._sent_at = -_STORE_INTERVAL_S
+        self._log_throttle = LogThrottle()
 
     def report(self, run: Run, share: float, note: str | None) -> None:
         """Keep the latest progress of *run*. Thread-safe, because it is a single assignment."""
@@ -45,20 +45,20 @@ class Progress:
 
     def tick(self) -> None:
         """Store new values if the last statement was at least a second ago. Call it a few times a second."""
-        if not self._latest or self._sending is not None or time.monotonic() - self._sent_at < _EVERY_S:
+        if not self._latest or self._send_task is not None or time.monotonic() - self._sent_at < _STORE_INTERVAL_S:
             return
         self._sent_at = time.monotonic()
-        self._sending = asyncio.get_running_loop().create_task(self._send())
-        self._sending.add_done_callback(self._ended)
+        self._send_task = asyncio.get_running_loop().create_task(self._send())
+        self._send_task.add_done_callback(self._on_send_done)
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
-        self._sending = None
+    def _on_send_done(self, task: asyncio.Task[None]) -> None:
+        self._send_task = None
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error("progress.failed", error=repr(error), exc_info=error)
 
     async def _send(self) -> None:
         batch: list[tuple[Run, float, str | None]] = []
-        while self._latest and len(batch) < _MOST:
+        while self._latest and len(batch) < _MAX_BATCH_SIZE:
             key, latest = self._latest.popitem()
             run, share, note = latest
             if run.outcome is None and not run.lost and self._stored.get(key) != (share, note):
@@ -66,15 +66,15 @@ class Progress:
         self._stored = {run.key: (share, note) for run, share, note in batch}
         if not batch:
             return
-        words = [(run.job.id, run.job.token, share, note) for run, share, note in batch]
+        rows = [(run.job.id, run.job.token, share, note) for run, share, note in batch]
         try:
             await self._link.call(
-                lambda conn: run_ends_sql.say_progress(conn, self._schema, session=self._session(), words=words)
+                lambda conn: run_ends_sql.say_progress(conn, self._schema, session=self._session(), words=rows)
             )
         except DatabaseUnavailable as error:
             self._stored = {}
             for unstored in batch:
                 self._latest.setdefault(unstored[0].key, unstored)
-            self._repeats.tell(log.warning, "progress.delayed", reason=error.reason, runs=len(batch))
+            self._log_throttle.tell(log.warning, "progress.delayed", reason=error.reason, runs=len(batch))
         except DatabaseError as error:
-            self._repeats.tell(log.warning, "progress.refused", reason=first_line(error), runs=len(batch))
+            self._log_throttle.tell(log.warning, "progress.refused", reason=first_line(error), runs=len(batch))

@@ -49,7 +49,7 @@ class WorkerLimits:
         self._recycle = recycle
         self.reached: str | None = None
         """The name of the limit that the worker has reached."""
-        self._has_asked = False
+        self._recycling_requested = False
         self.defers_task_limit: Callable[[], bool] = lambda: False
         """Returns whether to go on beyond the limit of tasks for now. Release 0.4.0 ignored that limit, so its
         applications may have long handlers in their only worker, which each recycling would restart."""
@@ -81,12 +81,12 @@ class WorkerLimits:
         elif self._tasks_left <= 0 and not self.defers_task_limit():
             self.reach("max_tasks")
         if not running:
-            self._ask()
+            self._request_recycling()
 
     def tick(self, running: int) -> None:
         """Ask to be recycled if the last job was released or lost, so that `ended` was not called for it."""
         if not running:
-            self._ask()
+            self._request_recycling()
 
     def _growth(self) -> int:
         try:
@@ -100,7 +100,7 @@ class WorkerLimits:
             self.reached = limit
             self._stop_claiming()
 
-    def _ask(self) -> None:
-        if self.reached is not None and not self._has_asked:
-            self._has_asked = True
+    def _request_recycling(self) -> None:
+        if self.reached is not None and not self._recycling_requested:
+            self._recycling_requested = True
             self._recycle(self.reached)

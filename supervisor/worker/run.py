@@ -52,7 +52,7 @@ if TYPE_CHECKING:
 RunKey: TypeAlias = tuple[int, int]
 """A job's id and the fencing token of one claim of it."""
 
-_FOR_EVER_S = 366 * 86400.0
+_MAX_TIMER_S = 366 * 86400.0
 _PAUSED_CHECK_S: Final = 0.05
 _SUCCESS: Final = Outcome.done()
 
@@ -86,7 +86,6 @@ class Run:
         "ends_on",
         "entry",
         "exact_result",
-        "excused_s",
         "finished",
         "finished_in_cleanup",
         "finishing",
@@ -94,7 +93,7 @@ class Run:
         "handler",
         "has_step_timeout",
         "inner",
-        "is_excused",
+        "is_timeout_paused",
         "job",
         "key",
         "leaves",
@@ -115,6 +114,7 @@ class Run:
         "task",
         "thread",
         "thread_s",
+        "timeout_extension_s",
         "timer",
         "together",
         "too_late",
@@ -152,9 +152,9 @@ class Run:
         """When its timeout or its progress_timeout passes, whichever is first (monotonic)."""
         self.renewal: Renewal | None = None
         """How progress reports extend the deadline, or None if they do not."""
-        self.excused_s = 0.0
+        self.timeout_extension_s = 0.0
         """How far waits for connections have extended its timeout."""
-        self.is_excused = False
+        self.is_timeout_paused = False
         """Whether it is waiting for a connection. Its deadline is then provisional, and may move earlier again."""
         self.started = 0.0
         self.ended = 0.0
@@ -172,8 +172,9 @@ class Run:
         """For how long it has used the interpreter, as far as that was measured."""
         self.outcome: Outcome | None = None
         self.result: str | None = None
-        self.exact_result: str | None = None
         """The result that the handler returned or set, as JSON. It is stored when the job finishes."""
+        self.exact_result: str | None = None
+        """The same for the workflow that gathers the job, if `result` may lose something."""
         self.spent: int | None = None
         """How much of its key's rate limit it has used, if its handler has reported that."""
         self.leaves: Outcome | None = None
@@ -223,8 +224,8 @@ class Run:
 
     def fits_batch_of(self, first: Run, handler: Handler[...]) -> bool:
         """Whether it may join the batch that *first* begins."""
-        alike = self.job.kind == first.job.kind and self.job.timeout_s == first.job.timeout_s
-        return alike and self.batch_key(handler) == first.batch_key(handler)
+        is_compatible = self.job.kind == first.job.kind and self.job.timeout_s == first.job.timeout_s
+        return is_compatible and self.batch_key(handler) == first.batch_key(handler)
 
     def log_fields(self) -> dict[str, Any]:
         """The fields of every log line about this run, and of every line that its handler writes."""
@@ -268,22 +269,22 @@ class Run:
         handler = self.handler
         if handler is None:
             return None
-        if handler.returns is not None or not self._gathered:
+        if handler.returns is not None or not self._is_gathered:
             return handler.returns
         try:
             return _gathered_returns(handler)
         except InvalidHandler as error:
-            if self._only_wanted:
+            if self._is_result_optional:
                 return None
             raise InvalidResult(self.job.kind, f"it is a child job, but {error.__cause__}") from error
 
     @property
-    def _gathered(self) -> bool:
+    def _is_gathered(self) -> bool:
         headers = self.job.headers
         return PARENT_HEADER in headers or WANTED_HEADER in headers
 
     @property
-    def _only_wanted(self) -> bool:
+    def _is_result_optional(self) -> bool:
         """Whether the result is kept only for a gather of some other job. An invalid result is then no failure."""
         return self.handler is not None and self.handler.returns is None and PARENT_HEADER not in self.job.headers
 
@@ -292,7 +293,7 @@ class Run:
         returns = self.returns
         if returns is None:
             raise InvalidResult(self.job.kind, "its handler does not store results: set result_for on the handler")
-        if not self._gathered:
+        if not self._is_gathered:
             self.result = returns.encode(value)
             return
         self.result, self.exact_result, loss = returns.encode_for_workflow(value)
@@ -320,7 +321,7 @@ class Run:
             try:
                 self.set_result(value)
             except InvalidResult as error:
-                if not self._only_wanted:
+                if not self._is_result_optional:
                     raise
                 log.warning(
                     "result.not_kept",
@@ -353,13 +354,13 @@ class Run:
         returns = self.returns
         if returns is None or self.handler is None:
             return None, 0.0
-        if not self._gathered:
+        if not self._is_gathered:
             return seal(self.result or "null"), returns.kept_s
-        unknown = self.result is None and not _returns_nothing(self.handler)
+        is_unknown = self.result is None and not _returns_nothing(self.handler)
         if self.finishing:
-            self.owes = unknown
+            self.owes = is_unknown
         kept_s = max(returns.kept_s, GATHERED_FOR_S) if PARENT_HEADER in self.job.headers else returns.kept_s
-        if unknown:
+        if is_unknown:
             return ("", kept_s) if self.owes else (None, 0.0)
         exact = "" if self.exact_result is None else EXACT_SEPARATOR + seal(self.exact_result)
         return seal(self.result or "null") + exact, kept_s
@@ -390,21 +391,21 @@ class Run:
             self.renewal = Renewal(progress_timeout, self.deadline)
             self.deadline = min(self.deadline, self.started + progress_timeout)
 
-    def at_deadline(self, loop: asyncio.AbstractEventLoop, then: Callable[..., object], *args: object) -> None:
-        """Set the timer to call *then* at the deadline, following the deadline if progress moves it."""
-        awaited = self.deadline
-        if self.is_excused or (self.renewal is not None and self.renewal.paused):
-            awaited = min(awaited, time.monotonic() + _PAUSED_CHECK_S)
+    def at_deadline(self, loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *args: object) -> None:
+        """Set the timer to call *callback* at the deadline, following the deadline if progress moves it."""
+        wake_at = self.deadline
+        if self.is_timeout_paused or (self.renewal is not None and self.renewal.paused):
+            wake_at = min(wake_at, time.monotonic() + _PAUSED_CHECK_S)
 
-        def reached() -> None:
-            if self.deadline > awaited:
-                self.at_deadline(loop, then, *args)
+        def on_timer() -> None:
+            if self.deadline > wake_at:
+                self.at_deadline(loop, callback, *args)
             else:
-                then(*args)
+                callback(*args)
 
-        self.timer = loop.call_later(min(max(0.0, awaited - time.monotonic()), _FOR_EVER_S), reached)
+        self.timer = loop.call_later(min(max(0.0, wake_at - time.monotonic()), _MAX_TIMER_S), on_timer)
 
-    def stop(self, why: str) -> bool:
+    def stop(self, reason: str) -> bool:
         """Ask the handler to stop. Return False if it has already finished or already been asked.
 
         An async handler is cancelled, and a synchronous handler sees `job.cancelled`. A batch is cancelled only when
@@ -414,22 +415,22 @@ class Run:
             return False
         is_first = self.stop_reason is None
         if is_first:
-            if why in ("timeout", "cancel"):
+            if reason in ("timeout", "cancel"):
                 self.stack = last_stack(self)  # capture it before the handler can react
-            self.stop_reason = why
+            self.stop_reason = reason
         if (rules := self.task_rules) is not None:
-            rules.interrupt(*self.key, why)  # an earlier request may not have interrupted it
+            rules.interrupt(*self.key, reason)  # an earlier request may not have interrupted it
         if not is_first:
             return False
-        called = self if self.together is None else self.together[0]
+        first_run = self if self.together is None else self.together[0]
         if not self.all_stopped:
             return True
-        if called.task is not None:
-            called.task.cancel()
-        elif called.inner is not None:
-            called.inner.cancel()
-        if called.programs is not None:
-            called.programs.end(self)
+        if first_run.task is not None:
+            first_run.task.cancel()
+        elif first_run.inner is not None:
+            first_run.inner.cancel()
+        if first_run.programs is not None:
+            first_run.programs.end(self)
         return True
 
     @property

@@ -41,6 +41,7 @@ class SharedServices:
         hooks: The hooks of the application.
         time_limits: Enforces the timeouts of steps, and extends deadlines on progress.
         rehearsal: Whether the runs are dry runs.
+        undone: Whether their transactions will be rolled back in any case.
         outer_blocks: The `atomic()` blocks that a test or a dry run has opened. Steps may write inside these.
         late_hooks: Outside a worker, the start hooks that only steps have needed.
     """

@@ -52,8 +52,8 @@ if TYPE_CHECKING:
 
 _MAX_FRAMES: Final = 200
 _MAX_STACKTRACE_CHARS: Final = 4096
-_MAX_HEADER: Final = 512  # characters; the limit of the W3C recommendation
-_EXPORTERS: Final = "opentelemetry_traces_exporter"
+_MAX_HEADER_LENGTH: Final = 512  # characters; the limit of the W3C recommendation
+_EXPORTER_ENTRY_POINTS: Final = "opentelemetry_traces_exporter"
 _OTLP: Final = {"http/protobuf": "otlp_proto_http", "grpc": "otlp_proto_grpc"}
 
 log = get_logger("worker")
@@ -84,12 +84,12 @@ class Traces:
         """Start the span of *run*, and make it the current span of this context."""
         return NO_SPAN
 
-    def step(self, what: str, name: str, number: int) -> AbstractContextManager[None]:
-        """A child span around part of a step. *what* is "step", "find" or "transaction"."""
+    def step(self, operation: str, name: str, number: int) -> AbstractContextManager[None]:
+        """A child span around part of a step. *operation* is "step", "find" or "transaction"."""
         return _UNTRACED
 
-    def stop(self, patience_s: float) -> None:
-        """Export the remaining spans. Those that are not exported after *patience_s* are lost."""
+    def stop(self, timeout_s: float) -> None:
+        """Export the remaining spans. Those that are not exported after *timeout_s* are lost."""
 
 
 def start(settings: Settings, worker: str) -> Traces:
@@ -97,7 +97,9 @@ def start(settings: Settings, worker: str) -> Traces:
     if settings.traces == "off":
         return Traces()
     try:
-        provider = _by_environment(worker) if settings.traces == "on" else _by_function(settings.traces)
+        provider = (
+            _provider_from_environment(worker) if settings.traces == "on" else _provider_from_function(settings.traces)
+        )
     except ImportError as error:
         reason = str(error)
         remedy = f"check that the exporter is installed and its name is right; for the rest run {extra_command('otel')}"
@@ -112,30 +114,30 @@ def start(settings: Settings, worker: str) -> Traces:
     return Traces()
 
 
-def _by_function(name: str) -> TracerProvider:
+def _provider_from_function(name: str) -> TracerProvider:
     from opentelemetry import trace as api
 
     module, _, attribute = name.partition(":")
-    made = getattr(importlib.import_module(module), attribute)()
-    if made is not None:
-        api.set_tracer_provider(made)
-    found: Any = api.get_tracer_provider()
-    if isinstance(found, api.ProxyTracerProvider):
+    returned_provider = getattr(importlib.import_module(module), attribute)()
+    if returned_provider is not None:
+        api.set_tracer_provider(returned_provider)
+    provider: Any = api.get_tracer_provider()
+    if isinstance(provider, api.ProxyTracerProvider):
         raise RuntimeError(f"{name} neither returned a tracer provider nor set one up")
-    return found  # type: ignore[no-any-return]
+    return provider  # type: ignore[no-any-return]
 
 
-def _by_environment(worker: str) -> TracerProvider:
+def _provider_from_environment(worker: str) -> TracerProvider:
     """A provider with the settings of the OTEL_* variables: service name, resource, sampler, batches and exporters."""
     from opentelemetry import trace as api
     from opentelemetry.sdk.resources import Resource
     from opentelemetry.sdk.trace import TracerProvider
     from opentelemetry.sdk.trace.export import BatchSpanProcessor
 
-    own = {"service.instance.id": worker}
+    attributes = {"service.instance.id": worker}
     if str(Resource.create().attributes["service.name"]).startswith("unknown_service"):
-        own["service.name"] = tracing.SCOPE
-    provider = TracerProvider(resource=Resource.create(own))
+        attributes["service.name"] = tracing.SCOPE
+    provider = TracerProvider(resource=Resource.create(attributes))
     for exporter in _exporters():
         provider.add_span_processor(BatchSpanProcessor(exporter))
     api.set_tracer_provider(provider)
@@ -144,8 +146,8 @@ def _by_environment(worker: str) -> TracerProvider:
 
 def _exporters() -> list[Any]:
     names = [part.strip() for part in os.environ.get("OTEL_TRACES_EXPORTER", "otlp").split(",") if part.strip()]
-    known = {entry.name: entry for entry in entry_points(group=_EXPORTERS)}
-    made = []
+    installed = {entry.name: entry for entry in entry_points(group=_EXPORTER_ENTRY_POINTS)}
+    exporters = []
     for name in names:
         if name == "none":
             continue
@@ -153,14 +155,14 @@ def _exporters() -> list[Any]:
             protocol = os.environ.get("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL") or os.environ.get(
                 "OTEL_EXPORTER_OTLP_PROTOCOL"
             )
-            wanted = [_OTLP.get(protocol, protocol)] if protocol else list(_OTLP.values())
-            name = next((found for found in wanted if found in known), wanted[0])
-        if name not in known:
+            candidates = [_OTLP.get(protocol, protocol)] if protocol else list(_OTLP.values())
+            name = next((candidate for candidate in candidates if candidate in installed), candidates[0])
+        if name not in installed:
             raise ModuleNotFoundError(
                 f"no exporter {name!r} (OTEL_TRACES_EXPORTER) is installed", name="opentelemetry.exporter"
             )
-        made.append(known[name].load()())
-    return made
+        exporters.append(installed[name].load()())
+    return exporters
 
 
 def _current_ids() -> Mapping[str, Any]:
@@ -179,13 +181,13 @@ class _Traces(Traces):
         self._tracer: Tracer = provider.get_tracer(tracing.SCOPE, VERSION)
         self._worker = worker
         self._relation = relation
-        self._repeats = LogThrottle(60.0)
+        self._log_throttle = LogThrottle(60.0)
 
     def begin(self, run: Run) -> RunSpan:
         try:
-            return _RunSpan(self._start(run), self._failed)
+            return _RunSpan(self._start(run), self._on_error)
         except Exception as error:
-            self._failed(error)
+            self._on_error(error)
             return NO_SPAN
 
     def _start(self, run: Run) -> Span:
@@ -193,13 +195,13 @@ class _Traces(Traces):
         from opentelemetry import trace as api
 
         job = run.job
-        sender = _sender(job.headers)
-        came_from = api.get_current_span(sender).get_span_context()
+        producer_context = _producer_context(job.headers)
+        producer_span = api.get_current_span(producer_context).get_span_context()
         span = self._tracer.start_span(
             f"run {job.kind}",
-            context=sender if self._relation == "parent" else contexts.Context(),
+            context=producer_context if self._relation == "parent" else contexts.Context(),
             kind=api.SpanKind.CONSUMER,
-            links=[api.Link(came_from)] if came_from.is_valid and self._relation == "link" else [],
+            links=[api.Link(producer_span)] if producer_span.is_valid and self._relation == "link" else [],
             attributes={
                 tracing.MESSAGING_SYSTEM: tracing.SYSTEM,
                 tracing.OPERATION_NAME: "run",
@@ -217,26 +219,26 @@ class _Traces(Traces):
         contexts.attach(api.set_span_in_context(span, contexts.Context()))
         return span
 
-    def step(self, what: str, name: str, number: int) -> AbstractContextManager[None]:
-        return _StepSpan(self._tracer, self._failed, what, name, number)
+    def step(self, operation: str, name: str, number: int) -> AbstractContextManager[None]:
+        return _StepSpan(self._tracer, self._on_error, operation, name, number)
 
-    def _failed(self, error: Exception) -> None:
-        self._tell(error, "the job continues; its span is missing or incomplete")
+    def _on_error(self, error: Exception) -> None:
+        self._warn(error, "the job continues; its span is missing or incomplete")
 
-    def _tell(self, error: Exception, did: str) -> None:
-        self._repeats.tell(log.warning, "traces.broken", reason=repr(error), did=did)
+    def _warn(self, error: Exception, action: str) -> None:
+        self._log_throttle.tell(log.warning, "traces.broken", reason=repr(error), did=action)
 
-    def stop(self, patience_s: float) -> None:
+    def stop(self, timeout_s: float) -> None:
         # An exporter that hangs would also hang in its shutdown. So both run in a thread that this process can abandon.
         if shutdown := getattr(self._provider, "shutdown", None):
             atexit.unregister(shutdown)
 
         def export() -> None:
-            for end in (lambda: self._provider.force_flush(int(patience_s * 1000)), self._provider.shutdown):
+            for end in (lambda: self._provider.force_flush(int(timeout_s * 1000)), self._provider.shutdown):
                 try:
                     end()
                 except Exception as error:
-                    self._tell(error, "the worker exits; its last spans may be lost")
+                    self._warn(error, "the worker exits; its last spans may be lost")
 
         thread = threading.Thread(target=export, name="traces-flush", daemon=True)
         try:
@@ -244,29 +246,29 @@ class _Traces(Traces):
         except RuntimeError as error:  # the system allows no more threads
             log.warning("traces.unexported", reason=str(error))
             return
-        thread.join(max(0.0, patience_s))
+        thread.join(max(0.0, timeout_s))
         if thread.is_alive():
             log.warning(
                 "traces.unexported",
-                reason=f"the exporter had not finished after {patience_s:g} s",
+                reason=f"the exporter had not finished after {timeout_s:g} s",
                 did="the worker exits; its last spans are lost",
             )
 
 
 class _RunSpan(RunSpan):
-    __slots__ = ("_error", "_failed", "_span")
+    __slots__ = ("_error", "_on_error", "_span")
 
-    def __init__(self, span: Span, failed: Any) -> None:
+    def __init__(self, span: Span, on_error: Any) -> None:
         self._span = span
-        self._failed = failed
+        self._on_error = on_error
         self._error: str | None = None
 
     def raised(self, error: BaseException) -> None:
         try:
             if self._span.is_recording():
                 self._error = _add_error(self._span, error)
-        except Exception as broken:
-            self._failed(broken)
+        except Exception as tracing_error:
+            self._on_error(tracing_error)
 
     def end(self, outcome: Outcome) -> None:
         from opentelemetry.trace import StatusCode
@@ -274,21 +276,25 @@ class _RunSpan(RunSpan):
         try:
             self._span.set_attribute(tracing.OUTCOME, outcome.event.value)
             if outcome.event in (JobEvent.FAILED, JobEvent.DEAD) and outcome.reason != REJECTED:
-                own = outcome.reason not in (None, "error")
-                self._span.set_attribute(tracing.ERROR_TYPE, str(outcome.reason if own else self._error or "error"))
+                has_own_reason = outcome.reason not in (None, "error")
+                self._span.set_attribute(
+                    tracing.ERROR_TYPE, str(outcome.reason if has_own_reason else self._error or "error")
+                )
                 self._span.set_status(StatusCode.ERROR)
             self._span.end()
-        except Exception as broken:
-            self._failed(broken)
+        except Exception as tracing_error:
+            self._on_error(tracing_error)
 
 
 class _StepSpan(AbstractContextManager[None]):
-    __slots__ = ("_failed", "_name", "_number", "_span", "_token", "_tracer", "_what")
+    __slots__ = ("_name", "_number", "_on_error", "_operation", "_span", "_token", "_tracer")
 
-    def __init__(self, tracer: Tracer, failed: Callable[[Exception], None], what: str, name: str, number: int) -> None:
+    def __init__(
+        self, tracer: Tracer, on_error: Callable[[Exception], None], operation: str, name: str, number: int
+    ) -> None:
         self._tracer = tracer
-        self._failed = failed
-        self._what = what
+        self._on_error = on_error
+        self._operation = operation
         self._name = name
         self._number = number
         self._span: Span | None = None
@@ -300,12 +306,12 @@ class _StepSpan(AbstractContextManager[None]):
 
         try:
             self._span = self._tracer.start_span(
-                f"{self._what} {self._name}",
+                f"{self._operation} {self._name}",
                 attributes={tracing.STEP_NAME: self._name, tracing.STEP_NUMBER: self._number},
             )
             self._token = contexts.attach(set_span_in_context(self._span))
-        except Exception as broken:
-            self._failed(broken)
+        except Exception as tracing_error:
+            self._on_error(tracing_error)
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -322,8 +328,8 @@ class _StepSpan(AbstractContextManager[None]):
                 self._span.set_attribute(tracing.ERROR_TYPE, _add_error(self._span, error))
                 self._span.set_status(StatusCode.ERROR)
             self._span.end()
-        except Exception as broken:
-            self._failed(broken)
+        except Exception as tracing_error:
+            self._on_error(tracing_error)
 
 
 def _add_error(span: Span, error: BaseException) -> str:
@@ -335,7 +341,7 @@ def _add_error(span: Span, error: BaseException) -> str:
     return name
 
 
-def _sender(headers: str) -> Any:
+def _producer_context(headers: str) -> Any:
     """Extract the producer's trace context from a job's headers. It is empty if missing or malformed."""
     from opentelemetry.context import Context
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
@@ -343,11 +349,11 @@ def _sender(headers: str) -> Any:
     if '"traceparent"' not in headers:
         return Context()
     try:
-        given = json.loads(headers)
+        parsed_headers = json.loads(headers)
         carrier = {
-            name: given[name]
+            name: parsed_headers[name]
             for name in ("traceparent", "tracestate")
-            if isinstance(given.get(name), str) and len(given[name]) <= _MAX_HEADER
+            if isinstance(parsed_headers.get(name), str) and len(parsed_headers[name]) <= _MAX_HEADER_LENGTH
         }
         return TraceContextTextMapPropagator().extract(carrier, Context())
     except Exception:  # an application may write anything into headers

@@ -53,21 +53,21 @@ class Connections(Protocol):
         """Lend a connection to an async handler."""
         ...
 
-    def sync_connection(self, deadline: float, lent: Callable[[Any], None], /) -> AbstractContextManager[Any]:
+    def sync_connection(self, deadline: float, on_connection: Callable[[Any], None], /) -> AbstractContextManager[Any]:
         """Lend a connection to a handler in a thread."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
-class OfLibrary:
+class LibraryConnections:
     """Lends the connection of a library such as Django, which begins and ends the transaction itself.
 
     Attributes:
-        of_test: In a test, the provider that lends the same connection inside the library's transaction.
+        test_connections: In a test, the provider that lends the same connection inside the library's transaction.
     """
 
     lend: Lend
-    of_test: Connections | None
+    test_connections: Connections | None
 
     def connection(self) -> NoReturn:
         """Raise RuntimeError, because these transactions are synchronous."""
@@ -76,18 +76,18 @@ class OfLibrary:
         )
 
     @contextmanager
-    def sync_connection(self, deadline: float, lent: Callable[[Any], None]) -> Iterator[Any]:
+    def sync_connection(self, deadline: float, on_connection: Callable[[Any], None]) -> Iterator[Any]:
         """Lend the connection to the thread that owns it."""
-        if self.of_test is not None:
-            with self.lend(), self.of_test.sync_connection(deadline, lent) as conn:
+        if self.test_connections is not None:
+            with self.lend(), self.test_connections.sync_connection(deadline, on_connection) as conn:
                 yield conn
             return
         with self.lend() as conn:
-            lent(conn)
+            on_connection(conn)
             try:
                 yield conn
             finally:
-                lent(None)
+                on_connection(None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,11 +113,13 @@ class Transactions:
         """Return a copy that uses the connection of *lend*, or this object if *lend* is None."""
         if lend is None:
             return self
-        return replace(self, pools=OfLibrary(lend, None if isinstance(self.pools, HandlerPools) else self.pools))
+        return replace(
+            self, pools=LibraryConnections(lend, None if isinstance(self.pools, HandlerPools) else self.pools)
+        )
 
 
 @asynccontextmanager
-async def _in_block(connections: Connections) -> AsyncIterator[Any]:
+async def _in_transaction(connections: Connections) -> AsyncIterator[Any]:
     async with connections.connection() as conn, async_transaction(conn):
         yield conn
 
@@ -134,12 +136,12 @@ class HandlerTransaction:
 
     async def __aenter__(self) -> Any:
         pools = self._transactions.pools
-        self._block = pools.connection(self._run) if isinstance(pools, HandlerPools) else _in_block(pools)
+        self._block = pools.connection(self._run) if isinstance(pools, HandlerPools) else _in_transaction(pools)
         try:
             if self._run.deadline == math.inf:
                 self._conn = await self._block.__aenter__()
             else:
-                with self._waiting():
+                with self._timeouts_paused():
                     self._conn = await self._block.__aenter__()
         except PoolExhausted as error:
             error.by_others = self._run.conn is None
@@ -147,37 +149,38 @@ class HandlerTransaction:
         self._run.use_connection(self._conn)
         return self._conn
 
-    def _waiting(self) -> AbstractContextManager[None]:
-        of = self._transactions
-        if self._run.deadline == math.inf or not isinstance(of.pools, HandlerPools):
+    def _timeouts_paused(self) -> AbstractContextManager[None]:
+        transactions = self._transactions
+        if self._run.deadline == math.inf or not isinstance(transactions.pools, HandlerPools):
             return nullcontext()
-        return of.limits.waiting_for_connection(self._run)
+        return transactions.limits.waiting_for_connection(self._run)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool | None:
         accepted = False
-        self._ending(error is None)
+        self._on_block_exit(error is None)
         try:
             if error is not None:
                 explain_failure(self._run, error)
                 return bool(await self._block.__aexit__(kind, error, trace))
             try:
-                of, last = self._transactions, self._checked_last()
+                transactions = self._transactions
+                statement = self._checked_last_statement()
                 if costs := self._costs():
-                    await note_spent(self._conn, of.schema, of.session(), costs)
+                    await note_spent(self._conn, transactions.schema, transactions.session(), costs)
                 accepted = commits_too(self._conn)  # assume a commit until the reply arrives
-                accepted = await send_last(self._conn, of.schema, last)
+                accepted = await send_last(self._conn, transactions.schema, statement)
                 if not accepted:
                     raise LeaseLost(self._run.job.id)
-            except BaseException as refused:
-                await self._block.__aexit__(type(refused), refused, refused.__traceback__)
+            except BaseException as commit_error:
+                await self._block.__aexit__(type(commit_error), commit_error, commit_error.__traceback__)
                 raise
             await self._block.__aexit__(None, None, None)
-            self._committed()
+            self._on_commit()
         finally:
             self._run.use_connection(None)
-            self._ended(accepted)
+            self._on_end(accepted)
         return None
 
     def __enter__(self) -> Any:
@@ -185,7 +188,7 @@ class HandlerTransaction:
         try:
             run, pools = self._run, self._transactions.pools
             if isinstance(pools, HandlerPools):
-                with self._waiting():
+                with self._timeouts_paused():
                     self._conn = self._stack.enter_context(pools.sync_connection(run.deadline, run.use_connection, run))
             else:
                 self._conn = self._stack.enter_context(pools.sync_connection(run.deadline, run.use_connection))
@@ -203,31 +206,32 @@ class HandlerTransaction:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool | None:
         accepted = False
-        self._ending(error is None)
+        self._on_block_exit(error is None)
         try:
             with self._stack.pop_all() as stack:
                 if error is not None:
                     explain_failure(self._run, error)
                     return bool(stack.__exit__(kind, error, trace))
-                of, last = self._transactions, self._checked_last()
+                transactions = self._transactions
+                statement = self._checked_last_statement()
                 if costs := self._costs():
-                    note_spent_sync(self._conn, of.schema, of.session(), costs)
+                    note_spent_sync(self._conn, transactions.schema, transactions.session(), costs)
                 accepted = commits_too(self._conn)  # assume a commit until the reply arrives
-                accepted = send_last_sync(self._conn, of.schema, last)
+                accepted = send_last_sync(self._conn, transactions.schema, statement)
                 if not accepted:
                     raise LeaseLost(self._run.job.id)
-            self._committed()
+            self._on_commit()
         finally:
-            self._ended(accepted)
+            self._on_end(accepted)
         return None
 
-    def _checked_last(self) -> LastStatement:
+    def _checked_last_statement(self) -> LastStatement:
         if self._run.lost:
             raise LeaseLost(self._run.job.id)
         self._run.check_whole()
-        return self._last()
+        return self._last_statement()
 
-    def _last(self) -> LastStatement:
+    def _last_statement(self) -> LastStatement:
         """The last statement. Raise if the transaction must not commit."""
         raise NotImplementedError
 
@@ -235,13 +239,13 @@ class HandlerTransaction:
         """The reported costs to store before the last statement."""
         return []
 
-    def _ending(self, well: bool) -> None:
-        """Called when the block exits. *well* is false if it raised."""
+    def _on_block_exit(self, succeeded: bool) -> None:
+        """Called when the block exits. *succeeded* is false if it raised."""
 
-    def _committed(self) -> None:
+    def _on_commit(self) -> None:
         """Called when the commit is confirmed."""
 
-    def _ended(self, accepted: bool) -> None:
+    def _on_end(self, accepted: bool) -> None:
         """Called last. *accepted* means that the commit was sent, and no reply has reported a lost lease."""
 
 
@@ -252,17 +256,17 @@ class StepCommit(HandlerTransaction):
 
     def __init__(self, run: Run, transactions: Transactions, note: Callable[[], StepNote]) -> None:
         super().__init__(run, transactions)
-        self._note = note
+        self._make_note = note
 
-    def _last(self) -> LastStatement:
-        self._noted = self._note()
-        return LastStatement("store_steps", self._noted.parameters(self._transactions.session()), 1)
+    def _last_statement(self) -> LastStatement:
+        self._step_note = self._make_note()
+        return LastStatement("store_steps", self._step_note.parameters(self._transactions.session()), 1)
 
-    def _committed(self) -> None:
-        if (step := self._noted.step).state == "done":
+    def _on_commit(self) -> None:
+        if (step := self._step_note.step).state == "done":
             self._transactions.step_ended(self._run, step.kind, "done")
 
-    def _ended(self, accepted: bool) -> None:
+    def _on_end(self, accepted: bool) -> None:
         self.was_sent = accepted
 
 
@@ -288,14 +292,16 @@ class FinishingTransaction(HandlerTransaction):
 
     def __enter__(self) -> Any:
         # A thread may go on with its work although it was asked to stop, so only an exception shows that it has not.
-        raised = sys.exception()
-        self._is_cleanup = raised is not None and (self._run.all_stopped or isinstance(raised, asyncio.CancelledError))
+        current_error = sys.exception()
+        self._is_cleanup = current_error is not None and (
+            self._run.all_stopped or isinstance(current_error, asyncio.CancelledError)
+        )
         if (steps := self._steps) is not None:
             steps.wait_for_others()
         self._run.ends_on = super().__enter__()
         return self._conn
 
-    def _last(self) -> LastStatement:
+    def _last_statement(self) -> LastStatement:
         if (steps := self._steps) is not None:
             steps.check_end()
         for run in self._runs:
@@ -308,22 +314,24 @@ class FinishingTransaction(HandlerTransaction):
         for run in self._runs:
             if run.lost:
                 raise LeaseLost(self._run.job.id)
-        of, ends = self._transactions, [(run.ack(), *run.kept()) for run in self._runs]
-        return finishing(of.session(), ends, of.keep)
+        transactions = self._transactions
+        ends = [(run.ack(), *run.kept()) for run in self._runs]
+        return finishing(transactions.session(), ends, transactions.keep)
 
     def _costs(self) -> list[Cost]:
         return [(*run.key, run.spent) for run in self._runs if run.spent is not None]
 
-    def _ending(self, well: bool) -> None:
+    def _on_block_exit(self, succeeded: bool) -> None:
         self._run.ends_on = None
         for run in self._runs:
-            run.finishing = well
+            run.finishing = succeeded
 
-    def _committed(self) -> None:
+    def _on_commit(self) -> None:
         for run in self._runs:
-            run.finished, run.finished_in_cleanup = True, self._is_cleanup
+            run.finished = True
+            run.finished_in_cleanup = self._is_cleanup
 
-    def _ended(self, accepted: bool) -> None:
+    def _on_end(self, accepted: bool) -> None:
         for run in self._runs:
             run.finishing = False
             run.unsure = accepted and not run.finished

@@ -14,7 +14,7 @@ from supervisor.worker.running.executor import Executor
 
 
 class Vitals:
-    """The published state of one worker. *on_spent* is called with the reason if the process has to be replaced."""
+    """The published state of one worker. *replace_worker* is called with the reason if the process is unusable."""
 
     def __init__(
         self,
@@ -23,7 +23,7 @@ class Vitals:
         claim_loop: ClaimLoop,
         pools: HandlerPools,
         links: Sequence[Link],
-        on_spent: Callable[[str], None],
+        replace_worker: Callable[[str], None],
     ) -> None:
         self._board = board
         self._executor = executor
@@ -31,8 +31,8 @@ class Vitals:
         self._pools = pools
         self._bottlenecks = BottleneckWatch(executor.jobs, executor.pacer, pools)
         self._links = links
-        self._on_spent = on_spent
-        self._shown: object = None
+        self._replace_worker = replace_worker
+        self._published_gauges: object = None
         self.has_slots = True
         """False in an extra worker, whose jobs count against the slots of regular workers."""
 
@@ -42,12 +42,12 @@ class Vitals:
         self._board.bottleneck = self._bottlenecks.tick()
         self._board.pool_fault = self._pools.fault
         self.show_progress()
-        pooled = self._pools.stats()
-        self._board.set_header(connections=pooled["open"] + sum([link.open for link in self._links]))
+        pool_stats = self._pools.stats()
+        self._board.set_header(connections=pool_stats["open"] + sum([link.open for link in self._links]))
         slots = (self._executor.jobs.slots, self._executor.jobs.slots_used) if self.has_slots else (0, 0)
-        if (gauges := (*slots, pooled)) != self._shown:
+        if (gauges := (*slots, pool_stats)) != self._published_gauges:
             _set_gauges(*gauges)
-            self._shown = gauges
+            self._published_gauges = gauges
 
     def show_progress(self) -> None:
         """Write the number of running and ended jobs and the memory to the scoreboard."""
@@ -56,12 +56,12 @@ class Vitals:
             self._board.set_header(rss=resident_bytes())
         except OSError as error:
             if error.errno == errno.EMFILE:
-                self._on_spent("no file descriptors are left: handlers leak them")
+                self._replace_worker("no file descriptors are left: handlers leak them")
 
 
 def _set_gauges(slots: int, slots_busy: int, connections: Mapping[str, int]) -> None:
-    numbers = metrics()
-    numbers.slots.set(slots)
-    numbers.slots_busy.set(slots_busy)
+    gauges = metrics()
+    gauges.slots.set(slots)
+    gauges.slots_busy.set(slots_busy)
     for state, count in connections.items():
-        numbers.pool_connections.labels(state).set(count)
+        gauges.pool_connections.labels(state).set(count)

@@ -43,7 +43,7 @@ from supervisor.worker.claiming.queue_turns import QueueTurns
 LOOKBACK_S: Final = 0.25
 _LOOK_BACK_EVERY_S: Final = 0.1
 _RESTART_EVERY_S: Final = 1.0
-_AT_FULL_PACE: Final = 4  # up to this many workers each restart once a second; more workers share that rate
+_MAX_WORKERS_AT_FULL_RATE: Final = 4  # up to this many workers each restart once a second; more workers share that rate
 AGEING_EVERY: Final = 10
 
 
@@ -63,8 +63,8 @@ class LaneMarks:
         self._weights = weights
         self.turns = QueueTurns(weights)
         self._ageing_s = ageing_s
-        self._plans = 0
-        self._clock_ahead: float | None = None  # database time minus monotonic time, from the last reply
+        self._plan_count = 0
+        self._clock_offset_s: float | None = None  # database time minus monotonic time, from the last reply
         self._rng = rng or random.Random()
         self._published: dict[Lane, Mark] = {}
         self._marks: dict[Lane, Mark] = {}
@@ -72,13 +72,13 @@ class LaneMarks:
         self._suspects: set[Lane] = set()
         self._set_back_lanes: set[Lane] = set()  # lanes that were set back after their mark was last published
         # Lanes that were set back during a claim. Its reply must not move their marks forward again.
-        self._since_plan: dict[Lane, Mark] = {}
+        self._set_back_since_plan: dict[Lane, Mark] = {}
         self._backlogs: dict[Lane, tuple[Mark, float]] = {}  # mark and time of the last claim that left jobs there
-        self._short = True
+        self._last_claim_was_short = True
         self._looked_back_at = 0.0
         self._restart_at = 0.0
         # Randomized, so that workers that started together do not all restart at the same moment.
-        self._restart_spread_s = 2 * _RESTART_EVERY_S * max(0.0, workers / _AT_FULL_PACE - 1)
+        self._restart_spread_s = 2 * _RESTART_EVERY_S * max(0.0, workers / _MAX_WORKERS_AT_FULL_RATE - 1)
         self.foreign: tuple[str, ...] = ()
         """The kinds that are left to other supervisors."""
         self.on_move_back: Callable[[Lane, Mark], None] = lambda *_: None
@@ -115,8 +115,9 @@ class LaneMarks:
             if lane not in self._marks or (mark > self._marks[lane] and lane not in self._set_back_lanes):
                 self._marks[lane] = mark
             self._set_back_lanes.discard(lane)
-            before, self._published[lane] = self._published.get(lane, mark), mark
-            if mark < before:
+            previous_mark = self._published.get(lane, mark)
+            self._published[lane] = mark
+            if mark < previous_mark:
                 self._move_back(lane, mark)
 
     def set_back(self, lane: Lane, at: str) -> None:
@@ -130,7 +131,7 @@ class LaneMarks:
     def _move_back(self, lane: Lane, mark: Mark) -> None:
         self.on_move_back(lane, mark)
         self._set_back_lanes.add(lane)
-        self._since_plan[lane] = min(mark, self._since_plan.get(lane, mark))
+        self._set_back_since_plan[lane] = min(mark, self._set_back_since_plan.get(lane, mark))
         self._marks[lane] = min(mark, self._marks[lane])
 
     def set_all_back(self, at: str) -> None:
@@ -155,32 +156,33 @@ class LaneMarks:
     def plan(self) -> tuple[list[Lane], list[Mark], float]:
         """Return the lanes for the next claim in reading order, their marks, and the look-back in seconds."""
         now = time.monotonic()
-        self._since_plan.clear()
+        self._set_back_since_plan.clear()
         if now >= self._restart_at:
             for lane, mark in self._published.items():
                 if mark < self._marks[lane]:
                     self._marks[lane] = mark
             self._restart_at = now + _RESTART_EVERY_S + jitter.uniform(0, self._restart_spread_s)
         lookback = 0.0
-        if self._short or now - self._looked_back_at >= _LOOK_BACK_EVERY_S:
+        if self._last_claim_was_short or now - self._looked_back_at >= _LOOK_BACK_EVERY_S:
             lookback = LOOKBACK_S
             self._looked_back_at = now
-        lanes = [lane for queue in self._order() for lane in self._by_queue[queue]]
-        self._plans += 1
-        if self._ageing_s and self._plans % AGEING_EVERY == 0:
+        lanes = [lane for queue in self._queue_order() for lane in self._by_queue[queue]]
+        self._plan_count += 1
+        if self._ageing_s and self._plan_count % AGEING_EVERY == 0:
             lanes = self._oldest_first(lanes, now)
         return lanes, [self._marks[lane] for lane in lanes], lookback
 
     def cancel_plan(self) -> None:
         """Note that the last `plan` has led to no claim, so that it does not use up the turn of aged jobs."""
-        self._plans -= 1
+        self._plan_count -= 1
 
     def backlog(self, lanes: Sequence[Lane]) -> UnfinishedLane | None:
         """The first of *lanes* in which the last claim left jobs, unless its mark has moved back since."""
         if self._backlogs and not self.foreign:
             for position, lane in enumerate(lanes):
-                if (left := self._backlogs.get(lane)) is not None:
-                    return UnfinishedLane(position, left[1]) if self._marks[lane] >= left[0] else None
+                if (last_claim := self._backlogs.get(lane)) is not None:
+                    mark, claimed_at = last_claim
+                    return UnfinishedLane(position, claimed_at) if self._marks[lane] >= mark else None
         return None
 
     def current(self) -> tuple[list[Lane], list[Mark]]:
@@ -193,36 +195,38 @@ class LaneMarks:
 
         Any known lane may have suspects, even before the parent has discovered their lane.
         """
-        of_known = {lane.of_suspects for lanes in self._by_queue.values() for lane in lanes}
-        lanes = sorted(self._suspects | of_known, key=lambda lane: lane.priority)
+        possible_lanes = {lane.of_suspects for lanes in self._by_queue.values() for lane in lanes}
+        lanes = sorted(self._suspects | possible_lanes, key=lambda lane: lane.priority)
         return lanes, [self._published.get(lane, Mark()) for lane in lanes], LOOKBACK_S
 
     def _oldest_first(self, lanes: list[Lane], now: float) -> list[Lane]:
         """Reorder *lanes* so that those whose first job is older than the ageing time come first."""
-        if self._clock_ahead is None:
+        if self._clock_offset_s is None:
             return lanes
-        before = Mark(mark_at(int((now + self._clock_ahead - self._ageing_s) * 1e6)), 0)
+        cutoff = Mark(mark_at(int((now + self._clock_offset_s - self._ageing_s) * 1e6)), 0)
         # A new lane has no real mark yet, for a second at most.
-        aged = sorted((lane for lane in lanes if Mark() < self._marks[lane] < before), key=self._marks.__getitem__)
-        first = set(aged)
-        return aged + [lane for lane in lanes if lane not in first] if aged else lanes
+        aged = sorted((lane for lane in lanes if Mark() < self._marks[lane] < cutoff), key=self._marks.__getitem__)
+        aged_set = set(aged)
+        return aged + [lane for lane in lanes if lane not in aged_set] if aged else lanes
 
-    def _order(self) -> Sequence[str]:
+    def _queue_order(self) -> Sequence[str]:
         queues = list(self._by_queue)
         if len(queues) < 2:
             return queues
         if not self.turns.apply:
             return sorted(queues, key=lambda _: self._rng.random(), reverse=True)
         # Efraimidis and Spirakis (2006): sorting by u^(1/w) is a weighted draw without replacement.
-        draw, weight, owed = self._rng.random, self.turns.weight, self.turns.first()
+        draw = self._rng.random
+        weight = self.turns.weight
+        owed = self.turns.first()
         return sorted(queues, key=lambda queue: (queue in owed) + draw() ** (1.0 / weight(queue)), reverse=True)
 
     def learn(self, lanes: Sequence[Lane], answer: WorkAnswer, lookback_s: float, *, has_skipped: bool = False) -> None:
         """Update the marks from the reply to a claim that read *lanes*, unless it *has_skipped* jobs of this worker."""
-        self._short = answer.short
+        self._last_claim_was_short = answer.short
         if self.turns.apply:
             self.turns.served(lanes, answer)
-        self._clock_ahead = answer.now - time.monotonic()
+        self._clock_offset_s = answer.now - time.monotonic()
         if has_skipped:
             return
         for index, mark in answer.marks.items():
@@ -231,22 +235,25 @@ class LaneMarks:
         # A claim exhausts each lane before it reads the next. So the lanes before the last one that yielded a job have
         # nothing claimable older than the look-back. After a short claim, that also holds for all lanes that yielded
         # none.
-        last = max(answer.marks, default=0)
-        if exhausted := lanes if answer.short and lookback_s else lanes[:last]:
+        last_index = max(answer.marks, default=0)
+        exhausted = lanes if answer.short and lookback_s else lanes[:last_index]
+        if exhausted:
             floor = Mark(mark_at(int((answer.now - (lookback_s or LOOKBACK_S)) * 1e6)), 0)
             for index, lane in enumerate(exhausted):
-                read = index < last or index not in answer.marks
-                if read and index not in answer.unread and self._marks.get(lane, floor) < floor:
+                is_exhausted = index < last_index or index not in answer.marks
+                if is_exhausted and index not in answer.unread and self._marks.get(lane, floor) < floor:
                     self._marks[lane] = floor
         if answer.short:
             self._backlogs.clear()
-        for lane in lanes[: last + 1]:
+        for lane in lanes[: last_index + 1]:
             self._backlogs.pop(lane, None)
-        full = answer.jobs and not answer.short and not answer.unloaded
-        if full and last not in answer.unread and lanes[last] in self._published:
-            taken = answer.jobs[-1]
-            self._marks[lanes[last]] = max(answer.marks[last], Mark(mark_at(round(taken.run_at * 1e6)), taken.id))
-            self._backlogs[lanes[last]] = self._marks[lanes[last]], answer.now
-        for lane, mark in self._since_plan.items():
+        was_full = answer.jobs and not answer.short and not answer.unloaded
+        if was_full and last_index not in answer.unread and lanes[last_index] in self._published:
+            last_job = answer.jobs[-1]
+            self._marks[lanes[last_index]] = max(
+                answer.marks[last_index], Mark(mark_at(round(last_job.run_at * 1e6)), last_job.id)
+            )
+            self._backlogs[lanes[last_index]] = self._marks[lanes[last_index]], answer.now
+        for lane, mark in self._set_back_since_plan.items():
             if lane in self._marks:
                 self._marks[lane] = min(mark, self._marks[lane])

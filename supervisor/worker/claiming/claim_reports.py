@@ -12,7 +12,7 @@ from typing import Final
 
 from supervisor.wire.messages import Hungry, More
 
-_EVERY_S: Final = 0.02
+_REPORT_INTERVAL_S: Final = 0.02
 
 
 class ClaimReports:
@@ -21,8 +21,8 @@ class ClaimReports:
     def __init__(self, send: Callable[[Hungry | More], object]) -> None:
         self._send = send
         self._answer_owed = False
-        self._sent: Hungry | More = More()
-        self._next: Hungry | More = More()
+        self._last_report: Hungry | More = More()
+        self._next_report: Hungry | More = More()
         self._timer: asyncio.TimerHandle | None = None
 
     def woken(self) -> None:
@@ -32,30 +32,32 @@ class ClaimReports:
     def short(self, next_s: float | None, found: bool, blocked: bool) -> None:
         """Report a claim that found fewer jobs than it asked for."""
         message = Hungry(next_s, found, blocked)
-        self._report(message, at_once=not (found and next_s is None and not blocked and message == self._sent))
+        self._report(message, at_once=not (found and next_s is None and not blocked and message == self._last_report))
 
     def full(self) -> None:
         """Report that jobs may remain for other workers. If that is news, a handler must not be able to delay it."""
-        self._report(More(), at_once=not isinstance(self._sent, More))
+        self._report(More(), at_once=not isinstance(self._last_report, More))
 
     def paced(self, found: bool = False) -> None:
         """Report that the worker has room, but not for all kinds. If it has *found* a job, there may be more."""
         message = Hungry(None, found, paced=True)
-        is_known = self._sent is self._next and isinstance(self._sent, Hungry) and self._sent.paced
+        is_known = (
+            self._last_report is self._next_report and isinstance(self._last_report, Hungry) and self._last_report.paced
+        )
         if found or self._answer_owed or not is_known:
             self._report(message, at_once=True)
 
     def _report(self, message: Hungry | More, *, at_once: bool) -> None:
-        self._next = message
+        self._next_report = message
         if at_once or self._answer_owed:
             self._flush()
         elif self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(_EVERY_S, self._flush)
+            self._timer = asyncio.get_running_loop().call_later(_REPORT_INTERVAL_S, self._flush)
 
     def _flush(self) -> None:
         self._answer_owed = False
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        self._sent = self._next
-        self._send(self._sent)
+        self._last_report = self._next_report
+        self._send(self._last_report)

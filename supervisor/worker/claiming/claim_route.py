@@ -56,7 +56,7 @@ class LaneFront(NamedTuple):
     @property
     def is_unfinished(self) -> bool:
         """Whether more rows must be read before it is known which job is next."""
-        return any(found.more and not found.kinds for found in (self.in_rank, self.startable))
+        return any(jobs.more and not jobs.kinds for jobs in (self.in_rank, self.startable))
 
 
 class Route(NamedTuple):
@@ -86,34 +86,34 @@ def choose_lane(fronts: Sequence[LaneFront], holds: Holds, plan: ClaimPlan, turn
         if front.in_rank.kinds or front.is_unfinished:
             queues[front.lane.queue].append(front)
     for lanes in queues.values():
-        if count := _expiring(lanes, holds.room, plan.slots):
+        if count := _count_expiring(lanes, holds.room, plan.slots):
             return Route({lanes[0].lane: lanes[0].in_rank.mark}, count, count, holds.room.passed, would_expire=True)
-    kept = {queue: _kept_from_other_queues(lanes, holds) for queue, lanes in queues.items()}
+    kept_slots = {queue: _kept_from_other_queues(lanes, holds) for queue, lanes in queues.items()}
     for queue, lanes in queues.items():
-        if (found := _first_startable(lanes, holds, plan.slots)) is None:
+        if (startable := _first_startable(lanes, holds, plan.slots)) is None:
             continue
-        front, count = found
-        passes = tuple(other for other, slots in kept.items() if slots and other != queue)
-        spare = plan.slots - sum(kept[other] for other in passes)
-        if passes and spare >= 1 and turns.apply:
-            count, passes = int(min(count, spare)), ()
+        front, count = startable
+        passes = tuple(other for other, slots in kept_slots.items() if slots and other != queue)
+        spare_slots = plan.slots - sum(kept_slots[other] for other in passes)
+        if passes and spare_slots >= 1 and turns.apply:
+            count, passes = int(min(count, spare_slots)), ()
         if count := turns.may_pass(passes, queue, count):
             count = holds.room.fitting(front.startable.kinds, count)
             return Route({front.lane: front.startable.mark}, count, count, holds.skipped_in(front.lane), passes=passes)
     return None
 
 
-def _expiring(lanes: Sequence[LaneFront], room: RoomLeft, slots: int) -> int:
+def _count_expiring(lanes: Sequence[LaneFront], room: RoomLeft, slots: int) -> int:
     """How many of a queue's jobs must be claimed now, so that none expires that could have had one of the *slots*."""
-    ahead, count = Counter[str](), 0
+    jobs_by_kind, count = Counter[str](), 0
     for front in lanes:
         for kind, is_expiring in zip(front.in_rank.kinds, front.in_rank.expiring, strict=True):
-            ahead[kind] += 1
-            calls = {kind: room.calls_for(kind, jobs) for kind, jobs in ahead.items()}
+            jobs_by_kind[kind] += 1
+            calls = {kind: room.calls_for(kind, jobs) for kind, jobs in jobs_by_kind.items()}
             if sum(calls.values()) > slots or calls[kind] > room.expected.get(kind, slots):
                 return count
             if is_expiring:
-                count = ahead.total()
+                count = jobs_by_kind.total()
     return count
 
 
@@ -130,14 +130,17 @@ def _first_startable(lanes: Sequence[LaneFront], holds: Holds, slots: int) -> tu
     for front in lanes:
         if front.is_unfinished:
             return None
-        skipped, paced, count = holds.skipped_in(front.lane), holds.paced_in(front.lane), 0
-        in_both = sum(kind not in skipped for kind in front.in_rank.kinds)
-        for kind in (*front.in_rank.kinds, *front.startable.kinds[in_both:]):
+        skipped = holds.skipped_in(front.lane)
+        paced = holds.paced_in(front.lane)
+        count = 0
+        overlap = sum(kind not in skipped for kind in front.in_rank.kinds)
+        for kind in (*front.in_rank.kinds, *front.startable.kinds[overlap:]):
             if kind in skipped:
                 awaiting_process[kind] += kind not in paced
                 continue
-            kept = holds.room.slots_for(awaiting_process)
-            if kept and (count + kept >= slots or front.startable.is_limited):  # it might take the last permit
+            kept_slots = holds.room.slots_for(awaiting_process)
+            if kept_slots and (count + kept_slots >= slots or front.startable.is_limited):
+                # It might take the last permit.
                 break
             count += 1
         if front.startable.kinds or not paced.isdisjoint(front.in_rank.kinds):

@@ -87,24 +87,24 @@ class Claimer:
         self._board = board
         self._counts = counts
         self._schema = settings.schema_
-        self._keep = settings.keep_level
+        self._keep_level = settings.keep_level
         self._marks = marks
         self._max_unacked = settings.max_unacked
         self._on_short = on_short
         self.on_full = on_full
         self._on_paced = on_paced
-        self._known = known
+        self._known_kinds = known
         keeps_order = settings.concurrency == settings.processes == 1
         self.ahead = ReadAhead(link, settings.schema_, marks, keeps_order=keeps_order)
         self.requests = 1  # counts the reasons to believe that jobs are due
         self.served = 0  # that count when the last claim was sent that took all due jobs
-        self.is_on = True
+        self.is_on = True  # False once the worker has stopped claiming
         self._search_timer: asyncio.TimerHandle | None = None
         self.checks_session = False
         self.limited: Set[str] = frozenset()  # queues with a limit, as of the last claim
         self.sent_at = 0.0
         self.named: int | None = None  # a job to claim by id; any other reason to claim is a request
-        self._last_named = 0  # the job of the last claim, if that was by id
+        self._last_named_job_id = 0  # the job of the last claim, if that was by id
 
     def plan(self, *, only_named: bool = False, expiring: int = 0) -> ClaimPlan | None:
         """The claim that the worker could make now. `plan_claim` describes the arguments."""
@@ -128,18 +128,18 @@ class Claimer:
 
     async def claim(self, done: list[Run]) -> bool:
         """Acknowledge *done* and claim, if there is a reason and room to. Return False if neither was done."""
-        named, self.named = self.named, None
+        named_job_id, self.named = self.named, None
         offered = self._loop.executor.jobs.hand_overs.room
-        if named is not None:
-            is_all = self.requests == self.served and not (done or self.checks_session or self.limited)
+        if named_job_id is not None:
+            is_only_request = self.requests == self.served and not (done or self.checks_session or self.limited)
             lacks_room = bool(offered.offer.room and offered.left(self._loop.executor.jobs.backlog).full)
-            if (plan := self.plan(only_named=is_all and not lacks_room)) is None:
+            if (plan := self.plan(only_named=is_only_request and not lacks_room)) is None:
                 self.on_full()
-            elif plan.by_id and await self._claim_one(named, plan):
+            elif plan.by_id and await self._claim_one(named_job_id, plan):
                 return True
             self._loop.room_made()
         # An acknowledgement may unblock jobs, unless it is that of a job that was claimed by id and so has no keys.
-        may_unblock = len(done) > 1 or (done and done[0].job.id != self._last_named)
+        may_unblock = len(done) > 1 or (done and done[0].job.id != self._last_named_job_id)
         if not (may_unblock or self.checks_session or self.requests != self.served):
             return False
         if self._loop.executor.paced_at > self.sent_at or (plan := self.plan()) is None:  # releases are stored first
@@ -156,16 +156,16 @@ class Claimer:
         plan = ClaimPlan(1, free=int(self._loop.executor.lending.keeps_suspect), limited=1)
         lanes, marks, lookback_s = self._marks.plan_suspects()
         skipped = self._loop.executor.jobs.hand_overs.room.offer.suspects_wait
-        answer, sent = await self.work(done, plan if lanes else NO_CLAIM, lanes, marks, lookback_s, skipped)
+        answer, sent_at = await self.work(done, plan if lanes else NO_CLAIM, lanes, marks, lookback_s, skipped)
         for job in answer.jobs:
-            self._loop.executor.take_alone(job, sent)
+            self._loop.executor.take_alone(job, sent_at)
         return bool(answer.jobs)
 
     def frees_permit(self, runs: list[Run]) -> bool:
         """Request a claim if one of *runs*, whose outcomes are being stored, holds a permit of its queue."""
-        if frees := bool(self.limited) and any(run.job.queue in self.limited for run in runs):
+        if has_permit := bool(self.limited) and any(run.job.queue in self.limited for run in runs):
             self._loop.room_made()
-        return frees
+        return has_permit
 
     def read_again(self, job: ClaimedJob) -> None:
         """A released job keeps its position, which is now behind the mark."""
@@ -186,8 +186,9 @@ class Claimer:
             held = self._loop.executor.jobs.by_queue()
             running = [held[lane.queue] for lane in lanes]
         backlog = self._marks.backlog(lanes) if lanes and skipped is None else None
-        check, self.checks_session = self.checks_session, False
-        sent = time.monotonic()
+        checked_session = self.checks_session
+        self.checks_session = False
+        sent_at = time.monotonic()
         try:
             answer = await self._link.call(
                 lambda conn: worker_sql.work(
@@ -195,7 +196,7 @@ class Claimer:
                     self._schema,
                     session=self._session.id,
                     acks=acks_of(done),
-                    keep=self._keep,
+                    keep=self._keep_level,
                     lanes=lanes,
                     marks=marks,
                     limit=limit,
@@ -208,7 +209,7 @@ class Claimer:
                 )
             )
         except DatabaseUnavailable as error:
-            self.checks_session |= check
+            self.checks_session |= checked_session
             if error.unsure:
                 self._recovery.must_move |= limit > 0
                 self._results.mark_unsure(done)
@@ -217,31 +218,31 @@ class Claimer:
             if error.sqlstate not in RETRYABLE:
                 self._results.refused(len(done), f"{error.sqlstate}: {first_line(error)}")
             raise
-        self._counts.answered(answer.now, claimed=len(answer.jobs) if limit else None, acked=len(done), sent=sent)
+        self._counts.answered(answer.now, claimed=len(answer.jobs) if limit else None, acked=len(done), sent=sent_at)
         if done:
             self._results.acknowledged(done, answer)
-        return answer, sent
+        return answer, sent_at
 
     async def _claim_one(self, job_id: int, plan: ClaimPlan) -> bool:
         """Claim the job from a wake-up by its id. Return False if that takes a claim that reads the lanes."""
-        sent = time.monotonic()
+        sent_at = time.monotonic()
         try:
-            found = await self._link.call(
+            answer = await self._link.call(
                 lambda conn: worker_sql.claim_one(conn, self._schema, session=self._session.id, job_id=job_id)
             )
         except DatabaseUnavailable as error:
             self._recovery.must_move |= error.unsure
             raise
-        if found is None:
+        if answer is None:
             return False
-        self._counts.answered(found.now, claimed=len(found.jobs), acked=0, sent=sent)
-        if found.jobs:
-            self._take(found, sent, plan, took_all=True)
-            self._last_named = job_id
+        self._counts.answered(answer.now, claimed=len(answer.jobs), acked=0, sent=sent_at)
+        if answer.jobs:
+            self._take(answer, sent_at, plan, took_all=True)
+            self._last_named_job_id = job_id
             await asyncio.sleep(0)  # start the job before reporting to the parent, to reduce latency
         else:
             self._counts.found_nothing()
-        self._on_short(None, bool(found.jobs), False)
+        self._on_short(None, bool(answer.jobs), False)
         return True
 
     async def _claim_in_order(
@@ -255,17 +256,17 @@ class Claimer:
         skipped: Collection[str] | None = None,
     ) -> bool:
         """Claim from all lanes. If that takes all due jobs, it has served so many *requests*."""
-        was_counting = bool(self.limited)
+        knew_limited_queues = bool(self.limited)
         if not lanes:
             self.served = requests
             self._on_short(None, False, False)
             return False
-        answer, sent = await self.work(done, plan, lanes, marks, lookback_s, skipped)
+        answer, sent_at = await self.work(done, plan, lanes, marks, lookback_s, skipped)
         took_all = answer.short and not answer.unloaded
         if self._loop.executor.batch_kinds and (not took_all or answer.left):
-            await self._take_with_full_batches(answer, sent, plan, took_all=took_all)
+            await self._take_with_full_batches(answer, sent_at, plan, took_all=took_all)
         else:
-            self._take(answer, sent, plan, took_all=took_all)
+            self._take(answer, sent_at, plan, took_all=took_all)
         if answer.short and answer.jobs and not self._results.has_unsettled:
             await asyncio.sleep(0)  # start the jobs before updating the marks, to reduce latency
         self._marks.learn(lanes, answer, lookback_s, has_skipped=skipped is not None)
@@ -281,7 +282,9 @@ class Claimer:
         elif not took_all or answer.left:
             self.on_full()
         # A limited queue may yield more once a claim reports the jobs held per queue, or has room for more permits.
-        may_get_more = (answer.blocked and not was_counting) or (answer.left and 0 < len(answer.jobs) < plan.free)
+        may_get_more = (answer.blocked and not knew_limited_queues) or (
+            answer.left and 0 < len(answer.jobs) < plan.free
+        )
         self.served = requests if took_all and not may_get_more else 0
         return True
 
@@ -293,39 +296,42 @@ class Claimer:
         requests, self.served = self.requests, 0
         offered = self._loop.executor.jobs.hand_overs.room
         route = await self.ahead.route(plan, offered, offered.left(self._loop.executor.jobs.backlog))
-        current = self.plan(expiring=route.limit if route and route.would_expire else 0)
-        if current is None or current.held != plan.held:
+        current_plan = self.plan(expiring=route.limit if route and route.would_expire else 0)
+        if current_plan is None or current_plan.held != plan.held:
             return False
         if route is None:
             self._on_paced(False)
             return False
-        current.limit, current.limited = min(route.limit, current.limit), min(route.limited, current.limited)
+        current_plan.limit = min(route.limit, current_plan.limit)
+        current_plan.limited = min(route.limited, current_plan.limited)
         if not route.is_complete:
-            await self._claim_from_lane(done, current, route)
+            await self._claim_from_lane(done, current_plan, route)
             return True
         lanes, marks = list(route.lanes), list(route.lanes.values())
         return await self._claim_in_order(
-            done, current, requests, lanes, marks, route.lookback_s, route.skipped or None
+            done, current_plan, requests, lanes, marks, route.lookback_s, route.skipped or None
         )
 
     async def _claim_from_lane(self, done: list[Run], plan: ClaimPlan, route: Route) -> None:
-        [lane], was_counting = route.lanes, bool(self.limited)
-        answer, sent = await self._work_in_lane(done, plan, route)
-        await self._take_with_full_batches(answer, sent, plan, took_all=False)
+        [lane] = route.lanes
+        knew_limited_queues = bool(self.limited)
+        answer, sent_at = await self._work_in_lane(done, plan, route)
+        await self._take_with_full_batches(answer, sent_at, plan, took_all=False)
         if answer.jobs:
             self._marks.turns.repay(lane.queue, len(answer.jobs))
             self._marks.turns.passed(route.passes, lane.queue, len(answer.jobs))
             self.on_full()
-        elif was_counting or not answer.blocked:  # otherwise the next claim reports what is held, and may succeed
+        elif knew_limited_queues or not answer.blocked:
+            # Otherwise the next claim reports what is held, and may succeed.
             self.ahead.found_nothing(lane)
             if answer.next_s is not None and lane.queue in answer.limited:  # its rate limit allows more then
                 self._search_again_in(answer.next_s)
 
     async def _work_in_lane(self, done: list[Run], plan: ClaimPlan, route: Route) -> tuple[WorkAnswer, float]:
         [(lane, mark)] = route.lanes.items()
-        answer, sent = await self.work(done, plan, [lane], [mark], skipped=route.skipped)
+        answer, sent_at = await self.work(done, plan, [lane], [mark], skipped=route.skipped)
         # The reply speaks only of this lane's queue.
-        return answer._replace(limited=frozenset(self.limited - {lane.queue}) | answer.limited), sent
+        return answer._replace(limited=frozenset(self.limited - {lane.queue}) | answer.limited), sent_at
 
     def _search_again_in(self, seconds: float) -> None:
         if self._search_timer is not None:
@@ -333,29 +339,32 @@ class Claimer:
         self._search_timer = asyncio.get_running_loop().call_later(max(0.0, seconds), self._loop.wake)
 
     async def _take_with_full_batches(
-        self, answer: WorkAnswer, sent: float, plan: ClaimPlan, *, took_all: bool
+        self, answer: WorkAnswer, sent_at: float, plan: ClaimPlan, *, took_all: bool
     ) -> None:
         """Take the jobs of *answer*. Before they start, claim the rest of their batches, which needs no more slots."""
         executor = self._loop.executor
         last_jobs = {job.kind: job for job in answer.jobs if job.kind in executor.batch_kinds}
-        with_slot = {job.kind for job in answer.jobs[: plan.free]}
+        kinds_with_slot = {job.kind for job in answer.jobs[: plan.free]}
         executor.jobs.pauses.add("filling")
         try:
-            self._take(answer, sent, plan, took_all=took_all)
-            for kind, last in last_jobs.items():
+            self._take(answer, sent_at, plan, took_all=took_all)
+            for kind, last_job in last_jobs.items():
                 missing = 0 if answer.unloaded else executor.missing_from_batch(kind)
-                route = missing and await self.ahead.rest_of_batch(last, missing, frozenset(self._known) - {kind})
+                route = missing and await self.ahead.rest_of_batch(
+                    last_job, missing, frozenset(self._known_kinds) - {kind}
+                )
                 if route and self.is_on:
-                    rest = ClaimPlan(
-                        route.limit, route.limit if kind in with_slot else 0, route.limit, fills_batch=True
+                    fill_plan = ClaimPlan(
+                        route.limit, route.limit if kind in kinds_with_slot else 0, route.limit, fills_batch=True
                     )
-                    self._take(*await self._work_in_lane([], rest, route), rest, took_all=False)
+                    fill_answer, fill_sent_at = await self._work_in_lane([], fill_plan, route)
+                    self._take(fill_answer, fill_sent_at, fill_plan, took_all=False)
         finally:
             executor.jobs.pauses.discard("filling")
             executor.fill()
 
-    def _take(self, answer: WorkAnswer, sent: float, plan: ClaimPlan, *, took_all: bool) -> None:
-        self.limited, self._last_named = answer.limited, 0
+    def _take(self, answer: WorkAnswer, sent_at: float, plan: ClaimPlan, *, took_all: bool) -> None:
+        self.limited, self._last_named_job_id = answer.limited, 0
         self._loop.executor.pacer.claimed(len(answer.jobs), took_all=took_all)
         if not self.is_on:
             self._release_claimed(answer.jobs, "drain")
@@ -365,7 +374,7 @@ class Claimer:
             self._loop.executor.take(
                 answer.jobs,
                 answer.limited,
-                sent,
+                sent_at,
                 answer.bytes,
                 plan.admitted,
                 starts_recorded=answer.starts_recorded,
@@ -379,7 +388,7 @@ class Claimer:
     def _release_claimed(self, claimed: Collection[ClaimedJob], reason: str) -> None:
         """Release newly claimed jobs that the executor does not get."""
         for job in claimed:
-            number = self._counts.queue_number(job.queue)
-            run = Run(job, self._board.claim(job.id, job.token, job.kind, suspect=job.suspect, queue=number))
+            queue_number = self._counts.queue_number(job.queue)
+            run = Run(job, self._board.claim(job.id, job.token, job.kind, suspect=job.suspect, queue=queue_number))
             run.outcome = Outcome(JobEvent.RELEASED, reason=reason)
             self._loop.returned(run)

@@ -17,6 +17,7 @@ class QueueTurns:
     def __init__(self, weights: Mapping[str, int]) -> None:
         self._weights = weights
         self.apply = any(weight != 1 for weight in weights.values())
+        """Whether the queues have weights, so that turns must be counted."""
         self._owed: dict[tuple[str, str], float] = {}  # by the held queue and the one that has passed it
         self._restricted: Set[str] = frozenset()
 
@@ -30,8 +31,14 @@ class QueueTurns:
 
     def may_pass(self, held: Iterable[str], queue: str, wanted: int) -> int:
         """How many of the *wanted* jobs of *queue* may start before those of the *held* queues."""
-        ahead = [held_queue for held_queue in self._weighted(held) if self.weight(held_queue) >= self.weight(queue)]
-        return int(all(self._owed.get((held_queue, queue), 0) < 1 for held_queue in ahead)) if ahead else wanted
+        blocking_queues = [
+            held_queue for held_queue in self._weighted(held) if self.weight(held_queue) >= self.weight(queue)
+        ]
+        return (
+            int(all(self._owed.get((held_queue, queue), 0) < 1 for held_queue in blocking_queues))
+            if blocking_queues
+            else wanted
+        )
 
     def passed(self, held: Iterable[str], queue: str, count: int) -> None:
         """Note that *count* jobs of *queue* have started before those of the *held* queues."""

@@ -73,7 +73,7 @@ class ReadAhead:
         self._reread_at = 0.0
         self._rewound_at: dict[frozenset[str], float] = {}  # by the skipped kinds
         self._read_at: dict[frozenset[str], float] = {}
-        self._fruitless: set[Lane] = set()
+        self._unclaimable_lanes: set[Lane] = set()
         self.stalled: tuple[HeldKinds | None, float] | None = None
         """If the last read found nothing to claim: what was paced, and up to how many free slots that stays true."""
         self.without_room: frozenset[str] = frozenset()
@@ -83,7 +83,7 @@ class ReadAhead:
     def again(self) -> None:
         """Note that there may be new jobs."""
         self.stalled = None
-        self._fruitless = set()
+        self._unclaimable_lanes = set()
 
     def is_due(self, plan: ClaimPlan) -> bool:
         """Whether `route` may find jobs for *plan*."""
@@ -91,7 +91,7 @@ class ReadAhead:
 
     def found_nothing(self, lane: Lane) -> None:
         """Leave out the jobs of *lane* until `again`, because its queue is at a limit, or others took them."""
-        self._fruitless.add(lane)
+        self._unclaimable_lanes.add(lane)
 
     async def route(self, plan: ClaimPlan, offered: OfferedRoom, room: RoomLeft) -> Route | None:
         """Find out what *plan* may claim. If that is nothing, `is_due` says whether to ask again."""
@@ -106,28 +106,33 @@ class ReadAhead:
         is_stale = bool(room.full) and time.monotonic() - self._read_at.get(room.full, -math.inf) > _CURSORS_FRESH_S
         if holds.keep_slots or is_stale or offered.may_exceed(room, plan.limit):
             fronts = await self._read(lanes, holds, plan, every_lane=holds.keep_slots or turns.apply)
-            found = [front.startable for front in fronts]
-            has_extra_jobs = offered.note_read(found)
-            if holds.keep_slots or (turns.apply and has_extra_jobs) or any(jobs.more for jobs in found):
+            startable = [front.startable for front in fronts]
+            has_extra_jobs = offered.note_read(startable)
+            if holds.keep_slots or (turns.apply and has_extra_jobs) or any(jobs.more for jobs in startable):
                 return self._choose(fronts, holds, plan)
             self._read_at[room.full] = time.monotonic()
-            limits = room.limits(found, plan.limit)
+            limits = room.limits(startable, plan.limit)
         self.stalled = None
         if room.full:
             lanes = {lane: max(mark, self._cursors[lane].start(room.full)) for lane, mark in lanes.items()}
         return Route(lanes, *limits, room.full, lookback_s, is_complete=True)
 
-    async def rest_of_batch(self, last: ClaimedJob, wanted: int, other_kinds: frozenset[str]) -> Route | None:
-        """Find up to *wanted* jobs of the kind of *last* that follow it in its lane."""
-        lane, mark = Lane(last.queue, last.priority), Mark(mark_at(round(last.run_at * 1e6)), last.id)
+    async def rest_of_batch(self, last_job: ClaimedJob, max_jobs: int, other_kinds: frozenset[str]) -> Route | None:
+        """Find up to *max_jobs* jobs of the kind of *last_job* that follow it in its lane."""
+        lane = Lane(last_job.queue, last_job.priority)
+        mark = Mark(mark_at(round(last_job.run_at * 1e6)), last_job.id)
         skipped = frozenset[str]() if self._keeps_order else other_kinds
-        scan = Scan(lane, mark, mark, skipped.union(self._marks.foreign), wanted)
-        [found] = await self._link.call(lambda conn: worker_sql.read_ahead(conn, self._schema, [scan], most_rows=_ROWS))
-        count = next((index for index, kind in enumerate(found.kinds) if kind != last.kind), len(found.kinds))
-        return Route({lane: found.mark}, count, count, other_kinds) if count else None
+        scan = Scan(lane, mark, mark, skipped.union(self._marks.foreign), max_jobs)
+        [due_jobs] = await self._link.call(
+            lambda conn: worker_sql.read_ahead(conn, self._schema, [scan], most_rows=_ROWS)
+        )
+        count = next((index for index, kind in enumerate(due_jobs.kinds) if kind != last_job.kind), len(due_jobs.kinds))
+        return Route({lane: due_jobs.mark}, count, count, other_kinds) if count else None
 
     def _choose(self, fronts: list[LaneFront], holds: Holds, plan: ClaimPlan) -> Route | None:
-        blocked = {front.lane.queue for front in fronts if front.lane in self._fruitless and front.in_rank.kinds}
+        blocked = {
+            front.lane.queue for front in fronts if front.lane in self._unclaimable_lanes and front.in_rank.kinds
+        }
         fronts = [front for front in fronts if front.lane.queue not in blocked]
         route = choose_lane(fronts, holds, plan, self._marks.turns)
         if route is None:
@@ -140,13 +145,16 @@ class ReadAhead:
         self, lanes: Mapping[Lane, Mark], holds: Holds, plan: ClaimPlan, *, every_lane: bool
     ) -> list[LaneFront]:
         rewind = self._rewind(holds.room.full.union(holds.paced.kinds if holds.paced else ()))
-        passed, foreign = holds.room.passed, self._marks.foreign
-        in_rank = max(plan.limit, min(MAX_BATCH, plan.slots * holds.room.largest_batch)) if every_lane else plan.limit
+        passed_kinds = holds.room.passed
+        foreign = self._marks.foreign
+        in_rank_limit = (
+            max(plan.limit, min(MAX_BATCH, plan.slots * holds.room.largest_batch)) if every_lane else plan.limit
+        )
         scans: dict[tuple[Lane, frozenset[str]], Scan] = {}
         for lane, mark in lanes.items():
-            for skipped, wanted in ((holds.skipped_in(lane), plan.limit), (passed, in_rank)):
+            for skipped, max_jobs in ((holds.skipped_in(lane), plan.limit), (passed_kinds, in_rank_limit)):
                 cursor = max(mark, self._cursors[lane].start(skipped))
-                scans[lane, skipped] = Scan(lane, mark, cursor, skipped.union(foreign), wanted)
+                scans[lane, skipped] = Scan(lane, mark, cursor, skipped.union(foreign), max_jobs)
         self._moved_back.clear()
         replies = await self._link.call(
             lambda conn: worker_sql.read_ahead(
@@ -160,22 +168,26 @@ class ReadAhead:
                 soon_s=_EXPIRES_SOON_S,
             )
         )
-        found = dict(zip(scans, replies, strict=False))
-        for (lane, skipped), jobs in found.items():
+        due_jobs = dict(zip(scans, replies, strict=False))
+        for (lane, skipped), jobs in due_jobs.items():
             if jobs.more and jobs.mark > scans[lane, skipped].cursor and not jobs.kinds:
                 self._reread_at += _REREAD_AFTER_S
             self._cursors[lane].advance(skipped, jobs.mark)
         for lane, mark in self._moved_back.items():
             self._cursors[lane].move_back(mark)
-        read = [lane for lane in lanes if (lane, passed) in found]
-        return [LaneFront(lane, found[lane, passed], found[lane, holds.skipped_in(lane)]) for lane in read]
+        read_lanes = [lane for lane in lanes if (lane, passed_kinds) in due_jobs]
+        return [
+            LaneFront(lane, due_jobs[lane, passed_kinds], due_jobs[lane, holds.skipped_in(lane)]) for lane in read_lanes
+        ]
 
     def _rewind(self, skipped: frozenset[str]) -> int:
         """Forget the cursors if it is time to, and return how many rows before them the next read begins."""
         now = time.monotonic()
         if now >= self._reread_at:
             self._cursors.clear()
-            self._reread_at, self._rewound_at, self._read_at = now + _REREAD_AFTER_S, {}, {}
+            self._reread_at = now + _REREAD_AFTER_S
+            self._rewound_at = {}
+            self._read_at = {}
         if now - self._rewound_at.setdefault(skipped, now) < _REWIND_EVERY_S:
             return 0
         self._rewound_at[skipped] = now

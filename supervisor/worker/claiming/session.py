@@ -43,9 +43,9 @@ class Session:
         self._name = name
         self._lease_s = lease_s
         self._board = board
-        self._own_until = 0.0
+        self._own_lease_until = 0.0
         self._next_id = 0  # the id of a session that the database has not confirmed yet
-        self._opening = asyncio.Lock()
+        self._open_lock = asyncio.Lock()
         self.id = 0
         """The session's id; 0 while there is none."""
 
@@ -55,34 +55,35 @@ class Session:
 
     def lease_until(self) -> float:
         """The monotonic time until which this worker certainly holds its leases."""
-        renewed = self._board.lease_until_ns / 1e9
-        return renewed if renewed > self._own_until else self._own_until  # called for each job, and max() is slow
+        renewed_until = self._board.lease_until_ns / 1e9
+        # Called for each job, and max() is slow.
+        return renewed_until if renewed_until > self._own_lease_until else self._own_lease_until
 
-    def note_renewal(self, since: float) -> None:
-        """Note that this worker itself renewed the session, with a statement sent at *since* (monotonic)."""
-        self._own_until = since + self._lease_s
+    def note_renewal(self, sent_at: float) -> None:
+        """Note that this worker itself renewed the session, with a statement sent at *sent_at* (monotonic)."""
+        self._own_lease_until = sent_at + self._lease_s
 
     async def open(self) -> None:
         """Open a new session, if there is none."""
-        async with self._opening:
+        async with self._open_lock:
             if self.id:
                 return
-            new = self._next_id = self._next_id or secrets.randbits(63) or 1
-            sent = time.monotonic()
-            self._board.set_header(session=new, next_session=0)
-            await self._create(new)
-            self.id, self._next_id = new, 0
-            self.note_renewal(sent)
+            new_id = self._next_id = self._next_id or secrets.randbits(63) or 1
+            sent_at = time.monotonic()
+            self._board.set_header(session=new_id, next_session=0)
+            await self._create(new_id)
+            self.id, self._next_id = new_id, 0
+            self.note_renewal(sent_at)
 
-    async def _create(self, new: int) -> None:
+    async def _create(self, new_id: int) -> None:
         await self._link.call(
             lambda conn: sessions_sql.open_session(
-                conn, self._schema, session=new, parent=self._parent, name=self._name, lease_s=self._lease_s
+                conn, self._schema, session=new_id, parent=self._parent, name=self._name, lease_s=self._lease_s
             )
         )
         if kinds := self.recorded_kinds:
             await self._link.call(
-                lambda conn: sessions_sql.declare_recorded_kinds(conn, self._schema, session=new, kinds=kinds)
+                lambda conn: sessions_sql.declare_recorded_kinds(conn, self._schema, session=new_id, kinds=kinds)
             )
 
     async def move(self, held: Sequence[tuple[int, int]]) -> set[tuple[int, int]]:
@@ -93,34 +94,37 @@ class Session:
         Returns:
             The pairs that were moved. The others have lost their leases.
         """
-        old, new = self.id, self._next_id or secrets.randbits(63) or 1
-        self._next_id = new
-        sent = time.monotonic()
-        self._board.set_header(next_session=new)
+        old_id = self.id
+        new_id = self._next_id or secrets.randbits(63) or 1
+        self._next_id = new_id
+        sent_at = time.monotonic()
+        self._board.set_header(next_session=new_id)
         if self.recorded_kinds:
-            await self._create(new)
+            await self._create(new_id)
         moved = await self._link.call(
             lambda conn: sessions_sql.move_session(
                 conn,
                 self._schema,
-                old=old,
-                new=new,
+                old=old_id,
+                new=new_id,
                 parent=self._parent,
                 name=self._name,
                 lease_s=self._lease_s,
                 held=held,
             )
         )
-        self._board.set_header(session=new, next_session=0)
-        self.id, self._next_id = new, 0
-        self.note_renewal(sent)
-        latest = dict(sorted(held))  # of several runs of a job only the latest can have a lease
-        return {(job_id, latest[job_id]) for job_id in moved}
+        self._board.set_header(session=new_id, next_session=0)
+        self.id, self._next_id = new_id, 0
+        self.note_renewal(sent_at)
+        latest_tokens = dict(sorted(held))  # of several runs of a job only the latest can have a lease
+        return {(job_id, latest_tokens[job_id]) for job_id in moved}
 
     async def reclaim(self, runs: Sequence[tuple[int, int]]) -> set[tuple[int, int]]:
         """Take back the jobs of *runs*, whose leases have expired, and return the runs that hold their jobs again."""
-        found = await self._link.call(lambda conn: sessions_sql.reclaim(conn, self._schema, session=self.id, runs=runs))
-        return {run for run in runs if run[0] in found}
+        reclaimed_ids = await self._link.call(
+            lambda conn: sessions_sql.reclaim(conn, self._schema, session=self.id, runs=runs)
+        )
+        return {run for run in runs if run[0] in reclaimed_ids}
 
     def lost(self) -> None:
         """Note that a supervisor has closed this session, and any session that it was moving to."""

@@ -48,9 +48,9 @@ class SessionRecovery:
                 moved.add((job_id, token))
         self.must_move = False
         still_held = set(self.held())  # an extra worker may have confirmed a hand-over meanwhile
-        gone = [run for run in held if run.key not in moved and run in still_held]
-        log.info("session.moved", held=len(held), gone=len(gone))
-        self._drop(gone)
+        lost_runs = [run for run in held if run.key not in moved and run in still_held]
+        log.info("session.moved", held=len(held), gone=len(lost_runs))
+        self._drop(lost_runs)
 
     def closed(self) -> bool:
         """Handle a session that a supervisor has closed because the worker seemed dead. All its leases are lost.
@@ -72,14 +72,14 @@ class SessionRecovery:
         self._drop(held)
         return True
 
-    def _drop(self, gone: list[Run]) -> None:
-        """Stop and forget the runs in *gone*, whose leases are lost.
+    def _drop(self, lost_runs: list[Run]) -> None:
+        """Stop and forget the runs in *lost_runs*, whose leases are lost.
 
         Runs that finish their job in their own transaction are skipped, because that transaction detects the lost
         lease.
         """
-        gone = [run for run in gone if not run.finishing and not run.finished]
-        if not gone:
+        lost_runs = [run for run in lost_runs if not run.finishing and not run.finished]
+        if not lost_runs:
             return
-        waiting = self._results.drop(gone)
-        self._executor().forget([run for run in gone if id(run) not in waiting])
+        with_pending_result = self._results.drop(lost_runs)
+        self._executor().forget([run for run in lost_runs if id(run) not in with_pending_result])

@@ -19,13 +19,13 @@ async def isolate(executor: Executor, claim_loop: ClaimLoop, *, here: bool) -> I
     """Have one suspect run alone, *here* or in an extra worker, and return the reply for the parent."""
     try:
         await reserve(executor, empty=here)
-        found = await claim_loop.claim_suspect()
+        has_claimed = await claim_loop.claim_suspect()
         if executor.lending.keeps_suspect:
             await executor.wait_while(lambda: bool(executor.running))
     finally:
         resume(executor)
         claim_loop.wake()
-    return Isolated(found)
+    return Isolated(has_claimed)
 
 
 async def reserve(executor: Executor, *, empty: bool) -> None:

@@ -79,8 +79,10 @@ class Fitness:
     def _may_be_at_work(self, thread: threading.Thread) -> bool:
         if thread not in self._clocks:
             return not thread.name.startswith(_ERROR_REPORTER)
-        before = self._clocks[thread]
-        return _POOL_THREAD.fullmatch(thread.name) is not None and (before is None or _clock_of(thread) != before)
+        previous_clock = self._clocks[thread]
+        return _POOL_THREAD.fullmatch(thread.name) is not None and (
+            previous_clock is None or _clock_of(thread) != previous_clock
+        )
 
 
 def _clock_of(thread: threading.Thread) -> float | None:

@@ -41,20 +41,22 @@ class FreezeWatch:
         self._loop = asyncio.get_running_loop()
         self._loop_thread = this_thread.id
         self._ticked_at = time.monotonic()
-        self._last = (0.0, 0.0)  # from and until when the worker was last frozen
+        self._last_freeze = (0.0, 0.0)  # from and until when the worker was last frozen
         self._at_work_s: dict[RunKey, float] = {}  # since the last tick
-        self._at_work_in_last_s: dict[RunKey, float] = {}
+        self._at_work_in_freeze_s: dict[RunKey, float] = {}
         self._clocks = {self._loop_thread: time.thread_time()}  # of threads, as of the last sample
-        self._wanted = threading.Event()
+        self._wake_sampler = threading.Event()
         self._has_thread = False
         self._sampled_at = 0.0
         self.is_sampling = False
 
     def tick(self) -> None:
         """Note that the event loop runs."""
-        before, self._ticked_at = self._ticked_at, time.monotonic()
-        if self._ticked_at - before > _FROZEN_S:
-            self._last, self._at_work_in_last_s = (before, self._ticked_at), self._at_work_s
+        previous_tick = self._ticked_at
+        self._ticked_at = time.monotonic()
+        if self._ticked_at - previous_tick > _FROZEN_S:
+            self._last_freeze = (previous_tick, self._ticked_at)
+            self._at_work_in_freeze_s = self._at_work_s
         self._at_work_s = {}
         if not self._running:
             self.is_sampling = False
@@ -62,17 +64,18 @@ class FreezeWatch:
     def excuses(self, run: Run) -> bool:
         """Whether another job may have made *run* miss its deadline. A protected run cannot be repeated to find out."""
         self.tick()
-        since, until = max(self._last[0], run.started), self._last[1]
-        had_company = len(self._running) > len(run.together or (run,)) or self._ended_at() > since
-        was_frozen = until - since > _FROZEN_S and run.deadline <= until and had_company
-        own_s = self._at_work_in_last_s.get(run.key, 0.0)
+        since = max(self._last_freeze[0], run.started)
+        until = self._last_freeze[1]
+        had_other_runs = len(self._running) > len(run.together or (run,)) or self._ended_at() > since
+        was_frozen = until - since > _FROZEN_S and run.deadline <= until and had_other_runs
+        own_s = self._at_work_in_freeze_s.get(run.key, 0.0)
         return was_frozen and not run.protected and not _is_to_blame(run, own_s, until - since)
 
     def begin_sampling(self) -> None:
         """Call this before a run with a timeout starts, unless `is_sampling`."""
         self.is_sampling, self._sampled_at = True, time.monotonic()
         self._clocks = {self._loop_thread: time.thread_time()}
-        self._wanted.set()
+        self._wake_sampler.set()
         if not self._has_thread:
             with suppress(RuntimeError):  # at the limit of threads, the cause of a freeze is simply unknown
                 threading.Thread(target=self._keep_sampling, name="supervisor-freezes", daemon=True).start()
@@ -80,13 +83,14 @@ class FreezeWatch:
 
     def _keep_sampling(self) -> None:
         while True:
-            self._wanted.wait(_SAMPLE_S if self.is_sampling else None)
-            self._wanted.clear()
+            self._wake_sampler.wait(_SAMPLE_S if self.is_sampling else None)
+            self._wake_sampler.clear()
             with suppress(MemoryError):  # only this sample is lost
                 self._sample()
 
     def _sample(self) -> None:
-        task, now = asyncio.current_task(self._loop), time.monotonic()
+        task = asyncio.current_task(self._loop)
+        now = time.monotonic()
         ticked_at, at_work_s = self._ticked_at, self._at_work_s
         runs = [run for run in [*self._running.values()] if run.outcome is None]
         period_s, self._sampled_at = now - self._sampled_at, now
@@ -107,11 +111,16 @@ class FreezeWatch:
 
     def _computing_threads(self, runs: list[Run], period_s: float) -> set[int]:
         """The threads that have used more of the processor than they could have before a freeze in this period."""
-        before = {run.thread: run.thread_s for run in runs if run.deadline < math.inf} | {self._loop_thread: 0.0}
-        earlier, self._clocks = self._clocks, {thread: processor_s(thread) or 0.0 for thread in before if thread}
-        least_s = _COMPUTING_SHARE * period_s + (_SAMPLE_S if period_s > _LATE_S else 0.0)
+        initial_clocks = {run.thread: run.thread_s for run in runs if run.deadline < math.inf} | {
+            self._loop_thread: 0.0
+        }
+        previous_clocks = self._clocks
+        self._clocks = {thread: processor_s(thread) or 0.0 for thread in initial_clocks if thread}
+        threshold_s = _COMPUTING_SHARE * period_s + (_SAMPLE_S if period_s > _LATE_S else 0.0)
         return {
-            thread for thread, used_s in self._clocks.items() if used_s - earlier.get(thread, before[thread]) > least_s
+            thread
+            for thread, used_s in self._clocks.items()
+            if used_s - previous_clocks.get(thread, initial_clocks[thread]) > threshold_s
         }
 
 

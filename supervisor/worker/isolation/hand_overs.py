@@ -69,7 +69,8 @@ class HandOvers:
 
     def learn(self, offer: Offer) -> None:
         """Use what the parent has said about extra workers."""
-        self.quarantined, self._isolates = frozenset(offer.quarantined), offer.isolates
+        self.quarantined = frozenset(offer.quarantined)
+        self._isolates = offer.isolates
         self.room.learn(offer)
 
     def role_for(self, run: Run, handler: Handler[...], *, alone: bool) -> Role | None:
@@ -105,9 +106,11 @@ class HandOvers:
         """Stop waiting for an extra worker for this call, and return its runs."""
         return self._pending.pop(key, [])
 
-    def withdraw(self, which: Callable[[Run], bool]) -> list[Run]:
-        """Stop waiting for the runs that *which* selects, and return them. Their slots stay lent."""
-        found = [run for run in self.pending() if which(run)]
-        if found:
-            self._pending = {key: [run for run in runs if run not in found] for key, runs in self._pending.items()}
-        return found
+    def withdraw(self, predicate: Callable[[Run], bool]) -> list[Run]:
+        """Stop waiting for the runs that *predicate* selects, and return them. Their slots stay lent."""
+        withdrawn_runs = [run for run in self.pending() if predicate(run)]
+        if withdrawn_runs:
+            self._pending = {
+                key: [run for run in runs if run not in withdrawn_runs] for key, runs in self._pending.items()
+            }
+        return withdrawn_runs

@@ -13,7 +13,7 @@ class Intake:
         self._executor = executor
         self._kind = kind
         self._send = send
-        self._sent = 1
+        self._reported_calls = 1
 
     def report(self) -> None:
         """Send the figure if it has changed."""
@@ -23,6 +23,6 @@ class Intake:
             allowance = pacer.allowance(jobs.concurrency - jobs.calls)
             pacer.follow(allowance)
             calls = min(calls, jobs.calls + allowance.starts)
-        if (calls := max(1, calls)) != self._sent:
-            self._sent = calls
+        if (calls := max(1, calls)) != self._reported_calls:
+            self._reported_calls = calls
             self._send(Takes(calls))

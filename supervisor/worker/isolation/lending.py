@@ -63,11 +63,11 @@ class SlotLending:
             self._jobs.in_main_thread = call.key
         self._jobs.one_by_one = self._jobs.in_main_thread is not None
 
-    def handed_over(self, key: CallKey, taken: Container[int]) -> None:
-        """Forget the jobs of a call that an extra worker has *taken*, and release the others."""
+    def handed_over(self, key: CallKey, taken_ids: Container[int]) -> None:
+        """Forget the jobs of a call that an extra worker has taken (*taken_ids*), and release the others."""
         runs = self._hand_overs.answered(key)
-        self._board.free(*[run.entry for run in runs if run.job.id in taken])
-        self._release([run for run in runs if run.job.id not in taken], "isolation")
+        self._board.free(*[run.entry for run in runs if run.job.id in taken_ids])
+        self._release([run for run in runs if run.job.id not in taken_ids], "isolation")
 
     def loan_ended(self, key: CallKey) -> None:
         """Use the slot of a call again, because it has ended in another process."""
@@ -81,5 +81,5 @@ class SlotLending:
 
     def running_calls(self) -> tuple[HandlerCall, ...]:
         """The calls that run in this process."""
-        firsts = (run for run in self._jobs.running.values() if run.together is None or run.together[0] is run)
-        return tuple(call_of(run.together or [run], main_thread=False) for run in firsts)
+        first_runs = (run for run in self._jobs.running.values() if run.together is None or run.together[0] is run)
+        return tuple(call_of(run.together or [run], main_thread=False) for run in first_runs)

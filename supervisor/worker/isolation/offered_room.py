@@ -19,7 +19,7 @@ from supervisor.worker.run import Run
 
 _EXPECTED_FOR_S: Final = 10.0
 _READS_PER_S: Final = 20
-_ALL: Final = 1 + 1e-9  # shares are rounded
+_FULL_ROOM: Final = 1 + 1e-9  # shares are rounded
 
 
 class RoomLeft:
@@ -35,25 +35,28 @@ class RoomLeft:
     def __init__(
         self, offer: Offer, handlers: Mapping[str, Handler[...]], calls: Counter[str], jobs: Counter[str]
     ) -> None:
-        self._batches: dict[str, int] = {}
+        self._batch_sizes: dict[str, int] = {}
         self._shares: dict[str, tuple[str, float]] = {}  # with whose room it is
         self._used = defaultdict[str, float](float)
         self.expected: dict[str, int] = {}
         for kind, room in offer.room.items():
             handler = handlers.get(kind)
-            self._batches[kind] = batch = (handler and handler.batch) or 1
-            owner, taken = "" if handler and handler.isolated else kind, calls[kind] + jobs[kind] / batch
+            self._batch_sizes[kind] = batch = (handler and handler.batch) or 1
+            owner = "" if handler and handler.isolated else kind
+            used_calls = calls[kind] + jobs[kind] / batch
             self._shares[kind] = owner, 1 / (room * batch) if room else math.inf
-            self._used[owner] += taken / max(1, room)
-            self.expected[kind] = max(0, room + offer.coming.get(kind, 0) - int(taken))
-        self.full = frozenset(kind for kind, (owner, share) in self._shares.items() if self._used[owner] + share > _ALL)
+            self._used[owner] += used_calls / max(1, room)
+            self.expected[kind] = max(0, room + offer.coming.get(kind, 0) - int(used_calls))
+        self.full = frozenset(
+            kind for kind, (owner, share) in self._shares.items() if self._used[owner] + share > _FULL_ROOM
+        )
         self.passed = frozenset(kind for kind in self.full if not self.expected[kind])
         self.paced = (self.full - self.passed).intersection(offer.paced)
-        self.largest_batch = max(self._batches.values(), default=1)
+        self.largest_batch = max(self._batch_sizes.values(), default=1)
 
     def calls_for(self, kind: str, jobs: int) -> int:
         """How many calls so many *jobs* of *kind* make."""
-        return math.ceil(jobs / self._batches.get(kind, 1))
+        return math.ceil(jobs / self._batch_sizes.get(kind, 1))
 
     def slots_for(self, waiting: Mapping[str, int]) -> int:
         """How many slots the *waiting* jobs of each kind will use in the room that they expect."""
@@ -61,15 +64,15 @@ class RoomLeft:
 
     def limits(self, lanes: Sequence[DueJobs], limit: int) -> tuple[int, int]:
         """How many of *limit* jobs to claim from these *lanes*: in all, and from queues with a limit."""
-        free = [kind for lane in lanes if not lane.is_limited for kind in lane.kinds]
-        limited = [lane.kinds for lane in lanes if lane.is_limited]
-        every = [kind for lane in lanes for kind in lane.kinds]
-        if self._shares.keys().isdisjoint(free):
-            limit = min(limit, len(every) + self.fitting((), limit))
+        unlimited_kinds = [kind for lane in lanes if not lane.is_limited for kind in lane.kinds]
+        limited_lanes = [lane.kinds for lane in lanes if lane.is_limited]
+        all_kinds = [kind for lane in lanes for kind in lane.kinds]
+        if self._shares.keys().isdisjoint(unlimited_kinds):
+            limit = min(limit, len(all_kinds) + self.fitting((), limit))
         else:
-            limit = self.fitting(every, self.fitting(free, limit))
+            limit = self.fitting(all_kinds, self.fitting(unlimited_kinds, limit))
         # Any of the limited queues may turn out to be at its limit.
-        orders = (*limited, [kind for kinds in limited for kind in kinds])
+        orders = (*limited_lanes, [kind for kinds in limited_lanes for kind in kinds])
         fitting = (self.fitting(kinds, limit) for kinds in orders if not self._shares.keys().isdisjoint(kinds))
         return limit, min(fitting, default=limit)
 
@@ -80,11 +83,11 @@ class RoomLeft:
             if kind in self._shares:
                 owner, share = self._shares[kind]
                 used[owner] += share
-                if used[owner] > _ALL:
+                if used[owner] > _FULL_ROOM:
                     return max(1, position)
         for kind, (owner, share) in self._shares.items():
             if kind not in self.full:
-                limit = min(limit, max(1, len(kinds) + int(max(0.0, _ALL - used[owner]) / share)))
+                limit = min(limit, max(1, len(kinds) + int(max(0.0, _FULL_ROOM - used[owner]) / share)))
         return limit
 
 
@@ -94,9 +97,9 @@ class OfferedRoom:
     def __init__(self, handlers: Mapping[str, Handler[...]]) -> None:
         self._handlers = handlers
         self.offer = Offer()
-        self._unused = RoomLeft(self.offer, handlers, Counter(), Counter())
-        self._unseen: deque[str] = deque()  # the kinds of the hand-overs that the offer does not account for
-        self._sent = 0
+        self._unused_room = RoomLeft(self.offer, handlers, Counter(), Counter())
+        self._unaccounted_kinds: deque[str] = deque()  # the kinds of the hand-overs that the offer does not account for
+        self._sent_count = 0
         self._expected_until = 0.0
         self._read_at = deque([-math.inf] * _READS_PER_S, _READS_PER_S)
 
@@ -104,21 +107,24 @@ class OfferedRoom:
         """Replace the previous offer."""
         if (self.offer.room or offer.quarantined) and offer.room != self.offer.room:
             self._expect_jobs()
-        self.offer, self._unused = offer, RoomLeft(offer, self._handlers, Counter(), Counter())
-        while len(self._unseen) > self._sent - offer.seen:
-            self._unseen.popleft()
+        self.offer = offer
+        self._unused_room = RoomLeft(offer, self._handlers, Counter(), Counter())
+        while len(self._unaccounted_kinds) > self._sent_count - offer.seen:
+            self._unaccounted_kinds.popleft()
 
     def handed_over(self, kind: str) -> None:
         """Note that a call of *kind* has been sent to the parent."""
-        self._sent += 1
-        self._unseen.append(kind)
+        self._sent_count += 1
+        self._unaccounted_kinds.append(kind)
         self._expect_jobs()
 
     def left(self, backlog: Iterable[Run]) -> RoomLeft:
         """The room for the next claim."""
-        if not self._unseen and not (backlog and time.monotonic() < self._expected_until):
-            return self._unused
-        return RoomLeft(self.offer, self._handlers, Counter(self._unseen), Counter([run.job.kind for run in backlog]))
+        if not self._unaccounted_kinds and not (backlog and time.monotonic() < self._expected_until):
+            return self._unused_room
+        return RoomLeft(
+            self.offer, self._handlers, Counter(self._unaccounted_kinds), Counter([run.job.kind for run in backlog])
+        )
 
     def may_exceed(self, room: RoomLeft, limit: int) -> bool:
         """Whether a claim of *limit* jobs is likely enough to take too many that the lanes have to be read first."""
@@ -128,9 +134,9 @@ class OfferedRoom:
     def note_read(self, lanes: Iterable[DueJobs]) -> bool:
         """Note what a read has found. Return whether that includes jobs for extra workers."""
         self._read_at.append(time.monotonic())
-        if has_found := any(not self.offer.room.keys().isdisjoint(lane.kinds) for lane in lanes):
+        if has_extra_jobs := any(not self.offer.room.keys().isdisjoint(lane.kinds) for lane in lanes):
             self._expect_jobs()
-        return has_found
+        return has_extra_jobs
 
     def _expect_jobs(self) -> None:
         """Read the lanes before each claim for a while."""

@@ -11,7 +11,7 @@ from typing import Final
 from supervisor.wire.temporary_files import TemporaryFiles
 
 _OWN_THREADS: Final = ("job-", "asyncio_", "supervisor-", "log-writer", "start-hook", "Dummy-")
-_MOST_NAMED: Final = 10
+_MAX_THREAD_NAMES: Final = 10
 
 
 def application_threads() -> set[threading.Thread]:
@@ -24,15 +24,15 @@ class RunLeftovers:
 
     def __init__(self, directory: Path) -> None:
         self._files = TemporaryFiles(directory)
-        self._before: set[threading.Thread] | None = None
+        self._initial_threads: set[threading.Thread] | None = None
 
     def begin_run(self) -> None:
         """Note that a job is about to start."""
         self._files.begin_run()
-        if self._before is None:
-            self._before = application_threads()
+        if self._initial_threads is None:
+            self._initial_threads = application_threads()
 
     def threads(self) -> tuple[str, ...]:
         """The names of the threads that jobs have started, and that are still alive."""
-        new = () if self._before is None else application_threads() - self._before
-        return tuple(sorted(thread.name for thread in new)[:_MOST_NAMED])
+        new_threads = () if self._initial_threads is None else application_threads() - self._initial_threads
+        return tuple(sorted(thread.name for thread in new_threads)[:_MAX_THREAD_NAMES])

@@ -12,19 +12,19 @@ from collections.abc import Callable
 def for_jobs() -> Callable[[], contextvars.Context]:
     """Return a function that makes the context of a job: a copy of the caller's, with its own decimal context."""
     shared = contextvars.Context()
-    chosen: decimal.Context | None = None
+    decimal_context: decimal.Context | None = None
     for variable, value in contextvars.copy_context().items():
         if isinstance(value, decimal.Context) and value is decimal.getcontext():
-            chosen = value.copy()
-            chosen.clear_flags()
+            decimal_context = value.copy()
+            decimal_context.clear_flags()
         else:
             shared.run(variable.set, value)
-    if chosen is None or repr(chosen) == repr(contextvars.Context().run(decimal.getcontext)):
+    if decimal_context is None or repr(decimal_context) == repr(contextvars.Context().run(decimal.getcontext)):
         return shared.copy  # a job that needs a decimal context gets a new one from Python
 
-    def with_decimals(start: decimal.Context = chosen) -> contextvars.Context:
+    def with_decimals(template: decimal.Context = decimal_context) -> contextvars.Context:
         context = shared.copy()
-        context.run(decimal.setcontext, start.copy())
+        context.run(decimal.setcontext, template.copy())
         return context
 
     return with_decimals

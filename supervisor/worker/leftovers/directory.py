@@ -27,30 +27,31 @@ class Directory:
 
     def __init__(self) -> None:
         self.adopt()
-        self.needing: set[object] = set()
+        self.dependent_runs: set[object] = set()
         """The runs that may need a changed directory. Empty unless a change has been noticed."""
-        self._listens = False
-        self._removed: tuple[int, int] | None = None
-        self._turn = threading.RLock()
-        self._repeats = LogThrottle(60.0)
+        self._has_audit_hook = False
+        self._removed_identity: tuple[int, int] | None = None
+        self._lock = threading.RLock()
+        self._log_throttle = LogThrottle(60.0)
 
     def adopt(self) -> None:
         """Make the current directory the one to restore."""
-        self._home, self._identity = _current(), _identity()
+        self._home = _current_directory()
+        self._identity = _identity()
 
     def runs_ended(self, ended: Sequence[Any], running: Collection[Any]) -> None:
         """Restore the directory unless a run in *running* may need the new one. Call it before another run starts."""
-        if not self._listens and _current() != self._home:
+        if not self._has_audit_hook and _current_directory() != self._home:
             if _identity() == self._identity:
                 self._follow_removal()
             else:
-                self._changed([*ended, *running], _current())
-                self._listen()
-        if not self.needing:
+                self._note_change([*ended, *running], _current_directory())
+                self._install_audit_hook()
+        if not self.dependent_runs:
             return
-        with self._turn:
-            self.needing.intersection_update(running)
-            if not self.needing:
+        with self._lock:
+            self.dependent_runs.intersection_update(running)
+            if not self.dependent_runs:
                 try:
                     contextvars.Context().run(os.chdir, self._home)  # not attributed to any job
                 except OSError as error:
@@ -58,8 +59,8 @@ class Directory:
 
     def _follow_removal(self) -> None:
         """No job has left the directory: it has lost its path. Enter its successor as soon as there is one."""
-        if self._removed != self._identity:
-            self._removed = self._identity
+        if self._removed_identity != self._identity:
+            self._removed_identity = self._identity
             log.warning(
                 "directory.removed",
                 directory=self._home,
@@ -70,25 +71,29 @@ class Directory:
             os.chdir(self._home)
             self.adopt()
 
-    def _listen(self) -> None:
-        def heard(event: str, arguments: tuple[Any, ...]) -> None:  # Python calls a function faster than a method
+    def _install_audit_hook(self) -> None:
+        def audit_hook(event: str, arguments: tuple[Any, ...]) -> None:  # Python calls a function faster than a method
             if event == "os.chdir" and not forks.inside and (run := calling_run()) is not None:
                 self._will_change(run, arguments[0])
 
-        self._listens = True
-        sys.addaudithook(heard)
+        self._has_audit_hook = True
+        sys.addaudithook(audit_hook)
 
-    def _will_change(self, run: object, to: str | bytes | int) -> None:
-        with self._turn:
-            if not self.needing:
+    def _will_change(self, run: object, target: str | bytes | int) -> None:
+        with self._lock:
+            if not self.dependent_runs:
                 self.adopt()
-            if run not in self.needing and os.path.isdir(to):
-                place = f"descriptor {to}" if isinstance(to, int) else os.path.join(_current(), os.fsdecode(to))
-                self._changed([run], os.path.normpath(place))
+            if run not in self.dependent_runs and os.path.isdir(target):
+                path = (
+                    f"descriptor {target}"
+                    if isinstance(target, int)
+                    else os.path.join(_current_directory(), os.fsdecode(target))
+                )
+                self._note_change([run], os.path.normpath(path))
 
-    def _changed(self, runs: list[Any], directory: str) -> None:
-        self.needing.update(runs)
-        self._repeats.tell(
+    def _note_change(self, runs: list[Any], directory: str) -> None:
+        self.dependent_runs.update(runs)
+        self._log_throttle.tell(
             log.warning,
             "job.changed_directory",
             **(runs[0].log_fields() if len(runs) == 1 else {"job_ids": [run.job.id for run in runs]}),
@@ -108,7 +113,7 @@ def _identity() -> tuple[int, int] | None:
     return status.st_dev, status.st_ino
 
 
-def _current() -> str:
+def _current_directory() -> str:
     try:
         return os.getcwd()
     except OSError as error:  # it was removed meanwhile

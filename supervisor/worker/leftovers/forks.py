@@ -35,7 +35,7 @@ _SIGNALS: Final = [
 
 inside = False
 """Whether this process is a fork of a worker."""
-_own: Final[dict[int, os.stat_result]] = {}
+_worker_fds: Final[dict[int, os.stat_result]] = {}
 _forking: Final = threading.local()
 
 
@@ -46,21 +46,21 @@ def descriptors() -> set[int]:
 
 def keep_from_forks(fds: Iterable[int]) -> None:
     """Keep forks and subprocesses from inheriting *fds*."""
-    for fd, status in _open(fds):
-        _own[fd] = status
+    for fd, status in _stat_open_fds(fds):
+        _worker_fds[fd] = status
         os.set_inheritable(fd, False)
 
 
 def ignore_signals() -> None:
     """Ignore signals to the process group, such as Ctrl-C. The application's handlers stay, except for SIGINT."""
-    for number in _SIGNALS:
-        if number == signal.SIGINT or (number != signal.SIGTERM and not this_process.handles(number)):
-            signal.signal(number, _ignore)
+    for signum in _SIGNALS:
+        if signum == signal.SIGINT or (signum != signal.SIGTERM and not this_process.handles(signum)):
+            signal.signal(signum, _ignore)
 
 
-def has_own_handler(number: int) -> bool:
+def has_own_handler(signum: int) -> bool:
     """Whether the application handles this signal in Python."""
-    return callable(found := signal.getsignal(number)) and found is not _ignore
+    return callable(handler := signal.getsignal(signum)) and handler is not _ignore
 
 
 def _ignore(*_: object) -> None:
@@ -69,16 +69,20 @@ def _ignore(*_: object) -> None:
 
 def prepare(board: Scoreboard) -> None:
     """Register the cleanup that runs in every later fork of this worker."""
-    for fd, status in _open(descriptors()):
+    for fd, status in _stat_open_fds(descriptors()):
         if stat.S_ISFIFO(status.st_mode):  # pipes to `multiprocessing` helpers, which exit once all are closed
             os.set_inheritable(fd, False)
     os.set_inheritable(board.fault_fd(), False)
-    os.register_at_fork(before=_block, after_in_parent=_unblock, after_in_child=lambda: _clean(board))
+    os.register_at_fork(
+        before=_block_signals, after_in_parent=_unblock_signals, after_in_child=lambda: _clean_up_fork(board)
+    )
 
 
 def leave(error: BaseException | None) -> NoReturn:
     """Exit a fork that has returned from the handler or raised *error*, as Python would exit a script."""
-    code: object = error.code if isinstance(error, SystemExit) else None if error is None else 1
+    code: object = None if error is None else 1
+    if isinstance(error, SystemExit):
+        code = error.code
     try:
         if error is not None and not isinstance(error, SystemExit):
             traceback.print_exception(error)
@@ -88,41 +92,43 @@ def leave(error: BaseException | None) -> NoReturn:
         sys.stdout.flush()
         sys.stderr.flush()
     finally:
-        os._exit(code if isinstance(code, int) else 0 if code is None else 1)
+        if not isinstance(code, int):
+            code = 0 if code is None else 1
+        os._exit(code)
 
 
-def _open(fds: Iterable[int]) -> Iterator[tuple[int, os.stat_result]]:
+def _stat_open_fds(fds: Iterable[int]) -> Iterator[tuple[int, os.stat_result]]:
     for fd in fds:
         with contextlib.suppress(OSError):
             yield fd, os.fstat(fd)
 
 
-def _block() -> None:
+def _block_signals() -> None:
     _forking.blocked = signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
 
 
-def _unblock() -> None:
+def _unblock_signals() -> None:
     signal.pthread_sigmask(signal.SIG_SETMASK, _forking.blocked)
 
 
-def _clean(board: Scoreboard) -> None:
+def _clean_up_fork(board: Scoreboard) -> None:
     global inside
     try:
         if inside:  # a fork of a fork inherits only the handler's own state
             return
         inside = True
         signal.set_wakeup_fd(-1)
-        for number in _SIGNALS:
-            if number in (signal.SIGINT, signal.SIGTERM) or signal.getsignal(number) is _ignore:
-                signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
+        for signum in _SIGNALS:
+            if signum in (signal.SIGINT, signal.SIGTERM) or signal.getsignal(signum) is _ignore:
+                signal.signal(signum, signal.default_int_handler if signum == signal.SIGINT else signal.SIG_DFL)
         faulthandler.disable()
         log.copy_to(None)
         board.close()
-        same = [fd for fd, status in _open(_own) if os.path.samestat(status, _own[fd])]
-        nothing = os.open(os.devnull, os.O_RDWR)
-        for fd in (*same, *open_sockets()):
-            os.dup2(nothing, fd, inheritable=False)
-        os.close(nothing)
+        worker_fds = [fd for fd, status in _stat_open_fds(_worker_fds) if os.path.samestat(status, _worker_fds[fd])]
+        null_fd = os.open(os.devnull, os.O_RDWR)
+        for fd in (*worker_fds, *open_sockets()):
+            os.dup2(null_fd, fd, inheritable=False)
+        os.close(null_fd)
         forget_connections()
     finally:
-        _unblock()
+        _unblock_signals()

@@ -28,7 +28,7 @@ from typing import Any, Final, Protocol, cast
 
 from supervisor import compatibility
 from supervisor.model.outlive import outlived
-from supervisor.patches import programs as starts
+from supervisor.patches import programs as program_patch
 from supervisor.runtime import log
 from supervisor.runtime.platform.marks import LimitMarks
 from supervisor.wire import program_marks
@@ -40,7 +40,7 @@ SHORT_GRACE_S: Final = 0.25
 """The same at the deadline of a drain."""
 SIGNAL_SPREAD_S: Final = 0.1
 """How long after a subprocess its worker may receive a signal that was sent to all processes."""
-_LOOK_EVERY_S: Final = 0.05
+_POLL_INTERVAL_S: Final = 0.05
 
 logger = log.get_logger("worker")
 
@@ -61,14 +61,14 @@ class StartingRun(Protocol):
     def lost_program(self, error: BaseException | None) -> bool: ...
 
 
-class _Marks(starts.Marks):
+class _Marks(program_patch.Marks):
     """The marks of this worker: the first is its own, and the others are for its runs."""
 
     def __init__(self, marks: range) -> None:
         super().__init__(marks[0])
         self.all = marks
-        self._noting = threading.Lock()
-        self._runs = itertools.count()
+        self._lock = threading.Lock()
+        self._run_counter = itertools.count()
         self.shared = False
         """Whether a subprocess was started that any job may use."""
 
@@ -82,17 +82,17 @@ class _Marks(starts.Marks):
             run.programs.ended.append(pid)
 
     def for_run(self) -> int:
-        return self.all[1 + next(self._runs) % (len(self.all) - 1)]
+        return self.all[1 + next(self._run_counter) % (len(self.all) - 1)]
 
     def for_program(self) -> int:
-        stays = outlived.get()
-        if stays == "worker":
+        outlives = outlived.get()
+        if outlives == "worker":
             return self.none
         run = calling_run()
-        if stays or run is None or self.in_fork or starts.for_all_jobs():
+        if outlives or run is None or self.in_fork or program_patch.for_all_jobs():
             self.shared = True
             return self.own
-        with self._noting:
+        with self._lock:
             run.programs = run.programs or Programs(self.for_run)
         return run.programs.marks[-1]
 
@@ -110,7 +110,7 @@ class Programs:
         self.marks = [new_mark()]
         self.ended: list[int] = []
         """The pids of the subprocesses that were sent SIGTERM."""
-        self._endings: list[Future[None]] = []
+        self._terminations: list[Future[None]] = []
 
     def end(self, run: StartingRun) -> None:
         """Start terminating the current subprocesses. The handler may still start new ones, to clean up."""
@@ -121,7 +121,9 @@ class Programs:
             self.ended += pids
             program_marks.send(pids, signal.SIGTERM)
             grace_s = SHORT_GRACE_S if run.stop_reason in ("drain", "recycle") else GRACE_S
-            self._endings.append(asyncio.run_coroutine_threadsafe(_until_gone(range(mark, mark + 1), grace_s), _loop))
+            self._terminations.append(
+                asyncio.run_coroutine_threadsafe(_until_gone(range(mark, mark + 1), grace_s), _loop)
+            )
             logger.info("programs.ended", **run.log_fields(), pids=pids[:20], reason=run.stop_reason)
 
     def detach(self, kind: str, *, every: bool = False) -> None:
@@ -131,14 +133,14 @@ class Programs:
         pids = program_marks.marked(range(self.marks[-1], self.marks[-1] + 1))
         for pid in pids:
             with contextlib.suppress(ProcessLookupError, PermissionError):
-                stays = every or (os.getsid(pid) in pids and legacy_overrides.detaches_sessions(kind))
-                if stays or compatibility.keeps("detached_program", kind):
+                outlives_worker = every or (os.getsid(pid) in pids and legacy_overrides.detaches_sessions(kind))
+                if outlives_worker or compatibility.keeps("detached_program", kind):
                     _marks.way.take(_marks.none, pid)
 
     async def gone(self, run: StartingRun) -> None:
         """Terminate the remaining subprocesses after the handler has returned, and wait until all have exited."""
         self.end(run)
-        await asyncio.gather(*map(asyncio.wrap_future, self._endings))
+        await asyncio.gather(*map(asyncio.wrap_future, self._terminations))
         for mark in self.marks:  # catch subprocesses that were just starting when SIGTERM was sent
             program_marks.kill(range(mark, mark + 1))
 
@@ -152,9 +154,9 @@ def calling_run() -> StartingRun | None:
 def follow(marks: range) -> None:
     """Use *marks* for the subprocesses that this worker starts from now on."""
     global _marks
-    found = _Marks(marks)
+    worker_marks = _Marks(marks)
     try:
-        starts.give(found)
+        program_patch.give(worker_marks)
     except (OSError, ValueError) as error:
         logger.warning(
             "programs.not_followed",
@@ -163,25 +165,25 @@ def follow(marks: range) -> None:
             remedy="start the supervisor with `ulimit -x unlimited`",
         )
     else:
-        _marks = found
+        _marks = worker_marks
 
 
 def use_loop(loop: asyncio.AbstractEventLoop) -> None:
     """Use *loop* to wait for the subprocesses of stopped runs."""
     global _loop
     _loop = loop
-    starts.wrap_loop(loop)
+    program_patch.wrap_loop(loop)
 
 
 def note_sigterm() -> None:
     """Record SIGTERM immediately, because a run may fail from it before the event loop's signal handler runs."""
-    of_loop = signal.getsignal(signal.SIGTERM)
+    loop_handler = signal.getsignal(signal.SIGTERM)
 
     def note(number: int, frame: Any) -> None:
         global _got_sigterm
         _got_sigterm = True
-        if callable(of_loop):
-            of_loop(number, frame)
+        if callable(loop_handler):
+            loop_handler(number, frame)
 
     signal.signal(signal.SIGTERM, note)
     signal.siginterrupt(signal.SIGTERM, False)  # as the loop has set it
@@ -189,9 +191,9 @@ def note_sigterm() -> None:
 
 def sigterm_may_follow(run: StartingRun, error: BaseException | None) -> bool:
     """Whether *error* may be the first sign of a SIGTERM to all processes, so it is too early to classify it."""
-    first = run is (run.together or (run,))[0]  # the jobs of a batch are judged one after the other
-    own = first and (run.programs is not None or isinstance(error, BrokenExecutor))
-    return own and _loop is not None and not _got_sigterm and run.stop_reason is None
+    is_first = run is (run.together or (run,))[0]  # the jobs of a batch are judged one after the other
+    may_have_programs = is_first and (run.programs is not None or isinstance(error, BrokenExecutor))
+    return may_have_programs and _loop is not None and not _got_sigterm and run.stop_reason is None
 
 
 def hit_by_sigterm(run: StartingRun, error: BaseException | None) -> bool:
@@ -207,16 +209,16 @@ def end_all(grace_s: float) -> None:
         return
     program_marks.send(pids, signal.SIGTERM)
     logger.info("programs.ended", pids=pids[:20], reason="their worker is exiting")
-    for _ in _waits(_marks.all, grace_s):
-        time.sleep(_LOOK_EVERY_S)
+    for _ in _poll_until_gone(_marks.all, grace_s):
+        time.sleep(_POLL_INTERVAL_S)
 
 
 async def _until_gone(marks: range, grace_s: float) -> None:
-    for _ in _waits(marks, grace_s):
-        await asyncio.sleep(_LOOK_EVERY_S)
+    for _ in _poll_until_gone(marks, grace_s):
+        await asyncio.sleep(_POLL_INTERVAL_S)
 
 
-def _waits(marks: range, grace_s: float) -> Iterator[None]:
+def _poll_until_gone(marks: range, grace_s: float) -> Iterator[None]:
     """Yield while subprocesses with *marks* are running. After *grace_s*, kill them."""
     deadline = time.monotonic() + grace_s
     while program_marks.marked(marks):

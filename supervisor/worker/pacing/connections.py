@@ -28,6 +28,6 @@ class ConnectionRule:
             self.limits[kind] *= 2
             if self.limits[kind] >= slots:
                 del self.limits[kind]
-        for kind, of_kind in waits_s.items():
-            if kind in self.limits or max(of_kind) >= LONG_WAIT_S:
-                self.limits[kind] = running[kind] - len(of_kind) + 1
+        for kind, kind_waits_s in waits_s.items():
+            if kind in self.limits or max(kind_waits_s) >= LONG_WAIT_S:
+                self.limits[kind] = running[kind] - len(kind_waits_s) + 1

@@ -26,7 +26,7 @@ _MAX_NOISE_S: Final = 0.005
 """More processor time than this is charged to jobs, however long the period was."""
 _PROBE_S: Final = 0.0002
 """For how long a measurement keeps the interpreter lock: longer than a thread takes to notice that it must wait."""
-_MOST_CHECKED: Final = 4
+_MAX_CHECKED_THREADS: Final = 4
 """Reading the state of a thread gives the interpreter away, so only the likeliest threads are read."""
 
 
@@ -55,15 +55,16 @@ class InterpreterMeter:
         self.measured_at = self.ended_at = now
         self.runs_ended = 0
         """How many jobs have ended in this period. They get their share of the event loop's time up to `ended_at`."""
-        self._process_s, self._loop_s = time.process_time(), time.thread_time()
-        self._of_threads_s = 0.0  # of jobs in threads, during this period
+        self._process_s = time.process_time()
+        self._loop_s = time.thread_time()
+        self._job_threads_s = 0.0  # of jobs in threads, during this period
 
     def read_thread(self, run: Run) -> float:
         """Add to `run.used_s` what the thread of *run* has used since the last reading, and return that amount."""
-        if (seen_s := threads.processor_s(run.thread)) is None:
+        if (clock_s := threads.processor_s(run.thread)) is None:
             return 0.0
-        used_s, run.thread_s = seen_s - run.thread_s, seen_s
-        self._of_threads_s += used_s
+        used_s, run.thread_s = clock_s - run.thread_s, clock_s
+        self._job_threads_s += used_s
         if self._is_parallel:
             return 0.0
         run.used_s += used_s
@@ -74,9 +75,11 @@ class InterpreterMeter:
 
         Async jobs cannot be told apart, so only those whose kinds have the highest *weight* are charged.
         """
-        elapsed_s, sleeps = now - self.measured_at, threads.own_sleeps()
+        elapsed_s = now - self.measured_at
+        sleeps = threads.own_sleeps()
         noise_s = min((1 - _BUSY_SHARE) * elapsed_s, _MAX_NOISE_S)
-        total_s, loop_s = time.process_time() - self._process_s, time.thread_time() - self._loop_s
+        total_s = time.process_time() - self._process_s
+        loop_s = time.thread_time() - self._loop_s
         if any(not run.ended for run in runs):
             self._is_parallel = total_s - loop_s > elapsed_s / 2 and _others_run_in_parallel()
         with_lock_s = loop_s if self._is_parallel else total_s
@@ -84,13 +87,13 @@ class InterpreterMeter:
         self.is_saturated = with_lock_s >= _BUSY_SHARE * elapsed_s or 0 < sleeps == self._sleeps
         self._sleeps = sleeps
         used = {run: used_s for run in runs if run.thread and (used_s := self.read_thread(run))}
-        rest_s = loop_s if self._is_parallel else total_s - self._of_threads_s
-        if rest_s > noise_s and (shared := [run for run in runs if _shares(run)]):
-            weights = {kind: weight(kind) for kind in {run.job.kind for run in shared}}
+        unattributed_s = loop_s if self._is_parallel else total_s - self._job_threads_s
+        if unattributed_s > noise_s and (sharing_runs := [run for run in runs if _shares_clock(run)]):
+            weights = {kind: weight(kind) for kind in {run.job.kind for run in sharing_runs}}
             highest = max(weights.values())
-            charged = [run for run in shared if weights[run.job.kind] == highest]
-            since_s = rest_s - max(0.0, self.ended_at - self.measured_at)
-            each_s = max(rest_s / (len(charged) + self.runs_ended), since_s / len(charged))
+            charged = [run for run in sharing_runs if weights[run.job.kind] == highest]
+            after_last_end_s = unattributed_s - max(0.0, self.ended_at - self.measured_at)
+            each_s = max(unattributed_s / (len(charged) + self.runs_ended), after_last_end_s / len(charged))
             for run in charged if each_s * len(charged) > noise_s else ():
                 used[run] = min(each_s, (run.ended or now) - run.started)
                 run.used_s += used[run]
@@ -108,14 +111,14 @@ class InterpreterMeter:
         """Whether one of the last few *runs* is ready to compute. On a busy machine it may not have used any time."""
         if self._is_parallel:
             return False
-        last = runs[-_MOST_CHECKED:]
-        ids = [run.thread for run in reversed(last) if not _shares(run) and run.outcome is None]
-        if any(map(_shares, last)):
-            ids += _helper_threads()[-_MOST_CHECKED:]
+        last_runs = runs[-_MAX_CHECKED_THREADS:]
+        ids = [run.thread for run in reversed(last_runs) if not _shares_clock(run) and run.outcome is None]
+        if any(map(_shares_clock, last_runs)):
+            ids += _helper_threads()[-_MAX_CHECKED_THREADS:]
         return not all(ids) or any(map(threads.is_runnable, ids))  # a job without a thread has yet to get its turn
 
 
-def _shares(run: Run) -> bool:
+def _shares_clock(run: Run) -> bool:
     """Whether the time of *run* cannot be read from a thread of its own."""
     return not threads.has_clocks() or (run.handler is not None and run.handler.is_async)
 
@@ -134,8 +137,8 @@ def _others_run_in_parallel() -> bool:
         if thread is not threading.current_thread() and thread.native_id
     ]
     before_s = threads.others_processor_s(ids)
-    began, own_s = time.perf_counter(), time.thread_time()
-    while (elapsed_s := time.perf_counter() - began) < _PROBE_S:
+    started_at, own_s = time.perf_counter(), time.thread_time()
+    while (elapsed_s := time.perf_counter() - started_at) < _PROBE_S:
         pass
     kept_running = time.thread_time() - own_s > _BUSY_SHARE * elapsed_s and elapsed_s < 5 * _PROBE_S
     return kept_running and threads.others_processor_s(ids) - before_s > _BUSY_SHARE * elapsed_s

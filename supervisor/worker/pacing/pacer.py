@@ -64,7 +64,7 @@ class Pacer:
         self.meter = InterpreterMeter()
         self._switching = ThreadSwitching()
         self._timer: asyncio.TimerHandle | None = None
-        self._claimed = self._ended = 0  # jobs since claims last began small
+        self._claimed_count = self._ended_count = 0  # jobs since claims last began small
         self._moved_at = 0.0
         self.was_holding = False
         self.has_released = False
@@ -74,7 +74,9 @@ class Pacer:
         """What the next claim may ask for, if so many slots are *free*. Asking changes nothing."""
         if not self.is_on:
             return Allowance(sys.maxsize, 0, None)
-        starts, held, may_grow = self.interpreter.allowed(), None, False
+        starts = self.interpreter.allowed()
+        held = None
+        may_grow = False
         if not starts or self.connections.limits:
             starts, held = min(starts, 1), self.held_kinds()
             may_grow = free > 0 and (not starts or held is not None)
@@ -83,7 +85,7 @@ class Pacer:
         if self._claims_in_full and (held is not None or not self.has_released):
             return Allowance(sys.maxsize, starts, held, may_grow)
         # After a hold, the held jobs are the first in their lanes.
-        claimed, ended = (0, 0) if self.was_holding and held is None else (self._claimed, self._ended)
+        claimed, ended = (0, 0) if self.was_holding and held is None else (self._claimed_count, self._ended_count)
         if (jobs := _CLAIM_GROWTH * ended) < free:  # until jobs end, claims grow by half, and prefetch nothing
             jobs = min(free, max(jobs, starts, 1 + claimed // 2))
             may_grow |= claimed > 1 and not ended
@@ -96,30 +98,33 @@ class Pacer:
         if allowance.held is not None:
             self.was_holding = True
         elif self.was_holding and allowance.starts:
-            self._claimed, self._ended, self.was_holding = 0, 0, False
+            self._claimed_count = 0
+            self._ended_count = 0
+            self.was_holding = False
 
     def held_kinds(self) -> HeldKinds | None:
         """The jobs to leave to other workers, if any."""
         kinds = self.interpreter.held_kinds()
         priorities = [job.priority for job in self.interpreter.recent.values() if kinds]
         if self.connections.limits:
-            kinds |= (waiting := self.connections.held_kinds(self._running_kinds()))
-            priorities += [run.job.priority for run in self._jobs.running.values() if run.job.kind in waiting]
+            pool_kinds = self.connections.held_kinds(self._running_kinds())
+            kinds |= pool_kinds
+            priorities += [run.job.priority for run in self._jobs.running.values() if run.job.kind in pool_kinds]
         return HeldKinds(frozenset(kinds), min(priorities)) if kinds else None
 
     def claimed(self, count: int, *, took_all: bool) -> None:
         """Note a claim of *count* jobs."""
-        self._claimed += count
+        self._claimed_count += count
         self.has_released &= not took_all
-        if took_all or self._claimed > count + self._jobs.concurrency:
+        if took_all or self._claimed_count > count + self._jobs.concurrency:
             self.interpreter.expect_other_jobs()
 
     def admits(self, run: Run, now: float) -> bool:
         """Note the start of *run*, or return False if it must wait."""
         kind, priority = run.job.kind, run.job.priority
         if (limit := self.connections.limits.get(kind)) is not None:
-            ahead = [running.job.priority for running in self._jobs.running.values() if running.job.kind == kind]
-            if len(ahead) >= limit and min(ahead) <= priority and not run.admitted:
+            priorities = [running.job.priority for running in self._jobs.running.values() if running.job.kind == kind]
+            if len(priorities) >= limit and min(priorities) <= priority and not run.admitted:
                 return False
         if not (run.admitted or self.interpreter.admits(kind, priority)):
             return False
@@ -127,15 +132,18 @@ class Pacer:
             if not self.interpreter.recent:  # the job must be neither charged nor judged for earlier time
                 self._measure(now)
             self.interpreter.started(run.key, rule.RecentJob(kind, priority, now, self.meter.worked_s))
-        self._claimed, self._ended, self._moved_at = 0, 0, now
+        self._claimed_count = 0
+        self._ended_count = 0
+        self._moved_at = now
         return True
 
     def ended(self, runs: Sequence[Run]) -> None:
         """Learn from *runs*, which are still among the running jobs if they were started."""
-        interpreter, limits = self.interpreter, self.connections.limits
+        interpreter = self.interpreter
+        limits = self.connections.limits
         for run in runs:
             kind, took_s = run.job.kind, run.ended - run.started
-            self._ended += 1
+            self._ended_count += 1
             if run.started and self.is_on and kind not in self._exempt:
                 self._moved_at = run.ended
                 if took_s < rule.MEASURABLE_S and kind in limits:
@@ -144,7 +152,8 @@ class Pacer:
                     interpreter.costs[kind] *= 1 - rule.LAST_RUN_WEIGHT
                 else:
                     self._measured_run_ended(run, took_s)
-            self.meter.runs_ended, self.meter.ended_at = self.meter.runs_ended + 1, run.ended or time.monotonic()
+            self.meter.runs_ended += 1
+            self.meter.ended_at = run.ended or time.monotonic()
 
     def _measured_run_ended(self, run: Run, took_s: float) -> None:
         now = time.monotonic()
@@ -156,7 +165,7 @@ class Pacer:
         if run.job.kind in self.interpreter.heavy:
             self.interpreter.ended(run.key, run.started)
         if run.job.kind in self.interpreter.heavy or run.job.kind in self.connections.limits:
-            self._claimed = self._ended = 0
+            self._claimed_count = self._ended_count = 0
 
     def _learn(self, run: Run, *, has_ended: bool) -> None:
         limit_s = rule.heavy_from_s(self._jobs.slots, run.deadline - run.started)
@@ -165,7 +174,7 @@ class Pacer:
     def woken(self) -> None:
         """Prepare for a claim that the parent has asked for."""
         if time.monotonic() - self._moved_at >= rule.PAUSE_S:
-            self._claimed = self._ended = 0
+            self._claimed_count = self._ended_count = 0
         if self._jobs.running:
             self.observe()
 
@@ -174,16 +183,18 @@ class Pacer:
         if self._timer is None:
             busy_s = time.monotonic() - self.interpreter.idle_at if self.interpreter.is_busy else 0.0
             period_s = max(rule.PERIOD_S, min(busy_s / 4, rule.LONGEST_PERIOD_S))
-            self._timer = asyncio.get_running_loop().call_later(period_s, self._ring, context=contextvars.Context())
+            self._timer = asyncio.get_running_loop().call_later(period_s, self._on_timer, context=contextvars.Context())
 
-    def _ring(self) -> None:
+    def _on_timer(self) -> None:
         self._timer = None
         self.observe()
         self._on_observed()
 
     def observe(self) -> None:
         """Measure the running jobs, and update both rules."""
-        interpreter, running, now = self.interpreter, self._jobs.running, time.monotonic()
+        interpreter = self.interpreter
+        running = self._jobs.running
+        now = time.monotonic()
         if now - self.meter.measured_at < rule.PERIOD_S / 2:  # timers are not exact
             return
         used = self._measure(now)
@@ -205,9 +216,10 @@ class Pacer:
 
     def _learn_from_running(self, computing: list[Run]) -> None:
         """If a kind stops being light, its running jobs hold others back as if it had never been."""
-        interpreter, were_light = self.interpreter, set(self.interpreter.light)
+        interpreter = self.interpreter
+        were_light = set(self.interpreter.light)
         for run in computing:
-            if not self._ended:  # no job of this burst has confirmed what earlier ones showed
+            if not self._ended_count:  # no job of this burst has confirmed what earlier ones showed
                 interpreter.doubt_light(run.job.kind, run.used_s)
             self._learn(run, has_ended=False)
         if changed := were_light - interpreter.light:
@@ -220,11 +232,11 @@ class Pacer:
         return self.meter.measure(self._jobs.running.values(), now, lambda kind: (kind in heavy) - (kind in light))
 
     def _connection_waits(self, now: float) -> dict[str, list[float]]:
-        since = {(run.job.id, run.job.token): at for run, at in reversed(self._waiters()) if run is not None}
+        waiting_since = {(run.job.id, run.job.token): at for run, at in reversed(self._waiters()) if run is not None}
         waits_s: defaultdict[str, list[float]] = defaultdict(list)
-        for key in since.keys() & self._jobs.running.keys():
+        for key in waiting_since.keys() & self._jobs.running.keys():
             if (kind := self._jobs.running[key].job.kind) not in self._exempt:
-                waits_s[kind].append(now - since[key])
+                waits_s[kind].append(now - waiting_since[key])
         return waits_s
 
     def _running_kinds(self) -> Counter[str]:

@@ -62,13 +62,13 @@ class PacingRule:
         self.recent: dict[RunKey, RecentJob] = {}
         self.is_busy = False
         self.idle_at = 0.0
-        self._granted = 0  # starts that the last observation has allowed
-        self._vacated = 0.0  # starts that the ends of jobs have allowed
+        self._granted_starts = 0  # starts that the last observation has allowed
+        self._vacated_starts = 0.0  # starts that the ends of jobs have allowed
 
     def allowed(self) -> int:
         """How many heavy jobs may start now. Short ones overlap, or the interpreter would be idle during each claim."""
-        if self._granted or self._vacated >= 1:
-            return max(self._granted, int(self._vacated))
+        if self._granted_starts or self._vacated_starts >= 1:
+            return max(self._granted_starts, int(self._vacated_starts))
         if not self.recent:
             return 1
         return int(sum(self.costs.get(job.kind, OVERLAP_S) for job in self.recent.values()) < OVERLAP_S)
@@ -86,27 +86,28 @@ class PacingRule:
 
     def started(self, key: RunKey, job: RecentJob) -> None:
         """Note the start of a job whose kind is not light."""
-        self._granted = max(0, self._granted - 1) if self.recent else 0
-        self._vacated = max(0.0, self._vacated - 1)
+        self._granted_starts = max(0, self._granted_starts - 1) if self.recent else 0
+        self._vacated_starts = max(0.0, self._vacated_starts - 1)
         self.recent[key] = job
 
     def ended(self, key: RunKey, started: float) -> None:
         """Note the end of a job whose kind is not light."""
         self.recent.pop(key, None)
         # Only the latest observation counts. On a busy machine some are wrong, and each would renew the whole crowd.
-        self._vacated += 1 if self.idle_at > started and not self.is_busy else 0.5
+        self._vacated_starts += 1 if self.idle_at > started and not self.is_busy else 0.5
 
     def expect_other_jobs(self) -> None:
         """Withdraw the starts that earlier jobs have allowed, because the next jobs may be unlike them."""
-        self._vacated = 0.0
+        self._vacated_starts = 0.0
         if not self.recent:
-            self._granted = 0
+            self._granted_starts = 0
 
     def observed(self, now: float, *, is_busy: bool) -> None:
         """Note whether the recent jobs have kept the interpreter busy since the last observation."""
         for key in [key for key, job in self.recent.items() if now - job.started >= RECENT_S]:
             del self.recent[key]
-        self.is_busy, self._granted = is_busy, 0 if is_busy else len(self.recent)
+        self.is_busy = is_busy
+        self._granted_starts = 0 if is_busy else len(self.recent)
         if not is_busy:
             self.idle_at = now
 

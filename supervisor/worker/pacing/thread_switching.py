@@ -12,7 +12,7 @@ import math
 import sys
 from typing import Final
 
-_PYTHONS_S: Final = 0.005
+_DEFAULT_INTERVAL_S: Final = 0.005
 """Python's default. With a tenth of it, a request loses no more than one such interval."""
 
 
@@ -20,11 +20,11 @@ class ThreadSwitching:
     """The switch interval of this process."""
 
     def __init__(self) -> None:
-        self._interval_s = _PYTHONS_S
+        self._interval_s = _DEFAULT_INTERVAL_S
 
     def adapt(self, computing: int) -> None:
         """Note how many jobs compute. Several keep the usual interval, since they would interrupt each other too."""
-        wanted_s = _PYTHONS_S / 10 if computing == 1 else _PYTHONS_S
+        wanted_s = _DEFAULT_INTERVAL_S / 10 if computing == 1 else _DEFAULT_INTERVAL_S
         if wanted_s != self._interval_s and math.isclose(sys.getswitchinterval(), self._interval_s, rel_tol=0.01):
             sys.setswitchinterval(wanted_s)
             self._interval_s = wanted_s

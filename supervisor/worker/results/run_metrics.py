@@ -29,7 +29,7 @@ from supervisor.model.transitions import JobEvent
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.run import Run
 
-_LOOKED_FOR: Final = ("done", "failed", "dead", "crashed")
+_ALERTED_OUTCOMES: Final = ("done", "failed", "dead", "crashed")
 _SAMPLES_EVERY_S: Final = 1.0
 _MANY_RUNS: Final = 200  # the samples of this many runs are written at the next tick, which keeps each flush short
 
@@ -37,22 +37,22 @@ _MANY_RUNS: Final = 200  # the samples of this many runs are written at the next
 class RunMetrics:
     """The metrics of one worker's runs. Use it only on the event loop, except for the ends of steps."""
 
-    def __init__(self, numbers: Metrics, board: Scoreboard) -> None:
+    def __init__(self, metrics: Metrics, board: Scoreboard) -> None:
         self._board = board
-        self._jobs = BatchedCounter(numbers.jobs, "queue", "kind", "outcome")
-        self._released = BatchedCounter(numbers.released, "queue", "reason")
-        self._retries = BatchedCounter(numbers.retries, "queue", "kind")
-        self._steps = lru_cache(None)(numbers.steps.labels)
-        self._runs = BatchedHistogram(numbers.job_run_seconds, RUN_SECONDS, "queue", "kind")
-        self._waits = BatchedHistogram(numbers.job_wait_seconds, WAIT_SECONDS, "queue", "kind")
-        self._acks = BatchedHistogram(numbers.ack_seconds, TRIP_SECONDS)
-        self._wakes = BatchedHistogram(numbers.wake_seconds, TRIP_SECONDS)
-        self._claims = BatchedCounter(numbers.claims)
-        self._claim_sizes = BatchedHistogram(numbers.claim_batch, BATCH_SIZES)
-        self._ack_sizes = BatchedHistogram(numbers.ack_batch, BATCH_SIZES)
-        self._trips = BatchedHistogram(numbers.claim_seconds, TRIP_SECONDS)
+        self._jobs = BatchedCounter(metrics.jobs, "queue", "kind", "outcome")
+        self._released = BatchedCounter(metrics.released, "queue", "reason")
+        self._retries = BatchedCounter(metrics.retries, "queue", "kind")
+        self._steps = lru_cache(None)(metrics.steps.labels)
+        self._runs = BatchedHistogram(metrics.job_run_seconds, RUN_SECONDS, "queue", "kind")
+        self._waits = BatchedHistogram(metrics.job_wait_seconds, WAIT_SECONDS, "queue", "kind")
+        self._acks = BatchedHistogram(metrics.ack_seconds, TRIP_SECONDS)
+        self._wakes = BatchedHistogram(metrics.wake_seconds, TRIP_SECONDS)
+        self._claims = BatchedCounter(metrics.claims)
+        self._claim_sizes = BatchedHistogram(metrics.claim_batch, BATCH_SIZES)
+        self._ack_sizes = BatchedHistogram(metrics.ack_batch, BATCH_SIZES)
+        self._round_trips = BatchedHistogram(metrics.claim_seconds, TRIP_SECONDS)
         self._answers: list[tuple[int, int | None, float]] = []  # of each round trip: acked, claimed, seconds
-        self._db_ahead = 0.0  # database time minus monotonic time
+        self._clock_offset_s = 0.0  # database time minus monotonic time
         self._woken_at = 0.0
         self._counted = 0
         self._counted_at_flush = 0
@@ -60,14 +60,14 @@ class RunMetrics:
         self.queue_numbers: Mapping[str, int] = Counter({name: n for n, name in enumerate(known_labels("queue"), 1)})
         """The result of `queue_number` for any queue. A `Counter` returns 0 for a missing key, and does not add it."""
 
-    def show_zeros(self, known: Iterable[tuple[str, str]]) -> None:
+    def initialize_series(self, known: Iterable[tuple[str, str]]) -> None:
         """Create the series that alerts use with the value 0, for *known* pairs of queue and kind.
 
         Prometheus sees no increase in a series that begins at 1, so an alert would miss the first dead job of a kind.
         Jobs of lost workers have the kind "other" (parent/maintenance/sweeper.py), so each queue gets that series too.
         """
         for key in (*known, *((queue, OTHER) for queue in (*known_labels("queue"), OTHER))):
-            for outcome in _LOOKED_FOR:
+            for outcome in _ALERTED_OUTCOMES:
                 self._jobs.inc((*key, outcome), 0)
         self._jobs.flush()
         for kind in STEP_KINDS:
@@ -88,7 +88,7 @@ class RunMetrics:
             sent: When it was sent (monotonic).
         """
         now = time.monotonic()
-        self._db_ahead = database_s - now
+        self._clock_offset_s = database_s - now
         self._answers.append((acked, claimed, now - sent))
 
     def woken(self) -> None:
@@ -104,7 +104,7 @@ class RunMetrics:
         """Record the start of *run*."""
         job = run.job
         key = (job.queue, job.kind)
-        waited = run.started + self._db_ahead - job.run_at
+        waited = run.started + self._clock_offset_s - job.run_at
         self._waits.observe(waited if waited > 0 else 0.0, key)
         if job.attempt > 1:
             self._retries.inc(key)
@@ -131,7 +131,7 @@ class RunMetrics:
             self._jobs.inc((job.queue, job.kind, event if by_event else status))
             self._counted += 1
             if event == JobEvent.FAILED and status == "queued":
-                # `show_zeros` created this series only for the handler's own queue, and the job may be in another.
+                # `initialize_series` created this one only for the handler's own queue, and the job may be in another.
                 self._jobs.inc((job.queue, job.kind, "dead"), 0)
         if run.started:
             self._runs.observe(run.ended - run.started, (job.queue, job.kind))
@@ -144,11 +144,11 @@ class RunMetrics:
         groups: dict[tuple[str, str], list[Run]] = defaultdict(list)
         for run in runs:
             groups[run.job.queue, run.job.kind].append(run)
-        for key, alike in groups.items():
-            self._jobs.inc((*key, "done"), len(alike))
-            self._counted += len(alike)
-            self._runs.observe_all([run.ended - run.started for run in alike], key)
-            self._acks.observe_all([at - run.ended for run in alike])
+        for key, group in groups.items():
+            self._jobs.inc((*key, "done"), len(group))
+            self._counted += len(group)
+            self._runs.observe_all([run.ended - run.started for run in group], key)
+            self._acks.observe_all([at - run.ended for run in group])
 
     def flush(self) -> None:
         """Write the counts of stored runs to the files."""
@@ -161,7 +161,8 @@ class RunMetrics:
         """Write the samples if that is due. Call it a few times a second."""
         now = time.monotonic()
         if now >= self._samples_due or self._counted - self._counted_at_flush >= _MANY_RUNS:
-            self._samples_due, self._counted_at_flush = now + _SAMPLES_EVERY_S, self._counted
+            self._samples_due = now + _SAMPLES_EVERY_S
+            self._counted_at_flush = self._counted
             self.flush_samples()
 
     def flush_samples(self) -> None:
@@ -172,10 +173,10 @@ class RunMetrics:
         if claim_sizes := [claimed for _, claimed, _ in answers if claimed is not None]:
             self._claims.inc(amount=len(claim_sizes))
             self._claim_sizes.observe_all(claim_sizes)
-            self._trips.observe_all([took_s for _, claimed, took_s in answers if claimed is not None])
+            self._round_trips.observe_all([took_s for _, claimed, took_s in answers if claimed is not None])
         for batched in (
             self._waits, self._wakes, self._acks, self._claims, self._claim_sizes, self._ack_sizes,
-            self._trips,
+            self._round_trips,
         ):  # fmt: skip
             batched.flush()
 

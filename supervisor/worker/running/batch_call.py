@@ -27,81 +27,81 @@ from supervisor.worker.run import Run
 from supervisor.worker.running.invoke import Invoker
 from supervisor.worker.tracing import RunSpan
 
-_MOST_LOGGED = 20
+_MAX_LOGGED_IDS = 20
 
 
 class _Member:
     """One job of a call."""
 
-    def __init__(self, calls: Invoker, run: Run, span: RunSpan, thread: HandlerThread | None) -> None:
-        self.job = calls.job_of(run)
+    def __init__(self, invoker: Invoker, run: Run, span: RunSpan, thread: HandlerThread | None) -> None:
+        self.job = invoker.job_of(run)
         self.item: Any = None
-        self._calls = calls
+        self._invoker = invoker
         self._run = run
         self._span = span
         self._thread = thread
-        self._layers = Layers(calls.hooks, self.job, thread)
+        self._layers = Layers(invoker.hooks, self.job, thread)
 
     async def enter(self, signature: BatchSignature) -> bool:
         """Parse the payload and enter the middleware. Return False if either has failed the job."""
         try:
             self.item = signature.item(self._run.job.payload)
-        except Exception as unfit:
-            await self.end(unfit)
+        except Exception as payload_error:
+            await self.end(payload_error)
             return False
         raised = await self._layers.enter()
         if raised is not None:
             await self.end(raised)
         return raised is None
 
-    async def end(self, answer: object) -> None:
-        """Finish the job with *answer*, which is its result or its exception."""
+    async def end(self, result: object) -> None:
+        """Finish the job with *result*, which is its result or its exception."""
         run = self._run
-        error = await self._layers.leave(answer if isinstance(answer, BaseException) else None)
+        error = await self._layers.leave(result if isinstance(result, BaseException) else None)
         if error is None:
             try:
-                outcome = run.returned(answer)
+                outcome = run.returned(result)
             except (Exception, asyncio.CancelledError) as raised:  # the result cannot be stored, or is incomplete
                 error = raised
         if error is not None:
-            outcome = await self._calls.failed(run, error, self._span, self._thread)
-        self._calls.ended(run, outcome)
+            outcome = await self._invoker.failed(run, error, self._span, self._thread)
+        self._invoker.ended(run, outcome)
         self._span.end(outcome)
 
 
-async def call_together(
-    calls: Invoker, runs: Sequence[Run], handler: Handler[...], thread: HandlerThread | None = None
+async def call_batch(
+    invoker: Invoker, runs: Sequence[Run], handler: Handler[...], thread: HandlerThread | None = None
 ) -> None:
     """Call *handler* once for all *runs*, and set their outcomes. *thread* is given for a synchronous handler."""
     signature = cast(BatchSignature, handler.signature)
-    ids = [run.job.id for run in runs[:_MOST_LOGGED]]
+    ids = [run.job.id for run in runs[:_MAX_LOGGED_IDS]]
     bind(lambda: {"job_ids": ids, "kind": runs[0].job.kind, "queue": runs[0].job.queue}, runs[0])
     parent_headers.set(handed_on_by_all([run.job.headers for run in runs], handler.batch_by))
-    members, unloaded = [], None
-    if calls.hooks.lazy.pending:
+    members, hook_error = [], None
+    if invoker.hooks.lazy.pending:
         try:
-            await calls.load_hooks(runs[0], handler, in_thread=thread is not None)
+            await invoker.load_hooks(runs[0], handler, in_thread=thread is not None)
         except BaseException as error:
-            unloaded = error
+            hook_error = error
     for run in runs:
         # The span of the first job is the current one in the handler.
-        span = calls.begin_span(run) if run is runs[0] else contextvars.copy_context().run(calls.begin_span, run)
-        member = _Member(calls, run, span, thread)
-        if unloaded is not None:
-            await member.end(unloaded)
+        span = invoker.begin_span(run) if run is runs[0] else contextvars.copy_context().run(invoker.begin_span, run)
+        member = _Member(invoker, run, span, thread)
+        if hook_error is not None:
+            await member.end(hook_error)
         elif await member.enter(signature):
             members.append(member)
     if not members:
         return
-    answers: Sequence[object]
+    results: Sequence[object]
     try:
         arguments = signature.call_with(
-            Batch([member.item for member in members], [member.job for member in members]), calls.hooks.made
+            Batch([member.item for member in members], [member.job for member in members]), invoker.hooks.made
         )
-        await calls.check_connections(thread)
-        value = handler.fn(**arguments) if thread is None else calls.call_plain(runs[0], handler, arguments)
-        answers = outcomes(await value if thread is None and inspect.isawaitable(value) else value, len(members))
+        await invoker.check_connections(thread)
+        value = handler.fn(**arguments) if thread is None else invoker.call_plain(runs[0], handler, arguments)
+        results = outcomes(await value if thread is None and inspect.isawaitable(value) else value, len(members))
     except BaseException as error:
-        answers = [error] * len(members)
-    for member, answer in reversed([*zip(members, answers, strict=True)]):  # so the layers of middleware close in order
-        await member.end(answer)
+        results = [error] * len(members)
+    for member, result in reversed([*zip(members, results, strict=True)]):  # so the layers of middleware close in order
+        await member.end(result)

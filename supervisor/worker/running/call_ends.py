@@ -42,23 +42,23 @@ class CallEnds:
     def __init__(
         self,
         board: Scoreboard,
-        calls: Invoker,
+        invoker: Invoker,
         running: Mapping[RunKey, Run],
         *,
         finish: Callable[[], None],
         starved: Callable[[Run, BaseException], None],
     ) -> None:
         self._board = board
-        self._calls = calls
+        self._invoker = invoker
         self._running = running
         self._finish = finish
         self._starved = starved
         self._loop = asyncio.get_running_loop()
-        self._repeats = LogThrottle(5.0)
-        self._endings: set[asyncio.Task[None]] = set()
+        self._log_throttle = LogThrottle(5.0)
+        self._cleanup_tasks: set[asyncio.Task[None]] = set()
         self.context = contextvars.copy_context()
         """The context of the callbacks. It belongs to no job."""
-        self.on_task_cut = self._task_cut  # cache the bound method, which each watched task uses twice
+        self.on_task_aborted = self._task_aborted  # cache the bound method, which each watched task uses twice
         self.new_tasks: list[Run] = []
         """Runs whose tasks were just created, until `watch_new_tasks`."""
         self.ended: list[Run] = []
@@ -94,10 +94,10 @@ class CallEnds:
 
     def _watch(self, run: Run) -> None:
         assert run.task is not None
-        run.task.add_done_callback(self.on_task_cut, context=self.context)
+        run.task.add_done_callback(self.on_task_aborted, context=self.context)
         run.watched = True
 
-    def _task_cut(self, task: asyncio.Task[None]) -> None:
+    def _task_aborted(self, task: asyncio.Task[None]) -> None:
         """Finish a run whose task was cancelled before it started, or ran out of memory recording its outcome."""
         failed = not task.cancelled() and task.exception() is not None
         for run in [run for run in self._running.values() if run.task is task]:
@@ -109,14 +109,15 @@ class CallEnds:
         was_called = failed or run.outcome is not None
         for member in run.together or (run,):
             if failed:  # there was no memory to record the outcome
-                member.ended, member.outcome = time.monotonic(), member.outcome or _UNKNOWN_END
+                member.ended = time.monotonic()
+                member.outcome = member.outcome or _UNKNOWN_END
                 self.note_end(member, member.outcome)
             elif member.outcome is None:  # its task was cancelled before it started
-                self._calls.never_called(member)
-        if was_called or not self._calls.hooks.errors:
+                self._invoker.never_called(member)
+        if was_called or not self._invoker.hooks.errors:
             self.ended.append(run)
         else:
-            self._finish_after(run, self._calls.report_never_called(run.together or (run,)))
+            self._finish_after(run, self._invoker.report_never_called(run.together or (run,)))
 
     def note_end(self, run: Run, outcome: Outcome) -> None:
         """Write the outcome of *run* to the scoreboard. A MemoryError is only logged."""
@@ -124,7 +125,7 @@ class CallEnds:
             self._board.return_(run.entry, outcome.event, outcome.error, outcome.delay, outcome.sent_reason)
         except MemoryError as error:
             metrics().errors.labels("board").inc()
-            self._repeats.tell(
+            self._log_throttle.tell(
                 log.error,
                 "job.end_not_noted",
                 reason=repr(error),
@@ -145,13 +146,13 @@ class CallEnds:
     def _finish_after(self, run: Run, work: Coroutine[None, None, None]) -> None:
         """Let *run* keep its slot until *work* has ended."""
 
-        def gone(ending: asyncio.Task[None]) -> None:
-            self._endings.discard(ending)
+        def on_done(task: asyncio.Task[None]) -> None:
+            self._cleanup_tasks.discard(task)
             self.ended.append(run)
             self._finish()
-            if not ending.cancelled():
-                ending.result()
+            if not task.cancelled():
+                task.result()
 
-        ending = self._loop.create_task(work)
-        self._endings.add(ending)
-        ending.add_done_callback(gone)
+        task = self._loop.create_task(work)
+        self._cleanup_tasks.add(task)
+        task.add_done_callback(on_done)

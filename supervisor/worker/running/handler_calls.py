@@ -20,7 +20,7 @@ from supervisor.patches.stacks import MarkedCopies
 from supervisor.runtime.clock import to_ns
 from supervisor.runtime.log import enabled, get_logger
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.frameworks import IDLE_S, give_back_connections, give_back_pooled_connections
+from supervisor.worker.frameworks import IDLE_S, give_back_connections, release_pooled_connections
 from supervisor.worker.hooks import HandlerThread, in_thread
 from supervisor.worker.isolation.freezes import FreezeWatch
 from supervisor.worker.leftovers import context
@@ -28,7 +28,7 @@ from supervisor.worker.leftovers.directory import Directory
 from supervisor.worker.pacing.meter import this_thread
 from supervisor.worker.results.run_metrics import RunMetrics
 from supervisor.worker.run import Run
-from supervisor.worker.running.batch_call import call_together
+from supervisor.worker.running.batch_call import call_batch
 from supervisor.worker.running.call_ends import CallEnds
 from supervisor.worker.running.invoke import Invoker
 from supervisor.worker.running.main_thread import MainThread
@@ -36,7 +36,7 @@ from supervisor.worker.running.threads import Threads
 from supervisor.worker.running.worker_jobs import WorkerJobs
 from supervisor.worker.shared_services import SharedServices
 
-_CUT_FOR_S = 1.5
+_HANG_UP_BEFORE_KILL_S = 1.5
 
 log = get_logger("worker")
 
@@ -73,7 +73,7 @@ class HandlerCalls:
         self.freezes: FreezeWatch | None = None
         """Knows whether another job may have made a run miss its deadline."""
         self._hooks = shared.hooks
-        self._limits = shared.time_limits
+        self._timeouts = shared.time_limits
         self._loop = asyncio.get_running_loop()
         self._logs_starts = enabled("debug")
         self.directory = Directory()
@@ -84,7 +84,7 @@ class HandlerCalls:
         self.threads.after_ends = self._main_thread.after_ends = finish
         self._free_marks = list(reversed(range(board.entries)))
         self._marked_async = MarkedCopies(HandlerCalls._run_async)
-        self._marked_plain = MarkedCopies(_run_plain)
+        self._marked_sync = MarkedCopies(_run_plain)
         self.adopt_context()
 
     def adopt_context(self) -> None:
@@ -96,10 +96,10 @@ class HandlerCalls:
     def begin(self, run: Run, handler: Handler[...], timeout: float | None, first: Run) -> None:
         """Record the start of *run* and arm its timeout. *first* is the first run of its batch, or *run* itself."""
         run.handler = handler
-        limited = timeout is not None or handler.progress_timeout is not None or PROGRESS_HEADER in run.job.headers
-        if limited:
+        has_deadline = timeout is not None or handler.progress_timeout is not None or PROGRESS_HEADER in run.job.headers
+        if has_deadline:
             run.limit(timeout, progress_timeout_of(run.job.headers, handler.progress_timeout))
-            limited = run.deadline != math.inf
+            has_deadline = run.deadline != math.inf
         if handler.signature.job_parameter is not None or self._hooks.around or handler.batch is not None:
             run.context = self.invoker.context(run, None if timeout is None else run.started + timeout)
         self._jobs.running[run.key] = run
@@ -110,11 +110,11 @@ class HandlerCalls:
             self._board.protect(run.entry, at_most_once=run.at_most_once)
         if handler.max_memory_mb is not None and run.job.max_attempts == 1:
             self._board.note_single_attempt(run.entry)
-        if not self._board.start(run.entry, to_ns(run.deadline + kill_after) if limited else 0, first.mark):
+        if not self._board.start(run.entry, to_ns(run.deadline + kill_after) if has_deadline else 0, first.mark):
             raise JobWithdrawn
         if self._logs_starts:
             log.debug("job.started", **run.log_fields())
-        if limited:
+        if has_deadline:
             run.at_deadline(self._loop, self._time_out, run, kill_after)
             if self.freezes is not None and not self.freezes.is_sampling:
                 self.freezes.begin_sampling()
@@ -126,30 +126,32 @@ class HandlerCalls:
         This unblocks a handler that is waiting for the database before the parent has to kill the process.
         """
         run.stop("frozen" if self.freezes is not None and self.freezes.excuses(run) else "timeout")
-        run.timer = self._loop.call_later(kill_after - min(_CUT_FOR_S, kill_after / 2), run.hang_up)
+        run.timer = self._loop.call_later(kill_after - min(_HANG_UP_BEFORE_KILL_S, kill_after / 2), run.hang_up)
 
     def call(self, run: Run, handler: Handler[...]) -> None:
         """Schedule the handler. Nothing may fail after that, or the job would be recorded as finished while it runs."""
         if handler.is_async:
-            calling = self._marked_async[run.mark](self, run, handler)
+            coroutine = self._marked_async[run.mark](self, run, handler)
             factory = self._loop.get_task_factory()
             if factory is not None and getattr(factory, "only_for_branches", False):
-                run.task = asyncio.Task(calling, loop=self._loop, context=self._context_of_job())
+                run.task = asyncio.Task(coroutine, loop=self._loop, context=self._context_of_job())
             else:
-                run.task = self._loop.create_task(calling, context=self._context_of_job())
+                run.task = self._loop.create_task(coroutine, context=self._context_of_job())
             self.ends.new_tasks.append(run)
         else:
-            inside = self._context_of_job().run
-            call = self.invoker.call_sync if run.together is None else self._call_together_sync
+            run_in_context = self._context_of_job().run
+            call = self.invoker.call_sync if run.together is None else self._call_batch_sync
             threads = self._main_thread if run.key == self._jobs.in_main_thread else self.threads
-            threads.submit(partial(self.ends.call_ended, run), inside, self._marked_plain[run.mark], call, run, handler)
+            threads.submit(
+                partial(self.ends.call_ended, run), run_in_context, self._marked_sync[run.mark], call, run, handler
+            )
 
     async def _run_async(self, run: Run, handler: Handler[...]) -> None:
         if run.together is None:
             await self.invoker.call_async(run, handler)
         else:
-            await call_together(self.invoker, run.together, handler)
-        if self.directory.needing:  # restore it before the next task of this turn runs
+            await call_batch(self.invoker, run.together, handler)
+        if self.directory.dependent_runs:  # restore it before the next task of this turn runs
             self.directory.runs_ended(
                 [run], [running for running in self._jobs.running.values() if running.outcome is None]
             )
@@ -159,14 +161,14 @@ class HandlerCalls:
             if not is_only_run and not ends.ended:  # others may end in this turn of the loop too
                 self._loop.call_soon(self._finish, context=ends.context)
             ends.ended.append(run)
-            task.remove_done_callback(ends.on_task_cut)  # saves the loop one callback per job
+            task.remove_done_callback(ends.on_task_aborted)  # saves the loop one callback per job
             if is_only_run:
                 ends.context.copy().run(self._finish)  # in a clean context, since it starts the next job
         run.task = None  # if the task is not watched yet, this tells `CallEnds` that the call has returned
 
-    def _call_together_sync(self, run: Run, handler: Handler[...]) -> None:
-        in_thread(call_together(self.invoker, run.together or [run], handler, HandlerThread(self._loop, run.wait_for)))
-        give_back_pooled_connections()
+    def _call_batch_sync(self, run: Run, handler: Handler[...]) -> None:
+        in_thread(call_batch(self.invoker, run.together or [run], handler, HandlerThread(self._loop, run.wait_for)))
+        release_pooled_connections()
 
     def leave_slot(self, run: Run) -> None:
         """Undo `begin`, as far as it got."""
@@ -174,7 +176,7 @@ class HandlerCalls:
             run.timer.cancel()
             run.timer = None
             if run.renewal is not None:
-                self._limits.end_renewal(run)
+                self._timeouts.end_renewal(run)
         if self._jobs.running.pop(run.key, None) is not None:
             self._free_marks.append(run.mark)
             self._jobs.calls -= run.together is None or run.together[0] is run

@@ -43,7 +43,7 @@ from supervisor.runtime.log import bind, get_logger
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker import workflow_engine
 from supervisor.worker.features import reclassify
-from supervisor.worker.frameworks import AsyncConnections, close_stale_connections, give_back_pooled_connections
+from supervisor.worker.frameworks import AsyncConnections, close_stale_connections, release_pooled_connections
 from supervisor.worker.hooks import HandlerThread, in_thread
 from supervisor.worker.isolation.fitness import Fitness
 from supervisor.worker.leftovers import forks, subprocesses
@@ -143,7 +143,9 @@ class Invoker:
             close_stale_connections()
             if self.hooks.around and run.context is not None:
                 thread = HandlerThread(self._loop, run.wait_for)
-                value = in_thread(self.hooks.wrap(run.context, partial(self._called, run, handler, arguments), thread))
+                value = in_thread(
+                    self.hooks.wrap(run.context, partial(self._call_as_coroutine, run, handler, arguments), thread)
+                )
             else:
                 value = self.call_plain(run, handler, arguments)
             outcome = run.returned(value)
@@ -154,9 +156,9 @@ class Invoker:
             span.end(outcome)
         if run.root is not None and run.root.let_go():
             run.context = run.root = None
-        give_back_pooled_connections()
+        release_pooled_connections()
 
-    async def _called(self, run: Run, handler: Handler[...], arguments: dict[str, Any]) -> Any:
+    async def _call_as_coroutine(self, run: Run, handler: Handler[...], arguments: dict[str, Any]) -> Any:
         return self.call_plain(run, handler, arguments)
 
     def call_plain(self, run: Run, handler: Handler[...], arguments: dict[str, Any]) -> Any:
@@ -165,17 +167,17 @@ class Invoker:
         if value is None:  # the usual case, which needs none of the slow checks below
             return None
         check_begun(handler, value)
-        return self._awaited(run, value) if inspect.isawaitable(value) else value
+        return self._await_on_loop(run, value) if inspect.isawaitable(value) else value
 
-    def _awaited(self, run: Run, value: Awaitable[Any]) -> Any:
+    def _await_on_loop(self, run: Run, value: Awaitable[Any]) -> Any:
         """Await *value* on the event loop; the calling thread waits for the result."""
         result: Future[Any] = Future()
 
-        async def await_it() -> Any:
+        async def await_value() -> Any:
             return await value
 
         def begin() -> None:
-            run.inner = task = self._loop.create_task(await_it())
+            run.inner = task = self._loop.create_task(await_value())
             task.add_done_callback(ended)
             if run.all_stopped:
                 task.cancel()
@@ -209,7 +211,7 @@ class Invoker:
             with self._shared.time_limits.waiting_for_connection(run):
                 loading = self.hooks.lazy.provide(missing)
                 if in_thread:
-                    self._awaited(run, loading)
+                    self._await_on_loop(run, loading)
                 else:
                     await loading
 
@@ -274,9 +276,9 @@ def failure_of(run: Run, outcome: Outcome, error: BaseException) -> BaseExceptio
     if outcome.event not in (JobEvent.FAILED, JobEvent.DEAD) or outcome.reason in ("retry", REJECTED) or run.finished:
         return None
     if run.stop_reason == "timeout":
-        late = TimeoutError((outcome.error or "").partition("\n")[0]).with_traceback(error.__traceback__)
-        late.__cause__ = error
-        return late
+        timeout_error = TimeoutError((outcome.error or "").partition("\n")[0]).with_traceback(error.__traceback__)
+        timeout_error.__cause__ = error
+        return timeout_error
     return error if run.stop_reason is None else None
 
 
@@ -291,12 +293,12 @@ def judge(run: Run, error: BaseException) -> Outcome:
     if run.stop_reason == "timeout":
         timeout = run.job.timeout_s if run.job.timeout_s is not None else run.handler and run.handler.timeout
         if run.renewal is not None and run.deadline < run.renewal.latest:
-            late = Outcome.stalled(run.renewal.seconds).at(run.stack)
+            timeout_outcome = Outcome.stalled(run.renewal.seconds).at(run.stack)
         else:
-            late = Outcome.timed_out(timeout or 0.0).at(run.stack)
+            timeout_outcome = Outcome.timed_out(timeout or 0.0).at(run.stack)
         if run.task_rules is not None:  # same outcome as after a kill, so that the failure handler sees the timeout
-            return late
-        return reclassify(run, _by_class(run, late, TimeoutError()), TimeoutError())
+            return timeout_outcome
+        return reclassify(run, _apply_handler_rules(run, timeout_outcome, TimeoutError()), TimeoutError())
     if run.stop_reason == "cancel" and isinstance(error, asyncio.CancelledError):
         return Outcome.failed(error).at(run.stack)
     if run.stop_reason == "frozen":
@@ -312,22 +314,22 @@ def judge(run: Run, error: BaseException) -> Outcome:
     if isinstance(error, PoolExhausted) and error.by_others and run.job.attempt < run.job.max_attempts:
         return Outcome(JobEvent.SNOOZED, None, 0.0)  # the job would be repeated anyway, and is not at fault
     if run.calls is None:
-        outcome = reclassify(run, _by_class(run, Outcome.from_exception(error), error), error)
+        outcome = reclassify(run, _apply_handler_rules(run, Outcome.from_exception(error), error), error)
     else:
-        outcome = _of_durable(run, error)
+        outcome = _workflow_outcome(run, error)
     if outcome.reason == REJECTED and FOLLOWS_HEADER in json.loads(run.job.headers):
         return replace(outcome, reason="cancel")  # a compensation that gives up must not go unnoticed
     return outcome
 
 
-def _of_durable(run: Run, error: BaseException) -> Outcome:
+def _workflow_outcome(run: Run, error: BaseException) -> Outcome:
     """The outcome of a run with steps. *error* may be replayed from a recorded step, and lack some attributes."""
     from supervisor.durable.values.stand_ins import NotKept, probing  # already loaded by the run's steps
 
     with probing():
         outcome = Outcome.from_exception(error)
         with suppress(NotKept):
-            outcome = reclassify(run, _by_class(run, outcome, error), error)
+            outcome = reclassify(run, _apply_handler_rules(run, outcome, error), error)
     if run.diverged and outcome.reason in ("step", "error", "no_retry"):
         outcome = replace(outcome, diverged=True)
     if run.handled is None:
@@ -339,7 +341,7 @@ def _of_durable(run: Run, error: BaseException) -> Outcome:
     return outcome.after_handling(run.handled, run.job.id) if invites_retry else outcome
 
 
-def _by_class(run: Run, outcome: Outcome, error: BaseException) -> Outcome:
+def _apply_handler_rules(run: Run, outcome: Outcome, error: BaseException) -> Outcome:
     """Apply the handler's `retry_on` rules to *outcome*. Exceptions that specify their own outcome are unaffected."""
     rules = run.handler.retry_on if run.handler is not None else None
     return judged(outcome, error, rules, run.job.attempt) if rules else outcome

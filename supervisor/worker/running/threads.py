@@ -19,7 +19,7 @@ from contextlib import suppress
 from queue import Empty, SimpleQueue  # by name: gevent may replace them in their module later
 from typing import Any
 
-_AGAIN_S = 0.05
+_NO_MEMORY_RETRY_S = 0.05
 _Call = tuple[Callable[[bool], None], Callable[..., None], tuple[Any, ...]]
 
 
@@ -42,7 +42,7 @@ class Threads:
         self._ends: deque[tuple[Callable[[bool], None], bool]] = deque()
         self._delivery_due = False  # whether the loop has been asked to deliver `_ends`, and has not begun yet
         self.after_ends: Callable[[], None] = lambda: None
-        self._count = 0
+        self._thread_count = 0
         self._busy = 0
         self._pause = threading.Event()
 
@@ -57,22 +57,22 @@ class Threads:
         Raises:
             NoThread: There is none, and the system does not allow another.
         """
-        if self._busy >= self._count:
-            self._add()
+        if self._busy >= self._thread_count:
+            self._start_thread()
 
     def prepare(self, calls: int) -> None:
         """Start the threads for so many *calls* first, because each call that computes slows the next start down."""
         with suppress(NoThread):  # `reserve` raises it for the call that gets no thread
-            while self._busy + calls > self._count:
-                self._add()
+            while self._busy + calls > self._thread_count:
+                self._start_thread()
 
-    def _add(self) -> None:
-        thread = threading.Thread(target=self._serve, name=f"job-{self._count}", daemon=True)
+    def _start_thread(self) -> None:
+        thread = threading.Thread(target=self._serve, name=f"job-{self._thread_count}", daemon=True)
         try:
             thread.start()
         except (RuntimeError, MemoryError) as error:
             raise NoThread(str(error)) from error
-        self._count += 1
+        self._thread_count += 1
 
     def submit(self, on_end: Callable[[bool], None], call: Callable[..., None], *arguments: Any) -> None:
         """Run *call* in a thread, after `reserve`. Then *on_end* is called on the loop, with whether *call* raised."""
@@ -131,6 +131,6 @@ class Threads:
                 self._loop.call_soon_threadsafe(self._deliver_ends)
                 return
             except MemoryError:  # try again: without this report, the job would occupy its slot for ever
-                self._pause.wait(_AGAIN_S)
+                self._pause.wait(_NO_MEMORY_RETRY_S)
             except RuntimeError:  # the event loop is closed: the process is about to exit
                 return

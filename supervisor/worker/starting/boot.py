@@ -41,7 +41,7 @@ from supervisor.worker.leftovers import forks, subprocesses
 from supervisor.worker.main import Worker
 from supervisor.worker.running.main_thread import MainThread, needs_main_thread
 
-_LEAST_EXIT_S: Final = 0.5
+_MIN_EXIT_S: Final = 0.5
 
 logger = get_logger("worker")
 
@@ -73,7 +73,7 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, sta
         preload = sys.modules.get("supervisor.worker.starting.preload")
         if preload is None:
             raise RuntimeError("the fork server did not preload the worker's code")
-        as_companion = celery_companion.watch_parent(stack_socket, config.metrics_dir) if config.is_companion else None
+        companion = celery_companion.watch_parent(stack_socket, config.metrics_dir) if config.is_companion else None
         preload.adopt_handlers(board, is_companion=config.is_companion)
         legacy_overrides.adopt_logging(settings)
         uncaught_errors.install()
@@ -83,8 +83,8 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, sta
                 logger.error("companion.failed", traceback=failure.traceback_text)
             send_blocking(sock, BootFailed(failure.traceback_text), timeout=2.0)
             _exit(exit_codes.CONFIG)
-        if as_companion is not None:
-            celery_companion.run(as_companion, settings)
+        if companion is not None:
+            celery_companion.run(companion, settings)
             _exit(exit_codes.OK)
         _run_loop(config, sock, board, stack_socket, registry())
 
@@ -115,9 +115,10 @@ def _run_loop(
     stack_socket: socket.socket,
     handlers: Mapping[str, Handler[...]],
 ) -> NoReturn:
-    before = forks.descriptors()
+    earlier_fds = forks.descriptors()
     loop = uvloop.new_event_loop()
-    loop.call_soon(lambda: forks.keep_from_forks(forks.descriptors() - before))  # some open only once the loop runs
+    # Some open only once the loop runs.
+    loop.call_soon(lambda: forks.keep_from_forks(forks.descriptors() - earlier_fds))
     subprocesses.use_loop(loop)
     needs_main = any(needs_main_thread(config.settings, handler) for handler in handlers.values())
     main_thread = MainThread(loop) if needs_main else None
@@ -132,18 +133,18 @@ def _run_loop(
             # Create the task here: Python 3.14 does not list a task created outside the thread that runs it.
             code = _run_until_done(loop, loop.create_task(worker.main(), context=context))
 
-    def leave() -> NoReturn:
+    def exit_process() -> NoReturn:
         with _exit_if_failed(config, board):
             if threading.current_thread() is threading.main_thread():  # otherwise a handler occupies that thread
-                exit_functions.run(max(_LEAST_EXIT_S, worker.left_s - subprocesses.GRACE_S))
+                exit_functions.run(max(_MIN_EXIT_S, worker.left_s - subprocesses.GRACE_S))
             if not config.role.runs_alone or has_children():  # the parent kills what has left the tree
                 subprocesses.end_all(min(subprocesses.GRACE_S, max(subprocesses.SHORT_GRACE_S, worker.left_s)))
         _exit(code)
 
     if main_thread is not None:
-        main_thread.serve(run, leave)
+        main_thread.serve(run, exit_process)
     run()
-    leave()
+    exit_process()
 
 
 def _run_until_done(loop: asyncio.AbstractEventLoop, main: asyncio.Task[int]) -> int:

@@ -17,7 +17,7 @@ from typing import Final
 from supervisor.runtime.log import get_logger
 
 _RECORD_NAME: Final = "imported-files.json"
-_NAMED: Final = 20
+_MAX_LOGGED_FILES: Final = 20
 
 logger = get_logger("worker")
 
@@ -25,24 +25,25 @@ logger = get_logger("worker")
 @contextlib.contextmanager
 def watching(service_dir: str) -> Iterator[None]:
     """Wrap the import of the handlers. Warn if their files have changed, or record them on the first import."""
-    record, before = Path(service_dir, _RECORD_NAME), set(sys.modules)
-    with _optional():
-        known = json.loads(record.read_bytes()) if record.exists() else {}
-        if changed := sorted(file for file, stamp in known.items() if _stamp(file) != stamp):
+    record = Path(service_dir, _RECORD_NAME)
+    earlier_modules = set(sys.modules)
+    with _warn_on_os_error():
+        stamps = json.loads(record.read_bytes()) if record.exists() else {}
+        if changed := sorted(file for file, stamp in stamps.items() if _stamp(file) != stamp):
             logger.warning(
                 "worker.code_changed",
-                reason=f"{len(changed)} of the handlers' {len(known)} files changed after the supervisor had started",
-                files=changed[:_NAMED],
+                reason=f"{len(changed)} of the handlers' {len(stamps)} files changed after the supervisor had started",
+                files=changed[:_MAX_LOGGED_FILES],
                 did="importing the changed files; older workers keep the old code",
                 remedy="fix the files if the import fails, and restart the supervisor",
             )
     yield
-    with _optional():
+    with _warn_on_os_error():
         if not record.exists():
-            _record(record, {file: _stamp(file) for file in _files(set(sys.modules) - before)})
+            _write_record(record, {file: _stamp(file) for file in _files(set(sys.modules) - earlier_modules)})
 
 
-def _record(record: Path, stamps: dict[str, list[int] | None]) -> None:
+def _write_record(record: Path, stamps: dict[str, list[int] | None]) -> None:
     draft = record.with_suffix(f".{os.getpid()}")
     draft.write_text(json.dumps(stamps), encoding="utf-8")
     with contextlib.suppress(FileExistsError):  # another worker was faster
@@ -60,14 +61,14 @@ def _files(modules: set[str]) -> Iterator[str]:
 
 def _stamp(file: str) -> list[int] | None:
     try:
-        found = os.stat(file)
+        status = os.stat(file)
     except OSError:
         return None
-    return [found.st_mtime_ns, found.st_size]
+    return [status.st_mtime_ns, status.st_size]
 
 
 @contextlib.contextmanager
-def _optional() -> Iterator[None]:
+def _warn_on_os_error() -> Iterator[None]:
     try:
         yield
     except OSError as error:

@@ -43,7 +43,7 @@ SETTLE_S: Final = 1.0
 TCP_CONNECTION: Final = "TCP connection to "
 """In the description of a hazard, this is followed by host:port."""
 _PACKAGE: Final = f"{Path(__file__).parents[2]}{os.sep}"  # an editable installation is not among the libraries
-_MOST_SHOWN: Final = 20
+_MAX_LINES: Final = 20
 _MEMORY_DEVICES: Final = 1  # major numbers: null, zero, random
 _TERMINALS: Final = frozenset({4, 5, *range(128, 144)})
 # The calls of a C extension come from no file, but from <frozen importlib._bootstrap> or from code that it embeds.
@@ -60,7 +60,7 @@ class HazardRole(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Hazard:
-    """One open resource. `pid` is set for a child process."""
+    """One open resource, which `what` describes. `pid` is set for a child process."""
 
     what: str
     role: HazardRole
@@ -89,18 +89,21 @@ def hazards(before: BeforeImport, exit_functions: Iterable[str] = (), settle_s: 
     """
     deadline, is_last = time.monotonic() + settle_s, False
     while True:
-        found = [*_open_files(before), *_threads(before), *_child_processes(before)]
-        if not found or is_last or time.monotonic() > deadline:
+        open_hazards = [*_open_files(before), *_threads(before), *_child_processes(before)]
+        if not open_hazards or is_last or time.monotonic() > deadline:
             break
         # Only a thread or a process can still be closing something.
-        is_last = set(this_process.threads()) <= before.tasks and all(hazard.pid is None for hazard in found)
+        is_last = set(this_process.threads()) <= before.tasks and all(hazard.pid is None for hazard in open_hazards)
         gc.collect()  # this closes objects that are no longer referenced
         if not is_last:
             time.sleep(0.05)
-    own = [f"{place}: function for atexit" for place in of_application(exit_functions)]
+    other_descriptions = [f"{place}: function for atexit" for place in of_application(exit_functions)]
     if breaks_fork_server():
-        own.append("sockets that do not block (gevent, or a default timeout)")
-    return [*(found or _native_threads(before)), *(Hazard(what, HazardRole.PART) for what in own)]
+        other_descriptions.append("sockets that do not block (gevent, or a default timeout)")
+    return [
+        *(open_hazards or _native_threads(before)),
+        *(Hazard(description, HazardRole.PART) for description in other_descriptions),
+    ]
 
 
 def of_application(places: Iterable[str]) -> list[str]:
@@ -110,22 +113,23 @@ def of_application(places: Iterable[str]) -> list[str]:
 
 def breaks_fork_server() -> bool:
     """Whether new sockets are non-blocking, which breaks communication with the fork server since Python 3.14."""
-    with socket.socket(socket.AF_UNIX) as new:
-        return not os.get_blocking(new.fileno()) and sys.version_info >= (3, 14)
+    with socket.socket(socket.AF_UNIX) as sock:
+        return not os.get_blocking(sock.fileno()) and sys.version_info >= (3, 14)
 
 
-def needs_one_process(found: Iterable[Hazard]) -> bool:
+def needs_one_process(open_hazards: Iterable[Hazard]) -> bool:
     """Whether the import has started a server and no clients: a second import would find its address in use."""
-    roles = {hazard.role for hazard in found}
+    roles = {hazard.role for hazard in open_hazards}
     return HazardRole.SERVER in roles and HazardRole.CLIENT not in roles
 
 
-def described(found: Iterable[Hazard]) -> list[str]:
+def described(open_hazards: Iterable[Hazard]) -> list[str]:
     """One line for each distinct hazard, with its count."""
     lines = [
-        what if count == 1 else f"{count} x {what}" for what, count in Counter(hazard.what for hazard in found).items()
+        description if count == 1 else f"{count} x {description}"
+        for description, count in Counter(hazard.what for hazard in open_hazards).items()
     ]
-    return lines if len(lines) <= _MOST_SHOWN else [*lines[:_MOST_SHOWN], f"and {len(lines) - _MOST_SHOWN} more"]
+    return lines if len(lines) <= _MAX_LINES else [*lines[:_MAX_LINES], f"and {len(lines) - _MAX_LINES} more"]
 
 
 # ---- descriptors
@@ -136,37 +140,37 @@ def _files() -> dict[int, str]:
 
 
 def _open_files(before: BeforeImport) -> Iterator[Hazard]:
-    now = _files()
+    open_files = _files()
     mapped = this_process.mapped_files()
-    to_helper = resource_tracker.getfd() if any(map(is_resource_tracker, this_process.children())) else None
-    for fd, target in now.items():
-        if before.files.get(fd) == target or fd == to_helper:
+    tracker_fd = resource_tracker.getfd() if any(map(is_resource_tracker, this_process.children())) else None
+    for fd, target in open_files.items():
+        if before.files.get(fd) == target or fd == tracker_fd:
             continue
         with contextlib.suppress(OSError):  # closed meanwhile
-            kind = _kind(fd, target, mapped)
+            kind = _classify_descriptor(fd, target, mapped)
             if kind is not None:
                 yield Hazard(*kind)
 
 
-def _kind(fd: int, target: str, mapped: frozenset[str]) -> tuple[str, HazardRole] | None:
+def _classify_descriptor(fd: int, target: str, mapped: frozenset[str]) -> tuple[str, HazardRole] | None:
     """A description of the descriptor and its role, or None if processes can share it."""
     status = os.fstat(fd)
     if stat.S_ISSOCK(status.st_mode):
-        return _socket(fd)
+        return _classify_socket(fd)
     if stat.S_ISFIFO(status.st_mode):
         return "pipe", HazardRole.PART
     if stat.S_ISREG(status.st_mode):
-        return _regular(fd, target, mapped)
+        return _classify_file(fd, target, mapped)
     if stat.S_ISCHR(status.st_mode):
-        known = os.major(status.st_rdev) == _MEMORY_DEVICES or os.major(status.st_rdev) in _TERMINALS
-        return None if known else (f"device {target}", HazardRole.CLIENT)
+        is_shareable = os.major(status.st_rdev) == _MEMORY_DEVICES or os.major(status.st_rdev) in _TERMINALS
+        return None if is_shareable else (f"device {target}", HazardRole.CLIENT)
     if target.startswith("anon_inode:"):
         name = target.removeprefix("anon_inode:").strip("[]")
         return ("event loop (epoll)" if name == "eventpoll" else f"{name} descriptor"), HazardRole.PART
     return None  # a directory, a block device: nothing is read from its position
 
 
-def _regular(fd: int, target: str, mapped: frozenset[str]) -> tuple[str, HazardRole] | None:
+def _classify_file(fd: int, target: str, mapped: frozenset[str]) -> tuple[str, HazardRole] | None:
     """A regular file is a hazard if it is read: all processes that share it also share its position."""
     flags = this_process.flags_of(fd)
     if flags & os.O_APPEND or flags & os.O_ACCMODE == os.O_WRONLY:
@@ -177,12 +181,12 @@ def _regular(fd: int, target: str, mapped: frozenset[str]) -> tuple[str, HazardR
     return f"file {target}", HazardRole.CLIENT
 
 
-def _socket(fd: int) -> tuple[str, HazardRole] | None:
-    with socket.socket(fileno=os.dup(fd)) as one:
-        family, kind = one.family, one.type
-        local = _address(one.getsockname)
-        peer = _address(one.getpeername)
-        if kind != socket.SOCK_DGRAM and one.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
+def _classify_socket(fd: int) -> tuple[str, HazardRole] | None:
+    with socket.socket(fileno=os.dup(fd)) as sock:
+        family, kind = sock.family, sock.type
+        local = _address(sock.getsockname)
+        peer = _address(sock.getpeername)
+        if kind != socket.SOCK_DGRAM and sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
             return f"server at {local}", HazardRole.SERVER
     if family == socket.AF_UNIX:
         if kind == socket.SOCK_DGRAM and peer and not local:
@@ -195,9 +199,9 @@ def _socket(fd: int) -> tuple[str, HazardRole] | None:
     return f"socket ({getattr(family, 'name', family)})", HazardRole.CLIENT
 
 
-def _address(ask: Callable[[], Any]) -> str:
+def _address(get_address: Callable[[], Any]) -> str:
     try:
-        address = ask()
+        address = get_address()
     except OSError:  # not connected
         return ""
     if isinstance(address, tuple) and len(address) >= 2:
@@ -225,12 +229,12 @@ def _native_threads(before: BeforeImport) -> list[Hazard]:
     if child == 0:
         os._exit(0)
     os.waitpid(child, 0)
-    found = []
+    open_hazards = []
     for task in set(this_process.threads()) - before.tasks:
         name = this_process.thread_name(task)
         if name not in (None, "jemalloc_bg_thd"):  # jemalloc starts it again after a fork
-            found.append(Hazard(f"thread {name} of a library", HazardRole.PART))
-    return found
+            open_hazards.append(Hazard(f"thread {name} of a library", HazardRole.PART))
+    return open_hazards
 
 
 def _child_processes(before: BeforeImport) -> Iterator[Hazard]:

@@ -35,11 +35,12 @@ def problem() -> str | None:
 @contextmanager
 def around_start_hooks() -> Iterator[None]:
     """Keep the event loop's thread pool working, which runs `def` steps, and warn of what else gevent has broken."""
-    loop, at_import = asyncio.get_running_loop(), _harmful()
+    loop = asyncio.get_running_loop()
+    at_import = _harmful_patches()
     if "queue" in at_import:
         loop.set_default_executor(_EARLY_POOL)
     yield
-    patched = _harmful()
+    patched = _harmful_patches()
     if "queue" in patched and "queue" not in at_import:
         loop.set_default_executor(_EARLY_POOL)
     if patched:
@@ -50,7 +51,7 @@ def around_start_hooks() -> Iterator[None]:
         )
 
 
-def _harmful() -> list[str]:
+def _harmful_patches() -> list[str]:
     monkey = sys.modules.get("gevent.monkey")
     return [name for name in _HARM if monkey is not None and monkey.is_module_patched(name)]
 

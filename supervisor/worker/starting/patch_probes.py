@@ -9,39 +9,39 @@ from supervisor import patches
 from supervisor.patches import namesake, worker_processes
 from supervisor.runtime.log import get_logger
 
-_PATIENCE_S: Final = 10.0
-_TURNS: Final = 20
+_PROBE_TIMEOUT_S: Final = 10.0
+_WAIT_SLICES: Final = 20
 
 log = get_logger("worker")
 
 
 async def probe_patches(*, quietly: bool = False) -> None:
     """Turn off each applied patch that does not work. The worker continues, because jobs can run without any."""
-    for earlier in (namesake, worker_processes):  # these took effect before the settings were loaded
-        earlier.patch.apply()
+    for module in (namesake, worker_processes):  # these took effect before the settings were loaded
+        module.patch.apply()
     for patch in patches.applied:
         try:
             works = patch.works()
-            if not (await _answer(works) if inspect.isawaitable(works) else works):
+            if not (await _await_probe(works) if inspect.isawaitable(works) else works):
                 _turn_off(patch, quietly=quietly)
         except Exception as error:
             _turn_off(patch, error, quietly=quietly)
     patches.on_late_use[:] = [probe]
 
 
-async def _answer(works: Awaitable[bool]) -> bool:
+async def _await_probe(works: Awaitable[bool]) -> bool:
     """Wait in short turns, so that a pause of the whole process does not count against the patch."""
 
     async def call() -> bool:  # some patches ignore what a library, such as asyncio, calls directly
         return await works
 
     task = asyncio.create_task(call())
-    for _ in range(_TURNS):
-        await asyncio.wait([task], timeout=_PATIENCE_S / _TURNS)
+    for _ in range(_WAIT_SLICES):
+        await asyncio.wait([task], timeout=_PROBE_TIMEOUT_S / _WAIT_SLICES)
         if task.done():
             return task.result()
     task.cancel()
-    raise TimeoutError(f"its test did not finish within {_PATIENCE_S:g} s")
+    raise TimeoutError(f"its test did not finish within {_PROBE_TIMEOUT_S:g} s")
 
 
 def probe(patch: patches.Patch) -> None:

@@ -74,8 +74,8 @@ _in_spare = multiprocessing.parent_process() is not None
 # systemd, a shell or a closing terminal may signal the whole process group. The parent handles that, and workers set
 # their own signal handlers. If the signal killed the fork server, every worker would look dead. A spare already has
 # these signals blocked.
-for _number in () if _in_spare else (signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
-    signal.signal(_number, signal.SIG_IGN)
+for _signum in () if _in_spare else (signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
+    signal.signal(_signum, signal.SIG_IGN)
 
 statements.preload()  # workers need the SQL even if the files or their descriptors are gone
 go_ahead.wait()  # all that follows may depend on the settings
@@ -88,7 +88,7 @@ _modules: list[str] = json.loads(os.environ.pop(MODULES_VARIABLE, "[]"))
 this_worker.run_options = this_worker.RunOptions(*json.loads(os.environ.pop(OPTIONS_VARIABLE, "[]")))
 _python_path = os.environ.pop(PATH_VARIABLE, None)
 _metrics_dir = os.environ.pop(METRICS_VARIABLE, None)
-_later = _in_spare or (_metrics_dir is not None and Path(_metrics_dir, LATER_NAME).exists())
+_imports_after_fork = _in_spare or (_metrics_dir is not None and Path(_metrics_dir, LATER_NAME).exists())
 if _python_path is not None:  # processes that handlers start get the user's own PYTHONPATH
     os.environ.pop("PYTHONPATH", None)
     if _python_path:
@@ -111,8 +111,8 @@ def _import_here(after_each: Callable[[str], None] = lambda _: None) -> None:
     try:
         for module in _modules:
             import_handlers([module])
-            if patched := gevent_check.problem():
-                raise HandlersFailed(module, patched)
+            if gevent_problem := gevent_check.problem():
+                raise HandlersFailed(module, gevent_problem)
             after_each(module)
     except HandlersFailed as error:
         failure = error
@@ -142,37 +142,41 @@ def _import_and_check() -> None:
     """Import the handlers before any fork, and check whether workers may share the result."""
     global replaced
     log.configure_before_fork(this_worker.run_options.log_format, this_worker.run_options.log_level)
-    before, began, size = BeforeImport.take(), time.monotonic(), resident_bytes()
+    before = BeforeImport.take()
+    started_at = time.monotonic()
+    rss_before = resident_bytes()
     sharing = Sharing(before)
     with seeds.noting_unseeded(), exit_functions.noting_registered():
         _import_here(sharing.imported)
         if failure is None and this_worker.integration is not None and sharing.decide_early():
             _prepare_integration()
-    took_s, grown_mb = time.monotonic() - began, (resident_bytes() - size) / 2**20
+    took_s = time.monotonic() - started_at
+    grown_mb = (resident_bytes() - rss_before) / 2**20
     if failure is not None or _metrics_dir is None:
         return
-    found: list[Hazard] = []
+    hazards: list[Hazard] = []
     try:
-        found, allowed = sharing.decide()
-        lines, replaced = described(found), not allowed
+        hazards, allowed = sharing.decide()
+        lines, replaced = described(hazards), not allowed
     except Exception:  # it is always safe to let each worker import the handlers itself
-        lines, replaced = [f"the check failed: {traceback.format_exc()}"], True
+        lines = [f"the check failed: {traceback.format_exc()}"]
+        replaced = True
     if not lines:
         return
     if replaced:
-        _end_children(found)
+        _end_children(hazards)
     else:
         end_with_main_thread()
     report = {"open": lines, "replaced": replaced, "took_s": took_s, "grown_mb": max(0.0, grown_mb)}
-    report["as_celery"] = this_worker.integration is not None and not needs_one_process(found)
-    report["has_clients"] = any(hazard.role is HazardRole.CLIENT for hazard in found)
-    report["children"] = [hazard.pid for hazard in found if hazard.pid is not None]
+    report["as_celery"] = this_worker.integration is not None and not needs_one_process(hazards)
+    report["has_clients"] = any(hazard.role is HazardRole.CLIENT for hazard in hazards)
+    report["children"] = [hazard.pid for hazard in hazards if hazard.pid is not None]
     Path(_metrics_dir, REPORT_NAME).write_text(json.dumps(report), encoding="utf-8")
 
 
-def _end_children(found: list[Hazard]) -> None:
+def _end_children(hazards: list[Hazard]) -> None:
     """End the child processes that the import has started; each worker's own import starts them again."""
-    for pid in (hazard.pid for hazard in found):
+    for pid in (hazard.pid for hazard in hazards):
         if pid is not None:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)  # they inherited SIG_IGN for SIGTERM
@@ -186,22 +190,22 @@ def adopt_handlers(board: Scoreboard, *, is_companion: bool = False) -> None:
     if replaced:
         os._exit(exit_codes.OK)  # the parent has already replaced the fork server and this worker
     # Celery's children do not call the application's exit functions either.
-    leaves_exit = (
+    skips_exit_functions = (
         this_worker.integration is not None and not is_companion and not compatibility.is_kept("celery_atexit")
     )
-    exit_functions.adopt(of_application(exit_functions.places()) if leaves_exit else ())
-    usual = "forkserver" if compatibility.is_kept("start_method") else None
-    multiprocessing.set_start_method(_start_method or usual, force=True)  # undo the method used to start us
-    if not _later:
+    exit_functions.adopt(of_application(exit_functions.places()) if skips_exit_functions else ())
+    default_method = "forkserver" if compatibility.is_kept("start_method") else None
+    multiprocessing.set_start_method(_start_method or default_method, force=True)  # undo the method used to start us
+    if not _imports_after_fork:
         _restore_import_path()
         legacy_overrides.renew_seeds()
         return
 
-    def leave(*_: object) -> None:
+    def exit_on_sigterm(*_: object) -> None:
         board.set_header(state=WorkerState.DRAINED)
         os._exit(exit_codes.OK)
 
-    signal.signal(signal.SIGTERM, leave)
+    signal.signal(signal.SIGTERM, exit_on_sigterm)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, HELD_SIGNALS)
     with changed_code.watching(_metrics_dir) if _in_spare and _metrics_dir else contextlib.nullcontext():
         _import_here()
@@ -226,7 +230,7 @@ def _freeze() -> None:
 
 
 _path_before_import = sys.path.copy()
-if not _later:
+if not _imports_after_fork:
     _import_and_check()
     _load_engine_if_needed()
 elif _metrics_dir is not None and Path(_metrics_dir, ENGINE_NAME).exists():

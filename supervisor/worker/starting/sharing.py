@@ -47,39 +47,43 @@ class Sharing:
     def __init__(self, before: BeforeImport, *, can_reconnect: bool = True) -> None:
         self._can_reconnect = can_reconnect
         self._before = before
-        self._of_celery: list[Hazard] = []
-        self._early: bool | Exception | None = None
+        self._celery_hazards: list[Hazard] = []
+        self._early_decision: bool | Exception | None = None
 
     def imported(self, module: str) -> None:
         """Note that *module* of the settings was imported."""
         if module.startswith("celery:"):
             with contextlib.suppress(Exception):  # `decide` makes the same check, and raises
-                self._of_celery = self._open(0.0)
+                self._celery_hazards = self._find_hazards(0.0)
 
     def decide_early(self) -> bool:
         """Decide before Celery's first signals are sent. They must not be sent in a fork server that is replaced."""
         try:
-            self._early = self._allows(self._open(SETTLE_S))
+            self._early_decision = self._allows(self._find_hazards(SETTLE_S))
         except Exception as error:
-            self._early = error
-        return self._early is True
+            self._early_decision = error
+        return self._early_decision is True
 
     def decide(self) -> tuple[list[Hazard], bool]:
         """What is open, and whether workers may be forked."""
-        if isinstance(self._early, Exception):
-            raise self._early
-        if self._early is None:
-            return (found := self._open(SETTLE_S)), self._allows(found)
-        found = self._open(0.0)
-        if not self._early and not found:  # closed just now, but too late for the signals to be sent
-            found = [Hazard("something that closed late", HazardRole.PART)]
-        return found, self._early and not breaks_fork_server()
+        if isinstance(self._early_decision, Exception):
+            raise self._early_decision
+        if self._early_decision is None:
+            open_hazards = self._find_hazards(SETTLE_S)
+            return open_hazards, self._allows(open_hazards)
+        open_hazards = self._find_hazards(0.0)
+        if not self._early_decision and not open_hazards:  # closed just now, but too late for the signals to be sent
+            open_hazards = [Hazard("something that closed late", HazardRole.PART)]
+        return open_hazards, self._early_decision and not breaks_fork_server()
 
     def obstacles(self) -> list[Hazard]:
         """What is open, if that would keep workers from being forked. `supervisor check` asks this."""
-        return [] if self._allows(self._open(0.0)) or self._allows(found := self._open(SETTLE_S)) else found
+        if self._allows(self._find_hazards(0.0)):
+            return []
+        open_hazards = self._find_hazards(SETTLE_S)
+        return [] if self._allows(open_hazards) else open_hazards
 
-    def _open(self, settle_s: float) -> list[Hazard]:
+    def _find_hazards(self, settle_s: float) -> list[Hazard]:
         if self._can_reconnect and (embedded := sys.modules.get("supervisor.django.embedded")) is not None:
             embedded.SERVER.leave_to_others()  # the fork server outlives the parent, which has to stop the server
         if has_celery() and self._can_reconnect:
@@ -87,15 +91,15 @@ class Sharing:
             close_pools()
         return hazards(self._before, exit_functions.places(), settle_s)
 
-    def _allows(self, found: list[Hazard]) -> bool:
-        if not found or needs_one_process(found):
+    def _allows(self, open_hazards: list[Hazard]) -> bool:
+        if not open_hazards or needs_one_process(open_hazards):
             return True
         if not has_celery() or breaks_fork_server():
             return False
-        clients = [hazard for hazard in found if hazard.role is HazardRole.CLIENT]
+        clients = [hazard for hazard in open_hazards if hazard.role is HazardRole.CLIENT]
         if has_only_celery_tasks():
             return not any(map(_is_to_database, clients))
-        return not clients and all(hazard in self._of_celery for hazard in found)
+        return not clients and all(hazard in self._celery_hazards for hazard in open_hazards)
 
 
 def has_celery() -> bool:

@@ -26,75 +26,75 @@ from supervisor.worker.hooks import RunningHooks, StartFailed
 logger = get_logger("worker")
 
 
-class _Leave(BaseException):
+class _HookInterrupted(BaseException):
     """Interrupts a synchronous start hook, because the worker has to exit."""
 
 
 class StartHooks:
-    """Runs the start hooks. *heed_sigterm* restores the loop's SIGTERM handler; None if hooks run off the loop."""
+    """Runs the start hooks. *install_sigterm_handler* restores the loop's handler; None if hooks run off the loop."""
 
-    def __init__(self, running: RunningHooks, heed_sigterm: Callable[[], None] | None) -> None:
+    def __init__(self, running: RunningHooks, install_sigterm_handler: Callable[[], None] | None) -> None:
         self._running = running
-        self._heed_sigterm = heed_sigterm
-        self._limit: asyncio.Timeout | None = None
-        self._ended = False
+        self._heed_sigterm = install_sigterm_handler
+        self._timeout: asyncio.Timeout | None = None
+        self._is_draining = False
 
     async def call(
-        self, send: Callable[[Message], object], taken: Iterable[StartHook[Any]] | None = None
+        self, send: Callable[[Message], object], handler_hooks: Iterable[StartHook[Any]] | None = None
     ) -> str | None:
         """Call the hooks. Return a reason to drain ("start_hook" after a failure, or "signal"), or None.
 
-        An extra worker passes the hooks whose values its handler has *taken*. The lazy ones then run now, so that they
+        An extra worker passes the *handler_hooks* that its handler needs. The lazy ones then run now, so that they
         count towards neither the timeout nor the memory of its first job.
         """
 
         def announce(hook: StartHook[Any]) -> None:
             send(Starting(hook.name, hook.timeout, hook.lazy))
 
-        found = hooks()
+        declared_hooks = hooks()
         try:
-            async with asyncio.timeout(None) as self._limit:
+            async with asyncio.timeout(None) as self._timeout:
                 try:
                     await self._running.start(
-                        found,
+                        declared_hooks,
                         on_begin=announce,
-                        call=self._call_plain if self._heed_sigterm else None,
+                        call=self._call_sync if self._heed_sigterm else None,
                     )
-                    if taken is not None:
+                    if handler_hooks is not None:
                         with suppress(Exception):  # it is logged, and the job asks for the value again
-                            await self._running.load(self._running.missing(taken), announce)
+                            await self._running.load(self._running.missing(handler_hooks), announce)
                 finally:
-                    self._limit = None
-            if found.life:
+                    self._timeout = None
+            if declared_hooks.life:
                 send(Starting(None))
-        except StartFailed as failed:
-            if not self._ended:
-                text = "".join(traceback.format_exception(failed.error))
+        except StartFailed as failure:
+            if not self._is_draining:
+                text = "".join(traceback.format_exception(failure.error))
                 logger.error(
-                    "hook.failed", hook=failed.hook.name, at="start", reason=repr(failed.error), traceback=text
+                    "hook.failed", hook=failure.hook.name, at="start", reason=repr(failure.error), traceback=text
                 )
-                send(BootFailed(text, str(failed)))
+                send(BootFailed(text, str(failure)))
                 return "start_hook"
         except TimeoutError:
             pass  # a drain has begun
-        except _Leave:
+        except _HookInterrupted:
             return "signal"
         return None
 
     def end(self) -> None:
         """Interrupt the hooks, because a drain has begun."""
-        self._ended = True
-        if self._limit is not None:
-            self._limit.reschedule(0.0)
+        self._is_draining = True
+        if self._timeout is not None:
+            self._timeout.reschedule(0.0)
 
-    async def _call_plain(self, call: Callable[[], Any]) -> Any:
+    async def _call_sync(self, call: Callable[[], Any]) -> Any:
         """Call a synchronous start hook. It blocks the event loop, so SIGTERM must interrupt it directly."""
 
-        def leave(*_: object) -> None:
-            raise _Leave
+        def interrupt(*_: object) -> None:
+            raise _HookInterrupted
 
         assert self._heed_sigterm is not None
-        signal.signal(signal.SIGTERM, leave)
+        signal.signal(signal.SIGTERM, interrupt)
         try:
             return call()
         finally:
