@@ -122,7 +122,7 @@ class NewJob(JobFields, Generic[Result_co]):
 
     @property
     def plain(self) -> bool:
-        """Whether the job has no unique key and none of the options in MORE, so that storing it is a simple insert."""
+        """Whether the job has no unique key and none of MORE, so that storing it is a simple insert."""
         return self.unique_key is None and not self.more
 
     @property

@@ -227,7 +227,7 @@ USUAL: Final[Mapping[str, UsualText | UsualNumber]] = {
 PLAIN: Final = ("queue", "priority", "run_at", "delay", "max_attempts", "max_crashes", "timeout", "headers")
 #: The other options, such as keys, limits and deadlines. They are validated only for jobs that set one.
 MORE: Final = tuple(name for name in OPTIONS if name not in (*PLAIN, "unique_key", "on_conflict", "as_given"))
-#: The options in MORE that a handler may declare for storing with its jobs. Workers apply its timeouts themselves.
+#: Those of MORE that a handler may declare for storing with its jobs. Workers apply its timeouts themselves.
 DECLARED: Final = tuple(name for name in MORE if Where.HANDLER in OPTIONS[name].where and name != "progress_timeout")
 #: The key options. These and the tags may be templates.
 KEYS: Final = tuple(option.name for option in _TABLE if option.type is _KEY)
