@@ -13,17 +13,17 @@ from supervisor.db.sending import send
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
 
-_POINT: Final = "sleeping_jobs"
+_SWITCH_NAME: Final = "sleeping_jobs"
 
 
 def is_chosen() -> bool:
     """Whether the environment selects the old behaviour."""
-    return (release := compatibility.chosen()) is not None and _POINT in compatibility.kept_by(release)
+    return (release := compatibility.chosen()) is not None and _SWITCH_NAME in compatibility.kept_by(release)
 
 
 def is_expected(schema: str) -> Operation[bool]:
     """Whether the old behaviour is selected by the environment or, failing that, by the database."""
     from supervisor.db.schema import expected_release  # it imports psycopg, which filters do not need
 
-    [(stored,)] = yield from send(schema, expected_release.QUERY)
-    return _POINT in compatibility.kept_by(compatibility.chosen() or stored)
+    [(stored_release,)] = yield from send(schema, expected_release.QUERY)
+    return _SWITCH_NAME in compatibility.kept_by(compatibility.chosen() or stored_release)

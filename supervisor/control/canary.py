@@ -24,10 +24,10 @@ from supervisor.db.queries import job_commands as commands
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
 
-LOOK_EVERY_S: Final = 0.5
-_MOST_FAILED: Final = 0.1
-_GROWTH: Final = 2
-_STILL_S: Final = 10.0
+POLL_INTERVAL_S: Final = 0.5
+_MAX_FAILED_SHARE: Final = 0.1
+_GROWTH_FACTOR: Final = 2
+_STILL_S: Final = 10.0  # after this long without a finished run, the progress text suggests causes
 
 
 class Canary:
@@ -44,49 +44,49 @@ class Canary:
         self.total = len(ids)
         self.state: Literal["running", "done", "stopped"] = "running"
         self.retried = self.good = self.failed = self.left = 0
-        self._waiting = list(ids)
-        self._size = max(1, math.ceil(len(ids) * share))
-        self._round: list[int] = []
-        self._earlier: list[int] = []
-        self._moved_at = time.monotonic()
-        self._before = (0, 0)  # good and failed of the earlier rounds
+        self._pending_ids = list(ids)
+        self._round_size = max(1, math.ceil(len(ids) * share))
+        self._round_ids: list[int] = []
+        self._earlier_ids: list[int] = []
+        self._last_progress_at = time.monotonic()
+        self._earlier_counts = (0, 0)  # good and failed of the earlier rounds
 
     def go_on(self, schema: str) -> Operation[None]:
         """Check the retried jobs, and retry the next ones if it is time."""
-        if self._round:
+        if self._round_ids:
             snoozes_count = yield from as_0_2.is_expected(schema)
-            good, failed = yield from commands.retried(schema, self._round, snoozes_count=snoozes_count)
-            if sum(self._before) + good + failed != self.good + self.failed:
-                self._moved_at = time.monotonic()
-            self.good, self.failed = self._before[0] + good, self._before[1] + failed
-            if failed > _MOST_FAILED * len(self._round):
+            good, failed = yield from commands.retried(schema, self._round_ids, snoozes_count=snoozes_count)
+            if sum(self._earlier_counts) + good + failed != self.good + self.failed:
+                self._last_progress_at = time.monotonic()
+            self.good, self.failed = self._earlier_counts[0] + good, self._earlier_counts[1] + failed
+            if failed > _MAX_FAILED_SHARE * len(self._round_ids):
                 self.state = "stopped"
                 return
-            if good + failed < len(self._round):
+            if good + failed < len(self._round_ids):
                 return
             # Jobs of earlier rounds that counted as good while they waited in a step may have failed since.
-            _, earlier = yield from commands.retried(schema, self._earlier)
-            self.failed = max(earlier, self._before[1]) + failed
+            _, earlier_failed = yield from commands.retried(schema, self._earlier_ids)
+            self.failed = max(earlier_failed, self._earlier_counts[1]) + failed
             self.good = self.retried - self.failed
-            if self.failed > _MOST_FAILED * self.retried:
+            if self.failed > _MAX_FAILED_SHARE * self.retried:
                 self.state = "stopped"
                 return
-            self._before = self.good, self.failed
-            self._earlier += self._round
-            self._round = []
-            self._size *= _GROWTH
-        if not self._waiting:
+            self._earlier_counts = self.good, self.failed
+            self._earlier_ids += self._round_ids
+            self._round_ids = []
+            self._round_size *= _GROWTH_FACTOR
+        if not self._pending_ids:
             self.state = "done"
             return
-        following, self._waiting = self._waiting[: self._size], self._waiting[self._size :]
+        next_ids, self._pending_ids = self._pending_ids[: self._round_size], self._pending_ids[self._round_size :]
 
-        def page(ids: list[int]) -> Operation[None]:
-            back, _ = yield from commands.retry(schema, ids)
-            self._round += back
-            self.retried += len(back)
-            self.left += len(ids) - len(back)
+        def retry_batch(ids: list[int]) -> Operation[None]:
+            requeued, _ = yield from commands.retry(schema, ids)
+            self._round_ids += requeued
+            self.retried += len(requeued)
+            self.left += len(ids) - len(requeued)
 
-        yield from paging.batches(schema, following, page)
+        yield from paging.batches(schema, next_ids, retry_batch)
 
     @property
     def text(self) -> str:
@@ -97,7 +97,7 @@ class Canary:
         if self.state == "stopped":
             dead = self.total - self.retried - self.left
             progress += f". Stopped: {dead:,} {'job stays' if dead == 1 else 'jobs stay'} dead"
-        elif self._round and time.monotonic() - self._moved_at >= _STILL_S:
+        elif self._round_ids and time.monotonic() - self._last_progress_at >= _STILL_S:
             progress += (
                 f". No run has finished for {_STILL_S:g} s. If that is unexpected, run `supervisor status` to see"
                 " whether a dependency is unavailable, a queue is paused or workers are missing. A job that snoozes"

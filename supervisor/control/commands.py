@@ -52,7 +52,7 @@ class Answer:
     recorded: int = 0
     orphans: int = 0
 
-    def note(self, batch: list[int], done: Collection[int], left: Collection[int] = (), asked: int = 0) -> None:
+    def add_batch(self, batch: list[int], done: Collection[int], left: Collection[int] = (), asked: int = 0) -> None:
         """Add the result of *batch*. *asked* of the jobs *done* were only asked to stop."""
         self.done += len(done) - asked
         self.asked += asked
@@ -70,12 +70,12 @@ class JobCommand(ABC):
         did: As in "41 jobs requeued".
         effect: What it does to the jobs, for an operator who is asked to confirm.
         statuses: The statuses of the jobs that it can change.
-        usual: The default statuses for a filter without one. None means all of `statuses`.
+        default_statuses: The default statuses for a filter without one. None means all of `statuses`.
         unfit: Describes the jobs that it cannot change, as in "not queued".
         why_left: Why it skips jobs that it has found.
         final: It cannot be undone, so pages ask for confirmation even for one job.
         permission: The action in the name of Django's permission for it.
-        spreads_as: The status that it sets, if the change cascades to related jobs such as child jobs.
+        cascade_status: The status that it sets, if the change cascades to related jobs such as child jobs.
         ends_jobs: It can unblock jobs that wait for the jobs that it changes.
         spares_running: It finds running jobs, but skips them.
         affects_steps: It can reverse, repeat or bring forward the steps of workflows, which `consequences` finds.
@@ -87,12 +87,12 @@ class JobCommand(ABC):
     did: ClassVar[str]
     effect: ClassVar[str]
     statuses: ClassVar[tuple[str, ...]]
-    usual: ClassVar[tuple[str, ...] | None] = None
+    default_statuses: ClassVar[tuple[str, ...] | None] = None
     unfit: ClassVar[str]
     why_left: ClassVar[str] = ""
     final: ClassVar[bool] = False
     permission: ClassVar[str] = "change"
-    spreads_as: ClassVar[str | None] = None
+    cascade_status: ClassVar[str | None] = None
     ends_jobs: ClassVar[bool] = False
     spares_running: ClassVar[bool] = False
     affects_steps: ClassVar[bool] = False
@@ -100,9 +100,9 @@ class JobCommand(ABC):
     @classmethod
     def select(cls, values: Mapping[str, Any], *, any_name: bool = False) -> Selection:
         """Build this command's Selection from the filter *values*. Raises InvalidJob."""
-        return select({**values, "status": values.get("status", cls.usual)}, cls.statuses, any_name=any_name)
+        return select({**values, "status": values.get("status", cls.default_statuses)}, cls.statuses, any_name=any_name)
 
-    def check(self, schema: str, wanted: Selection) -> Operation[None]:
+    def check(self, schema: str, selection: Selection) -> Operation[None]:
         """Raise InvalidJob if the filter would miss jobs that the database has."""
         yield from ()
 
@@ -110,21 +110,21 @@ class JobCommand(ABC):
         """Read which steps the command would reverse, repeat or bring forward, for consequences.py."""
         return job_commands.consequences(schema, self.name, batch)
 
-    def disturbs(self, wanted: Selection) -> bool:
+    def changes_matches(self, selection: Selection) -> bool:
         """Whether processing one batch can change which of the remaining jobs match the filter."""
         return False
 
-    def listed(self, wanted: Selection, ids: Iterable[int]) -> Selection:
-        """Select those of *ids* that still need the command. They matched *wanted* when it began."""
+    def restrict_to_ids(self, selection: Selection, ids: Iterable[int]) -> Selection:
+        """Select those of *ids* that still need the command. They matched *selection* when it began."""
         statuses = dict.fromkeys(
-            "queued" if status in ("scheduled", "waiting") else status for status in wanted.statuses
+            "queued" if status in ("scheduled", "waiting") else status for status in selection.statuses
         )
-        return Selection(tuple(statuses), among=tuple(sorted(set(ids))), with_held=wanted.with_held)
+        return Selection(tuple(statuses), among=tuple(sorted(set(ids))), with_held=selection.with_held)
 
-    def narrowed(self, schema: str, wanted: Selection) -> Operation[Selection]:
-        """Return *wanted* without the jobs that the command's options leave out, for callers that do not `apply` it."""
+    def narrowed(self, schema: str, selection: Selection) -> Operation[Selection]:
+        """Return *selection* without the jobs that the options leave out, for callers that do not `apply` it."""
         yield from ()
-        return wanted
+        return selection
 
     @abstractmethod
     def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
@@ -138,85 +138,89 @@ class JobCommand(ABC):
         watch: Callable[[Answer, int], object] | None = None,
     ) -> Operation[Answer]:
         """Apply the command to *jobs*. After each batch, *watch* gets the answer so far and the size of the batch."""
-        answer, unmet = Answer(), set[int]()
+        answer = Answer()
+        unprocessed = set[int]()
         parts: list[Selection] | list[list[int]]
         if isinstance(jobs, Selection):
             yield from self.check(schema, jobs)
-            parts = yield from self.parts(schema, jobs, start, listing=self.spreads_as is not None)
-            unmet.update(job_id for part in parts for job_id in part.among or ())
+            parts = yield from self.parts(schema, jobs, start, always_list=self.cascade_status is not None)
+            unprocessed.update(job_id for part in parts for job_id in part.among or ())
             parts = parts or [jobs]
         else:
-            parts = [(yield from self.in_order(schema, jobs))]
-            if self.spreads_as and len(jobs) > paging.BATCH:
-                fitting = self.listed(Selection(self.statuses), jobs)
-                unmet.update((yield from paging.count(schema, fitting, kept=None)).ids)
+            parts = [(yield from self.dependents_first(schema, jobs))]
+            if self.cascade_status and len(jobs) > paging.BATCH:
+                eligible = self.restrict_to_ids(Selection(self.statuses), jobs)
+                unprocessed.update((yield from paging.count(schema, eligible, kept=None)).ids)
 
-        def use(batch: list[int]) -> Operation[None]:
-            known = len(answer.missing)
+        def apply_batch(batch: list[int]) -> Operation[None]:
+            missing_before = len(answer.missing)
             yield from self.apply(schema, batch, answer)
-            unmet.difference_update(set(batch).difference(answer.missing[known:]))
+            unprocessed.difference_update(set(batch).difference(answer.missing[missing_before:]))
             if watch is not None:
                 watch(answer, len(batch))
 
         for part in parts:
-            yield from paging.batches(schema, part, use, start)
-        along = yield from self.taken_along(schema, unmet)
-        answer.done += len(along)
+            yield from paging.batches(schema, part, apply_batch, start)
+        cascaded = yield from self.changed_by_cascade(schema, unprocessed)
+        answer.done += len(cascaded)
         answer.left = sorted(set(answer.left))  # both rounds may have seen the same job
         # With a filter, it is no error if a job ends before its batch.
-        answer.missing = [] if isinstance(jobs, Selection) else sorted(set(answer.missing).difference(along))
+        answer.missing = [] if isinstance(jobs, Selection) else sorted(set(answer.missing).difference(cascaded))
         return answer
 
     def parts(
-        self, schema: str, wanted: Selection, start: paging.Place | None, *, listing: bool = False
+        self, schema: str, selection: Selection, start: paging.Place | None, *, always_list: bool = False
     ) -> Operation[list[Selection]]:
         """List the matching jobs, and divide them into parts that must be processed in order.
 
-        Unless *listing* is set, this returns no parts if the command can simply page through the filter.
+        Unless *always_list* is set, this returns no parts if the command can simply page through the filter.
         """
-        first: list[int] = []
-        if self.ends_jobs and not {"queued", "waiting"}.isdisjoint(wanted.statuses):
-            first = yield from _waiting_for_jobs(schema, wanted, start)
-        if not (first or listing or self.disturbs(wanted)):
+        blocked_ids: list[int] = []
+        if self.ends_jobs and not {"queued", "waiting"}.isdisjoint(selection.statuses):
+            blocked_ids = yield from _waiting_for_jobs(schema, selection, start)
+        if not (blocked_ids or always_list or self.changes_matches(selection)):
             return []
-        every = {*first, *(yield from paging.count(schema, wanted, start, kept=None)).ids}
-        if len(every) <= paging.BATCH:
-            return [self.listed(wanted, every)]
-        early = (first[at : at + paging.BATCH] for at in range(0, len(first), paging.BATCH))
-        return [self.listed(wanted, ids) for ids in (*early, every.difference(first))]
+        all_ids = {*blocked_ids, *(yield from paging.count(schema, selection, start, kept=None)).ids}
+        if len(all_ids) <= paging.BATCH:
+            return [self.restrict_to_ids(selection, all_ids)]
+        blocked_batches = (
+            blocked_ids[offset : offset + paging.BATCH] for offset in range(0, len(blocked_ids), paging.BATCH)
+        )
+        return [self.restrict_to_ids(selection, ids) for ids in (*blocked_batches, all_ids.difference(blocked_ids))]
 
-    def in_order(self, schema: str, ids: list[int]) -> Operation[list[int]]:
+    def dependents_first(self, schema: str, ids: list[int]) -> Operation[list[int]]:
         """Order *ids* so that waiting jobs are processed before the jobs that they wait for."""
         if not self.ends_jobs or len(ids) <= paging.BATCH:
             return ids
-        first = yield from _waiting_for_jobs(schema, Selection(("queued",), among=tuple(sorted(set(ids)))), None)
-        return list(dict.fromkeys((*first, *ids)))
+        blocked_ids = yield from _waiting_for_jobs(schema, Selection(("queued",), among=tuple(sorted(set(ids)))), None)
+        return list(dict.fromkeys((*blocked_ids, *ids)))
 
-    def taken_along(self, schema: str, unmet: Collection[int]) -> Operation[list[int]]:
-        """Return those of the jobs *unmet* that a cascade changed before their own batch was reached."""
-        if not (self.spreads_as and unmet):
+    def changed_by_cascade(self, schema: str, unprocessed: Collection[int]) -> Operation[list[int]]:
+        """Return those of the jobs *unprocessed* that a cascade changed before their own batch was reached."""
+        if not (self.cascade_status and unprocessed):
             return []
-        along = Selection((self.spreads_as,), among=tuple(sorted(unmet)))
-        return (yield from paging.count(schema, along, kept=None)).ids
+        cascaded = Selection((self.cascade_status,), among=tuple(sorted(unprocessed)))
+        return (yield from paging.count(schema, cascaded, kept=None)).ids
 
 
-def _waiting_for_jobs(schema: str, wanted: Selection, start: paging.Place | None) -> Operation[list[int]]:
-    """Return the jobs of *wanted* that another job could unblock, each ordered before the jobs that it waits for.
+def _waiting_for_jobs(schema: str, selection: Selection, start: paging.Place | None) -> Operation[list[int]]:
+    """Return the jobs of *selection* that another job could unblock, each ordered before the jobs that it waits for.
 
     A job at a gate waits for older jobs, or for jobs that have passed that gate. A workflow that gathers is older than
     its child jobs, and changes cascade to them. So it comes after the jobs at gates, but before those that are
     children.
     """
-    waiting = (yield from paging.count(schema, replace(wanted, statuses=("waiting",)), start, kept=None)).ids
+    waiting = (yield from paging.count(schema, replace(selection, statuses=("waiting",)), start, kept=None)).ids
     if not waiting:
         return []
 
-    def those(**conditions: object) -> Operation[list[int]]:
-        some = Selection(("queued",), conditions, tuple(waiting))
-        return (yield from paging.count(schema, some, start, kept=None)).ids
+    def waiting_ids_with(**conditions: object) -> Operation[list[int]]:
+        subset = Selection(("queued",), conditions, tuple(waiting))
+        return (yield from paging.count(schema, subset, start, kept=None)).ids
 
-    gathering, at_gates = (yield from those(waits_for="jobs")), list[int]()
+    gathering = yield from waiting_ids_with(waits_for="jobs")
+    at_gates = list[int]()
     for gate in GATES:
-        at_gates += reversed((yield from those(waits_for=gate)))
-    later = {*gathering, *(yield from those(is_gathered=True))}
-    return list(dict.fromkeys((*(job_id for job_id in at_gates if job_id not in later), *gathering, *at_gates)))
+        at_gates += reversed((yield from waiting_ids_with(waits_for=gate)))
+    deferred = {*gathering, *(yield from waiting_ids_with(is_gathered=True))}
+    return list(dict.fromkeys((*(job_id for job_id in at_gates if job_id not in deferred), *gathering, *at_gates)))

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
     from supervisor.control.commands import JobCommand
 
-_MOST_LINES: Final = 100
+_MAX_LINES: Final = 100
 _WARNINGS: Final = {
     "orphan": "its workflow has been compensated and does not resume, so nothing would use or reverse this job's work",
     "orphan_skipped": "not retried, because its workflow has been compensated",
@@ -64,7 +64,7 @@ _NOTES: Final = {
     "replaced": "not retried, because its workflow enqueues new child jobs instead",
 }
 """These come after the steps that are reversed or repeated."""
-_OF_CHILD: Final = "child_"
+_CHILD_PREFIX: Final = "child_"
 
 
 class Consequence(NamedTuple):
@@ -79,15 +79,15 @@ class Consequence(NamedTuple):
     @property
     def text(self) -> str:
         """The consequence for people. It quotes the user's names, so escape it on a page."""
-        which = f"job {self.first}" if self.jobs == 1 else f"{self.jobs:,} jobs, such as job {self.first}"
-        if self.effect.startswith(_OF_CHILD):
-            which += ", retried with its workflow"
-        words = (_WARNINGS | _EFFECTS | _NOTES)[self.effect.removeprefix(_OF_CHILD)]
-        return f"{self.kind} ({which}): {words.format(step=self.step)}"
+        subject = f"job {self.first}" if self.jobs == 1 else f"{self.jobs:,} jobs, such as job {self.first}"
+        if self.effect.startswith(_CHILD_PREFIX):
+            subject += ", retried with its workflow"
+        template = (_WARNINGS | _EFFECTS | _NOTES)[self.effect.removeprefix(_CHILD_PREFIX)]
+        return f"{self.kind} ({subject}): {template.format(step=self.step)}"
 
 
 class Preview(NamedTuple):
-    """The consequences of a command. If it may reach more jobs than were read, *read* is their number."""
+    """The consequences *found* for a command. If it may reach more jobs than were read, *read* is their number."""
 
     found: list[Consequence]
     read: int | None = None
@@ -95,9 +95,9 @@ class Preview(NamedTuple):
     @property
     def lines(self) -> list[str]:
         """The preview for people. It is empty if there is nothing to warn about."""
-        lines = [consequence.text for consequence in self.found[:_MOST_LINES]]
-        if (more := len(self.found) - _MOST_LINES) > 0:
-            lines.append(f"and {more:,} more, which the preview as JSON lists")
+        lines = [consequence.text for consequence in self.found[:_MAX_LINES]]
+        if (omitted := len(self.found) - _MAX_LINES) > 0:
+            lines.append(f"and {omitted:,} more, which the preview as JSON lists")
         if self.read is not None:
             lines.append(f"only the first {self.read:,} jobs were checked for steps that are compensated or repeated")
         return lines
@@ -128,8 +128,8 @@ def preview(schema: str, command: JobCommand, ids: list[int], *, more: bool = Fa
     if not command.affects_steps:
         return Preview([])
     yield from paging.batches(schema, ids, read)
-    found = (Consequence(*key, len(affected), min(affected)) for key, affected in jobs.items())
-    in_order = sorted(
-        found, key=lambda line: (line.effect not in _WARNINGS, line.effect.removeprefix(_OF_CHILD) in _NOTES)
+    consequences = (Consequence(*key, len(affected), min(affected)) for key, affected in jobs.items())
+    ordered = sorted(
+        consequences, key=lambda line: (line.effect not in _WARNINGS, line.effect.removeprefix(_CHILD_PREFIX) in _NOTES)
     )
-    return Preview(in_order, len(ids) if more else None)
+    return Preview(ordered, len(ids) if more else None)

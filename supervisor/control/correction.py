@@ -101,10 +101,10 @@ def correct_job(
             done, or another job holds its unique key. Nothing was changed, and your transaction remains usable.
         CannotDecrypt: The arguments are encrypted, and this process does not have the key.
     """
-    wanted = Correction(
+    correction = Correction(
         job, arguments, remove=remove, queue=queue, priority=priority, retry=retry, from_step=from_step, by=by
     )
-    return adapters.of(conn).run(wanted.carry_out(queue_schema(schema)))
+    return adapters.of(conn).run(correction.carry_out(queue_schema(schema)))
 
 
 def check_with_handler(kind: str, kept: Mapping[str, Any], new: Mapping[str, Any]) -> dict[str, Any] | None:
@@ -114,41 +114,47 @@ def check_with_handler(kind: str, kept: Mapping[str, Any], new: Mapping[str, Any
     """
     if (handler := registry().get(kind) or find(kind)) is None:
         return None
-    new = _placed(handler.arguments, kept, new)
+    new = _place_task_arguments(handler.arguments, kept, new)
     try:
         payload = encode({**kept, **new})
     except InvalidJob:  # a value such as a model can be serialized only with the handler's types
-        written = json.loads(handler.signature.encode({**kept, **new}))
-        payload = encode({**written, **kept})
+        serialized = json.loads(handler.signature.encode({**kept, **new}))
+        payload = encode({**serialized, **kept})
     try:
         values = handler.bind(payload)
     except PayloadInvalid as error:
         raise InvalidJob("arguments", f"are not valid for {kind}: {error.reason}") from None
     if handler.written is not handler.fn and {"args", "kwargs"} <= values.keys():  # a task
         task = inspect.signature(handler.written)
-        own = [
+        task_parameters = [
             parameter
             for parameter in task.parameters.values()
             if parameter.name in handler.arguments
             or parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
         ]
         try:
-            task.replace(parameters=own).bind(*values["args"], **values["kwargs"])
+            task.replace(parameters=task_parameters).bind(*values["args"], **values["kwargs"])
         except TypeError as error:
             raise InvalidJob("arguments", f"are not valid for {kind}: {error}") from None
-    signature, given = handler.signature, json.loads(payload)
-    read = signature.item(payload) if isinstance(signature, BatchSignature) else {name: values[name] for name in given}
-    written = given | json.loads(signature.encode(read))
-    return {name: written[name] for name in new}
+    signature = handler.signature
+    raw_values = json.loads(payload)
+    validated = (
+        signature.item(payload)
+        if isinstance(signature, BatchSignature)
+        else {name: values[name] for name in raw_values}
+    )
+    serialized = raw_values | json.loads(signature.encode(validated))
+    return {name: serialized[name] for name in new}
 
 
-def _placed(arguments: Arguments, kept: Mapping[str, Any], new: Mapping[str, Any]) -> Mapping[str, Any]:
+def _place_task_arguments(arguments: Arguments, kept: Mapping[str, Any], new: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return *new* with a task's named *arguments* moved to their positions in `args` or `kwargs`."""
     placed = {name: value for name, value in new.items() if "position" not in arguments.get(name, ())}
     for name in new.keys() - placed.keys():
-        payload, at = {"args": [], "kwargs": {}, **kept, **placed}, arguments[name]["position"]
-        if isinstance(args := payload["args"], list | tuple) and at is not None and at < len(args):
-            placed["args"] = [*args[:at], new[name], *args[at + 1 :]]
+        payload = {"args": [], "kwargs": {}, **kept, **placed}
+        position = arguments[name]["position"]
+        if isinstance(args := payload["args"], list | tuple) and position is not None and position < len(args):
+            placed["args"] = [*args[:position], new[name], *args[position + 1 :]]
         elif isinstance(payload["kwargs"], Mapping):  # else the handler refuses it
             placed["kwargs"] = {**payload["kwargs"], name: new[name]}
     return placed
@@ -177,14 +183,12 @@ class Correction:
         if isinstance(remove, str):
             raise InvalidJob("remove", 'must be a list of names such as ["to"], not a string')
         if not (arguments or remove) and queue is None and priority is None:
-            instead = ". To run the job again unchanged, use a plain retry" if retry else ""
-            raise InvalidJob(
-                "arguments", f"no changes were given. Change an argument, the queue or the priority{instead}"
-            )
+            hint = ". To run the job again unchanged, use a plain retry" if retry else ""
+            raise InvalidJob("arguments", f"no changes were given. Change an argument, the queue or the priority{hint}")
         self._arguments = dict(arguments or {})
         self._remove = [check_key("remove", name) for name in remove]
         self._edits_payload = bool(arguments or remove)
-        self._rest = {
+        self._common_params = {
             "id": self._id,
             "queue": None if queue is None else OPTIONS["queue"].type.check("queue", queue),
             "priority": None if priority is None else OPTIONS["priority"].type.check("priority", priority),
@@ -195,15 +199,16 @@ class Correction:
 
     def carry_out(self, schema: str, check: HandlerCheck = check_with_handler) -> Operation[Corrected]:
         """Edit the job atomically. *check* can replace `check_with_handler`."""
-        answer: Corrected = yield Block(self._apply(schema, check))
-        return answer
+        result: Corrected = yield Block(self._apply(schema, check))
+        return result
 
     def _apply(self, schema: str, check: HandlerCheck) -> Operation[Corrected]:
-        statement, given = "correct_job", {"arguments": "{}", "remove": json.dumps(self._remove)}
+        statement, params = "correct_job", {"arguments": "{}", "remove": json.dumps(self._remove)}
         checked_here = False
         if self._edits_payload:
-            kind, stored, named = yield from command(schema, "job_to_correct", id=self._id)
-            before = json.loads(opened := encryption.open_(stored))
+            kind, stored, key_arguments = yield from command(schema, "job_to_correct", id=self._id)
+            plaintext = encryption.open_(stored)
+            before = json.loads(plaintext)
             after = {name: value for name, value in before.items() if name not in self._remove}
             new = dict(self._arguments)
             if "args" in before and isinstance(kwargs := after.get("kwargs"), dict):  # a task: merge kwargs
@@ -212,37 +217,39 @@ class Correction:
                 after["kwargs"] = {name: value for name, value in kwargs.items() if name not in self._remove}
                 if isinstance(new.get("kwargs"), Mapping):
                     new["kwargs"] = {**after["kwargs"], **new["kwargs"]}
-            written = check(kind, {name: after[name] for name in after.keys() - new}, new)
-            checked_here = written is not None
-            given["arguments"] = str(encode(new if written is None else written))
-            after |= json.loads(given["arguments"])
-            if opened != stored and (ring := encryption.keyring()) is not None:
+            serialized = check(kind, {name: after[name] for name in after.keys() - new}, new)
+            checked_here = serialized is not None
+            params["arguments"] = str(encode(new if serialized is None else serialized))
+            after |= json.loads(params["arguments"])
+            if plaintext != stored and (ring := encryption.keyring()) is not None:
                 statement = "store_correction"
-                given = {
+                params = {
                     "payload": ring.seal(encode(after), encryption.key_of(json.loads(stored))),
-                    "changed": json.dumps(sorted({name for name, _ in _texts(before) ^ _texts(after)})),
-                    "before": json.dumps(_disclosed(before, json.loads(named))),
-                    "after": json.dumps(_disclosed(after, json.loads(named))),
+                    "changed": json.dumps(sorted({name for name, _ in _json_items(before) ^ _json_items(after)})),
+                    "before": json.dumps(_redact(before, json.loads(key_arguments))),
+                    "after": json.dumps(_redact(after, json.loads(key_arguments))),
                 }
-        status, changed, checked, steps = yield from command(schema, statement, **given, **self._rest)
+        status, changed, checked, steps = yield from command(schema, statement, **params, **self._common_params)
         return Corrected(status, changed, checked or checked_here, tuple(steps))
 
 
-def _texts(values: Mapping[str, Any]) -> set[tuple[str, str]]:
+def _json_items(values: Mapping[str, Any]) -> set[tuple[str, str]]:
     """Return *values* as a set of JSON texts, so that true and 1 compare as different."""
     return {(name, json.dumps(value, sort_keys=True)) for name, value in values.items()}
 
 
-def _disclosed(values: Mapping[str, Any], named: Arguments) -> dict[str, Any]:
-    """What the database may see of encrypted *values*: the *named* ones, and the types of the others."""
-    shown = {name: value if name in named else _empty(value) for name, value in values.items()}
-    if positions := {argument["position"] for argument in named.values() if "position" in argument}:  # of a task
+def _redact(values: Mapping[str, Any], key_arguments: Arguments) -> dict[str, Any]:
+    """What the database may see of encrypted *values*: the *key_arguments* ones, and the types of the others."""
+    visible = {name: value if name in key_arguments else _placeholder_of_type(value) for name, value in values.items()}
+    if positions := {
+        argument["position"] for argument in key_arguments.values() if "position" in argument
+    }:  # of a task
         if isinstance(args := values.get("args"), list):
-            shown["args"] = [value if index in positions else None for index, value in enumerate(args)]
+            visible["args"] = [value if index in positions else None for index, value in enumerate(args)]
         if isinstance(kwargs := values.get("kwargs"), dict):
-            shown["kwargs"] = {name: value for name, value in kwargs.items() if name in named}
-    return shown
+            visible["kwargs"] = {name: value for name, value in kwargs.items() if name in key_arguments}
+    return visible
 
 
-def _empty(value: object) -> object:
+def _placeholder_of_type(value: object) -> object:
     return 0.5 if isinstance(value, float) and value % 1 else type(value)()  # 0.0 would pass as an integer

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from supervisor.control.story import Story, follower, tell
+from supervisor.control.story import Story, follow_up_label, tell
 from supervisor.db.queries import messages as messages_sql
 from supervisor.db.queries import operator as operator_sql
 
@@ -28,9 +28,9 @@ class JobDescription(NamedTuple):
     follow_up_kind: str | None = None
 
     @property
-    def follower(self) -> str:
+    def follow_up_label(self) -> str:
         """What to call the job that follows this job's failure, or this job if it is such a one."""
-        return follower({**self.row, "follow_up_kind": self.follow_up_kind})
+        return follow_up_label({**self.row, "follow_up_kind": self.follow_up_kind})
 
     @property
     def is_unfinished(self) -> bool:
@@ -44,8 +44,8 @@ class JobDescription(NamedTuple):
 
     def story(self, now: datetime) -> Story:
         """The job's event history, as of *now*."""
-        more = {"steps": self.steps, "messages": self.mailbox.first, "follow_up_kind": self.follow_up_kind}
-        return tell(self.row | more, now)
+        extra_fields = {"steps": self.steps, "messages": self.mailbox.first, "follow_up_kind": self.follow_up_kind}
+        return tell(self.row | extra_fields, now)
 
 
 def describe(
@@ -68,6 +68,6 @@ def describe(
     if row is None:
         return None
     steps = operator_sql.job_steps(conn, schema, job_id, most=max_steps, chars=max_chars)
-    found = {} if row["follow_up"] is None else operator_sql.job_names(conn, schema, [row["follow_up"]])
-    kind = next((related["kind"] for related in found.values()), None)
+    follow_ups = {} if row["follow_up"] is None else operator_sql.job_names(conn, schema, [row["follow_up"]])
+    kind = next((related["kind"] for related in follow_ups.values()), None)
     return JobDescription(row, steps, messages_sql.waiting(conn, schema, job_id, chars=max_chars), kind)

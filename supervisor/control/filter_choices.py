@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from supervisor.control.selection import AWAITED, status_words
+from supervisor.control.selection import WAIT_REASONS, status_words
 from supervisor.db.queries import finding
 from supervisor.db.queries.run_stats import SIX_HOURS_S
 from supervisor.metrics.labels import OTHER
@@ -26,6 +26,6 @@ def choices(schema: str) -> Operation[dict[str, list[str]]]:
         "status": list(status_words()),
         "kind": kinds,
         "queue": queues,
-        "waits_for": list(AWAITED),
+        "waits_for": list(WAIT_REASONS),
         "compensation": ["held"],
     }

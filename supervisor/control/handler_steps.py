@@ -14,12 +14,12 @@ from typing import Any, Final
 from supervisor.runtime import encryption
 from supervisor.runtime.formatting import clean, first_line
 
-_FAILED: Final = {
+_TIMEOUT_TEXTS: Final = {
     "sleep": "its timer expired",
     "signal": "timed out waiting for a signal",
     "message": "timed out waiting for a message",
 }
-_LINKED: Final = 10
+_MAX_LINKED_JOBS: Final = 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +77,7 @@ class HandlerStep:
     @property
     def timed_out(self) -> bool:
         """Whether this is a wait, or a block with a timeout, whose time ran out."""
-        return self.state == "failed" and (self.kind == "sleep" or self.text == _FAILED.get(self.kind))
+        return self.state == "failed" and (self.kind == "sleep" or self.text == _TIMEOUT_TEXTS.get(self.kind))
 
     @property
     def asks(self) -> bool:
@@ -114,28 +114,35 @@ def _handler_step(row: Mapping[str, Any], step: Mapping[str, Any]) -> HandlerSte
     elif step["state"] == "cancelled":
         state, text = "cancelled", ""
     elif step["state"] in ("waiting", "woken"):
-        state, text = "waits", _waits_for(step)
+        state, text = "waits", _wait_text(step)
     elif step["state"] == "begun" and step["until"] and row["status"] == "queued":
-        after = f", after {first_line(error)}" if error else ""
-        state, text = "waits", f"its next attempt, until {utc(step['until'])}{after}"
+        suffix = f", after {first_line(error)}" if error else ""
+        state, text = "waits", f"its next attempt, until {utc(step['until'])}{suffix}"
     elif step["state"] == "begun":
-        doubted = row["reason"] == "in_doubt" or not error
-        state, text = "runs" if row["status"] == "running" else "in doubt" if doubted else "failed", error
+        is_in_doubt = row["reason"] == "in_doubt" or not error
+        stopped_state = "in doubt" if is_in_doubt else "failed"
+        state = "runs" if row["status"] == "running" else stopped_state
+        text = error
     elif step["state"] == "failed":
         # A handler that may catch InDoubt gets it as the error of its step.
-        doubted = row["reason"] == "in_doubt" and error.partition(":")[0] == (row["last_error"] or "").partition(":")[0]
-        state, text = "in doubt" if doubted else "failed", _failed(step)
+        is_in_doubt = (
+            row["reason"] == "in_doubt" and error.partition(":")[0] == (row["last_error"] or "").partition(":")[0]
+        )
+        state, text = "in doubt" if is_in_doubt else "failed", _failure_text(step)
     else:
         state = step["state"]
-        text = "" if text == "null" else "(encrypted)" if text.startswith(encryption.START) else text
+        if text == "null":
+            text = ""
+        elif text.startswith(encryption.START):
+            text = "(encrypted)"
         if state != "done" and step["value"] is None:
             text = error
         if step["failed"]:
-            text = _failed(step)
+            text = _failure_text(step)
     if step["failed"]:
-        jobs, known = [job_id for job_id, *_ in step["failed"]["jobs"]], step["failed"]["count"]
+        jobs, job_count = [job_id for job_id, *_ in step["failed"]["jobs"]], step["failed"]["count"]
     else:
-        jobs, known = (step["jobs"] or [])[:_LINKED], step["jobs_all"] or 0
+        jobs, job_count = (step["jobs"] or [])[:_MAX_LINKED_JOBS], step["jobs_all"] or 0
     return HandlerStep(
         name=f"{step['name']}#{step['number']}" if step["number"] > 1 else step["name"],
         kind=step["kind"],
@@ -147,32 +154,34 @@ def _handler_step(row: Mapping[str, Any], step: Mapping[str, Any]) -> HandlerSte
         text=text,
         cut=step["cut"],
         jobs=tuple(jobs),
-        more_jobs=known - len(jobs),
+        more_jobs=job_count - len(jobs),
         **{name: step.get(name) for name in ("item", "follow_up", "undone_at")},
     )
 
 
-def _waits_for(step: Mapping[str, Any]) -> str:
+def _wait_text(step: Mapping[str, Any]) -> str:
     """What a step waits for, in words."""
-    by = utc(step["until"]) if step["until"] else ""
+    deadline = utc(step["until"]) if step["until"] else ""
     if step["signal"]:
-        return f"the signal {step['signal']!r}" + (f", until {by}" if by else "")
+        return f"the signal {step['signal']!r}" + (f", until {deadline}" if deadline else "")
     if step["kind"] == "message":
-        return f"a message on the topic {step['name']!r}" + (f", until {by}" if by else "")
+        return f"a message on the topic {step['name']!r}" + (f", until {deadline}" if deadline else "")
     if step["jobs"]:
         return f"{step['jobs_all']} jobs" if step["jobs_all"] > 1 else f"job {step['jobs'][0]}"
-    return by or "an event that was not recorded"
+    return deadline or "an event that was not recorded"
 
 
-def _failed(step: Mapping[str, Any]) -> str:
+def _failure_text(step: Mapping[str, Any]) -> str:
     """Why a step has failed."""
-    if (found := step["failed"]) is None:
-        return str(step["last_error"] or _FAILED.get(step["kind"], ""))
-    some = ", ".join(f"job {job_id} ({kind}) is {status}" for job_id, kind, status in found["jobs"])
-    more = found["count"] - len(found["jobs"])
-    return f"{found['count']} of {found['total']} jobs failed: {some}" + (f" and {more} more" if more else "")
+    if (failed_jobs := step["failed"]) is None:
+        return str(step["last_error"] or _TIMEOUT_TEXTS.get(step["kind"], ""))
+    examples = ", ".join(f"job {job_id} ({kind}) is {status}" for job_id, kind, status in failed_jobs["jobs"])
+    omitted = failed_jobs["count"] - len(failed_jobs["jobs"])
+    return f"{failed_jobs['count']} of {failed_jobs['total']} jobs failed: {examples}" + (
+        f" and {omitted} more" if omitted else ""
+    )
 
 
-def utc(point: datetime) -> str:
+def utc(moment: datetime) -> str:
     """Format a time for the event history."""
-    return f"{point.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"
+    return f"{moment.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 CHOICES: Final = {"keep": "Keep the dependent work", "repeat": "Repeat the dependent work"}
 """What a retry can do with work that may depend on a compensated step, and the label of each button."""
-_LASTING: Final = frozenset({"queue", "kind", "tags", "older_than", "payload_contains"})
+_STABLE_CONDITIONS: Final = frozenset({"queue", "kind", "tags", "older_than", "payload_contains"})
 
 
 @dataclass(frozen=True)
@@ -39,7 +39,7 @@ class RetryJobs(JobCommand):
     did = "requeued"
     effect = "The jobs are requeued, and their attempt counts are reset."
     statuses = ("dead", "cancelled")
-    usual = ("dead",)
+    default_statuses = ("dead",)
     unfit = "neither dead nor cancelled"
     why_left = "a queued or running job holds the same unique key; cancel that job first"
     affects_steps = True
@@ -57,12 +57,12 @@ class RetryJobs(JobCommand):
 
     @classmethod
     def select(cls, values: Mapping[str, Any], *, any_name: bool = False) -> Selection:
-        wanted = replace(super().select(values, any_name=any_name), no_replaced=True)
-        if "failure" not in wanted.conditions:
-            return replace(wanted, no_rejected="cancelled" in wanted.statuses)
-        if "dead" not in wanted.statuses:
+        selection = replace(super().select(values, any_name=any_name), no_replaced=True)
+        if "failure" not in selection.conditions:
+            return replace(selection, no_rejected="cancelled" in selection.statuses)
+        if "dead" not in selection.statuses:
             raise InvalidJob("failure", "applies only to dead jobs, not to cancelled jobs")
-        return replace(wanted, statuses=("dead",))
+        return replace(selection, statuses=("dead",))
 
     @property
     def start(self) -> commands.Start:
@@ -72,25 +72,25 @@ class RetryJobs(JobCommand):
     def consequences(self, schema: str, batch: list[int]) -> Operation[Rows]:
         return commands.consequences(schema, self.name, batch, **self.start._asdict(), skip_orphans=self.skip_orphans)
 
-    def narrowed(self, schema: str, wanted: Selection) -> Operation[Selection]:
+    def narrowed(self, schema: str, selection: Selection) -> Operation[Selection]:
         if not self.skip_orphans:
-            return wanted
-        ids = (yield from paging.count(schema, wanted, kept=None)).ids
+            return selection
+        ids = (yield from paging.count(schema, selection, kept=None)).ids
         orphans = yield from self.orphans_among(schema, ids)
-        return replace(wanted, among=tuple(sorted(set(ids) - orphans))) if orphans else wanted
+        return replace(selection, among=tuple(sorted(set(ids) - orphans))) if orphans else selection
 
     def orphans_among(self, schema: str, ids: list[int]) -> Operation[set[int]]:
         """Return the jobs that `skip_orphans` leaves out of a retry of *ids*."""
-        kept = set(ids)
+        retried_ids = set(ids)
 
         def drop_orphans(batch: list[int]) -> Operation[None]:
             rows = yield from commands.orphans(schema, batch, self.start)
-            if earlier := kept.intersection(workflow for _, workflow in rows).difference(batch):
-                rows = yield from commands.orphans(schema, [*earlier, *batch], self.start)
-            kept.difference_update(job_id for job_id, _ in rows)
+            if outside_workflows := retried_ids.intersection(workflow for _, workflow in rows).difference(batch):
+                rows = yield from commands.orphans(schema, [*outside_workflows, *batch], self.start)
+            retried_ids.difference_update(job_id for job_id, _ in rows)
 
         yield from paging.batches(schema, ids, drop_orphans)
-        return set(ids) - kept
+        return set(ids) - retried_ids
 
     def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
         if self.skip_orphans:
@@ -98,9 +98,9 @@ class RetryJobs(JobCommand):
             answer.orphans += len(orphans)
             batch = [job_id for job_id in batch if job_id not in orphans]
         if self.all_or_none:
-            answer.note(batch, (yield from commands.put_back(schema, batch, self.start)))
+            answer.add_batch(batch, (yield from commands.put_back(schema, batch, self.start)))
         else:
-            answer.note(batch, *(yield from commands.retry(schema, batch, self.start)))
+            answer.add_batch(batch, *(yield from commands.retry(schema, batch, self.start)))
 
 
 @dataclass(frozen=True)
@@ -117,24 +117,24 @@ class CancelJobs(JobCommand):
     effect = "Queued jobs are cancelled at once, and running ones are asked to stop. You can retry a cancelled job."
     statuses = ("queued", "running")
     unfit = "neither queued nor running"
-    spreads_as = "cancelled"
+    cascade_status = "cancelled"
     ends_jobs = affects_steps = True
 
     kill_s: float | None = None
 
     @classmethod
     def select(cls, values: Mapping[str, Any], *, any_name: bool = False) -> Selection:
-        wanted = super().select(values, any_name=any_name)
-        with_held = "key" in wanted.conditions and set(cls.statuses) <= set(wanted.statuses)
-        return replace(wanted, no_follow_ups="kind" not in wanted.conditions, with_held=with_held)
+        selection = super().select(values, any_name=any_name)
+        with_held = "key" in selection.conditions and set(cls.statuses) <= set(selection.statuses)
+        return replace(selection, no_follow_ups="kind" not in selection.conditions, with_held=with_held)
 
-    def disturbs(self, wanted: Selection) -> bool:
-        return "waiting" in wanted.statuses or not {"waits_for", "need"}.isdisjoint(wanted.conditions)
+    def changes_matches(self, selection: Selection) -> bool:
+        return "waiting" in selection.statuses or not {"waits_for", "need"}.isdisjoint(selection.conditions)
 
     def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
-        became = yield from commands.cancel(schema, batch, kill_s=self.kill_s)
-        answer.note(batch, became, asked=sum(what != "cancelled" for what in became.values()))
-        answer.recorded += sum(what == "recorded" for what in became.values())
+        outcomes = yield from commands.cancel(schema, batch, kill_s=self.kill_s)
+        answer.add_batch(batch, outcomes, asked=sum(outcome != "cancelled" for outcome in outcomes.values()))
+        answer.recorded += sum(outcome == "recorded" for outcome in outcomes.values())
 
 
 class CompensateJobs(JobCommand):
@@ -157,7 +157,7 @@ class CompensateJobs(JobCommand):
         return super().select({**values, "compensation": values.get("compensation") or "held"}, any_name=any_name)
 
     def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
-        answer.note(batch, [row[0] for row in (yield from commands.call(schema, "compensate_job", batch))])
+        answer.add_batch(batch, [row[0] for row in (yield from commands.call(schema, "compensate_job", batch))])
 
 
 @dataclass(frozen=True)
@@ -181,7 +181,7 @@ class RescheduleJobs(JobCommand):
     def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
         moved = yield from commands.reschedule(schema, batch, at=self.at, delay_s=self.delay_s)
         answer.moved |= moved
-        answer.note(batch, moved)
+        answer.add_batch(batch, moved)
 
 
 class ReleaseOrder(JobCommand):
@@ -198,11 +198,11 @@ class ReleaseOrder(JobCommand):
 
     @classmethod
     def select(cls, values: Mapping[str, Any], *, any_name: bool = False) -> Selection:
-        wanted = super().select(values, any_name=any_name)
-        return replace(wanted, conditions={**wanted.conditions, "holds_order": True})
+        selection = super().select(values, any_name=any_name)
+        return replace(selection, conditions={**selection.conditions, "holds_order": True})
 
     def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
-        answer.note(batch, [row[0] for row in (yield from commands.call(schema, "release_order", batch))])
+        answer.add_batch(batch, [row[0] for row in (yield from commands.call(schema, "release_order", batch))])
 
 
 class DeleteJobs(JobCommand):
@@ -223,24 +223,24 @@ class DeleteJobs(JobCommand):
     why_left = "still running; cancel first, and delete again after the run has stopped"
     final = ends_jobs = spares_running = affects_steps = True
 
-    def check(self, schema: str, wanted: Selection) -> Operation[None]:
-        if "payload_contains" not in wanted.conditions:
+    def check(self, schema: str, selection: Selection) -> Operation[None]:
+        if "payload_contains" not in selection.conditions:
             return
-        if hidden := (yield from paging.count(schema, wanted.unreadable(), most=0, kept=1)).ids:
+        if encrypted_ids := (yield from paging.count(schema, selection.unreadable(), most=0, kept=1)).ids:
             raise InvalidJob(
                 "payload_contains",
-                f"cannot search encrypted payloads, such as that of job {hidden[0]}, so jobs would be missed: "
+                f"cannot search encrypted payloads, such as that of job {encrypted_ids[0]}, so jobs would be missed: "
                 "select the jobs by tag, by key or by id",
             )
 
-    def disturbs(self, wanted: Selection) -> bool:
+    def changes_matches(self, selection: Selection) -> bool:
         # Deleting wakes or cancels other queued jobs, which changes their status, waits, last error and finish time.
-        if set(wanted.statuses) <= {"done", "dead"}:
+        if set(selection.statuses) <= {"done", "dead"}:
             return False
-        return not (set(wanted.statuses) >= set(STATUSES) and wanted.conditions.keys() <= _LASTING)
+        return not (set(selection.statuses) >= set(STATUSES) and selection.conditions.keys() <= _STABLE_CONDITIONS)
 
-    def listed(self, wanted: Selection, ids: Iterable[int]) -> Selection:
-        return replace(super().listed(wanted, ids), statuses=STATUSES)
+    def restrict_to_ids(self, selection: Selection, ids: Iterable[int]) -> Selection:
+        return replace(super().restrict_to_ids(selection, ids), statuses=STATUSES)
 
     def carry_out(
         self,
@@ -249,27 +249,33 @@ class DeleteJobs(JobCommand):
         start: paging.Place | None = None,
         watch: Callable[[Answer, int], object] | None = None,
     ) -> Operation[Answer]:
-        if isinstance(jobs, list) or "tags" not in jobs.conditions or jobs.among is not None or self.disturbs(jobs):
+        if (
+            isinstance(jobs, list)
+            or "tags" not in jobs.conditions
+            or jobs.among is not None
+            or self.changes_matches(jobs)
+        ):
             return (yield from super().carry_out(schema, jobs, start, watch))
         # Jobs that a deleted job has started inherit its tags, so one round can make more jobs match.
-        start, done = start or (yield from paging.begin(schema)), 0
+        start = start or (yield from paging.begin(schema))
+        done = 0
 
-        def in_all(answer: Answer, size: int) -> None:
+        def report_total(answer: Answer, size: int) -> None:
             if watch is not None:
                 watch(replace(answer, done=done + answer.done), size)
 
-        while (answer := (yield from super().carry_out(schema, jobs, start, in_all))).done:
+        while (answer := (yield from super().carry_out(schema, jobs, start, report_total))).done:
             done += answer.done
-        now = yield from paging.begin(schema)
-        added = yield from paging.count(schema, jobs, now._replace(after=start.upto), kept=None)
+        current_place = yield from paging.begin(schema)
+        added = yield from paging.count(schema, jobs, current_place._replace(after=start.upto), kept=None)
         return replace(answer, done=done, added=added.ids)
 
     def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
         def erase(ids: list[int]) -> Operation[None]:
             rows = yield from commands.call(schema, "delete_job", ids)
-            answer.note(ids, [row[0] for row in rows if row[1]], [row[0] for row in rows if not row[1]])
+            answer.add_batch(ids, [row[0] for row in rows if row[1]], [row[0] for row in rows if not row[1]])
 
-        ordered = yield from self.in_order(schema, batch)  # the Python API may pass any number of ids
+        ordered = yield from self.dependents_first(schema, batch)  # the Python API may pass any number of ids
         yield from paging.batches(schema, ordered, erase)
 
 

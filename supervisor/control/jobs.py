@@ -41,7 +41,7 @@ from supervisor.control.job_commands import (
     RescheduleJobs,
     RetryJobs,
 )
-from supervisor.control.selection import JobFilter, given, with_filter
+from supervisor.control.selection import JobFilter, present_conditions, with_filter
 from supervisor.db.queries import job_commands as commands
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob
@@ -157,7 +157,9 @@ def cancel_jobs(
         SchemaMissing: The database has not been migrated.
     """
     command = CancelJobs(check_seconds("grace", grace, MAX_GRACE_S, zero=True) if force else None)
-    return _give(conn, schema, command, jobs, filters, dry_run, lambda answer: Cancelled(answer.done, answer.asked))
+    return _run_command(
+        conn, schema, command, jobs, filters, dry_run, lambda answer: Cancelled(answer.done, answer.asked)
+    )
 
 
 @sync_or_async
@@ -214,7 +216,9 @@ def retry_jobs(
         dependent=dependent,
         skip_orphans=skip_orphans,
     )
-    return _give(conn, schema, command, jobs, filters, dry_run, lambda answer: Retried(answer.done, len(answer.left)))
+    return _run_command(
+        conn, schema, command, jobs, filters, dry_run, lambda answer: Retried(answer.done, len(answer.left))
+    )
 
 
 @sync_or_async
@@ -254,7 +258,7 @@ def reschedule_jobs(
     def result(answer: Answer) -> Rescheduled:
         return Rescheduled(answer.done, sum(moved_job.waits_on for moved_job in answer.moved.values()))
 
-    return _give(conn, schema, command, jobs, filters, dry_run, result)
+    return _run_command(conn, schema, command, jobs, filters, dry_run, result)
 
 
 @sync_or_async
@@ -275,7 +279,7 @@ def compensate_jobs(
     Returns:
         The number of workflows whose compensations were held, and now run.
     """
-    return _give(conn, schema, CompensateJobs(), jobs, filters, dry_run, lambda answer: answer.done)
+    return _run_command(conn, schema, CompensateJobs(), jobs, filters, dry_run, lambda answer: answer.done)
 
 
 @sync_or_async
@@ -298,7 +302,7 @@ def release_order(
         InvalidJob: An argument is invalid, or you passed neither jobs nor a filter. Raised before any SQL is sent.
         SchemaMissing: The database has not been migrated.
     """
-    return _give(conn, schema, ReleaseOrder(), jobs, filters, False, lambda answer: answer.done)
+    return _run_command(conn, schema, ReleaseOrder(), jobs, filters, False, lambda answer: answer.done)
 
 
 @sync_or_async
@@ -330,7 +334,7 @@ def delete_jobs(
     batch lose the log lines that they shared with the deleted job. Its unique, ordering and concurrency keys are
     released.
     """
-    return _give(
+    return _run_command(
         conn,
         schema,
         DeleteJobs(),
@@ -389,56 +393,57 @@ def answer_step(
             SQL is sent. Also raised if the job has no such step, with a list of the steps that you can answer. Your
             transaction remains usable.
     """
-    where = queue_schema(schema)
+    schema_name = queue_schema(schema)
     [job_id] = ids_of([job])
     check_key("step", step)
     if again == (value is not _NOT_GIVEN):
         raise InvalidJob("value", "or again=True must be given, but not both")
     text = None if again else encode_value(value, field="value", max_bytes=MAX_STEP_BYTES, nul=True)
-    return adapters.of(conn).run(commands.answer_step(where, job_id, step, text))
+    return adapters.of(conn).run(commands.answer_step(schema_name, job_id, step, text))
 
 
-def _give(
+def _run_command(
     conn: UserConn | AsyncUserConn,
     schema: str | None,
     command: JobCommand,
     jobs: JobsOrIds | None,
     filters: Mapping[str, Any],
     dry_run: bool,
-    result: Callable[[Answer], T],
+    make_result: Callable[[Answer], T],
 ) -> T | Coroutine[Any, Any, T]:
     """Run *command* for the Python API. A dry run counts running jobs as `asked`, and the others as `done`."""
-    where, values = queue_schema(schema), given(filters)
+    schema_name = queue_schema(schema)
+    values = present_conditions(filters)
     if (jobs is None) != bool(values):
         raise InvalidJob("jobs", "or a filter must be given, but not both")
     if jobs is not None and dry_run:
         raise InvalidJob("dry_run", "works only with a filter, not with job ids")
-    wanted = command.select(values) if jobs is None else ids_of(jobs)
+    target = command.select(values) if jobs is None else ids_of(jobs)
 
     def operation() -> Operation[T]:
         answer = Answer()
-        if isinstance(wanted, list):
-            yield from command.apply(where, wanted, answer)  # in one statement: all of them or none
+        if isinstance(target, list):
+            yield from command.apply(schema_name, target, answer)  # in one statement: all of them or none
         elif not dry_run:
-            answer = yield from command.carry_out(where, wanted)
+            answer = yield from command.carry_out(schema_name, target)
         else:
-            yield from command.check(where, wanted)
-            others = tuple(status for status in wanted.statuses if status != "running")
-            changed = replace((yield from command.narrowed(where, wanted)), statuses=others)
-            answer.done = (yield from paging.count(where, replace(changed, with_held=False))).total
-            if wanted.with_held:
-                answer.asked = max(0, (yield from paging.count(where, changed)).total - answer.done)
-            if "running" in wanted.statuses:
-                answer.asked += (yield from paging.count(where, replace(wanted, statuses=("running",)))).total
-        return result(answer)
+            yield from command.check(schema_name, target)
+            other_statuses = tuple(status for status in target.statuses if status != "running")
+            affected = replace((yield from command.narrowed(schema_name, target)), statuses=other_statuses)
+            answer.done = (yield from paging.count(schema_name, replace(affected, with_held=False))).total
+            if target.with_held:
+                answer.asked = max(0, (yield from paging.count(schema_name, affected)).total - answer.done)
+            if "running" in target.statuses:
+                answer.asked += (yield from paging.count(schema_name, replace(target, statuses=("running",)))).total
+        return make_result(answer)
 
     return adapters.of(conn).run(operation())
 
 
 def ids_of(jobs: JobsOrIds) -> list[int]:
     """The ids of *jobs*. Raises InvalidJob."""
-    listed: list[Any] = [jobs] if isinstance(jobs, int | Enqueued) else list(jobs)
-    ids = [job.id if isinstance(job, Enqueued) else job for job in listed]
+    items: list[Any] = [jobs] if isinstance(jobs, int | Enqueued) else list(jobs)
+    ids = [job.id if isinstance(job, Enqueued) else job for job in items]
     for job_id in ids:
         if isinstance(job_id, bool) or not isinstance(job_id, int) or not 0 < job_id < 2**63:
             raise InvalidJob("jobs", "must be job ids or values returned by enqueue")

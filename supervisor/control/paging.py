@@ -30,15 +30,15 @@ if TYPE_CHECKING:
 
 BATCH: Final = 1_000
 """The most jobs that one statement of a command changes."""
-_FIRST_LOOK: Final = 1_000
-_LARGEST_LOOK: Final = 16_000
-_LARGEST_SLOW_LOOK: Final = 4_000
-_GROWTH: Final = 4
+_FIRST_WINDOW: Final = 1_000
+_MAX_WINDOW: Final = 16_000
+_MAX_SLOW_WINDOW: Final = 4_000
+_WINDOW_GROWTH: Final = 4
 
 
-def _largest_look(wanted: Selection) -> int:
+def _max_window(selection: Selection) -> int:
     """The most rows of a table that one statement may read."""
-    return _LARGEST_SLOW_LOOK if wanted.slow else _LARGEST_LOOK
+    return _MAX_SLOW_WINDOW if selection.slow else _MAX_WINDOW
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +66,7 @@ class JobPage:
 
 def page(
     schema: str,
-    wanted: Selection,
+    selection: Selection,
     *,
     before: int | None = None,
     after: int | None = None,
@@ -80,67 +80,71 @@ def page(
         patience_s: After this time no further statement is sent. None: read until the page is full or all is read.
     """
     if after is not None:
-        rows, edge, looked = yield from _fill(schema, wanted, after, limit, patience_s, rising=True)
+        rows, edge, rows_read = yield from _fill_page(schema, selection, after, limit, patience_s, ascending=True)
         if edge is not None or len(rows) == limit:
-            return JobPage(rows[::-1], rows[0].id if rows else after + 1, edge, looked, len(rows) < limit)
+            return JobPage(rows[::-1], rows[0].id if rows else after + 1, edge, rows_read, len(rows) < limit)
         before = None  # no newer jobs, so this is the first page: reread it from the top to fill it
-    rows, edge, looked = yield from _fill(schema, wanted, before, limit, patience_s, rising=False)
-    newer = None if before is None else rows[0].id if rows else before - 1
-    return JobPage(rows, edge, newer, looked, edge is not None and len(rows) < limit)
+    rows, edge, rows_read = yield from _fill_page(schema, selection, before, limit, patience_s, ascending=False)
+    newer = None
+    if before is not None:
+        newer = rows[0].id if rows else before - 1
+    return JobPage(rows, edge, newer, rows_read, edge is not None and len(rows) < limit)
 
 
-def _fill(
-    schema: str, wanted: Selection, edge: int | None, limit: int, patience_s: float | None, *, rising: bool
+def _fill_page(
+    schema: str, selection: Selection, edge: int | None, limit: int, patience_s: float | None, *, ascending: bool
 ) -> Operation[tuple[list[JobRow], int | None, int]]:
     """Read from *edge* on until the page is full. Return its rows, the new edge, and how many jobs were read."""
-    began = time.monotonic()
-    window = _FIRST_LOOK if wanted.narrow else limit + 1
+    started_at = time.monotonic()
+    window = _FIRST_WINDOW if selection.narrow else limit + 1
     rows: list[JobRow] = []
-    looked = 0
+    rows_read = 0
     while True:
-        after, upto = (edge, None) if rising or edge is None else (None, edge - 1)
-        look = yield from finding.find(
-            schema, wanted.document(), after=after, upto=upto, window=window, most=limit + 1 - len(rows), whole=True
+        after, upto = (edge, None) if ascending or edge is None else (None, edge - 1)
+        scan = yield from finding.find(
+            schema, selection.document(), after=after, upto=upto, window=window, most=limit + 1 - len(rows), whole=True
         )
-        rows, edge, looked = rows + look.rows, look.edge, looked + look.looked
+        rows = rows + scan.rows
+        edge = scan.edge
+        rows_read += scan.looked
         if len(rows) > limit:
-            return rows[:limit], rows[limit - 1].id, looked
-        if edge is None or (patience_s is not None and time.monotonic() - began >= patience_s):
-            return rows, edge, looked
-        window = min(_largest_look(wanted), max(_FIRST_LOOK, window * _GROWTH))
+            return rows[:limit], rows[limit - 1].id, rows_read
+        if edge is None or (patience_s is not None and time.monotonic() - started_at >= patience_s):
+            return rows, edge, rows_read
+        window = min(_max_window(selection), max(_FIRST_WINDOW, window * _WINDOW_GROWTH))
 
 
-def latest(schema: str, wanted: Selection, most: int) -> Operation[list[int]]:
-    """The ids of the *most* latest jobs that match."""
+def latest(schema: str, selection: Selection, limit: int) -> Operation[list[int]]:
+    """The ids of the *limit* latest jobs that match."""
     ids: list[int] = []
     upto = None
     while True:
-        look = yield from finding.find(
-            schema, wanted.document(), after=None, upto=upto, window=_largest_look(wanted), most=most - len(ids)
+        scan = yield from finding.find(
+            schema, selection.document(), after=None, upto=upto, window=_max_window(selection), most=limit - len(ids)
         )
-        ids += look.ids
-        if look.edge is None or len(ids) == most:
+        ids += scan.ids
+        if scan.edge is None or len(ids) == limit:
             return ids
-        upto = look.edge - 1
+        upto = scan.edge - 1
 
 
-def window_start(schema: str, wanted: Selection, upto: int, window: int) -> Operation[int]:
-    """The lowest id of a range up to *upto* in which no table of *wanted* has more than *window* jobs. 0: all ids."""
-    look = yield from finding.find(schema, wanted.document(), after=None, upto=upto, window=window)
-    return look.edge or 0
+def window_start(schema: str, selection: Selection, upto: int, window: int) -> Operation[int]:
+    """The lowest id of a range up to *upto* in which no table of *selection* has more than *window* jobs, or 0."""
+    scan = yield from finding.find(schema, selection.document(), after=None, upto=upto, window=window)
+    return scan.edge or 0
 
 
-def running(schema: str, wanted: Selection, *, limit: int) -> Operation[JobPage]:
-    """List the jobs of *wanted* that are claimed now, the latest start first. `stopped` means that there are more.
+def running(schema: str, selection: Selection, *, limit: int) -> Operation[JobPage]:
+    """List the jobs of *selection* that are claimed now, the latest start first. `stopped` means that there are more.
 
     A job is missed if its worker has not yet reported it and many other jobs stand before it in its lane.
     """
-    ids, looked = yield from finding.claimed_ids(schema, wanted.conditions.get("queue"))
-    look = yield from finding.find(
-        schema, wanted.document(), after=None, upto=None, among=ids, window=len(ids) + 1, whole=True
+    ids, rows_read = yield from finding.claimed_ids(schema, selection.conditions.get("queue"))
+    scan = yield from finding.find(
+        schema, selection.document(), after=None, upto=None, among=ids, window=len(ids) + 1, whole=True
     )
-    rows = sorted(look.rows, key=lambda row: (row.started_at or row.created_at, row.id), reverse=True)
-    return JobPage(rows[:limit], None, None, looked, len(rows) > limit)
+    rows = sorted(scan.rows, key=lambda row: (row.started_at or row.created_at, row.id), reverse=True)
+    return JobPage(rows[:limit], None, None, rows_read, len(rows) > limit)
 
 
 class Place(NamedTuple):
@@ -167,38 +171,46 @@ def begin(schema: str, *, timed: bool = False) -> Operation[Place]:
 
 
 def next_batch(
-    schema: str, wanted: Selection, place: Place, *, window: int | None = None, most: int | None = BATCH
+    schema: str, selection: Selection, place: Place, *, window: int | None = None, most: int | None = BATCH
 ) -> Operation[tuple[list[int], Place | None]]:
-    """Return the next matching ids (possibly none) and the cursor after them, which is None at the end."""
+    """Return the next matching ids (possibly none) and the cursor after them, which is None at the end.
+
+    One call reads up to *window* rows of each table, and returns up to *most* ids.
+    """
     # Take the queued jobs first. Otherwise each running job that stops would make room for one of them to start. The
     # second round also finds jobs that have gone back to the queue meanwhile.
-    queued_first = place.round == 0 and {"queued", "running"} == set(wanted.statuses)
-    document = (replace(wanted, statuses=("queued",)) if queued_first else wanted).document(place.at)
-    window, among = window or _largest_look(wanted), wanted.among
+    queued_first = place.round == 0 and {"queued", "running"} == set(selection.statuses)
+    document = (replace(selection, statuses=("queued",)) if queued_first else selection).document(place.at)
+    window = window or _max_window(selection)
+    among = selection.among
     if among is not None:
-        window, start = BATCH, bisect_right(among, place.after)
+        window = BATCH
+        start = bisect_right(among, place.after)
         among = tuple(job_id for job_id in among[start : start + window] if job_id <= place.upto)
-    look = yield from finding.find(
+    scan = yield from finding.find(
         schema, document, after=place.after, upto=place.upto, among=among, window=window, most=most
     )
-    if look.edge is not None and look.edge < place.upto:
-        return look.ids, place._replace(after=look.edge)
-    return look.ids, place._replace(round=1, after=0) if queued_first else None
+    if scan.edge is not None and scan.edge < place.upto:
+        return scan.ids, place._replace(after=scan.edge)
+    return scan.ids, place._replace(round=1, after=0) if queued_first else None
 
 
 def batches(
-    schema: str, jobs: Selection | list[int], use: Callable[[list[int]], Operation[None]], start: Place | None = None
+    schema: str,
+    jobs: Selection | list[int],
+    process_batch: Callable[[list[int]], Operation[None]],
+    start: Place | None = None,
 ) -> Operation[None]:
-    """Call *use* for each batch of *jobs*: ids, or all jobs that match from the place *start* on."""
+    """Call *process_batch* for each batch of *jobs*: ids, or all jobs that match from the place *start* on."""
     if isinstance(jobs, list):
-        for first in range(0, len(jobs), BATCH):
-            yield from use(jobs[first : first + BATCH])
+        for offset in range(0, len(jobs), BATCH):
+            yield from process_batch(jobs[offset : offset + BATCH])
         return
     place: Place | None = start or (yield from begin(schema))
     while place is not None:
         ids, place = yield from next_batch(schema, jobs, place)
         if ids:
-            yield from use(ids)
+            yield from process_batch(ids)
 
 
 class Counted(NamedTuple):
@@ -211,7 +223,7 @@ class Counted(NamedTuple):
 
 def count(
     schema: str,
-    wanted: Selection,
+    selection: Selection,
     start: Place | None = None,
     *,
     most: int | None = None,
@@ -219,43 +231,43 @@ def count(
     kept: int | None = 0,
 ) -> Operation[Counted]:
     """Count the jobs that match. Counting stops above *most*, or after *patience_s*. Keep *kept* ids; None: all."""
-    began = time.monotonic()
-    total, found = 0, list[int]()
+    started_at = time.monotonic()
+    total, kept_ids = 0, list[int]()
     place: Place | None = (start or (yield from begin(schema)))._replace(round=1)
     while place is not None:
-        ids, place = yield from next_batch(schema, wanted, place, most=None)
+        ids, place = yield from next_batch(schema, selection, place, most=None)
         total += len(ids)
-        found += ids if kept is None else ids[: kept - len(found)]
+        kept_ids += ids if kept is None else ids[: kept - len(kept_ids)]
         if most is not None and total > most:
-            return Counted(most, found, True)
-        if patience_s is not None and time.monotonic() - began >= patience_s:
+            return Counted(most, kept_ids, True)
+        if patience_s is not None and time.monotonic() - started_at >= patience_s:
             break
-    return Counted(total, found, place is not None)
+    return Counted(total, kept_ids, place is not None)
 
 
 def count_statuses(
-    schema: str, wanted: Selection, statuses: Iterable[str], *, most: int, patience_s: float
+    schema: str, selection: Selection, statuses: Iterable[str], *, most: int, patience_s: float
 ) -> Operation[tuple[dict[str, Counted], int]]:
-    """Count the jobs that *wanted* would list with each of *statuses*. Also return how many jobs were read.
+    """Count the jobs that *selection* would list with each of *statuses*. Also return how many jobs were read.
 
     The statuses take turns, newest jobs first, so that a large one leaves time for the others. Each gets one turn
     however long that takes. A count stops above *most*, or after *patience_s*.
     """
     deadline = time.monotonic() + patience_s
     counts: dict[str, Counted] = {}
-    turns = deque[tuple[str, int | None, int]]((status, None, _FIRST_LOOK) for status in statuses)
-    looked = 0
+    turns = deque[tuple[str, int | None, int]]((status, None, _FIRST_WINDOW) for status in statuses)
+    rows_read = 0
     while turns and (turns[0][0] not in counts or time.monotonic() < deadline):
         status, upto, window = turns.popleft()
         among = None
         if status == "running":
-            among, _ = yield from finding.claimed_ids(schema, wanted.conditions.get("queue"))
+            among, _ = yield from finding.claimed_ids(schema, selection.conditions.get("queue"))
             window = len(among) + 1
-        document = replace(wanted, statuses=(status,)).document()
-        look = yield from finding.find(schema, document, after=None, upto=upto, among=among, window=window)
-        looked += look.looked
-        total = len(look.ids) + (counts[status].total if status in counts else 0)
-        counts[status] = Counted(min(total, most), [], total > most or look.edge is not None)
-        if look.edge is not None and total <= most:
-            turns.append((status, look.edge - 1, min(_largest_look(wanted), window * _GROWTH)))
-    return counts, looked
+        document = replace(selection, statuses=(status,)).document()
+        scan = yield from finding.find(schema, document, after=None, upto=upto, among=among, window=window)
+        rows_read += scan.looked
+        total = len(scan.ids) + (counts[status].total if status in counts else 0)
+        counts[status] = Counted(min(total, most), [], total > most or scan.edge is not None)
+        if scan.edge is not None and total <= most:
+            turns.append((status, scan.edge - 1, min(_max_window(selection), window * _WINDOW_GROWTH)))
+    return counts, rows_read

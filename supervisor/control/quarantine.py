@@ -24,9 +24,9 @@ def end_quarantine(
     Returns True if the kind was in quarantine. Raises the same errors as `pause_kind`.
     """
     check_name("kind", kind)
-    return adapters.of(conn).run(_ending(queue_schema(schema), kind))
+    return adapters.of(conn).run(_end_quarantine(queue_schema(schema), kind))
 
 
-def _ending(schema: str, kind: str) -> Operation[bool]:
+def _end_quarantine(schema: str, kind: str) -> Operation[bool]:
     [row] = yield from ask(schema, "end_quarantine", kind=kind)
     return bool(row[0])

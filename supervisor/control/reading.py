@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 MAX_LISTED: Final = 1_000
 
 
-def _value(text: str | None) -> Any:
+def _decode(text: str | None) -> Any:
     return None if text is None else json.loads(open_(text))
 
 
@@ -97,7 +97,7 @@ class StepInfo:
 
         Reading this attribute raises `CannotDecrypt` if the result is encrypted and this process cannot decrypt it.
         """
-        return _value(self._stored)
+        return _decode(self._stored)
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,13 +156,13 @@ class JobInfo:
 
         Reading this attribute raises `CannotDecrypt` if the payload is encrypted and this process cannot decrypt it.
         """
-        payload: dict[str, Any] | None = _value(self._stored[0])
+        payload: dict[str, Any] | None = _decode(self._stored[0])
         return payload
 
     @property
     def headers(self) -> dict[str, Any] | None:
         """The job's headers, which are kept for as long as the payload."""
-        headers: dict[str, Any] | None = _value(self._stored[1])
+        headers: dict[str, Any] | None = _decode(self._stored[1])
         return headers
 
     @property
@@ -176,7 +176,7 @@ class JobInfo:
 
         Reading this attribute raises `CannotDecrypt` if the result is encrypted and this process cannot decrypt it.
         """
-        return _value(self._stored[2])
+        return _decode(self._stored[2])
 
 
 @dataclass(frozen=True, slots=True)
@@ -215,10 +215,10 @@ def get_job(
         InvalidJob: *job* is not a valid id. Raised before any SQL is sent.
         SchemaMissing: The database has not been migrated.
     """
-    where, ids = queue_schema(schema), ids_of([job])
+    schema_name, ids = queue_schema(schema), ids_of([job])
 
     def operation() -> Operation[JobInfo | None]:
-        return next(map(_job, (yield from details(where, ids))), None)
+        return next(map(_job_info, (yield from details(schema_name, ids))), None)
 
     return adapters.of(conn).run(operation())
 
@@ -246,24 +246,26 @@ def list_jobs(
         InvalidJob: An argument is invalid. Raised before any SQL is sent.
         SchemaMissing: The database has not been migrated.
     """
-    where, wanted = queue_schema(schema), select(filters)
+    schema_name, selection = queue_schema(schema), select(filters)
     check_int("limit", limit, 1, MAX_LISTED)
     if before is not None:
         check_int("before", before, 0, 2**63 - 1)
 
     def operation() -> Operation[JobList]:
-        page = yield from paging.page(where, wanted, before=before, limit=limit)
-        listed = {row.id: row.status for row in page.rows}
-        found = map(_job, (yield from details(where, list(listed))))
+        page = yield from paging.page(schema_name, selection, before=before, limit=limit)
+        status_by_id = {row.id: row.status for row in page.rows}
+        jobs = map(_job_info, (yield from details(schema_name, list(status_by_id))))
         # A job's status may have changed between the two statements.
-        return JobList(tuple(job for job in found if job.status in (listed[job.id], *wanted.statuses)), page.older)
+        return JobList(
+            tuple(job for job in jobs if job.status in (status_by_id[job.id], *selection.statuses)), page.older
+        )
 
     return adapters.of(conn).run(operation())
 
 
-def _job(row: Mapping[str, Any]) -> JobInfo:
+def _job_info(row: Mapping[str, Any]) -> JobInfo:
     entries = row["errors"] if isinstance(row["errors"], list) else []
-    own: dict[str, Any] = {
+    converted: dict[str, Any] = {
         "errors": tuple(
             ErrorInfo(moment(entry.get("at")), entry.get("event", ""), entry.get("attempt"), entry["error"])
             for entry in entries
@@ -271,22 +273,24 @@ def _job(row: Mapping[str, Any]) -> JobInfo:
         ),
         "steps": tuple(
             StepInfo(
-                told.name,
-                told.kind,
-                told.state,
-                told.began_at,
-                told.ended_at,
-                told.failures,
+                handler_step.name,
+                handler_step.kind,
+                handler_step.state,
+                handler_step.began_at,
+                handler_step.ended_at,
+                handler_step.failures,
                 step["last_error"],
                 step["until"],
                 step["signal"],
                 tuple(step["jobs"] or ()),
-                step["value"] if told.state in ("done", "undone", "superseded") else None,
-                told.item,
+                step["value"] if handler_step.state in ("done", "undone", "superseded") else None,
+                handler_step.item,
             )
-            for told, step in zip(steps_of(row), row["steps"], strict=True)
+            for handler_step, step in zip(steps_of(row), row["steps"], strict=True)
         ),
         "tags": tuple(row["tags"] or ()),
         "_stored": (row["payload"], row["headers"], row["result"]),
     }
-    return JobInfo(**{field.name: row[field.name] for field in fields(JobInfo) if field.name not in own}, **own)
+    return JobInfo(
+        **{field.name: row[field.name] for field in fields(JobInfo) if field.name not in converted}, **converted
+    )

@@ -75,14 +75,18 @@ def obstacles(conn: SyncConn, schema: str, job_id: int) -> Obstacles:
     row = operator_sql.show_job(conn, schema, job_id, most=0)
     if row is None or row["status"] not in ("dead", "cancelled"):
         return Obstacles()
-    handler = row["follow_up"]
-    found = {} if handler is None else operator_sql.job_names(conn, schema, [handler])
+    follow_up_id = row["follow_up"]
+    follow_ups = {} if follow_up_id is None else operator_sql.job_names(conn, schema, [follow_up_id])
     steps = operator_sql.job_steps(conn, schema, job_id, chars=1)
-    lost = steps_of({**row, "steps": [step for step in steps if step["needs_answer"] and step["state"] == "begun"]})
-    blocks = any(job["status"] in ("dead", "cancelled") for job in found.values()) and any(
+    unanswered = steps_of(
+        {**row, "steps": [step for step in steps if step["needs_answer"] and step["state"] == "begun"]}
+    )
+    is_blocked = any(job["status"] in ("dead", "cancelled") for job in follow_ups.values()) and any(
         step["kind"] in ("step", "transaction", "jobs") for step in steps
     )
-    return Obstacles(row["reason"] == "handled", handler if blocks else None, lost[0].name if lost else None)
+    return Obstacles(
+        row["reason"] == "handled", follow_up_id if is_blocked else None, unanswered[0].name if unanswered else None
+    )
 
 
 def caveat(*, compensating: bool) -> str:

@@ -18,7 +18,7 @@ from datetime import timedelta
 from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias, TypedDict, TypeVar, get_args
 
 from supervisor.control import as_0_2
-from supervisor.control.text_search import searching
+from supervisor.control.text_search import build_search
 from supervisor.db.queries.failures import check_failure
 from supervisor.db.schema.constants import GATES
 from supervisor.errors import InvalidJob
@@ -30,9 +30,9 @@ from supervisor.runtime.durations import seconds
 
 StatusWord: TypeAlias = Literal["queued", "scheduled", "waiting", "running", "done", "dead", "cancelled"]
 STATUSES: Final = ("queued", "running", "done", "dead", "cancelled")
-AWAITED: Final = (*WAITS, *GATES)
-_MOST_BYTES: Final = 100_000
-_MOST_AGE_S: Final = 100 * 366 * 86_400.0
+WAIT_REASONS: Final = (*WAITS, *GATES)
+_MAX_BYTES: Final = 100_000
+_MAX_AGE_S: Final = 100 * 366 * 86_400.0
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -64,27 +64,27 @@ class Condition(NamedTuple):
         return self.metavar == "TEXT"
 
 
-def _age(name: str, value: object) -> float:
-    return check_seconds(name, value, _MOST_AGE_S, zero=True)
+def _check_age(name: str, value: object) -> float:
+    return check_seconds(name, value, _MAX_AGE_S, zero=True)
 
 
-def _text(name: str, value: object) -> str:
-    return check_text(name, value, max_bytes=_MOST_BYTES)
+def _check_search_text(name: str, value: object) -> str:
+    return check_text(name, value, max_bytes=_MAX_BYTES)
 
 
-def _awaited(name: str, value: object) -> object:
-    if value not in AWAITED:
-        raise InvalidJob(name, f"must be one of {', '.join(AWAITED)}")
+def _check_waits_for(name: str, value: object) -> object:
+    if value not in WAIT_REASONS:
+        raise InvalidJob(name, f"must be one of {', '.join(WAIT_REASONS)}")
     return value
 
 
-def _held(name: str, value: object) -> object:
+def _check_held(name: str, value: object) -> object:
     if value != "held":
         raise InvalidJob(name, "must be held")
     return value
 
 
-def _id(name: str, value: object) -> int:
+def _check_id(name: str, value: object) -> int:
     if isinstance(value, bool) or not isinstance(value, int) or not 0 < value < 2**63:
         raise InvalidJob(name, "must be the id of a job")
     return value
@@ -94,24 +94,24 @@ def _read_id(text: str) -> object:
     return int(text) if text.isascii() and text.isdigit() else text
 
 
-def _contained(name: str, value: object) -> dict[str, object]:
+def _payload_search(name: str, value: object) -> dict[str, object]:
     """Build the search for `payload_contains`: containment for JSON objects and arrays, a substring for text.
 
     Text matches as it is or JSON-escaped. The text of an object matches only inside a string, so that it does not match
     a nested object. JSON that jsonb cannot store (NUL, lone surrogates, huge numbers) is searched as text.
     """
     if isinstance(value, Mapping | list):
-        return {"json": str(encode_value(value, field=name, max_bytes=_MOST_BYTES))}
-    text = _text(name, value)
+        return {"json": str(encode_value(value, field=name, max_bytes=_MAX_BYTES))}
+    text = _check_search_text(name, value)
     try:
         parsed = json.loads(text)
-        sound = json.dumps(parsed, ensure_ascii=False, allow_nan=False).encode("utf-8")
+        encoded = json.dumps(parsed, ensure_ascii=False, allow_nan=False).encode("utf-8")
     except (ValueError, RecursionError):
-        parsed, sound = None, b""
+        parsed, encoded = None, b""
     escaped = json.dumps(text, ensure_ascii=False)[1:-1]
-    if isinstance(parsed, dict | list) and b"\\u0000" not in sound:
-        return {"json": text, **searching([escaped] if isinstance(parsed, dict) else [text, escaped])}
-    return searching([text, escaped])
+    if isinstance(parsed, dict | list) and b"\\u0000" not in encoded:
+        return {"json": text, **build_search([escaped] if isinstance(parsed, dict) else [text, escaped])}
+    return build_search([text, escaped])
 
 
 class JobFilter(TypedDict, total=False):
@@ -144,22 +144,25 @@ class JobFilter(TypedDict, total=False):
         ),
     ]
     waits_for: Annotated[
-        str | None, Condition(f"Only jobs that are waiting for this reason: {', '.join(AWAITED)}.", _awaited)
+        str | None,
+        Condition(f"Only jobs that are waiting for this reason: {', '.join(WAIT_REASONS)}.", _check_waits_for),
     ]
-    need: Annotated[str | None, Condition("Only jobs waiting for this dependency (supervisor needs list).", _text)]
-    parent: Annotated[int | None, Condition("Only child jobs of the job with this id.", _id, "ID", _read_id)]
+    need: Annotated[
+        str | None, Condition("Only jobs waiting for this dependency (supervisor needs list).", _check_search_text)
+    ]
+    parent: Annotated[int | None, Condition("Only child jobs of the job with this id.", _check_id, "ID", _read_id)]
     failure: Annotated[
         str | None, Condition("Only jobs with this failure (supervisor jobs failures).", check_failure, "ID")
     ]
     compensation: Annotated[
         Literal["held"] | None,
-        Condition("With the value held: only dead workflows whose compensation waits for your decision.", _held),
+        Condition("With the value held: only dead workflows whose compensation waits for your decision.", _check_held),
     ]
     older_than: Annotated[
         timedelta | float | None,
         Condition(
             "Only jobs enqueued longer ago than this. In a command, write 90 (seconds), 10m, 6h or 2d.",
-            _age,
+            _check_age,
             "LENGTH",
             seconds,
         ),
@@ -168,7 +171,7 @@ class JobFilter(TypedDict, total=False):
         timedelta | float | None,
         Condition(
             "Only jobs that finished within this time, and unfinished jobs that were enqueued within it.",
-            _age,
+            _check_age,
             "LENGTH",
             seconds,
             address="range",
@@ -179,7 +182,7 @@ class JobFilter(TypedDict, total=False):
         Condition(
             'Only jobs whose payload contains this text, or this JSON: {"user_id": 7}. Payloads that are encrypted or '
             "not kept are not searched.",
-            _contained,
+            _payload_search,
             slow=True,
             address="q",
         ),
@@ -188,7 +191,7 @@ class JobFilter(TypedDict, total=False):
         str | None,
         Condition(
             "Only jobs with this text in their last error.",
-            lambda name, value: searching([_text(name, value)]),
+            lambda name, value: build_search([_check_search_text(name, value)]),
             slow=True,
             address="error_text",
         ),
@@ -237,22 +240,28 @@ class Selection:
 
     def document(self, at: int | None = None) -> dict[str, object]:
         """The filter as JSON data for the SQL. *at* is when the operator was asked to confirm, in epoch seconds."""
-        spared: dict[str, object] = {
+        flags: dict[str, object] = {
             name: True for name in ("no_follow_ups", "no_rejected", "no_replaced") if getattr(self, name)
         }
         if self.with_held and "queued" in self.statuses:
-            spared |= {"status": (*self.statuses, "dead"), "with_held": True}
-        older = {"as_0_2": True} if "scheduled" in self.statuses and as_0_2.is_chosen() else {}
-        return {"status": self.statuses, **self.conditions, **spared, **older, **({} if at is None else {"at": at})}
+            flags |= {"status": (*self.statuses, "dead"), "with_held": True}
+        legacy_flags = {"as_0_2": True} if "scheduled" in self.statuses and as_0_2.is_chosen() else {}
+        return {
+            "status": self.statuses,
+            **self.conditions,
+            **flags,
+            **legacy_flags,
+            **({} if at is None else {"at": at}),
+        }
 
 
 def status_words(statuses: tuple[str, ...] = STATUSES) -> tuple[str, ...]:
     """The values of `status` that select among jobs with these *statuses*."""
-    known = (*statuses, "scheduled", "waiting") if "queued" in statuses else statuses
-    return tuple(word for word in get_args(StatusWord) if word in known)
+    allowed = (*statuses, "scheduled", "waiting") if "queued" in statuses else statuses
+    return tuple(word for word in get_args(StatusWord) if word in allowed)
 
 
-def given(values: Mapping[str, Any]) -> dict[str, Any]:
+def present_conditions(values: Mapping[str, Any]) -> dict[str, Any]:
     """The conditions of *values* that are not None. Raises TypeError for a name that is no condition."""
     if unknown := sorted(values.keys() - CONDITIONS.keys()):
         raise TypeError(f"unexpected keyword argument {unknown[0]!r}: the filters are {', '.join(CONDITIONS)}")
@@ -266,29 +275,31 @@ def select(values: Mapping[str, Any], statuses: tuple[str, ...] = STATUSES, *, a
         any_name: Accept names that enqueueing rejects, because pages link to jobs inserted with plain SQL.
     """
     conditions: dict[str, Any] = {}
-    for name, value in given(values).items():
-        one = CONDITIONS[name]
-        if one.many:
+    for name, value in present_conditions(values).items():
+        condition = CONDITIONS[name]
+        if condition.many:
             value = [value] if isinstance(value, str) or not isinstance(value, Iterable) else list(value)
             if not value:
                 raise InvalidJob(name, "must not be empty")
-        conditions[name] = (_text if any_name and one.check is check_name else one.check)(name, value)
-    words = tuple(dict.fromkeys(conditions.pop("status", statuses)))
-    if not set(words) <= set(status_words(statuses)):
+        conditions[name] = (_check_search_text if any_name and condition.check is check_name else condition.check)(
+            name, value
+        )
+    chosen_statuses = tuple(dict.fromkeys(conditions.pop("status", statuses)))
+    if not set(chosen_statuses) <= set(status_words(statuses)):
         raise InvalidJob("status", f"must be one of {', '.join(status_words(statuses))}")
-    return Selection(words, conditions)
+    return Selection(chosen_statuses, conditions)
 
 
 def from_texts(texts: Mapping[str, str | list[str] | None]) -> dict[str, Any]:
     """Parse filter values that a user has typed. Raises InvalidJob."""
     values: dict[str, Any] = {}
-    for name, text in given(texts).items():
-        one = CONDITIONS[name]
+    for name, text in present_conditions(texts).items():
+        condition = CONDITIONS[name]
         try:
-            if not one.many:
-                values[name] = one.read(text)
+            if not condition.many:
+                values[name] = condition.read(text)
             elif parts := [text] if isinstance(text, str) else text:
-                values[name] = [one.read(word.strip()) for part in parts for word in part.split(",")]
+                values[name] = [condition.read(word.strip()) for part in parts for word in part.split(",")]
         except (ValueError, OverflowError) as error:
             raise InvalidJob(name, str(error)) from None
     return values
@@ -297,9 +308,9 @@ def from_texts(texts: Mapping[str, str | list[str] | None]) -> dict[str, Any]:
 def with_filter(function: F) -> F:
     """Add the filter's keywords to the signature and docstring of *function*, which takes them as `**filters`."""
     signature = inspect.signature(function)
-    *own, _ = signature.parameters.values()
+    *own_parameters, _ = signature.parameters.values()
     keywords = [inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=None) for name in CONDITIONS]
-    vars(function)["__signature__"] = signature.replace(parameters=[*own, *keywords])
+    vars(function)["__signature__"] = signature.replace(parameters=[*own_parameters, *keywords])
     lines = [f"    {name}: {condition.help}" for name, condition in CONDITIONS.items()]
     function.__doc__ = "\n".join([inspect.getdoc(function) or "", "", "Filters:", *lines])
     return function

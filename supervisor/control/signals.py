@@ -27,7 +27,7 @@ WRONG_KEY_FIELD: Final = "jobs send"
 """The field of the InvalidJob that `send_message` raises for a wrong encryption key."""
 
 
-def awaited(row: Mapping[str, Any], steps: Sequence[Mapping[str, Any]], now: datetime) -> list[str]:
+def awaited_signals(row: Mapping[str, Any], steps: Sequence[Mapping[str, Any]], now: datetime) -> list[str]:
     """The names of the signals that the job in *row* is still waiting for, or that a retry would wait for.
 
     Args:
@@ -53,7 +53,7 @@ def send_awaited(conn: SyncConn, schema: str, job_id: int, name: str, value: obj
     """
     row = operator_sql.show_job(conn, schema, job_id)
     steps = operator_sql.job_steps(conn, schema, job_id, chars=0)
-    if row is None or name not in awaited(row, steps, operator_sql.now(conn, schema)):
+    if row is None or name not in awaited_signals(row, steps, operator_sql.now(conn, schema)):
         raise InvalidJob("signal", f"job {job_id} is not currently waiting for this signal")
     _check_key(conn, schema, row, value, "signal")
     return signal(conn, name, value, schema=schema)
@@ -74,16 +74,17 @@ def send_message(conn: SyncConn, schema: str, job_id: int, topic: str, value: ob
 
 def _check_key(conn: SyncConn, schema: str, row: Mapping[str, Any], value: object, command: str) -> None:
     """Raise InvalidJob for the field *command* unless this process encrypts as the workers of the job in *row* do."""
-    in_use = {
+    keys_in_use = {
         key for parent in status_sql.parents(conn, schema) if parent.alive for key in parent.detail.get("keys") or ()
     }
-    if (own := encryption.key_of(row["payload"])) is not None:
-        in_use = in_use or {own}
+    if (job_key := encryption.key_of(row["payload"])) is not None:
+        keys_in_use = keys_in_use or {job_key}
     ring = encryption.keyring()
-    if in_use and (value is not None if ring is None else ring.ids[0] not in in_use):
-        has = "no key" if ring is None else f"the key {ring.ids[0]}"
+    if keys_in_use and (value is not None if ring is None else ring.ids[0] not in keys_in_use):
+        process_key = "no key" if ring is None else f"the key {ring.ids[0]}"
         raise InvalidJob(
             command,
-            f"jobs are encrypted with the key {', '.join(sorted(in_use))}, but this process has {has}: give it the "
-            f"same {encryption.VARIABLE} as the workers, or run `supervisor {command}` where that variable is set",
+            f"jobs are encrypted with the key {', '.join(sorted(keys_in_use))}, but this process has "
+            f"{process_key}: give it the same {encryption.VARIABLE} as the workers, "
+            f"or run `supervisor {command}` where that variable is set",
         )

@@ -24,26 +24,26 @@ from typing import Any, Final
 
 from supervisor.control import time_spent
 from supervisor.control.handler_steps import HandlerStep, steps_of, utc
-from supervisor.control.time_spent import KeptRun, Period
+from supervisor.control.time_spent import Period, RecordedRun
 from supervisor.model.steps import COMPENSATION_SUFFIX
 from supervisor.model.transitions import RUN_ENDS
 from supervisor.runtime.formatting import length
 from supervisor.runtime.tracebacks import with_whole_errors
 
 KEPT_ENTRIES: Final = 10  # the SQL function `append_event` keeps as many
-_AT_ONCE_S: Final = 1.0
+_IMMEDIATE_S: Final = 1.0
 _NOT_STARTED: Final = ("unknown", "expired", "released", "held")  # outcomes for which no handler was called
-_NEVER: Final = 9999  # a run_at in this year means "no due time"
+_NEVER_YEAR: Final = 9999  # a run_at in this year means "no due time"
 
-_RUNS: Final = {str(event): end.story for event, end in RUN_ENDS.items()}
-_COMMANDS: Final = {
+_RUN_TEXTS: Final = {str(event): end.story for event, end in RUN_ENDS.items()}
+_COMMAND_TEXTS: Final = {
     "retried": "retried by an operator ({by}) after it was {status}: attempt and crash counts were reset",
     "asked": "a retry by an operator ({by}) ran nothing: choose whether to keep or repeat the dependent work",
     "cancelled": "cancelled by an operator ({by})",
     "rescheduled": "rescheduled by an operator ({by}) from {was} to {to}",
     "expired": "expired before it could run",
 }
-_DEAD: Final = {
+_DEAD_TEXTS: Final = {
     "attempts": "dead: all of its {max_attempts} attempts failed",
     "crashes": "dead: {max_crashes} workers crashed while running it",
     "payload": "dead: its payload is not valid for its handler",
@@ -62,11 +62,11 @@ _DEAD: Final = {
     "deadline": "dead: it did not finish before its deadline (finish_within)",
     "operator": "dead: stopped by an operator",
 }
-_CANCELLED: Final = {
+_CANCELLED_TEXTS: Final = {
     "expired": "cancelled: it did not start before its deadline (start_within)",
     "rejected": "cancelled: its handler rejected it on purpose",
 }
-_OVER: Final = {
+_WAIT_OVER_TEXTS: Final = {
     "sleep": "the wait is over",
     "signal": "the signal arrived",
     "message": "a message arrived",
@@ -140,7 +140,7 @@ def status_word(status: str, waiting: bool) -> str:
     return "waiting" if waiting else status
 
 
-def follower(row: Mapping[str, Any]) -> str:
+def follow_up_label(row: Mapping[str, Any]) -> str:
     """What to call the job that follows the failure of the job in *row*, or this job if it is such a one."""
     kind = row.get("follow_up_kind") or row["kind"]
     return "compensation job" if kind.endswith(COMPENSATION_SUFFIX) else "failure handler"
@@ -152,15 +152,18 @@ def tell(row: Mapping[str, Any], now: datetime) -> Story:
     Events after *now* are marked as future events. If the row has the keys `steps` and `messages` (unreceived
     messages), those are included too.
     """
-    kept = row["errors"]
-    entries = [entry for entry in (kept if isinstance(kept, list) else ()) if isinstance(entry, Mapping)]
-    until, of_handler = row["finished_at"] or now, steps_of(row)
-    past = list(_past(with_whole_errors(entries, row.get("last_error"))))
-    of_runs = [*past, *_now(row, until, past, of_handler)]
+    stored_entries = row["errors"]
+    entries = [
+        entry for entry in (stored_entries if isinstance(stored_entries, list) else ()) if isinstance(entry, Mapping)
+    ]
+    until = row["finished_at"] or now
+    handler_steps = steps_of(row)
+    past_events = list(_past_events(with_whole_errors(entries, row.get("last_error"))))
+    run_events = [*past_events, *_current_run_events(row, until, past_events, handler_steps)]
     steps = [
-        *_beginning(row, entries),
-        *of_runs,
-        *(event for step in of_handler for event in _of_step(step, until)),
+        *_enqueue_events(row, entries),
+        *run_events,
+        *(event for step in handler_steps for event in _step_events(step, until)),
         *(
             Step(
                 message.sent_at,
@@ -170,91 +173,101 @@ def tell(row: Mapping[str, Any], now: datetime) -> Story:
             )
             for message in row.get("messages", ())
         ),
-        *_end(row),
-        *_follow_up(row, past),
+        *_final_events(row),
+        *_follow_up_events(row, past_events),
     ]
     runs = [
-        KeptRun(
+        RecordedRun(
             step.run,
             step.period.began if step.period else None,
             step.period.ended if step.period else step.at,
             step.what,
         )
-        for step in of_runs
-        if step.run and step.at and (step.period or step.what in _RUNS)
+        for step in run_events
+        if step.run and step.at and (step.period or step.what in _RUN_TEXTS)
     ]
-    known = [*(step.period for step in steps if step.period), *time_spent.between_runs(row, runs, of_handler, until)]
+    known_periods = [
+        *(step.period for step in steps if step.period),
+        *time_spent.between_runs(row, runs, handler_steps, until),
+    ]
     dated = sorted((step for step in steps if step.at is not None), key=lambda step: step.at or now)
     ordered = [step for step in steps if step.at is None] + dated
     ordered = [replace(step, to_come=step.at is not None and step.at > now) for step in ordered]
-    unknown, periods = tuple(_unknown(row, entries)), time_spent.divided(known, row["created_at"], until)
-    return Story(row["id"], row["kind"], row["queue"], row["status"], tuple(_spaced(ordered)), unknown, periods)
+    unknown = tuple(_describe_gaps(row, entries))
+    periods = time_spent.divided(known_periods, row["created_at"], until)
+    return Story(row["id"], row["kind"], row["queue"], row["status"], tuple(_with_intervals(ordered)), unknown, periods)
 
 
-def _past(entries: list[Mapping[str, Any]]) -> Iterator[Step]:
+def _past_events(entries: list[Mapping[str, Any]]) -> Iterator[Step]:
     """The events of earlier runs and of commands."""
     ended = None
     for entry in entries:
-        event, began = _entry(entry), time_of(entry.get("began"))
-        if event.at and began and event.what in _RUNS:
+        event = _entry_event(entry)
+        began = time_of(entry.get("began"))
+        if event.at and began and event.what in _RUN_TEXTS:
             if event.what not in _NOT_STARTED:
                 yield Step(began, "started", f"attempt {event.attempt} started", attempt=event.attempt, run=event.run)
             event = replace(event, period=Period("failed", began, event.at))
         elif event.at and ended and event.what == "retried":
             event = replace(event, period=Period("ended", ended, event.at))
-        if event.what in (*_RUNS, "cancelled", "retried"):
+        if event.what in (*_RUN_TEXTS, "cancelled", "retried"):
             ended = None if event.what == "retried" else event.at
         yield event
 
 
-def _of_step(one: HandlerStep, until: datetime) -> Iterator[Step]:
+def _step_events(step: HandlerStep, until: datetime) -> Iterator[Step]:
     """The event for a workflow step, and one for its compensation if there was one."""
-    value = one.line if one.state == "done" and one.kind in ("signal", "message") else None
-    yield replace(_of_handler(one), period=time_spent.of_step(one, until), more_jobs=one.more_jobs, value=value)
-    if one.undone_at is not None:
-        yield Step(one.undone_at, "undone", f"step {one.title} was compensated by job {one.follow_up}")
+    value = step.line if step.state == "done" and step.kind in ("signal", "message") else None
+    yield replace(_step_event(step), period=time_spent.step_period(step, until), more_jobs=step.more_jobs, value=value)
+    if step.undone_at is not None:
+        yield Step(step.undone_at, "undone", f"step {step.title} was compensated by job {step.follow_up}")
 
 
-def _follow_up(row: Mapping[str, Any], past: list[Step]) -> Iterator[Step]:
+def _follow_up_events(row: Mapping[str, Any], past_events: list[Step]) -> Iterator[Step]:
     """The event for the failure handler, which was enqueued when the job last died or was cancelled."""
     if row.get("follow_up") is not None:
-        earlier = (step.period.began if step.period else step.at for step in reversed(past) if step.what == "retried")
-        at = row["finished_at"] if row["status"] in ("dead", "cancelled") else next(earlier, None)
+        failure_times = (
+            step.period.began if step.period else step.at for step in reversed(past_events) if step.what == "retried"
+        )
+        at = row["finished_at"] if row["status"] in ("dead", "cancelled") else next(failure_times, None)
         yield Step(
-            at, "follow_up", f"its {follower(row)} was enqueued: job {row['follow_up']}", jobs=(row["follow_up"],)
+            at,
+            "follow_up",
+            f"its {follow_up_label(row)} was enqueued: job {row['follow_up']}",
+            jobs=(row["follow_up"],),
         )
 
 
-def _beginning(row: Mapping[str, Any], entries: list[Mapping[str, Any]]) -> Iterator[Step]:
+def _enqueue_events(row: Mapping[str, Any], entries: list[Mapping[str, Any]]) -> Iterator[Step]:
     moves = (entry["queue"] for entry in entries if isinstance(entry.get("queue"), list))
     queue = next((name for move in moves for name in move), row["queue"])
     created, due = row["created_at"], row["run_at"]
-    at_once = (due - created).total_seconds() < _AT_ONCE_S
-    yield Step(created, "enqueued", f"enqueued in queue {queue}" + (", due immediately" if at_once else ""))
-    if at_once or (row["finished_at"] is not None and due > row["finished_at"]):
+    is_immediate = (due - created).total_seconds() < _IMMEDIATE_S
+    yield Step(created, "enqueued", f"enqueued in queue {queue}" + (", due immediately" if is_immediate else ""))
+    if is_immediate or (row["finished_at"] is not None and due > row["finished_at"]):
         return  # due at once, or ended before it was due
     again = " again" if row["claims"] > (row["status"] in ("running", "done")) else ""
     alone = ", to run in isolation" if row["suspect"] else ""
     if row.get("waits_for") not in ("signal", "message", "jobs", "need", "resume"):
         yield Step(due, "due", f"due{again}{alone}")
-    elif due.year < _NEVER:
+    elif due.year < _NEVER_YEAR:
         yield Step(due, "due", "due again, unless its wait ends earlier")
 
 
-def _entry(entry: Mapping[str, Any]) -> Step:
+def _entry_event(entry: Mapping[str, Any]) -> Step:
     event = str(entry.get("event"))
-    facts = {"status": "dead", "by": "unknown role"} | {
+    fields = {"status": "dead", "by": "unknown role"} | {
         key: str(entry.get(key))
         for key in ("attempt", "status", "by", "was", "to", "parent")
         if entry.get(key) is not None
     }
-    facts.setdefault("attempt", "?")
+    fields.setdefault("attempt", "?")
     if entry.get("who"):
-        facts["by"] = f"{entry['who']}, as {facts['by']}"
+        fields["by"] = f"{entry['who']}, as {fields['by']}"
     for name in ("was", "to"):
-        if (point := time_of(entry.get(name))) is not None:
-            facts[name] = utc(point)
-    sentence = _RUNS.get(event) or _COMMANDS.get(event)
+        if (moment := time_of(entry.get(name))) is not None:
+            fields[name] = utc(moment)
+    sentence = _RUN_TEXTS.get(event) or _COMMAND_TEXTS.get(event)
     if event == "dead" and str(entry.get("error")).partition(":")[0] != "Cancel":  # the handler did not ask for this
         sentence = "attempt {attempt} failed with an error that is not retried automatically"
     if event == "dead" and str(entry.get("error")).partition(":")[0] == "Reject":
@@ -263,26 +276,26 @@ def _entry(entry: Mapping[str, Any]) -> Step:
         sentence = "attempt {attempt} failed, because the deployed code cannot continue the workflow"
     if event == "cancelled" and "parent" in entry:
         sentence = "cancelled, because job {parent} no longer waits for it"
-    if event == "rescheduled" and facts.get("was", "").startswith(str(_NEVER)):
+    if event == "rescheduled" and fields.get("was", "").startswith(str(_NEVER_YEAR)):
         sentence = "rescheduled by an operator ({by}) to {to}; it had been waiting without a timeout"
     try:
-        text = event if sentence is None else sentence.format(**facts)
+        text = event if sentence is None else sentence.format(**fields)
     except KeyError:  # an entry that we did not write
         text = event
     if event == "corrected":
-        text = _correction(entry, facts["by"])
+        text = _correction_text(entry, fields["by"])
     return Step(
         time_of(entry.get("at")),
         event,
         text,
-        attempt=_number(entry.get("attempt")),
-        run=_number(entry.get("claims")) if event not in _COMMANDS else None,
+        attempt=_int_or_none(entry.get("attempt")),
+        run=_int_or_none(entry.get("claims")) if event not in _COMMAND_TEXTS else None,
         by=str(entry["by"]) if entry.get("by") is not None else None,
         error=str(entry["error"]) if entry.get("error") else None,
     )
 
 
-def _correction(entry: Mapping[str, Any], who: str) -> str:
+def _correction_text(entry: Mapping[str, Any], author: str) -> str:
     changes = []
     if isinstance(names := entry.get("arguments"), list):
         changes.append(f"the argument{'s' * (len(names) > 1)} {', '.join(map(str, names))}")
@@ -290,55 +303,59 @@ def _correction(entry: Mapping[str, Any], who: str) -> str:
         match entry.get(option):
             case [was, to]:
                 changes.append(f"the {option} from {was} to {to}")
-    return f"edited by an operator ({who}): {'; '.join(changes)}"
+    return f"edited by an operator ({author}): {'; '.join(changes)}"
 
 
-def _of_handler(one: HandlerStep) -> Step:
+def _step_event(step: HandlerStep) -> Step:
     """The event for a step that its handler has begun (docs/durable.md)."""
-    took = "" if one.took_s is None else f" after {length(one.took_s)}"
-    tries = f", {one.failures} {'attempt' if one.failures == 1 else 'attempts'} failed" if one.failures else ""
-    if one.waits:
-        return Step(one.began_at, "waiting", f"waiting in step {one.title} for {one.text}", jobs=one.jobs)
+    took = "" if step.took_s is None else f" after {length(step.took_s)}"
+    tries = f", {step.failures} {'attempt' if step.failures == 1 else 'attempts'} failed" if step.failures else ""
+    if step.waits:
+        return Step(step.began_at, "waiting", f"waiting in step {step.title} for {step.text}", jobs=step.jobs)
     error = None
-    if one.state == "cancelled" and one.ended_at is None:  # the database does not keep when
+    if step.state == "cancelled" and step.ended_at is None:  # the database does not keep when
         text = f" began, and was later cancelled by the handler{tries}"
-    elif one.state == "cancelled":
+    elif step.state == "cancelled":
         text = f": cancelled by the handler{took}{tries}"
-    elif one.follow_up is not None:
-        text = f": {one.line or ('ended' if one.ended_at else 'began')}{took}{tries}; later {one.shown_state}"
-    elif one.state == "no value":
-        text = f": {one.line}"
-    elif one.state == "done":
-        text = f": {_OVER.get(one.kind, 'done')}{took}{tries}"
-    elif one.ended_at is not None:
-        text, error = f": failed{took}{tries}", one.text or None
+    elif step.follow_up is not None:
+        text = f": {step.line or ('ended' if step.ended_at else 'began')}{took}{tries}; later {step.shown_state}"
+    elif step.state == "no value":
+        text = f": {step.line}"
+    elif step.state == "done":
+        text = f": {_WAIT_OVER_TEXTS.get(step.kind, 'done')}{took}{tries}"
+    elif step.ended_at is not None:
+        text, error = f": failed{took}{tries}", step.text or None
     else:
-        text, error = f" began, and has no result{tries}", one.text or None
-    return Step(one.ended_at or one.began_at, "step", f"step {one.title}{text}", error=error, jobs=one.jobs)
+        text, error = f" began, and has no result{tries}", step.text or None
+    return Step(step.ended_at or step.began_at, "step", f"step {step.title}{text}", error=error, jobs=step.jobs)
 
 
-def _now(row: Mapping[str, Any], until: datetime, past: list[Step], steps: list[HandlerStep]) -> Iterator[Step]:
+def _current_run_events(
+    row: Mapping[str, Any], until: datetime, past_events: list[Step], steps: list[HandlerStep]
+) -> Iterator[Step]:
     """The events of the current run, or of the run that was done."""
     if row["started_at"] is None or row["status"] not in ("running", "done"):
         return
-    who = f" by worker {row['locked_by']}" if row["locked_by"] else ""
-    began, number = row["started_at"], row["claims"]
+    by_worker = f" by worker {row['locked_by']}" if row["locked_by"] else ""
+    began, run_number = row["started_at"], row["claims"]
     if row["status"] == "done":  # its start is derived from its end, so it can appear later than its first steps
-        waits = [step.began_at for step in steps if step.kind in _OVER or step.failures]
-        earlier = [at for at in (row["run_at"], *waits, *(step.at for step in past)) if at and at <= began]
+        waits = [step.began_at for step in steps if step.kind in _WAIT_OVER_TEXTS or step.failures]
+        earlier = [at for at in (row["run_at"], *waits, *(step.at for step in past_events)) if at and at <= began]
         floor = max(earlier, default=began)
         began = min([began, *(step.began_at for step in steps if step.began_at and step.began_at > floor)])
-    word = "claimed" if row["status"] == "running" else "started"
-    if number > 1 and steps and all(step.run != number - 1 for step in past):  # the run before has left no entry
-        word = "resumed"
+    verb = "claimed" if row["status"] == "running" else "started"
+    if (
+        run_number > 1 and steps and all(step.run != run_number - 1 for step in past_events)
+    ):  # the run before has left no entry
+        verb = "resumed"
     suspect = ", in isolation" if row["suspect"] else ""
-    text = f"attempt {row['attempts']} of {row['max_attempts']} {word}{who}{suspect}"
-    yield Step(began, "started", text, attempt=row["attempts"], run=number, period=Period("run", began, until))
+    text = f"attempt {row['attempts']} of {row['max_attempts']} {verb}{by_worker}{suspect}"
+    yield Step(began, "started", text, attempt=row["attempts"], run=run_number, period=Period("run", began, until))
     if row["status"] == "running" and row["locked_until"] is not None:
         yield Step(row["locked_until"], "lease", "its worker's lease expires, unless it is renewed")
 
 
-def _end(row: Mapping[str, Any]) -> Iterator[Step]:
+def _final_events(row: Mapping[str, Any]) -> Iterator[Step]:
     at, status = row["finished_at"], row["status"]
     if at is None:
         return
@@ -348,10 +365,10 @@ def _end(row: Mapping[str, Any]) -> Iterator[Step]:
             took += f", {length((at - row['created_at']).total_seconds())} since it was enqueued"
         yield Step(at, "done", f"done{took}", attempt=row["attempts"], run=row["claims"])
     elif status == "cancelled":
-        yield Step(at, "cancelled", _CANCELLED.get(row["reason"] or "", "removed from its queue"))
+        yield Step(at, "cancelled", _CANCELLED_TEXTS.get(row["reason"] or "", "removed from its queue"))
     else:
         reason = row["reason"] or ""
-        sentence = _DEAD.get(reason, "dead: {reason}")
+        sentence = _DEAD_TEXTS.get(reason, "dead: {reason}")
         if reason == "crashes" and not row["max_crashes"]:
             sentence = "dead: a worker that may have been running it crashed, and max_crashes=0 allows no restart"
         elif reason == "attempts" and row["max_attempts"] == 1:
@@ -359,40 +376,44 @@ def _end(row: Mapping[str, Any]) -> Iterator[Step]:
         yield Step(at, "dead", sentence.format_map(row))
 
 
-def _unknown(row: Mapping[str, Any], entries: list[Mapping[str, Any]]) -> Iterator[str]:
-    known = {_number(entry.get("claims")) for entry in entries if str(entry.get("event")) in _RUNS} - {None}
+def _describe_gaps(row: Mapping[str, Any], entries: list[Mapping[str, Any]]) -> Iterator[str]:
+    recorded_runs = {
+        _int_or_none(entry.get("claims")) for entry in entries if str(entry.get("event")) in _RUN_TEXTS
+    } - {None}
     if row["status"] in ("running", "done"):
-        known.add(row["claims"])
+        recorded_runs.add(row["claims"])
     runs = row["claims"]
-    missing = runs - len(known & set(range(1, runs + 1))) if runs <= 10 * KEPT_ENTRIES else runs - len(known)
+    missing = (
+        runs - len(recorded_runs & set(range(1, runs + 1))) if runs <= 10 * KEPT_ENTRIES else runs - len(recorded_runs)
+    )
     if missing > 0 and runs > 1:
-        only = f" The database keeps only the last {KEPT_ENTRIES} events." if len(entries) >= KEPT_ENTRIES else ""
+        limit_note = f" The database keeps only the last {KEPT_ENTRIES} events." if len(entries) >= KEPT_ENTRIES else ""
         yield (
             f"Not shown: {missing} of the job's {runs} runs. A run is not recorded if the job snoozes, waits in a "
-            f"step, or is requeued before its handler starts.{only}"
+            f"step, or is requeued before its handler starts.{limit_note}"
         )
-    if any(str(entry.get("event")) in _RUNS and "began" not in entry for entry in entries):
+    if any(str(entry.get("event")) in _RUN_TEXTS and "began" not in entry for entry in entries):
         yield "Some runs have no start time: releases before 0.4.0 recorded it only for the last run."
 
 
-def _spaced(steps: list[Step]) -> Iterator[Step]:
-    before: datetime | None = None
+def _with_intervals(steps: list[Step]) -> Iterator[Step]:
+    previous_at: datetime | None = None
     for step in steps:
-        if step.at is None or before is None:
+        if step.at is None or previous_at is None:
             yield step
         else:
-            yield replace(step, after_s=round((step.at - before).total_seconds(), 6))
-        before = step.at or before
+            yield replace(step, after_s=round((step.at - previous_at).total_seconds(), 6))
+        previous_at = step.at or previous_at
 
 
 def time_of(text: object) -> datetime | None:
     """Parse the time of an entry in a job's `errors`. None if it is not valid."""
     try:
-        found = datetime.fromisoformat(str(text))
+        parsed = datetime.fromisoformat(str(text))
     except ValueError:
         return None
-    return found if found.tzinfo is not None else None
+    return parsed if parsed.tzinfo is not None else None
 
 
-def _number(value: object) -> int | None:
+def _int_or_none(value: object) -> int | None:
     return value if isinstance(value, int) and not isinstance(value, bool) else None

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from functools import cache
 from typing import Final
 
-_LAST_WITH_CASE: Final = 0x1FFFF
+_LAST_CASED_CODE_POINT: Final = 0x1FFFF
 _DOTTED_I: Final = "i\N{COMBINING DOT ABOVE}"
 # The lowercase of I depends on the language, so all variants count as one letter.
 _TURKISH: Final = {0x130: "i", 0x131: "i"}
@@ -20,14 +20,22 @@ _TURKISH: Final = {0x130: "i", 0x131: "i"}
 @cache
 def _folds() -> dict[int, str]:
     """What each character is replaced with, if it has another case."""
-    return {code: low for code in range(_LAST_WITH_CASE) if (low := chr(code).casefold()) != chr(code)} | _TURKISH
+    return {
+        code: replacement
+        for code in range(_LAST_CASED_CODE_POINT)
+        if (replacement := chr(code).casefold()) != chr(code)
+    } | _TURKISH
 
 
-def searching(texts: Iterable[str]) -> dict[str, object]:
+def build_search(texts: Iterable[str]) -> dict[str, object]:
     """The search for any of *texts*, as the SQL takes it."""
     folds = _folds()
     folded = {form.translate(folds) for text in texts for form in (text, text.lower())}
     folded |= {text.replace(_DOTTED_I, "i") for text in folded}
     letters = set("".join(folded))
-    pairs = [[chr(code).encode().hex(), low] for code, low in folds.items() if code > 127 and letters.issuperset(low)]
+    pairs = [
+        [chr(code).encode().hex(), replacement]
+        for code, replacement in folds.items()
+        if code > 127 and letters.issuperset(replacement)
+    ]
     return {"texts": sorted(folded), "folds": pairs}

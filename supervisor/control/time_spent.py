@@ -59,7 +59,7 @@ class Period:
         return (self.ended - self.began).total_seconds()
 
 
-class KeptRun(NamedTuple):
+class RecordedRun(NamedTuple):
     """A recorded run. *number* counts the job's claims, and *end* is the run's outcome."""
 
     number: int
@@ -68,7 +68,7 @@ class KeptRun(NamedTuple):
     end: str
 
 
-def of_step(step: HandlerStep, until: datetime) -> Period | None:
+def step_period(step: HandlerStep, until: datetime) -> Period | None:
     """The period of *step*, if it is known. A step in progress lasts until *until*."""
     ended = step.ended_at or (until if step.state in ("waits", "runs") else None)
     if step.began_at is None or ended is None:
@@ -78,47 +78,49 @@ def of_step(step: HandlerStep, until: datetime) -> Period | None:
 
 
 def between_runs(
-    row: Mapping[str, Any], runs: Sequence[KeptRun], steps: Sequence[HandlerStep], until: datetime
+    row: Mapping[str, Any], runs: Sequence[RecordedRun], steps: Sequence[HandlerStep], until: datetime
 ) -> Iterator[Period]:
     """The periods before and between the runs of the job in *row*, as far as they are known."""
-    created, last = row["created_at"], row["claims"]
+    created, last_claim = row["created_at"], row["claims"]
     starts = {run.number: run.began for run in runs if run.began}
     if row["status"] not in ("running", "done"):
-        starts[last + 1] = until
+        starts[last_claim + 1] = until
     for run in runs:
-        if run.number == last and row["status"] == "dead" and row["reason"] != "deadline":  # no attempt was to follow
+        if (
+            run.number == last_claim and row["status"] == "dead" and row["reason"] != "deadline"
+        ):  # no attempt was to follow
             yield Period("failed", run.ended, until)
-        elif following := starts.get(run.number + 1):
-            yield Period("provider" if run.end == "unavailable" else "retry", run.ended, following)
-    latest = max(starts, default=0)
-    if start := starts.get(latest):  # run_at belongs to the latest start only
+        elif next_start := starts.get(run.number + 1):
+            yield Period("provider" if run.end == "unavailable" else "retry", run.ended, next_start)
+    latest_run = max(starts, default=0)
+    if start := starts.get(latest_run):  # run_at belongs to the latest start only
         due = min(row["run_at"], start)
-        if latest == 1 or (due > created and row["finished_at"] is None) or row["status"] == "done":
-            yield Period("queue", max([due, *(run.ended for run in runs if run.number < latest)]), start)
-        if latest == 1:
+        if latest_run == 1 or (due > created and row["finished_at"] is None) or row["status"] == "done":
+            yield Period("queue", max([due, *(run.ended for run in runs if run.number < latest_run)]), start)
+        if latest_run == 1:
             yield Period("held", created, due)
-    if latest > 1 and (first := starts.get(1)):
-        yield Period("held", created, first)
+    if latest_run > 1 and (first_start := starts.get(1)):
+        yield Period("held", created, first_start)
     if steps and row["steps"][0].get("steps_all", 0) <= len(steps):
         yield Period("before", created, min(step.began_at or until for step in steps))
 
 
-def divided(known: Iterable[Period], began: datetime, ended: datetime) -> tuple[Period, ...]:
-    """Divide the time from *began* to *ended* into consecutive periods, using the overlapping periods in *known*."""
+def divided(known_periods: Iterable[Period], began: datetime, ended: datetime) -> tuple[Period, ...]:
+    """Divide the time from *began* to *ended* into consecutive periods, using the overlapping *known_periods*."""
     changes: list[tuple[datetime, str, int]] = []
-    for period in (Period("unknown", began, ended), *known):
+    for period in (Period("unknown", began, ended), *known_periods):
         if (start := max(period.began, began)) < (end := min(period.ended, ended)):
             changes += [(start, period.activity, 1), (end, period.activity, -1)]
     periods: list[Period] = []
     active: Counter[str] = Counter()
-    for at, changed, by in sorted(changes):
+    for at, changed_activity, delta in sorted(changes):
         if at > began:
             activity = next(name for name in ACTIVITIES if active[name])
             if periods and periods[-1].activity == activity:
                 began = periods.pop().began
             periods.append(Period(activity, began, at))
             began = at
-        active[changed] += by
+        active[changed_activity] += delta
     return tuple(periods)
 
 
@@ -127,9 +129,9 @@ def summary(periods: Sequence[Period]) -> dict[str, str]:
     seconds: dict[str, float] = {}
     for period in periods:
         seconds[period.activity] = seconds.get(period.activity, 0.0) + period.seconds
-    least = min(0.05, sum(seconds.values()) / 100)
-    longest = sorted(seconds.items(), key=lambda pair: -pair[1])
-    return {name: f"{fine_length(total)} {ACTIVITIES[name]}" for name, total in longest if total >= least}
+    min_shown_s = min(0.05, sum(seconds.values()) / 100)
+    longest_first = sorted(seconds.items(), key=lambda pair: -pair[1])
+    return {name: f"{fine_length(total)} {ACTIVITIES[name]}" for name, total in longest_first if total >= min_shown_s}
 
 
 def fine_length(seconds: float) -> str:
