@@ -5,7 +5,7 @@ import sys
 
 from supervisor.runtime.platform.windows import is_windows
 
-_ADDRESSES = {
+_URL_VARIABLE_BY_OPTION = {
     "--database-url": "SUPERVISOR_DATABASE_URL",
     "--listen-database-url": "SUPERVISOR_LISTEN_DATABASE_URL",
 }
@@ -15,23 +15,25 @@ def hide_addresses() -> None:
     """Move addresses from the command line into the environment, and start this program again without them."""
     if is_windows():  # it cannot replace a process
         return
-    words, kept = sys.orig_argv[1:], []
-    start = len(words) - len(sys.argv[1:])
-    kept, rest, moved = words[:start], iter(words[start:]), {}
-    for word in rest:
-        option, equals, value = word.partition("=")
-        if option in _ADDRESSES:
-            moved[_ADDRESSES[option]] = value if equals else next(rest, "")
+    args = sys.orig_argv[1:]
+    start = len(args) - len(sys.argv[1:])
+    kept_args = args[:start]
+    remaining = iter(args[start:])
+    url_variables = {}
+    for arg in remaining:
+        option, equals, value = arg.partition("=")
+        if option in _URL_VARIABLE_BY_OPTION:
+            url_variables[_URL_VARIABLE_BY_OPTION[option]] = value if equals else next(remaining, "")
         else:
-            kept.append(word)
-    if not moved or not all(moved.values()):
+            kept_args.append(arg)
+    if not url_variables or not all(url_variables.values()):
         return  # there is no address, or one lacks its value: the parser reports that
-    environment = {**os.environ, **moved}
-    for name in moved:
+    environment = {**os.environ, **url_variables}
+    for name in url_variables:
         environment.pop(f"{name}_FILE", None)  # the option overrides the variable that names a file
-    if "SUPERVISOR_DATABASE_URL" in moved:  # and the list of several
+    if "SUPERVISOR_DATABASE_URL" in url_variables:  # and the list of several
         for name in ("SUPERVISOR_DATABASES", "SUPERVISOR_LISTEN_DATABASES"):
             environment.pop(name, None)
             environment.pop(f"{name}_FILE", None)
     sys.stdout.flush()
-    os.execve(sys.executable, [sys.orig_argv[0], *kept], environment)  # noqa: S606 - it starts only itself
+    os.execve(sys.executable, [sys.orig_argv[0], *kept_args], environment)  # noqa: S606 - it starts only itself

@@ -66,8 +66,8 @@ app.command("try")(try_)
 jobs.command("list")(list_)
 for _command in (show, story, logs, stack, send, unreceived, hand_on, discard, answer, correct, failures):
     jobs.command()(_command)
-for _kind in COMMANDS:
-    jobs.command(_kind.name)(command(_kind))
+for _command_class in COMMANDS:
+    jobs.command(_command_class.name)(command(_command_class))
 app.add_typer(jobs)
 outbox = typer.Typer(
     name="outbox",
@@ -130,17 +130,17 @@ app.add_typer(keys)
 root.complete(app)
 
 
-def main(words: Sequence[str] | None = None, program: str = "supervisor") -> None:
+def main(args: Sequence[str] | None = None, program: str = "supervisor") -> None:
     """Run a command and exit.
 
     Args:
-        words: The words of the command line; those of this process if not given.
+        args: The command-line arguments; those of this process if not given.
         program: What the user has typed before them.
     """
     hide_addresses()
-    root.main(app, words, program)
+    root.main(app, args, program)
 
 
-def run(words: Sequence[str] | None, program: str) -> int:
+def run(args: Sequence[str] | None, program: str) -> int:
     """Run one command and return its exit code. See `main`."""
-    return root.run(app, words, program)
+    return root.run(app, args, program)

@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from multiprocessing.connection import Connection
 from typing import TYPE_CHECKING
 
-from supervisor.cli.common import leave, prepare, run_parent, set_up_log
+from supervisor.cli.common import exit_now, prepare, run_parent, set_up_log
 from supervisor.cli.error_report import exit_code, report_fault
 from supervisor.db.configured_database import database
 from supervisor.errors import DatabaseUnavailable, SupervisorError
@@ -35,7 +35,7 @@ class _Owner:
         self._link = link
         self._reported = False
 
-    def tell(self, refusal: SupervisorError | None) -> None:
+    def report_startup(self, refusal: SupervisorError | None) -> None:
         """Say that the service is ready, or why it is not. The first call counts."""
         if not self._reported:
             self._reported = True
@@ -47,18 +47,18 @@ class _Owner:
         """Tell the owner when *parent* is ready, and let it leave when the owner is gone."""
         loop = asyncio.get_running_loop()
 
-        def gone() -> None:  # the owner sends nothing more, so this is the end of the connection
+        def on_owner_gone() -> None:  # the owner sends nothing more, so this is the end of the connection
             loop.remove_reader(self._link.fileno())
             parent.leave("the application that started this supervisor has exited or asked it to stop")
 
-        loop.add_reader(self._link.fileno(), gone)
-        parent.on_ready.add(lambda: self.tell(None))
+        loop.add_reader(self._link.fileno(), on_owner_gone)
+        parent.on_ready.add(lambda: self.report_startup(None))
         try:
             yield
         finally:
-            away = DatabaseUnavailable(parent.unreachable) if parent.unreachable else None
-            if refusal := parent.refusal or away:
-                self.tell(refusal)
+            outage = DatabaseUnavailable(parent.unreachable) if parent.unreachable else None
+            if refusal := parent.refusal or outage:
+                self.report_startup(refusal)
 
 
 def main() -> int:
@@ -75,7 +75,7 @@ def main() -> int:
         with database(spec.settings, migrated=False):  # an embedded server must not stop before this service
             return run_parent(spec.settings, spec.database_url, owner.watch)
     except SupervisorError as error:
-        owner.tell(error)
+        owner.report_startup(error)
         log.get_logger("parent").error("supervisor.refused", reason=str(error))
         return exit_code(error)
     except Exception:
@@ -84,4 +84,4 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    leave(main())
+    exit_now(main())

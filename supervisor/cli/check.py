@@ -16,13 +16,13 @@ if TYPE_CHECKING:
     from supervisor.preflight.findings import Findings
     from supervisor.settings import Settings
 
-_AT_ONCE: Final = 4
+_MAX_CONCURRENT_DATABASES: Final = 4
 """How many databases are checked at a time. Each has processes that import the handlers."""
-_WITH_NETWORK: Final = (
+_NETWORK_RETRY_NOTICE: Final = (
     "The handlers could not be imported with the network blocked. "
     "Importing them as `supervisor run` does, with the network and a writable database."
 )
-_WITHOUT_NETWORK: Final = (
+_NETWORK_BLOCKED_NOTICE: Final = (
     "The handlers could not be imported with the network blocked. "
     "If their import needs the network, and may change your database, add --import-network."
 )
@@ -117,7 +117,7 @@ def check(
     """
     from supervisor.cli import output
     from supervisor.cli.common import load
-    from supervisor.cli.each_database import EachDatabase, patience_s
+    from supervisor.cli.each_database import EachDatabase, database_timeout_s
     from supervisor.db.configured_database import database
     from supervisor.db.queries.preflight import Wanted
     from supervisor.errors import SchemaMissing
@@ -133,20 +133,21 @@ def check(
         celery=celery,
         replay="strict" if strict else None,
     )
-    room = threading.Semaphore(_AT_ONCE)
-    wanted, notices = Wanted(queue or [], ignore_kind or [], dead), {True: _WITH_NETWORK, False: _WITHOUT_NETWORK}
+    semaphore = threading.Semaphore(_MAX_CONCURRENT_DATABASES)
+    job_filter = Wanted(queue or [], ignore_kind or [], dead)
+    notices = {True: _NETWORK_RETRY_NOTICE, False: _NETWORK_BLOCKED_NOTICE}
 
     def on_failed_import(is_repeated: bool) -> None:
         if notice := notices.pop(is_repeated, ""):  # once for all databases
             typer.echo(notice, err=True)
 
-    def work(one: Settings) -> Findings:
-        with database(one) as url, room:
+    def check_database(db_settings: Settings) -> Findings:
+        with database(db_settings) as url, semaphore:
             try:
                 return caller.check(
                     url,
-                    one,
-                    wanted,
+                    db_settings,
+                    job_filter,
                     limit_s=time_limit,
                     import_network=import_network,
                     on_failed_import=on_failed_import,
@@ -157,20 +158,22 @@ def check(
                 return Findings()
 
     if settings.database_names:
-        rounds = math.ceil(len(settings.database_names) / _AT_ONCE)
-        each = EachDatabase(settings, work, limit_s=(rounds + 1) * patience_s(settings) + rounds * time_limit)
-        each.run(None if as_json else _show)
+        rounds = math.ceil(len(settings.database_names) / _MAX_CONCURRENT_DATABASES)
+        databases = EachDatabase(
+            settings, check_database, limit_s=(rounds + 1) * database_timeout_s(settings) + rounds * time_limit
+        )
+        databases.run(None if as_json else _show)
         if as_json:
-            output.print_json(each.document(Findings.document))
-        each.exit_if_failed(skip_down=skip_down)
-        found = list(each.results.values())
+            output.print_json(databases.document(Findings.document))
+        databases.exit_if_failed(skip_down=skip_down)
+        reports = list(databases.results.values())
     else:
-        found = [work(settings)]
+        reports = [check_database(settings)]
         if as_json:
-            output.print_json(found[0].document())
+            output.print_json(reports[0].document())
         else:
-            _show(found[0])
-    levels = [group.level for report in found for group in report.groups if RULES[group.rule].can_fail]
+            _show(reports[0])
+    levels = [group.level for report in reports for group in report.groups if RULES[group.rule].can_fail]
     worst = min(levels, key=LEVELS.index, default=None)
     if worst is not None and fail_on is not FailOn.NEVER and LEVELS.index(worst) <= LEVELS.index(fail_on.value):
         raise typer.Exit(exit_codes.PROBLEMS if worst == "problem" else exit_codes.WARNINGS)
@@ -183,15 +186,15 @@ def _show(findings: Findings) -> None:
 
     out = output.console()
 
-    def line(head: tuple[str, str], text: str) -> None:
+    def print_line(label: tuple[str, str], text: str) -> None:
         text = output.hanging(output.clean(text), 9, out.width) if output.has_width() else output.clean(text)
-        out.print(Text.assemble((f"{head[0]:<9}", head[1]), text), soft_wrap=True)
+        out.print(Text.assemble((f"{label[0]:<9}", label[1]), text), soft_wrap=True)
 
     for group in findings.groups:
-        line((group.level, STYLES[group.level]), group.what)
+        print_line((group.level, STYLES[group.level]), group.what)
         if group.examples:
-            line(("  e.g.", "dim"), ", ".join(map(str, group.examples)))
-        line(("  do", "bold"), group.remedy)
+            print_line(("  e.g.", "dim"), ", ".join(map(str, group.examples)))
+        print_line(("  do", "bold"), group.remedy)
     jobs, schedules = counted(findings.jobs, "job", "jobs"), counted(findings.schedules, "schedule", "schedules")
     checked = f"{jobs} ({findings.replayed:,} with steps) and {schedules} checked"
     out.print(checked + ("" if findings.groups else ": all are compatible"), soft_wrap=True)

@@ -129,11 +129,11 @@ def prepare(settings: Settings) -> None:
         tempfile.tempdir = os.environ["TMPDIR"] = str(settings.run_dir)
 
 
-def run_parent(settings: Settings, url: str, watched: Watch = nullcontext, *, systemd: Systemd | None = None) -> int:
+def run_parent(settings: Settings, url: str, watch: Watch = nullcontext, *, systemd: Systemd | None = None) -> int:
     """Run the service in this process, and return its exit code.
 
     Args:
-        watched: Called in the event loop with the Parent before it runs. The block ends with the service.
+        watch: Called in the event loop with the Parent before it runs. The block ends with the service.
         systemd: Gets the state of the service.
     """
     import uvloop
@@ -142,17 +142,17 @@ def run_parent(settings: Settings, url: str, watched: Watch = nullcontext, *, sy
 
     async def run() -> int:
         parent = Parent(settings, url)
-        with watched(parent):
+        with watch(parent):
             return await parent.run(systemd)
 
     return uvloop.run(run())
 
 
 before_leaving: Callbacks[[]] = Callbacks()
-"""Called by `leave`, which runs no exit function of Python."""
+"""Called by `exit_now`, which runs no exit function of Python."""
 
 
-def leave(code: int) -> None:
+def exit_now(code: int) -> None:
     """End the process at once. Exit hooks of libraries must not delay it."""
     log.flush(stop_budget.LAST_LINES_S)
     sys.stdout.flush()

@@ -40,16 +40,16 @@ def correct(
     from supervisor import adapters
     from supervisor.cli import kinds, output
     from supervisor.cli.enqueue import payload_text
-    from supervisor.cli.matching_jobs import announce
+    from supervisor.cli.matching_jobs import print_consequences
     from supervisor.control.correction import Corrected, Correction
     from supervisor.control.job_commands import RetryJobs
     from supervisor.db.queries.correction import queue_names_sync
     from supervisor.model.payload import parse_json
 
-    given = parse_json(payload_text(arguments), "arguments")
-    wanted = Correction(
+    new_arguments = parse_json(payload_text(arguments), "arguments")
+    correction = Correction(
         job_id,
-        given,
+        new_arguments,
         remove=remove or (),
         queue=queue,
         priority=priority,
@@ -58,27 +58,27 @@ def correct(
         by=user_name(by),
     )
     if retry or from_ is not None:
-        announce(RetryJobs(from_), db.load(), [job_id])
+        print_consequences(RetryJobs(from_), db.load(), [job_id])
     with db.connect(dry_run=dry_run) as conn:
-        is_new = queue is not None and queue not in queue_names_sync(conn, db.schema)
-        done = adapters.of(conn).run(wanted.carry_out(db.schema, partial(kinds.check, db.load().modules)))
-    assert isinstance(done, Corrected)
+        is_new_queue = queue is not None and queue not in queue_names_sync(conn, db.schema)
+        result = adapters.of(conn).run(correction.carry_out(db.schema, partial(kinds.check, db.load().modules)))
+    assert isinstance(result, Corrected)
     if as_json:
-        output.print_json({"id": job_id, **done._asdict()})
+        output.print_json({"id": job_id, **result._asdict()})
         return
-    text = f"job {job_id} {'was updated' if done.changed else 'had these values already'}, and is {done.status}"
-    if done.status != "queued":
+    text = f"job {job_id} {'was updated' if result.changed else 'had these values already'}, and is {result.status}"
+    if result.status != "queued":
         text += f": `supervisor jobs retry {job_id}` queues it again"
-    output.console().print(text, style="green" if done.changed else "yellow")
-    if done.kept_steps:
+    output.console().print(text, style="green" if result.changed else "yellow")
+    if result.kept_steps:
         say(
             "these steps keep the results or signals that they recorded with the old arguments: "
-            f"{', '.join(done.kept_steps)}. To repeat one, {'cancel the job, and ' * (done.status == 'queued')}preview "
-            f"a retry with `supervisor jobs retry {job_id} --dry-run --from STEP`"
+            f"{', '.join(result.kept_steps)}. To repeat one, {'cancel the job, and ' * (result.status == 'queued')}"
+            f"preview a retry with `supervisor jobs retry {job_id} --dry-run --from STEP`"
         )
-    if is_new:
+    if is_new_queue:
         say(f"the queue {queue!r} is not in use yet: check its name, and that a supervisor runs it")
-    if not done.checked:
+    if not result.checked:
         say(
             "the arguments were not fully validated: set SUPERVISOR_HANDLERS so that this command can import the job's "
             "handler"

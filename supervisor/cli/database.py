@@ -21,27 +21,27 @@ def database(
     """
     from supervisor.cli import output
     from supervisor.cli.common import load
-    from supervisor.db.configured_database import database as chosen
+    from supervisor.db.configured_database import database as open_database
     from supervisor.db.embedded.psql import open_psql
     from supervisor.runtime.secrets import mask
 
     settings = load(database_url=database_url)
     embedded = settings.database_url is None
-    with chosen(settings) as url:
+    with open_database(settings) as url:
         if psql:
             raise typer.Exit(open_psql(url))
-        ended = _signal_event() if stay and embedded else None  # before anyone can know that the server runs
+        stop_requested = _signal_event() if stay and embedded else None  # before anyone can know that the server runs
         if as_json:
             output.print_json({"address": mask(url), "embedded": embedded})
         else:
             print(mask(url), flush=True)
-        if ended is not None:
-            ended.wait()
+        if stop_requested is not None:
+            stop_requested.wait()
 
 
 def _signal_event() -> threading.Event:
     """An event that ^C and SIGTERM set, instead of ending the process: the server is to stop first."""
     event = threading.Event()
-    for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, lambda *_: event.set())
+    for signum in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(signum, lambda *_: event.set())
     return event

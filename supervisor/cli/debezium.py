@@ -14,7 +14,7 @@ from supervisor.cli.options import DatabaseUrl, Json, Schema
 if TYPE_CHECKING:
     from supervisor.outbox.queries.debezium import DebeziumState
 
-_MAX_BYTES: Final = 1_000_000
+_DEFAULT_MAX_BYTES: Final = 1_000_000
 """Just below what a Kafka server accepts by default."""
 
 
@@ -47,22 +47,23 @@ def debezium(
     a plain INSERT into the outbox table still publishes the event, but reports 0 rows.
     """
     from supervisor.cli.common import connection, load
-    from supervisor.cli.error_report import say, wrong_use
+    from supervisor.cli.error_report import say, usage_error
     from supervisor.model.new_event import HEADER_NAME, HEADER_NAME_RULE
     from supervisor.outbox.debezium import NAME, ROUTER_HEADER, configuration, default_name
     from supervisor.outbox.queries import debezium as debezium_sql
 
     if sql and as_json:
-        raise wrong_use("--sql", "and --json cannot be used together")
+        raise usage_error("--sql", "and --json cannot be used together")
     if name is not None and not NAME.fullmatch(name):
-        raise wrong_use("--name", "must be 1 to 63 of a-z, 0-9 and _, not starting with a digit or pg_")
+        raise usage_error("--name", "must be 1 to 63 of a-z, 0-9 and _, not starting with a digit or pg_")
     if any(header_name == ROUTER_HEADER or not HEADER_NAME.fullmatch(header_name) for header_name in header or ()):
-        raise wrong_use("--header", f"must be {HEADER_NAME_RULE}, and not {ROUTER_HEADER}, which Debezium uses")
+        raise usage_error("--header", f"must be {HEADER_NAME_RULE}, and not {ROUTER_HEADER}, which Debezium uses")
     settings = load(database_url=database_url, schema=schema)
     with connection(settings) as conn:
-        server, known = debezium_sql.server(conn, settings.schema_), debezium_sql.state(conn, settings.schema_)
+        server = debezium_sql.server(conn, settings.schema_)
+        state = debezium_sql.state(conn, settings.schema_)
     if name is None:
-        name = known.name if known and NAME.fullmatch(known.name) else default_name(server.database, settings.schema_)
+        name = state.name if state and NAME.fullmatch(state.name) else default_name(server.database, settings.schema_)
     if server.wal_level != "logical":
         say(
             f"wal_level is {server.wal_level}: run `alter system set wal_level = logical`, and restart the server. "
@@ -95,7 +96,7 @@ def switch(
         typer.Option(
             min=1000,
             max=16_000_000,
-            help=f"For debezium: reject events larger than this. Default: the current limit, or {_MAX_BYTES}.",
+            help=f"For debezium: reject events larger than this. Default: the current limit, or {_DEFAULT_MAX_BYTES}.",
             show_default=False,
         ),
     ] = None,
@@ -111,20 +112,22 @@ def switch(
     some of those events, with the same ids.
     """
     from supervisor.cli import output
-    from supervisor.cli.error_report import wrong_use
+    from supervisor.cli.error_report import usage_error
     from supervisor.outbox.queries import debezium as debezium_sql
 
     if mode is Mode.RELAY and max_bytes is not None:
-        raise wrong_use("--max-bytes", "is only for debezium")
-    where, source, moved = db.schema, db.load().outbox_source, 0
+        raise usage_error("--max-bytes", "is only for debezium")
+    schema = db.schema
+    source = db.load().outbox_source
+    moved = 0
     with db.connect() as conn:
         if mode is Mode.DEBEZIUM:
-            before = debezium_sql.state(conn, where)
-            limit = max_bytes or (before.max_bytes if before else None) or _MAX_BYTES
-            moved = debezium_sql.use_debezium(conn, where, source=source, max_bytes=limit)
+            previous_state = debezium_sql.state(conn, schema)
+            limit = max_bytes or (previous_state.max_bytes if previous_state else None) or _DEFAULT_MAX_BYTES
+            moved = debezium_sql.use_debezium(conn, schema, source=source, max_bytes=limit)
         else:
-            debezium_sql.use_relay(conn, where)
-        state = debezium_sql.state(conn, where)
+            debezium_sql.use_relay(conn, schema)
+        state = debezium_sql.state(conn, schema)
     if as_json:
         output.print_json({**document(state), "moved": moved})
         return

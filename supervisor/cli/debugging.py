@@ -29,7 +29,7 @@ from supervisor.worker.starting.patch_probes import probe
 if TYPE_CHECKING:
     from supervisor.worker.run import Run
 
-_MACHINERY: Final = (
+_INTERNAL_PATH_PREFIXES: Final = (
     os.path.dirname(os.path.dirname(__file__)) + os.sep,
     *(os.path.dirname(str(package.__file__)) + os.sep for package in (asyncio, concurrent.futures, importlib)),
     "<frozen importlib",
@@ -47,16 +47,16 @@ class CtrlC:
     def __init__(self) -> None:
         self.run: Callable[[], Run | None] = lambda: None
         self._pressed = self._ignored = False
-        self._before: Any = None
+        self._previous_handler: Any = None
 
     def __enter__(self) -> Self:
         if threading.current_thread() is threading.main_thread():
-            self._before = signal.signal(signal.SIGINT, self._interrupt)
+            self._previous_handler = signal.signal(signal.SIGINT, self._interrupt)
         return self
 
     def __exit__(self, *_: object) -> None:
-        if self._before is not None:
-            signal.signal(signal.SIGINT, self._before)
+        if self._previous_handler is not None:
+            signal.signal(signal.SIGINT, self._previous_handler)
 
     def ignore(self) -> None:
         """Let nothing interrupt the rest of the block."""
@@ -83,18 +83,18 @@ class CtrlC:
 
 
 @contextmanager
-def quit_interrupts(current: Callable[[], Run | None]) -> Iterator[None]:
+def quit_interrupts(current_run: Callable[[], Run | None]) -> Iterator[None]:
     """In this block, `quit` at a breakpoint is like Ctrl-C. The block raises it even if the handler has caught it."""
     quits: list[DebuggerQuit] = []
 
-    class _Noted(DebuggerQuit):
+    class _RecordedQuit(DebuggerQuit):
         def __init__(self) -> None:
             quits.append(self)
-            if (run := current()) is not None:
+            if (run := current_run()) is not None:
                 run.stop_reason = "cancel"
 
     probe(debugger_quit.patch)
-    with debugger_quit.quitting_by(_Noted):
+    with debugger_quit.quitting_by(_RecordedQuit):
         yield
     if quits:
         raise quits[0]
@@ -112,12 +112,12 @@ def print_traceback(error: BaseException | None, *, debug: bool = False) -> None
     """Print *error* with the frames of the user's code, if it has any. With *debug*, open the debugger there."""
     if error is None or quits_debugger(error):
         return
-    shown = traceback.TracebackException.from_exception(error)
-    if not _prune(shown) and not isinstance(error, SyntaxError):
+    trace = traceback.TracebackException.from_exception(error)
+    if not _remove_internal_frames(trace) and not isinstance(error, SyntaxError):
         return
     sys.stdout.flush()
     log.flush()
-    sys.stderr.writelines(f"{escaped(line)}\n" for line in mask("".join(shown.format())).splitlines())
+    sys.stderr.writelines(f"{escaped(line)}\n" for line in mask("".join(trace.format())).splitlines())
     if debug:
         import pdb  # noqa: T100 - the user has asked for it
 
@@ -131,8 +131,12 @@ def _first_member(error: BaseException) -> BaseException:
     return error
 
 
-def _prune(shown: traceback.TracebackException) -> bool:
+def _remove_internal_frames(trace: traceback.TracebackException) -> bool:
     """Remove the frames of the machinery, also from causes and members. Returns whether any frame is left."""
-    shown.stack[:] = [frame for frame in shown.stack if not frame.filename.startswith(_MACHINERY)]
-    others = [_prune(cause) for cause in (shown.__cause__, shown.__context__, *(shown.exceptions or ())) if cause]
-    return bool(shown.stack) or any(others)
+    trace.stack[:] = [frame for frame in trace.stack if not frame.filename.startswith(_INTERNAL_PATH_PREFIXES)]
+    nested_have_frames = [
+        _remove_internal_frames(cause)
+        for cause in (trace.__cause__, trace.__context__, *(trace.exceptions or ()))
+        if cause
+    ]
+    return bool(trace.stack) or any(nested_have_frames)

@@ -10,7 +10,7 @@ import typer
 from supervisor.cli.options import DatabaseUrl, Json
 from supervisor.runtime.platform.windows import refuse_on_windows
 
-_NEXT: Final = """
+_NEXT_STEPS: Final = """
 What to try next:
   Run a job of your own:     the first example in README.md
   Build a small application: docs/tutorial.md
@@ -28,15 +28,15 @@ def demo(database_url: DatabaseUrl = None, as_json: Json = False) -> None:
     from supervisor.runtime import exit_codes, log
 
     settings = load(database_url=database_url)
-    screen = output.console(stderr=as_json)
-    where = "a fresh schema of your database" if settings.database_url else "the embedded PostgreSQL"
-    screen.print(f"Running 500 jobs with a real supervisor, on {where}", style="bold")
+    console = output.console(stderr=as_json)
+    target = "a fresh schema of your database" if settings.database_url else "the embedded PostgreSQL"
+    console.print(f"Running 500 jobs with a real supervisor, on {target}", style="bold")
     with database(settings, migrated=False) as url:
-        report = run_lab(url if settings.database_url else without_disk_waits(url), screen)
+        report = run_lab(url if settings.database_url else without_disk_waits(url), console)
     if as_json:
         output.print_json(report.document())
     if not report.ok:
         raise typer.Exit(exit_codes.FAILED)
     log.flush(1.0)  # lines are written in the background, and would follow the advice
     program = sys.argv[0] if Path(sys.argv[0]).stem in ("supervisor", "pg-supervisor") else "supervisor"
-    screen.print(_NEXT.format(supervisor=shlex.quote(program)), markup=False, highlight=False, soft_wrap=True)
+    console.print(_NEXT_STEPS.format(supervisor=shlex.quote(program)), markup=False, highlight=False, soft_wrap=True)

@@ -70,10 +70,10 @@ def doctor(
     from supervisor.errors import SettingsInvalid
 
     try:
-        settings = _load(database_url, schema)
+        settings = _load_settings(database_url, schema)
         examine = _examiner(settings, role, long_s)
         if settings.database_names:
-            _end(_examine_each(settings, examine, quiet=quiet, as_json=as_json), fail_on)
+            _exit_if_severe(_examine_each(settings, examine, quiet=quiet, as_json=as_json), fail_on)
             return
         report = examine(settings)
     except SettingsInvalid as error:
@@ -84,10 +84,10 @@ def doctor(
         output.print_json(report.document())
     else:
         _show(report, quiet=quiet)
-    _end(report.worst, fail_on)
+    _exit_if_severe(report.worst, fail_on)
 
 
-def _end(worst: Level, fail_on: FailOn) -> None:
+def _exit_if_severe(worst: Level, fail_on: FailOn) -> None:
     from supervisor.doctor import Level
     from supervisor.runtime import exit_codes
 
@@ -101,19 +101,21 @@ def _examine_each(settings: Settings, examine: Callable[[Settings], Report], *, 
     from supervisor.cli.each_database import EachDatabase
     from supervisor.doctor import Level, Report
 
-    each = EachDatabase(settings, examine)  # each check has its own time limit
-    each.run(None if as_json else lambda report: _show(report, quiet=quiet))
-    levels = {name: each.results[name].worst if name in each.results else Level.PROBLEM for name in each.names}
+    databases = EachDatabase(settings, examine)  # each check has its own time limit
+    databases.run(None if as_json else lambda report: _show(report, quiet=quiet))
+    levels = {
+        name: databases.results[name].worst if name in databases.results else Level.PROBLEM for name in databases.names
+    }
     worst = max(levels.values(), key=lambda level: level.rank)
     if as_json:
-        output.print_json({"worst": str(worst), **each.document(Report.document)})
+        output.print_json({"worst": str(worst), **databases.document(Report.document)})
     else:
         summary = ", ".join(f"{name} {level}" for name, level in levels.items())
         output.console().print(f"== all databases: {summary}", style=STYLES[worst])
     return worst
 
 
-def _load(database_url: str | None, schema: str | None) -> Settings:
+def _load_settings(database_url: str | None, schema: str | None) -> Settings:
     from supervisor.cli import env_files
     from supervisor.runtime import log
     from supervisor.settings import Settings
@@ -131,45 +133,55 @@ def _examiner(settings: Settings, role: Purpose, long_s: float) -> Callable[[Set
     from supervisor.doctor import Finding, Level, Report, Thresholds
     from supervisor.runtime.platform.loops import runner
 
-    known, reason = kinds(settings.modules) if role is Purpose.WORKER else (None, "")
-    what = f"the handlers ({', '.join(settings.modules)}) cannot be imported here: {reason}"
+    known_kinds, import_error = kinds(settings.modules) if role is Purpose.WORKER else (None, "")
+    problem = f"the handlers ({', '.join(settings.modules)}) cannot be imported here: {import_error}"
     variable = "SUPERVISOR_HANDLERS (or set SUPERVISOR_CELERY)" if settings.celery is None else "SUPERVISOR_CELERY"
     remedy = f"correct {variable}, or run the doctor on a machine where a supervisor runs"
 
-    def examine(one: Settings) -> Report:
-        with database(one) as url, runner() as running:
-            report = running.run(_ask(one, url, role, Thresholds(long_s=long_s, very_long_s=12 * long_s), known))
-        if not reason:
+    def examine(db_settings: Settings) -> Report:
+        with database(db_settings) as url, runner() as loop_runner:
+            report = loop_runner.run(
+                _connect_and_examine(
+                    db_settings, url, role, Thresholds(long_s=long_s, very_long_s=12 * long_s), known_kinds
+                )
+            )
+        if not import_error:
             return report
-        return Report((Finding("handlers", Level.WARNING, what, remedy), *report.findings), report.skipped)
+        return Report((Finding("handlers", Level.WARNING, problem, remedy), *report.findings), report.skipped)
 
     return examine
 
 
-async def _ask(
-    settings: Settings, url: str, role: Purpose, limits: object, handlers: Mapping[str, str] | None
+async def _connect_and_examine(
+    settings: Settings, url: str, role: Purpose, thresholds: object, handlers: Mapping[str, str] | None
 ) -> Report:
     from supervisor.db.queries.doctor import asking
     from supervisor.doctor import Thresholds, examine
     from supervisor.errors import DatabaseUnavailable
 
-    assert isinstance(limits, Thresholds)
-    known = None if handlers is None else frozenset(handlers)
-    direct = settings.listen_database_url
-    address = (direct.get_secret_value() if direct else url) if role is Purpose.WORKER else None
+    assert isinstance(thresholds, Thresholds)
+    known_kinds = None if handlers is None else frozenset(handlers)
+    direct_url = settings.listen_database_url
+    listen_url = (direct_url.get_secret_value() if direct_url else url) if role is Purpose.WORKER else None
     try:
         async with asking(
             url,
             name="pg-supervisor doctor",
-            patience_s=limits.patience_s,
+            patience_s=thresholds.patience_s,
             connect_timeout_s=settings.connect_timeout_s,
         ) as conn:
             queues = frozenset((handlers or {}).values())
             return await examine(
-                conn, settings, address=address, kinds=known, queues=queues, purpose=str(role.value), limits=limits
+                conn,
+                settings,
+                address=listen_url,
+                kinds=known_kinds,
+                queues=queues,
+                purpose=str(role.value),
+                limits=thresholds,
             )
     except DatabaseUnavailable as error:
-        return await examine(None, settings, kinds=known, limits=limits, unreachable=error.reason)
+        return await examine(None, settings, kinds=known_kinds, limits=thresholds, unreachable=error.reason)
 
 
 def _show(report: Report, *, quiet: bool) -> None:
@@ -180,7 +192,7 @@ def _show(report: Report, *, quiet: bool) -> None:
 
     out = output.console()
 
-    def folded(text: str, indent: int) -> str:
+    def wrap(text: str, indent: int) -> str:
         return output.hanging(output.clean(text), indent, out.width) if output.has_width() else output.clean(text)
 
     for finding in report.findings:
@@ -189,11 +201,11 @@ def _show(report: Report, *, quiet: bool) -> None:
         line = Text.assemble(
             (f"{finding.level:<8}", STYLES[finding.level]),
             (f" {finding.check:<13} ", "dim"),
-            folded(finding.what, 23),
+            wrap(finding.what, 23),
         )
         out.print(line, soft_wrap=True)
         if finding.remedy:
-            out.print(Text.assemble(" " * 23, ("do: ", "bold"), folded(finding.remedy, 27)), soft_wrap=True)
+            out.print(Text.assemble(" " * 23, ("do: ", "bold"), wrap(finding.remedy, 27)), soft_wrap=True)
     counts = report.counts()
     totals = [f"{counts[level]} {level}{'s' if counts[level] != 1 else ''}" for level in ("problem", "warning", "note")]
     out.print(", ".join(totals), style=STYLES[report.worst])

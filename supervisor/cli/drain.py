@@ -20,8 +20,8 @@ import typer
 from supervisor.cli.options import Json, RunDir
 from supervisor.runtime.platform.windows import refuse_on_windows
 
-_LOOK_EVERY_S = 0.05
-_MARGIN_S = 10.0
+_POLL_INTERVAL_S = 0.05
+_TIMEOUT_MARGIN_S = 10.0
 
 
 def drain(
@@ -45,59 +45,60 @@ def drain(
 
     refuse_on_windows("a supervisor", "run this command in the WSL or the container where it runs")
     settings = load(several=True, run_dir=run_dir)
-    early = early_drain.signalled.pop() if early_drain.signalled else None
-    found = early or _choose(settings.run_dir, pid, settings.database_name)
-    pid, began = int(found["pid"]), time.monotonic()
-    if not early and found.get("state") != "drained":
+    signalled = early_drain.signalled.pop() if early_drain.signalled else None
+    run_file = signalled or _find_run_file(settings.run_dir, pid, settings.database_name)
+    pid = int(run_file["pid"])
+    started_at = time.monotonic()
+    if not signalled and run_file.get("state") != "drained":
         try:
             os.kill(pid, signal.SIGUSR1)
         except ProcessLookupError:
             raise CommandFailed(f"the supervisor (pid {pid}) has just exited: there is nothing to drain") from None
         except PermissionError:
             raise CommandFailed(f"the supervisor (pid {pid}) belongs to another user: drain it as that user") from None
-    state = "drained" if found.get("state") == "drained" else "draining"
+    state = "drained" if run_file.get("state") == "drained" else "draining"
     if wait:
-        patience = settings.drain_timeout_s + _MARGIN_S if timeout is None else timeout
-        screen = output.console(stderr=True)
-        waiting = screen.status(f"waiting for pid {pid} to drain") if screen.is_terminal else nullcontext()
-        with waiting:
-            state = _until_drained(settings.run_dir, found, began + patience)
+        timeout_s = settings.drain_timeout_s + _TIMEOUT_MARGIN_S if timeout is None else timeout
+        console = output.console(stderr=True)
+        spinner = console.status(f"waiting for pid {pid} to drain") if console.is_terminal else nullcontext()
+        with spinner:
+            state = _wait_until_drained(settings.run_dir, run_file, started_at + timeout_s)
         if state == "draining":
             raise CommandFailed(
-                f"the supervisor (pid {pid}) has not drained within {patience:g} s and is still draining: "
+                f"the supervisor (pid {pid}) has not drained within {timeout_s:g} s and is still draining: "
                 "set --timeout above SUPERVISOR_DRAIN_TIMEOUT_S"
             )
-    took = time.monotonic() - began
+    elapsed_s = time.monotonic() - started_at
     if as_json:
-        output.print_json({"pid": pid, "state": state, "waited_s": round(took, 3)})
+        output.print_json({"pid": pid, "state": state, "waited_s": round(elapsed_s, 3)})
     elif state == "draining":
         output.console().print(
             f"the supervisor (pid {pid}) is draining; add --wait to wait until it has drained", style="yellow"
         )
     else:
-        how = "has drained" if state == "drained" else "has drained and exited"
-        output.console().print(f"the supervisor (pid {pid}) {how}, after {took:.1f} s", style="green")
+        outcome = "has drained" if state == "drained" else "has drained and exited"
+        output.console().print(f"the supervisor (pid {pid}) {outcome}, after {elapsed_s:.1f} s", style="green")
 
 
-def _choose(run_dir: Path, pid: int | None, database: str | None) -> dict[str, Any]:
+def _find_run_file(run_dir: Path, pid: int | None, database: str | None) -> dict[str, Any]:
     from supervisor.cli.early_drain import candidates
     from supervisor.cli.error_report import CommandFailed
 
-    found = candidates(run_dir, pid, database)
-    if not found:
-        which = f"with pid {pid} " if pid is not None else ""
-        which += f"of database {database} " if database is not None else ""
+    run_files = candidates(run_dir, pid, database)
+    if not run_files:
+        qualifier = f"with pid {pid} " if pid is not None else ""
+        qualifier += f"of database {database} " if database is not None else ""
         raise CommandFailed(
-            f"no supervisor {which}runs here: {run_dir} has no run file of a running supervisor. Run this command as "
-            "the same user as the supervisor, and with the same SUPERVISOR_RUN_DIR"
+            f"no supervisor {qualifier}runs here: {run_dir} has no run file of a running supervisor. "
+            "Run this command as the same user as the supervisor, and with the same SUPERVISOR_RUN_DIR"
         )
-    if len(found) > 1:
-        pids = ", ".join(f"{facts['pid']} ({facts.get('name', '?')})" for facts in found)
-        raise CommandFailed(f"{len(found)} supervisors run here: name one with --pid: {pids}")
-    return found[0]
+    if len(run_files) > 1:
+        pids = ", ".join(f"{run_file['pid']} ({run_file.get('name', '?')})" for run_file in run_files)
+        raise CommandFailed(f"{len(run_files)} supervisors run here: name one with --pid: {pids}")
+    return run_files[0]
 
 
-def _until_drained(run_dir: Path, parent: Mapping[str, Any], deadline: float) -> str:
+def _wait_until_drained(run_dir: Path, parent: Mapping[str, Any], deadline: float) -> str:
     from supervisor.parent.reporting.runfile import state_of
 
     while True:
@@ -108,4 +109,4 @@ def _until_drained(run_dir: Path, parent: Mapping[str, Any], deadline: float) ->
             return "drained"
         if time.monotonic() >= deadline:
             return "draining"
-        time.sleep(_LOOK_EVERY_S)
+        time.sleep(_POLL_INTERVAL_S)

@@ -34,11 +34,11 @@ from supervisor.settings import Settings
 
 T = TypeVar("T")
 
-_ROLL_CALL_S: Final = 2.0
+_DUPLICATE_CHECK_TIMEOUT_S: Final = 2.0
 """How long a database without a name waits to learn whether another address of the list leads to it too."""
 
 
-def patience_s(settings: Settings) -> float:
+def database_timeout_s(settings: Settings) -> float:
     """How long a database may take to accept a connection and answer a statement."""
     return settings.connect_timeout_s + settings.statement_timeout_s
 
@@ -48,7 +48,7 @@ class EachDatabase(Generic[T]):
 
     Args:
         work: Does the command, with the settings of one database.
-        limit_s: How long to wait for the work. A database must first answer within `patience_s` in any case.
+        limit_s: How long to wait for the work. A database must first answer within `database_timeout_s` in any case.
 
     Attributes:
         results, failures: What has arrived, by name.
@@ -61,16 +61,16 @@ class EachDatabase(Generic[T]):
         self._settings = settings
         self._work = work
         self._limit_s = limit_s
-        self._arrived: queue.SimpleQueue[tuple[str, T | Exception]] = queue.SimpleQueue()
-        self._called = threading.Condition()
-        self._answered: dict[str, naming.DatabaseIdentity | None] = {}
+        self._outcome_queue: queue.SimpleQueue[tuple[str, T | Exception]] = queue.SimpleQueue()
+        self._identity_added = threading.Condition()
+        self._identities: dict[str, naming.DatabaseIdentity | None] = {}
 
     def run(self, show: Callable[[T], None] | None) -> None:
         """Do the work. With *show*, print each result under the name of its database as soon as it is there."""
         for name, outcome in self._outcomes():
             if isinstance(outcome, SupervisorError):
                 self.failures[name] = outcome
-                say(f"database {name}: {self._why(name)}")
+                say(f"database {name}: {self._failure_reason(name)}")
             elif isinstance(outcome, Exception):
                 raise outcome
             else:
@@ -79,11 +79,11 @@ class EachDatabase(Generic[T]):
                     output.console().print(f"== database {name}", style="bold")
                     show(outcome)
 
-    def document(self, of_result: Callable[[T], Mapping[str, Any]]) -> dict[str, Any]:
+    def document(self, to_document: Callable[[T], Mapping[str, Any]]) -> dict[str, Any]:
         """The result for --json: that of each database in the order of the list, and the names of those that failed."""
         return {
             "databases": {
-                name: of_result(self.results[name]) if name in self.results else {"error": self._why(name)}
+                name: to_document(self.results[name]) if name in self.results else {"error": self._failure_reason(name)}
                 for name in self.names
             },
             "failed": [name for name in self.names if name in self.failures],
@@ -97,23 +97,23 @@ class EachDatabase(Generic[T]):
         """
         if not (failed := [name for name in self.names if name in self.failures]):
             return
-        how_many, names = f"{len(failed)} of {len(self.names)} databases", ", ".join(failed)
+        summary, names = f"{len(failed)} of {len(self.names)} databases", ", ".join(failed)
         if skip_down and self.results and all(map(self._is_down, failed)):
-            say(f"{how_many} could not be reached, and were skipped: {names}. Repeat the command when they are back")
+            say(f"{summary} could not be reached, and were skipped: {names}. Repeat the command when they are back")
             return
-        say(f"{how_many} failed: {names}")
+        say(f"{summary} failed: {names}")
         raise typer.Exit(max(map(exit_code, self.failures.values())))
 
     def _is_down(self, name: str) -> bool:
         """Whether *name* has had an outage from the start. A migration that gets no lock raises the same error."""
-        return is_outage(self.failures[name]) and self._answered.get(name) is None
+        return is_outage(self.failures[name]) and self._identities.get(name) is None
 
-    def _why(self, name: str) -> str:
+    def _failure_reason(self, name: str) -> str:
         """Why *name* has failed, in one line."""
         error = self.failures[name]
         if not isinstance(error, DatabaseUnavailable):
             return one_line(error)
-        if self._answered.get(name) is not None:
+        if self._identities.get(name) is not None:
             return mask(error.reason)
         if self._is_down(name):
             return mask(
@@ -123,51 +123,59 @@ class EachDatabase(Generic[T]):
         return mask(f"the login failed, so check its connection string in {address_setting()}: {error.reason}")
 
     def _outcomes(self) -> Iterator[tuple[str, T | Exception]]:
-        began, first_s, waiting = time.monotonic(), patience_s(self._settings), list(self.names)
+        started_at = time.monotonic()
+        response_timeout_s = database_timeout_s(self._settings)
+        pending = list(self.names)
         for name in self.names:
             # A thread that waits for a frozen server cannot be stopped, and must not keep the process alive.
-            threading.Thread(target=self._on, args=(name,), name=f"database {name}", daemon=True).start()
-        while waiting:
+            threading.Thread(target=self._run_on_database, args=(name,), name=f"database {name}", daemon=True).start()
+        while pending:
             try:
-                name, outcome = self._arrived.get(timeout=0.1)
+                name, outcome = self._outcome_queue.get(timeout=0.1)
             except queue.Empty:
-                for name in tuple(waiting):
-                    with self._called:
-                        limit_s = self._limit_s if self._answered.get(name) else first_s
-                        if time.monotonic() - began < limit_s:
+                for name in tuple(pending):
+                    with self._identity_added:
+                        limit_s = self._limit_s if self._identities.get(name) else response_timeout_s
+                        if time.monotonic() - started_at < limit_s:
                             continue
-                        self._answered.setdefault(name, None)
-                    waiting.remove(name)
+                        self._identities.setdefault(name, None)
+                    pending.remove(name)
                     yield name, DatabaseUnavailable(f"no answer within {limit_s:g} s")
             else:
-                if name in waiting:
-                    waiting.remove(name)
+                if name in pending:
+                    pending.remove(name)
                     yield name, outcome
 
-    def _on(self, name: str) -> None:
+    def _run_on_database(self, name: str) -> None:
         try:
             settings = self._settings.of(name)
             self._identify(name, settings)
-            self._arrived.put((name, self._work(settings)))
+            self._outcome_queue.put((name, self._work(settings)))
         except Exception as error:  # the main thread reports or raises it
-            self._arrived.put((name, error))
+            self._outcome_queue.put((name, error))
 
     def _identify(self, name: str, settings: Settings) -> None:
         """Raise an error unless *name* answers in time, and is the only name of its database."""
-        found = None
+        identity = None
         try:
             with connection(settings) as conn:
-                found = naming.identity(conn, settings.schema_)
+                identity = naming.identity(conn, settings.schema_)
         finally:
-            with self._called:
-                found = self._answered.setdefault(name, found)
-                self._called.notify_all()
-        if found is None:
+            with self._identity_added:
+                identity = self._identities.setdefault(name, identity)
+                self._identity_added.notify_all()
+        if identity is None:
             raise DatabaseUnavailable("it responded too late")
-        if found.name is not None:
+        if identity.name is not None:
             return
-        with self._called:
-            self._called.wait_for(lambda: len(self._answered) == len(self.names), _ROLL_CALL_S)
-            same = [other for other, answer in self._answered.items() if answer and answer.place == found.place]
-        if len(same) > 1:
-            raise SettingsInvalid([f"{' and '.join(sorted(same))} point to the same database: list each database once"])
+        with self._identity_added:
+            self._identity_added.wait_for(lambda: len(self._identities) == len(self.names), _DUPLICATE_CHECK_TIMEOUT_S)
+            duplicates = [
+                other
+                for other, other_identity in self._identities.items()
+                if other_identity and other_identity.place == identity.place
+            ]
+        if len(duplicates) > 1:
+            raise SettingsInvalid(
+                [f"{' and '.join(sorted(duplicates))} point to the same database: list each database once"]
+            )

@@ -30,31 +30,31 @@ def candidates(run_dir: Path, pid: int | None, database: str | None) -> list[dic
     ]
 
 
-def begin(words: Sequence[str]) -> None:
-    """Signal the supervisor that the options in *words* select, if there is exactly one."""
+def begin(args: Sequence[str]) -> None:
+    """Signal the supervisor that the options in *args* select, if there is exactly one."""
     if not hasattr(signal, "SIGUSR1"):
         return
     variables = {name.upper(): value for name, value in os.environ.items() if value}
     with suppress(OSError, ValueError):  # the full command meets the same error, and explains it
-        given = _options(words)
-        float(given.get("--timeout", 0))
-        found = candidates(
-            Path(given.get("--run-dir") or variables.get("SUPERVISOR_RUN_DIR") or default_run_dir()),
-            int(given["--pid"]) if "--pid" in given else None,
-            given.get("--database") or variables.get("SUPERVISOR_DATABASE_NAME"),
+        options = _parse_options(args)
+        float(options.get("--timeout", 0))
+        run_files = candidates(
+            Path(options.get("--run-dir") or variables.get("SUPERVISOR_RUN_DIR") or default_run_dir()),
+            int(options["--pid"]) if "--pid" in options else None,
+            options.get("--database") or variables.get("SUPERVISOR_DATABASE_NAME"),
         )
-        if len(found) == 1 and found[0].get("state") != "drained":
-            os.kill(found[0]["pid"], signal.SIGUSR1)
-            signalled.extend(found)
+        if len(run_files) == 1 and run_files[0].get("state") != "drained":
+            os.kill(run_files[0]["pid"], signal.SIGUSR1)
+            signalled.extend(run_files)
 
 
-def _options(words: Sequence[str]) -> dict[str, str]:
+def _parse_options(args: Sequence[str]) -> dict[str, str]:
     """Return the options that have values. Raises ValueError for any word that needs the real parser."""
-    given, rest = {}, iter(words)
-    for word in rest:
-        if word not in ("--wait", "--json"):
-            name, equals, value = word.partition("=")
-            given[name] = value if equals else next(rest, "")
-            if name not in ("--timeout", "--pid", "--run-dir", "--database") or not given[name]:
-                raise ValueError(word)
-    return given
+    options, remaining = {}, iter(args)
+    for arg in remaining:
+        if arg not in ("--wait", "--json"):
+            name, equals, value = arg.partition("=")
+            options[name] = value if equals else next(remaining, "")
+            if name not in ("--timeout", "--pid", "--run-dir", "--database") or not options[name]:
+                raise ValueError(arg)
+    return options

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, cast
 import typer
 
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
-from supervisor.cli.error_report import read_option, wrong_use
+from supervisor.cli.error_report import read_option, usage_error
 from supervisor.cli.options import Json
 from supervisor.model.options import KEYS, OPTIONS, OnConflict, Option, Where
 from supervisor.runtime.durations import seconds
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from supervisor.model.new_job import NewJob
 
 
-def point(text: str) -> datetime:
+def parse_datetime(text: str) -> datetime:
     """An ISO date and time as an aware datetime, local where no zone is given; raises ValueError."""
     try:
         at = datetime.fromisoformat(text.strip())
@@ -28,7 +28,7 @@ def point(text: str) -> datetime:
     return at if at.utcoffset() is not None else at.astimezone()
 
 
-def header(text: str) -> tuple[str, str]:
+def parse_header(text: str) -> tuple[str, str]:
     """`key=value`; raises ValueError."""
     key, equals, value = text.partition("=")
     if not equals or not key:
@@ -37,12 +37,12 @@ def header(text: str) -> tuple[str, str]:
 
 
 #: For each SQL type of an option: its type in a shell, its placeholder in the help, and what reads its text.
-_IN_A_SHELL: Final[dict[str, tuple[Any, str | None, Callable[[str], Any] | None]]] = {
+_CLI_TYPES: Final[dict[str, tuple[Any, str | None, Callable[[str], Any] | None]]] = {
     "text": (str, None, None),
     "int": (int, None, None),
     "interval": (str, "LENGTH", seconds),
-    "timestamptz": (str, "TIME", point),
-    "jsonb": (list[str], "KEY=VALUE", header),
+    "timestamptz": (str, "TIME", parse_datetime),
+    "jsonb": (list[str], "KEY=VALUE", parse_header),
     "bigint[]": (list[int], "ID", None),
     "text[]": (list[str], None, None),
 }
@@ -56,32 +56,32 @@ _PARAMETERS: Final = {
 
 def _parameter(name: str, option: Option) -> inspect.Parameter:
     """The parameter of the command for an option of a job."""
-    kind, metavar, _ = _IN_A_SHELL[option.type.sql]
+    python_type, metavar, _ = _CLI_TYPES[option.type.sql]
     if option.type.words:
-        kind = Literal[option.type.words]
+        python_type = Literal[option.type.words]
     elif option.name in KEYS or option.type.sql == "text[]":
         metavar = option.in_a_shell.rpartition("-")[2].upper()
-    described = typer.Option(option.in_a_shell, metavar=metavar, help=option.help)
-    annotation = cast(Any, Annotated)[kind | None, described]
+    option_info = typer.Option(option.in_a_shell, metavar=metavar, help=option.help)
+    annotation = cast(Any, Annotated)[python_type | None, option_info]
     default = "skip" if name == "on_conflict" else None
     return inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=annotation)
 
 
-def _value(option: Option, given: Any) -> Any:
-    """The value for NewJob of what was *given* in the shell."""
-    read = _IN_A_SHELL[option.type.sql][2]
-    if read is header:
-        return dict(read_option(option.in_a_shell, text, read) for text in given)
-    return given if read is None else read_option(option.in_a_shell, given, read)
+def _parse_option(option: Option, raw_value: Any) -> Any:
+    """The value for NewJob of what was *raw_value* in the shell."""
+    parse = _CLI_TYPES[option.type.sql][2]
+    if parse is parse_header:
+        return dict(read_option(option.in_a_shell, text, parse) for text in raw_value)
+    return raw_value if parse is None else read_option(option.in_a_shell, raw_value, parse)
 
 
 def _with_options(command: Callable[..., None]) -> Callable[..., None]:
-    """Show typer a parameter for each option of a job, in place of the `**given` of *command*."""
+    """Show typer a parameter for each option of a job, in place of the `**job_options` of *command*."""
     signature = inspect.signature(command)
     kind, payload, *common, _ = signature.parameters.values()
-    own = [kind, payload, *(_parameter(name, option) for name, option in _PARAMETERS.items()), *common]
-    vars(command)["__signature__"] = signature.replace(parameters=own)
-    command.__annotations__ = {parameter.name: parameter.annotation for parameter in own}
+    parameters = [kind, payload, *(_parameter(name, option) for name, option in _PARAMETERS.items()), *common]
+    vars(command)["__signature__"] = signature.replace(parameters=parameters)
+    command.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
     return command
 
 
@@ -106,7 +106,7 @@ def enqueue(
         ),
     ] = None,
     as_json: Json = False,
-    **given: Any,
+    **job_options: Any,
 ) -> None:
     """Enqueue one job, or many jobs with --lines.
 
@@ -119,14 +119,14 @@ def enqueue(
     from supervisor.model.new_job import NewJob
     from supervisor.model.payload import NOT_AN_OBJECT
 
-    on_conflict = given.pop("on_conflict")
+    on_conflict = job_options.pop("on_conflict")
     options = {
-        option.keyword or option.name: _value(option, given[name])
+        option.keyword or option.name: _parse_option(option, job_options[name])
         for name, option in _PARAMETERS.items()
-        if given.get(name) not in (None, [])
+        if job_options.get(name) not in (None, [])
     }
     if lines is not None and payload != "{}":
-        raise wrong_use("--lines", "takes the payloads from its file: leave out PAYLOAD-JSON")
+        raise usage_error("--lines", "takes the payloads from its file: leave out PAYLOAD-JSON")
     payload = payload_text(payload)
     # Check the job before connecting: this reports a mistyped option even if the database cannot be reached.
     try:
@@ -137,13 +137,13 @@ def enqueue(
         example = """Write the arguments as a quoted JSON object, such as '{"user_id": 7}'"""
         raise InvalidJob(error.field, f"{error.reason}. {example}") from None
     if lines is None:
-        running = _enqueue_one(db, job, on_conflict, as_json=as_json)
+        served_kinds = _enqueue_one(db, job, on_conflict, as_json=as_json)
     else:
         from supervisor.cli.enqueue_lines import enqueue_file
 
-        running = enqueue_file(db, lines, job, on_conflict, as_json=as_json)
-    if running and kind not in running:
-        output.console(stderr=True).print(no_handler(kind, running), style="yellow")
+        served_kinds = enqueue_file(db, lines, job, on_conflict, as_json=as_json)
+    if served_kinds and kind not in served_kinds:
+        output.console(stderr=True).print(no_handler_warning(kind, served_kinds), style="yellow")
 
 
 def _enqueue_one(db: DatabaseOptions, job: "NewJob", on_conflict: OnConflict, *, as_json: bool) -> Collection[str]:
@@ -155,19 +155,21 @@ def _enqueue_one(db: DatabaseOptions, job: "NewJob", on_conflict: OnConflict, *,
 
     with db.connect() as conn, conn.transaction():
         try:
-            [added] = enqueue_many(conn, [job], on_conflict=on_conflict, schema=db.schema)
+            [enqueued] = enqueue_many(conn, [job], on_conflict=on_conflict, schema=db.schema)
         except InvalidJob as error:  # an index would mean nothing to the user
             raise InvalidJob(error.field.removeprefix("jobs[0]."), error.reason) from None
-        own, running = declared(conn, db.schema, job.kind)
+        handler_options, served_kinds = declared(conn, db.schema, job.kind)
     if as_json:
-        where = job.decided.get("queue") or own.get("queue", job.queue)
-        output.print_json({"id": added.id, "created": added.created, "kind": job.kind, "queue": where})
-    elif added.created:
-        output.console().print(f"job {added.id} enqueued", style="green")
+        queue = job.decided.get("queue") or handler_options.get("queue", job.queue)
+        output.print_json({"id": enqueued.id, "created": enqueued.created, "kind": job.kind, "queue": queue})
+    elif enqueued.created:
+        output.console().print(f"job {enqueued.id} enqueued", style="green")
     else:
-        what = "was replaced if it had not started" if on_conflict == "replace" else "is unchanged; no job was enqueued"
-        output.console().print(f"job {added.id} holds the unique key and {what}", style="yellow")
-    return running
+        outcome = (
+            "was replaced if it had not started" if on_conflict == "replace" else "is unchanged; no job was enqueued"
+        )
+        output.console().print(f"job {enqueued.id} holds the unique key and {outcome}", style="yellow")
+    return served_kinds
 
 
 def payload_text(argument: str) -> str:
@@ -177,20 +179,20 @@ def payload_text(argument: str) -> str:
 
     if argument != "-":
         return argument
-    given = bytearray()
+    data = bytearray()
     while chunk := sys.stdin.buffer.read(2**20):
-        given += chunk
-        if len(given) > 6 * MAX_PAYLOAD_BYTES:  # an escape is up to six times as long as the character that is stored
+        data += chunk
+        if len(data) > 6 * MAX_PAYLOAD_BYTES:  # an escape is up to six times as long as the character that is stored
             raise InvalidJob("payload", f"standard input is far larger than the limit of {MAX_PAYLOAD_BYTES:,} bytes")
         if len(chunk) < 2**20:  # on a terminal, another read would wait for a second end of input
             break
-    if not given.strip():
+    if not data.strip():
         raise InvalidJob("payload", "standard input was empty; write {} for no arguments")
-    return json_text(bytes(given))
+    return json_text(bytes(data))
 
 
-def no_handler(kind: str, running: Collection[str]) -> str:
-    """The warning about a job whose *kind* is not among *running*, the kinds of the running services."""
-    meant = difflib.get_close_matches(kind, running, n=1)
-    hint = f" Did you mean {meant[0]}?" if meant else ""
+def no_handler_warning(kind: str, served_kinds: Collection[str]) -> str:
+    """The warning about a job whose *kind* is not among *served_kinds*, the kinds of the running services."""
+    suggestions = difflib.get_close_matches(kind, served_kinds, n=1)
+    hint = f" Did you mean {suggestions[0]}?" if suggestions else ""
     return f"no running supervisor has a handler for {kind}.{hint} The job will wait until one does."

@@ -37,24 +37,26 @@ if TYPE_CHECKING:
     from supervisor.cli.database_options import DatabaseOptions
     from supervisor.model.connections import SyncConn
 
-_NOTHING: Final = "No job was enqueued"
+_NOTHING_ENQUEUED: Final = "No job was enqueued"
 _TIMED_OUT: Final = (
     "the statement timed out (57014): the database is overloaded, or an open transaction holds a lock or one of the "
     "unique keys. Try again, or raise SUPERVISOR_STATEMENT_TIMEOUT_S"
 )
 
 
-def enqueue_file(db: DatabaseOptions, path: str, like: NewJob, on_conflict: str, *, as_json: bool) -> Collection[str]:
-    """Enqueue a job like *like* for each line, and print the result. Return the kinds of the running supervisors."""
-    outcome = _NOTHING
+def enqueue_file(
+    db: DatabaseOptions, path: str, prototype: NewJob, on_conflict: str, *, as_json: bool
+) -> Collection[str]:
+    """Enqueue a job like *prototype* for each line, and print the result. Return the kinds that supervisors run."""
+    outcome = _NOTHING_ENQUEUED
     try:
         with (
-            _progress(typed=path == "-" and sys.stdin.isatty()) as stage,
+            _progress(is_interactive=path == "-" and sys.stdin.isatty()) as stage,
             read_payloads(path, stage("reading", None)) as payloads,
             db.connect() as conn,
         ):
-            options, running = declared(conn, db.schema, like.kind)
-            jobs = _Jobs(like, payloads, options, on_conflict)
+            options, served_kinds = declared(conn, db.schema, prototype.kind)
+            jobs = _Jobs(prototype, payloads, options, on_conflict)
             jobs.fill_keys(stage("checking keys", len(payloads)))
             with conn.transaction():
                 jobs.send(conn, db.schema, stage("enqueueing", len(payloads)))
@@ -64,18 +66,18 @@ def enqueue_file(db: DatabaseOptions, path: str, like: NewJob, on_conflict: str,
     except KeyboardInterrupt:
         say(f"interrupted. {outcome}")
         raise
-    return running
+    return served_kinds
 
 
 @contextmanager
-def _progress(*, typed: bool) -> Iterator[Callable[[str, int | None], Callable[[int], None]]]:
+def _progress(*, is_interactive: bool) -> Iterator[Callable[[str, int | None], Callable[[int], None]]]:
     """Show a bar on a terminal. The result begins a stage, and returns the function that reports how far it is."""
-    screen = output.console(stderr=True)
+    console = output.console(stderr=True)
     columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
-    if typed or not screen.is_terminal:
+    if is_interactive or not console.is_terminal:
         yield lambda _name, _total: lambda _done: None
         return
-    with Progress(*columns, console=screen, transient=True) as progress:
+    with Progress(*columns, console=console, transient=True) as progress:
         bar = progress.add_task("", total=None)
 
         def stage(name: str, total: int | None) -> Callable[[int], None]:
@@ -88,10 +90,14 @@ def _progress(*, typed: bool) -> Iterator[Callable[[str, int | None], Callable[[
 class _Jobs:
     """The jobs of a file, and what has become of each. *options* are those that their handler declares."""
 
-    def __init__(self, like: NewJob, payloads: PayloadFile, options: Mapping[str, Any], on_conflict: str) -> None:
-        self._like = like
+    def __init__(self, prototype: NewJob, payloads: PayloadFile, options: Mapping[str, Any], on_conflict: str) -> None:
+        self._prototype = prototype
         self._payloads = payloads
-        self._options = {**options, **like.keys, "tags": (*options.get("tags", ()), *like.more.get("tags", ()))}
+        self._options = {
+            **options,
+            **prototype.keys,
+            "tags": (*options.get("tags", ()), *prototype.more.get("tags", ())),
+        }
         self._on_conflict = on_conflict
         self._keys: list[str] = [self._options.get("unique_key") or ""] * len(payloads)
         self._ids = array("q", [0]) * len(payloads)
@@ -102,94 +108,108 @@ class _Jobs:
 
         A key keeps braces that name no argument, so the jobs of such lines share it. That gets a warning.
         """
-        templates, arguments = with_braces(self._options), self._options.get("arguments", {})
-        given = with_braces(self._like.keys)
-        lacking: Counter[tuple[str, str]] = Counter()
-        first: dict[tuple[str, str], int] = {}
-        for position, number in enumerate(self._payloads.lines if templates else ()):
+        templates = with_braces(self._options)
+        arguments = self._options.get("arguments", {})
+        explicit_templates = with_braces(self._prototype.keys)
+        missing_counts: Counter[tuple[str, str]] = Counter()
+        first_lines: dict[tuple[str, str], int] = {}
+        for position, line_number in enumerate(self._payloads.lines if templates else ()):
             payload = self._payloads[position]
             try:
                 keys = filled(templates, payload, arguments)
             except InvalidJob as error:
-                raise bad_line(number, error.field, error.reason) from None
+                raise bad_line(line_number, error.field, error.reason) from None
             if "unique_key" in keys:
                 self._keys[position] = keys["unique_key"]
-            if any("{" in keys[option] for option in given):
-                for found in set(unfilled(given, payload, arguments)):
-                    first.setdefault(found, number)
-                    lacking[found] += 1
+            if any("{" in keys[option] for option in explicit_templates):
+                for placeholder in set(unfilled(explicit_templates, payload, arguments)):
+                    first_lines.setdefault(placeholder, line_number)
+                    missing_counts[placeholder] += 1
             if not position % 1000:
                 progress(position)
-        for (option, name), count in lacking.items():
-            more = f" (and {output.count(count - 1)} more)" if count > 1 else ""
+        for (option, name), count in missing_counts.items():
+            suffix = f" (and {output.count(count - 1)} more)" if count > 1 else ""
             effect = "count as duplicates of each other" if option == "unique_key" else "share that key"
-            where = f"line {first[option, name]}{more}"
-            say(f"{where}: {name!r} is missing, so {option} keeps the text {{{name}}}. These jobs {effect}")
+            location = f"line {first_lines[option, name]}{suffix}"
+            say(f"{location}: {name!r} is missing, so {option} keeps the text {{{name}}}. These jobs {effect}")
 
     def send(self, conn: SyncConn, schema: str, progress: Callable[[int], None]) -> None:
         """Insert the jobs in the open transaction of *conn*, which must roll back if this raises."""
-        adapter, shared, sent = PsycopgAdapter(conn), bulk_parts.option_bytes(self._like), 0
-        sizes = array("q", (shared + self._payloads.size(position) for position in range(len(self._payloads))))
-        relinks = self._on_conflict == "replace" and "after" in self._like.more
-        with self._explained(schema, ()):
+        adapter = PsycopgAdapter(conn)
+        option_bytes = bulk_parts.option_bytes(self._prototype)
+        sent = 0
+        sizes = array("q", (option_bytes + self._payloads.size(position) for position in range(len(self._payloads))))
+        relinks = self._on_conflict == "replace" and "after" in self._prototype.more
+        with self._translate_errors(schema, ()):
             plan = adapter.run(bulk_parts.plan(schema, self._keys, relinks=relinks))
         for positions, reserved in plan.parts(sizes, enqueue_sql.PART_BYTES, self._on_conflict):
-            with self._explained(schema, positions):
-                answers = adapter.run(adding_part(adapter, schema, self._at(positions), self._on_conflict, reserved))
-            for position, answer in zip(positions, answers, strict=True):
-                self._ids[position], self._created[position] = answer
-            progress(sent := sent + len(positions))
+            with self._translate_errors(schema, positions):
+                results = adapter.run(
+                    adding_part(adapter, schema, self._jobs_at(positions), self._on_conflict, reserved)
+                )
+            for position, result in zip(positions, results, strict=True):
+                self._ids[position], self._created[position] = result
+            sent += len(positions)
+            progress(sent)
         if self._on_conflict == "raise" and 0 in self._created:
-            raise self._conflict()
+            raise self._conflict_error()
         if plan.reservation is not None and self._options.get("fair_key"):
-            with self._explained(schema, ()):
+            with self._translate_errors(schema, ()):
                 adapter.run(enqueue_sql.order_turns(schema, plan.reservation, without_timeout=True))
 
-    def _at(self, positions: Sequence[int]) -> SimilarJobs:
+    def _jobs_at(self, positions: Sequence[int]) -> SimilarJobs:
         """The jobs at *positions*. Filled keys save the database much work, but it would fill their braces again."""
         payloads = [self._payloads[position] for position in positions]
         keys = [self._keys[position] for position in positions]
-        if self._like.unique_key is None or any("{" in key for key in keys):
-            return SimilarJobs(self._like, payloads)
-        return SimilarJobs(self._like.with_keys({"unique_key": keys[0]}), payloads, {"unique_key": keys})
+        if self._prototype.unique_key is None or any("{" in key for key in keys):
+            return SimilarJobs(self._prototype, payloads)
+        return SimilarJobs(self._prototype.with_keys({"unique_key": keys[0]}), payloads, {"unique_key": keys})
 
     @contextmanager
-    def _explained(self, schema: str, positions: Sequence[int]) -> Iterator[None]:
+    def _translate_errors(self, schema: str, positions: Sequence[int]) -> Iterator[None]:
         """Describe an error that occurs before the commit, while the jobs at *positions* are sent."""
         try:
             with refusals(schema):
                 yield
         except InvalidJob as error:  # the options are the same for all lines
-            raise InvalidJob(error.field.removeprefix("jobs[0]."), f"{error.reason}. {_NOTHING}") from None
+            raise InvalidJob(error.field.removeprefix("jobs[0]."), f"{error.reason}. {_NOTHING_ENQUEUED}") from None
         except DatabaseUnavailable as error:
-            raise CommandFailed(f"{error}. {_NOTHING}", exit_code(error)) from None
+            raise CommandFailed(f"{error}. {_NOTHING_ENQUEUED}", exit_code(error)) from None
         except StatementRefused as error:
             text = one_line(error)
             if error.sqlstate == "57014":
                 text = _TIMED_OUT
-            elif item := re.fullmatch(r"job (\d+): (.*)", error.reason):
-                text = f"line {self._payloads.lines[positions[int(item[1]) - 1]]}: {item[2]}"
-            raise CommandFailed(f"{text}. {_NOTHING}") from None
+            elif match := re.fullmatch(r"job (\d+): (.*)", error.reason):
+                text = f"line {self._payloads.lines[positions[int(match[1]) - 1]]}: {match[2]}"
+            raise CommandFailed(f"{text}. {_NOTHING_ENQUEUED}") from None
 
-    def _conflict(self) -> CommandFailed:
-        position, others = self._created.index(0), self._created.count(0) - 1
-        lines, holder = self._payloads.lines, self._ids.index(self._ids[position])
-        taken = f"is also on line {lines[holder]}" if holder < position else f"is held by job {self._ids[position]}"
-        more = f"; other lines with a conflict: {output.count(others)}" if others else ""
-        return CommandFailed(f"line {lines[position]}: unique key {self._keys[position]!r} {taken}{more}. {_NOTHING}")
+    def _conflict_error(self) -> CommandFailed:
+        position = self._created.index(0)
+        other_conflicts = self._created.count(0) - 1
+        lines = self._payloads.lines
+        holder = self._ids.index(self._ids[position])
+        problem = f"is also on line {lines[holder]}" if holder < position else f"is held by job {self._ids[position]}"
+        suffix = f"; other lines with a conflict: {output.count(other_conflicts)}" if other_conflicts else ""
+        return CommandFailed(
+            f"line {lines[position]}: unique key {self._keys[position]!r} {problem}{suffix}. {_NOTHING_ENQUEUED}"
+        )
 
     def print_result(self, *, as_json: bool) -> None:
         """Print what has become of the job of each line."""
-        lines, created, taken = self._payloads.lines, self._created.count(1), self._created.count(0)
+        lines = self._payloads.lines
+        created = self._created.count(1)
+        conflicts = self._created.count(0)
         if as_json:
             rows = zip(lines, self._ids, self._created, strict=True)
-            jobs = ({"line": number, "id": job_id, "created": bool(new)} for number, job_id, new in rows)
-            output.print_json_with_list({"kind": self._like.kind, "created": created}, "jobs", jobs)
+            jobs = (
+                {"line": line_number, "id": job_id, "created": bool(is_new)} for line_number, job_id, is_new in rows
+            )
+            output.print_json_with_list({"kind": self._prototype.kind, "created": created}, "jobs", jobs)
             return
         text = "1 job enqueued" if created == 1 else f"{output.count(created)} jobs enqueued"
-        if taken:
-            what = "skipped, because another job holds the unique key"
+        if conflicts:
+            outcome = "skipped, because another job holds the unique key"
             if self._on_conflict == "replace":
-                what = "replaced the job that holds the unique key, unless that job had started"
-            text += f"; {output.count(taken)} {what} (first on line {lines[self._created.index(0)]})"
-        output.console().print(text, style="green" if created and not taken else "yellow", soft_wrap=True)
+                outcome = "replaced the job that holds the unique key, unless that job had started"
+            text += f"; {output.count(conflicts)} {outcome} (first on line {lines[self._created.index(0)]})"
+        output.console().print(text, style="green" if created and not conflicts else "yellow", soft_wrap=True)

@@ -31,10 +31,10 @@ from supervisor.errors import SettingsInvalid
 from supervisor.runtime.advice import redirected
 
 OPTION: Final = "--env-file"
-_DATABASE: Final = "--database"
-_DATABASE_NAME: Final = "SUPERVISOR_DATABASE_NAME"
-_USUAL: Final = Path(".env")
-_NAMED: Final = 3
+_DATABASE_OPTION: Final = "--database"
+_DATABASE_VARIABLE: Final = "SUPERVISOR_DATABASE_NAME"
+_DOTENV: Final = Path(".env")
+_MAX_NAMES_SHOWN: Final = 3
 _SERVICES: Final = ("run", "dashboard", "relay", "consume")
 
 _overruled: list[str] | None = None  # what the environment sets otherwise than the files; None: no file was named
@@ -43,14 +43,14 @@ _overruled: list[str] | None = None  # what the environment sets otherwise than 
 class CommandWithEnvFile(TyperCommand):
     """A command that has the options. It reads the files before it runs."""
 
-    def __init__(self, *args: Any, **given: Any) -> None:
-        super().__init__(*args, **given)
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
         self.params += _options()
 
     def invoke(self, ctx: Any) -> Any:
         """Read the files, then run the command."""
-        with _chosen(ctx.meta.get(_DATABASE)), nullcontext() if _is_service(ctx) else redirected(say):
-            _take(ctx.meta.get(OPTION, ()))
+        with _use_database(ctx.meta.get(_DATABASE_OPTION)), nullcontext() if _is_service(ctx) else redirected(say):
+            _load_into_environment(ctx.meta.get(OPTION, ()))
             warn_of_lists(ctx)
             return super().invoke(ctx)
 
@@ -64,8 +64,8 @@ class CommandWithEnvFile(TyperCommand):
 class GroupWithEnvFile(TyperGroup):
     """A group that takes the options before the name of its command."""
 
-    def __init__(self, *args: Any, **given: Any) -> None:
-        super().__init__(*args, **given)
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
         self.params += _options()
 
     def format_help(self, ctx: Any, formatter: Any) -> None:
@@ -79,7 +79,7 @@ def _is_service(ctx: Any) -> bool:
     return ctx.parent is ctx.find_root() and ctx.info_name in _SERVICES
 
 
-def _note(ctx: typer.Context, paths: list[str] | None) -> None:
+def _remember_env_files(ctx: typer.Context, paths: list[str] | None) -> None:
     ctx.meta.setdefault(OPTION, []).extend(paths or ())
 
 
@@ -89,27 +89,27 @@ _EnvFile = Annotated[
         OPTION,
         metavar="FILE",
         expose_value=False,
-        callback=_note,
+        callback=_remember_env_files,
         show_default=False,
         help="Read variables from a file such as .env. Variables that are already set take precedence. Repeatable.",
     ),
 ]
 
 
-def _note_database(ctx: typer.Context, name: str | None) -> None:
+def _remember_database(ctx: typer.Context, name: str | None) -> None:
     if name is not None:
         if not name.strip():  # an empty variable counts as not set, and the command would work on all databases
             raise typer.BadParameter("the name is empty")
-        ctx.meta[_DATABASE] = name
+        ctx.meta[_DATABASE_OPTION] = name
 
 
 _Database = Annotated[
     str | None,
     typer.Option(
-        _DATABASE,
+        _DATABASE_OPTION,
         metavar="NAME",
         expose_value=False,
-        callback=_note_database,
+        callback=_remember_database,
         show_default=False,
         help="Use this database from SUPERVISOR_DATABASES.",
     ),
@@ -117,45 +117,47 @@ _Database = Annotated[
 
 
 @contextmanager
-def _chosen(name: str | None) -> Iterator[None]:
+def _use_database(name: str | None) -> Iterator[None]:
     """Choose the database *name* for one command. A program may run several commands in its process."""
     if name is None:
         yield
         return
-    before = os.environ.get(_DATABASE_NAME)
-    os.environ[_DATABASE_NAME] = name
+    previous = os.environ.get(_DATABASE_VARIABLE)
+    os.environ[_DATABASE_VARIABLE] = name
     try:
         yield
     finally:
-        del os.environ[_DATABASE_NAME]
-        if before is not None:
-            os.environ[_DATABASE_NAME] = before
+        del os.environ[_DATABASE_VARIABLE]
+        if previous is not None:
+            os.environ[_DATABASE_VARIABLE] = previous
 
 
 @cache
 def _options() -> list[Any]:
     """The options for the parser. Their class differs between releases of typer, so typer makes them."""
-    only = typer.Typer(add_completion=False)
+    app = typer.Typer(add_completion=False)
 
-    @only.command()
+    @app.command()
     def command(database_name: _Database = None, env_file: _EnvFile = None) -> None: ...
 
-    return list(typer.main.get_command(only).params)
+    return list(typer.main.get_command(app).params)
 
 
 def read(paths: Iterable[str], environ: Mapping[str, str]) -> tuple[dict[str, str], list[str]]:
     """What the files add to *environ*, and the names to which it gives other values. Raises SettingsInvalid."""
     from supervisor.settings.env_file import read_env_file
 
-    taken = {_meaning(name): value for name, value in environ.items()}
+    existing = {_canonical_name(name): value for name, value in environ.items()}
     added: dict[str, str] = {}
     overruled = set()
     for path in paths:
-        of_file = read_env_file(Path(path).expanduser(), {**added, **environ})
-        new = {name: value for name, value in of_file.items() if _meaning(name) not in taken}
-        overruled |= {name for name, value in of_file.items() if taken.get(_meaning(name), value) != value}
-        replaced = set(map(_meaning, new))
-        added = {name: value for name, value in added.items() if _meaning(name) not in replaced} | new
+        file_values = read_env_file(Path(path).expanduser(), {**added, **environ})
+        new_values = {name: value for name, value in file_values.items() if _canonical_name(name) not in existing}
+        overruled |= {
+            name for name, value in file_values.items() if existing.get(_canonical_name(name), value) != value
+        }
+        replaced = set(map(_canonical_name, new_values))
+        added = {name: value for name, value in added.items() if _canonical_name(name) not in replaced} | new_values
     return {name: _encodable(value) for name, value in added.items()}, sorted(overruled)
 
 
@@ -168,12 +170,12 @@ def _encodable(value: str) -> str:
     return value
 
 
-def _meaning(name: str) -> str:
+def _canonical_name(name: str) -> str:
     """One name for all spellings of a setting: in small letters, and as the path of a file."""
     return name.upper().removesuffix("_FILE") if name.upper().startswith("SUPERVISOR_") else name
 
 
-def _take(paths: Sequence[str]) -> None:
+def _load_into_environment(paths: Sequence[str]) -> None:
     global _overruled
     _overruled = None
     if not paths:
@@ -191,36 +193,40 @@ def warn() -> None:
     from supervisor.runtime.log import get_logger
 
     if _overruled:
-        reason = f"the environment or an option sets {_listed(_overruled)} too, which takes precedence over {OPTION}"
+        reason = (
+            f"the environment or an option sets {_format_names(_overruled)} too, which takes precedence over {OPTION}"
+        )
         get_logger("settings").warning("env_file.overruled", reason=reason)
-    elif _overruled is None and (names := _unread()):
-        reason = f"{_USUAL} sets {_listed(names)}, but is not read: add {OPTION} {_USUAL}"
+    elif _overruled is None and (names := _unread_dotenv_settings()):
+        reason = f"{_DOTENV} sets {_format_names(names)}, but is not read: add {OPTION} {_DOTENV}"
         get_logger("settings").warning("env_file.unread", reason=reason)
 
 
-def _unread() -> list[str]:
+def _unread_dotenv_settings() -> list[str]:
     """Our settings in the `.env` of this directory, unless a shell or a tool has put them into the environment."""
     from supervisor.settings import Settings, variable
     from supervisor.settings.env_file import read_env_file, text_of
 
-    if not os.path.isfile(_USUAL):  # it may be a virtual environment, or the pipe of a password manager
+    if not os.path.isfile(_DOTENV):  # it may be a virtual environment, or the pipe of a password manager
         return []
     try:
-        text = text_of(_USUAL)
+        text = text_of(_DOTENV)
     except SettingsInvalid:  # nobody has asked for this file, so it may be anything
         return []
-    ours = set(map(variable, Settings.model_fields))
-    written = re.findall(r"^[\s\ufeff]*(?:export\s+)?(\w+)\s*=", text, re.MULTILINE)
-    names = [name for name in dict.fromkeys(written) if _meaning(name) in ours]
-    is_set = set(map(_meaning, os.environ))
-    if missing := [name for name in names if _meaning(name) not in is_set]:
+    setting_names = set(map(variable, Settings.model_fields))
+    assigned_names = re.findall(r"^[\s\ufeff]*(?:export\s+)?(\w+)\s*=", text, re.MULTILINE)
+    names = [name for name in dict.fromkeys(assigned_names) if _canonical_name(name) in setting_names]
+    environment_names = set(map(_canonical_name, os.environ))
+    if missing := [name for name in names if _canonical_name(name) not in environment_names]:
         return missing
     try:
-        values = read_env_file(_USUAL, os.environ)
+        values = read_env_file(_DOTENV, os.environ)
     except SettingsInvalid:  # a shell can read more than we do
         return []
     return [] if any(os.environ.get(name) == values.get(name) for name in names) else names
 
 
-def _listed(names: Sequence[str]) -> str:
-    return ", ".join(names[:_NAMED]) + (f" and {len(names) - _NAMED} more" if len(names) > _NAMED else "")
+def _format_names(names: Sequence[str]) -> str:
+    return ", ".join(names[:_MAX_NAMES_SHOWN]) + (
+        f" and {len(names) - _MAX_NAMES_SHOWN} more" if len(names) > _MAX_NAMES_SHOWN else ""
+    )

@@ -43,12 +43,12 @@ class CommandFailed(SupervisorError):
         return self.text
 
 
-def wrong_use(what: str, why: str) -> CommandFailed:
+def usage_error(option: str, problem: str) -> CommandFailed:
     """The error for an option or argument that cannot be used as it was given."""
-    return CommandFailed(f"{what} {why}", exit_codes.USAGE)
+    return CommandFailed(f"{option} {problem}", exit_codes.USAGE)
 
 
-_CODES: dict[type[SupervisorError], int] = {
+_EXIT_CODES: dict[type[SupervisorError], int] = {
     DatabaseUnavailable: exit_codes.UNAVAILABLE,
     InvalidJob: exit_codes.USAGE,
     InvalidQueue: exit_codes.USAGE,
@@ -69,16 +69,20 @@ def exit_code(error: SupervisorError) -> int:
     """The exit code for *error*."""
     if isinstance(error, CommandFailed):
         return error.code
-    return next((code for kind, code in _CODES.items() if isinstance(error, kind)), exit_codes.FAILED)
+    return next(
+        (code for error_class, code in _EXIT_CODES.items() if isinstance(error, error_class)), exit_codes.FAILED
+    )
 
 
 def one_line(error: SupervisorError) -> str:
     """*error* as one line for the user, without passwords."""
     text = str(error)
-    no_lock = getattr(error.__cause__, "sqlstate", None) in ("55P03", "40P01")  # then the server has answered
-    if isinstance(error, DatabaseUnavailable) and not no_lock:
-        done = " (the last statement may have been committed: check before you repeat it)" if error.unsure else ""
-        text = f"{text}{done}: is the server up, and is {address_setting()} right?"
+    is_lock_error = getattr(error.__cause__, "sqlstate", None) in ("55P03", "40P01")  # then the server has answered
+    if isinstance(error, DatabaseUnavailable) and not is_lock_error:
+        commit_warning = (
+            " (the last statement may have been committed: check before you repeat it)" if error.unsure else ""
+        )
+        text = f"{text}{commit_warning}: is the server up, and is {address_setting()} right?"
     return mask(" ".join(line.strip() for line in text.splitlines() if line.strip()))
 
 
@@ -103,9 +107,9 @@ def say(line: str) -> None:
     sys.stderr.flush()
 
 
-def read_option(name: str, text: str, read: Any) -> Any:
-    """The value that *read* makes of *text*. A ValueError becomes an error of the option *name*."""
+def read_option(name: str, text: str, parse: Any) -> Any:
+    """The value that *parse* makes of *text*. A ValueError becomes an error of the option *name*."""
     try:
-        return read(text)
+        return parse(text)
     except (ValueError, OverflowError) as error:
-        raise wrong_use(name, str(error)) from None
+        raise usage_error(name, str(error)) from None

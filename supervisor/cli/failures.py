@@ -32,17 +32,19 @@ def failures(
     from supervisor.db.queries import failures as failures_sql
 
     with db.connect() as conn:
-        found = failures_sql.failures(conn, db.schema, limit=limit)
+        failure_groups = failures_sql.failures(conn, db.schema, limit=limit)
     if as_json:
-        output.print_json({"failures": [failure.document() for failure in found], "counted": failures_sql.MOST_COUNTED})
+        output.print_json(
+            {"failures": [failure.document() for failure in failure_groups], "counted": failures_sql.MOST_COUNTED}
+        )
         return
     out = output.console()
-    if not found:
+    if not failure_groups:
         out.print("no job has failed", style="dim")
         return
     columns = ("failure", "dead", "retried", "last hour", "last", "first", "kind", "error")
     table = output.table("", columns, right=("dead", "retried", "last hour"), fold=("error",))
-    for failure in found:
+    for failure in failure_groups:
         text = failure.text + ("…" if len(failure.message) >= _STORED_CHARS else "")
         trend = "" if failure.last_hour == 1 and not failure.hour_before else f" {failure.trend}"  # one job is no trend
         table.add_row(
@@ -56,7 +58,7 @@ def failures(
             output.cell(f"{text} in {failure.place}" if failure.place else text),
         )
     out.print(table)
-    if found[0].failures > len(found):
-        out.print(f"{found[0].failures - len(found)} more: raise --limit to see them", style="dim")
-    if any(failure.dead for failure in found):
+    if failure_groups[0].failures > len(failure_groups):
+        out.print(f"{failure_groups[0].failures - len(failure_groups)} more: raise --limit to see them", style="dim")
+    if any(failure.dead for failure in failure_groups):
         out.print("retry the dead jobs of a failure: supervisor jobs retry --failure FAILURE", style="dim")

@@ -19,7 +19,7 @@ from rich.console import Console, ConsoleOptions, RenderResult
 from rich.table import Table
 from rich.text import Text
 
-_LEAST_FOLDED: Final = 30  # a narrower column of sentences is hard to read
+_MIN_FOLDED_WIDTH: Final = 30  # a narrower column of sentences is hard to read
 _WIDE_GAP: Final = 3  # between the columns of rich's table
 _GAP: Final = 2
 _INDENT: Final = 4
@@ -35,45 +35,49 @@ class FittedTable(Table):
         ]
         texts = [[cell for cell in column if isinstance(cell, Text)] for column in columns]
         widths = [max(cell_len(line) for cell in column for line in cell.plain.split("\n")) for column in texts]
-        least = [
-            width if column.no_wrap else min(width, _LEAST_FOLDED)
+        min_widths = [
+            width if column.no_wrap else min(width, _MIN_FOLDED_WIDTH)
             for column, width in zip(self.columns, widths, strict=True)
         ]
-        if sum(least) + _WIDE_GAP * len(least) - 1 <= options.max_width:
+        if sum(min_widths) + _WIDE_GAP * len(min_widths) - 1 <= options.max_width:
             yield from super().__rich_console__(console, options)
         else:
-            yield from self._narrow(console, options.max_width, list(zip(*texts, strict=True)), widths)
+            yield from self._render_narrow(console, options.max_width, list(zip(*texts, strict=True)), widths)
 
-    def _narrow(self, console: Console, room: int, rows: list[tuple[Text, ...]], widths: list[int]) -> RenderResult:
-        beside = [place for place, column in enumerate(self.columns) if column.no_wrap or place == 0]
+    def _render_narrow(
+        self, console: Console, max_width: int, rows: list[tuple[Text, ...]], widths: list[int]
+    ) -> RenderResult:
+        inline_columns = [index for index, column in enumerate(self.columns) if column.no_wrap or index == 0]
 
-        def needed() -> int:
-            return sum(widths[place] + _GAP for place in beside) - _GAP
+        def inline_width() -> int:
+            return sum(widths[index] + _GAP for index in inline_columns) - _GAP
 
-        while len(beside) > 1 and needed() > room:
-            beside.remove(max(beside[1:], key=widths.__getitem__))
-        head, *body = rows
+        while len(inline_columns) > 1 and inline_width() > max_width:
+            inline_columns.remove(max(inline_columns[1:], key=widths.__getitem__))
+        header, *body = rows
         if self.title:
             yield Text(str(self.title), style="bold")
         yield Text()
-        yield Text(self._line(head, beside, widths).plain, style="bold")
-        yield Text("-" * min(room, needed()) if console.options.ascii_only else "─" * min(room, needed()))
+        yield Text(self._render_row(header, inline_columns, widths).plain, style="bold")
+        yield Text(
+            "-" * min(max_width, inline_width()) if console.options.ascii_only else "─" * min(max_width, inline_width())
+        )
         for row in body:
-            yield self._line(row, beside, widths)
-            for place, value in enumerate(row):
-                if place not in beside and value.plain not in ("", "-"):
-                    below = Text.assemble((f"{head[place].plain}: ", "dim"), value)
-                    for line in below.wrap(console, max(1, room - _INDENT), overflow="fold"):
+            yield self._render_row(row, inline_columns, widths)
+            for index, value in enumerate(row):
+                if index not in inline_columns and value.plain not in ("", "-"):
+                    detail = Text.assemble((f"{header[index].plain}: ", "dim"), value)
+                    for line in detail.wrap(console, max(1, max_width - _INDENT), overflow="fold"):
                         line.rstrip()
                         yield Text.assemble(" " * _INDENT, line)
         yield Text()
 
-    def _line(self, row: tuple[Text, ...], beside: list[int], widths: list[int]) -> Text:
+    def _render_row(self, row: tuple[Text, ...], inline_columns: list[int], widths: list[int]) -> Text:
         cells = []
-        for place in beside:
-            space = " " * (widths[place] - row[place].cell_len)
-            right = self.columns[place].justify == "right"
-            cells.append(Text.assemble(space, row[place]) if right else Text.assemble(row[place], space))
+        for index in inline_columns:
+            padding = " " * (widths[index] - row[index].cell_len)
+            is_right_aligned = self.columns[index].justify == "right"
+            cells.append(Text.assemble(padding, row[index]) if is_right_aligned else Text.assemble(row[index], padding))
         line = Text(" " * _GAP, overflow="fold").join(cells)
         line.rstrip()
         return line

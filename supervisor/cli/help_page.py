@@ -8,7 +8,7 @@ import typer
 from supervisor.cli.selection import option_of
 from supervisor.control.selection import CONDITIONS
 
-_MOST_UNGROUPED: Final = 10
+_MAX_UNGROUPED: Final = 10
 _CONNECTION: Final = {"Database and settings": "--database-url --schema --database --env-file"}
 _FILTERS: Final = {"Filters": " ".join(map(option_of, CONDITIONS))}
 _GROUPS: Final = {
@@ -59,45 +59,47 @@ EXAMPLES: Final = {
 def arrange(ctx: Any, parameters: Sequence[Any]) -> None:
     """Give the *parameters* of a command their placeholders and groups. Only the help reads these attributes."""
     options = [parameter for parameter in parameters if parameter.param_type_name == "option"]
-    groups = dict(_GROUPS.get(_words(ctx), {}))
-    if CONDITIONS.keys() <= {listed.name for listed in options}:
+    groups = dict(_GROUPS.get(_command_name(ctx), {}))
+    if CONDITIONS.keys() <= {option.name for option in options}:
         groups |= _FILTERS
-    if len(options) > _MOST_UNGROUPED:
+    if len(options) > _MAX_UNGROUPED:
         groups |= _CONNECTION
-    titles = {option: title for title, members in groups.items() for option in members.split()}
-    for listed in options:
-        listed.rich_help_panel = titles.get(listed.opts[0])
-        if listed.is_flag:
-            listed.metavar = ""  # typer would show <bool>, although a flag takes no value
-        elif listed.metavar is None and _range(listed):
-            listed.metavar = "NUMBER"
-        elif listed.metavar is None and listed.multiple:
-            listed.metavar = "TEXT"
+    titles = {flag: title for title, members in groups.items() for flag in members.split()}
+    for option in options:
+        option.rich_help_panel = titles.get(option.opts[0])
+        if option.is_flag:
+            option.metavar = ""  # typer would show <bool>, although a flag takes no value
+        elif option.metavar is None and _describe_range(option):
+            option.metavar = "NUMBER"
+        elif option.metavar is None and option.multiple:
+            option.metavar = "TEXT"
     for parameter in parameters:
-        if allowed := _range(parameter):  # in words, and not as [1<=x<=10]. The parser has its own copy of the limits
-            parameter.help, parameter.min, parameter.max = f"{parameter.help or ''} {allowed}".strip(), None, None
+        if range_text := _describe_range(
+            parameter
+        ):  # in words, and not as [1<=x<=10]. The parser has its own copy of the limits
+            parameter.help, parameter.min, parameter.max = f"{parameter.help or ''} {range_text}".strip(), None, None
         if parameter.param_type_name == "argument":
             parameter.display_type_rich = lambda ctx: None  # its name and help say more than <list[int]>
             if parameter.get_usage_pieces(ctx)[0].startswith("[["):  # only newer releases of typer add the brackets
                 parameter.metavar = parameter.metavar.strip("[].")
 
 
-def _range(parameter: Any) -> str:
+def _describe_range(parameter: Any) -> str:
     """The numbers that *parameter* allows, as a sentence. Empty if it has no limits."""
-    least, most = getattr(parameter, "min", None), getattr(parameter, "max", None)
-    if most is None:
-        return "" if least is None else f"At least {least:,}."
-    return f"At most {most:,}." if least is None else f"From {least:,} to {most:,}."
+    minimum, maximum = getattr(parameter, "min", None), getattr(parameter, "max", None)
+    if maximum is None:
+        return "" if minimum is None else f"At least {minimum:,}."
+    return f"At most {maximum:,}." if minimum is None else f"From {minimum:,} to {maximum:,}."
 
 
 def print_examples(ctx: Any) -> None:
     """Print the examples of a command. Their lines are not wrapped, so they can be copied."""
-    if examples := EXAMPLES.get(_words(ctx)):
+    if examples := EXAMPLES.get(_command_name(ctx)):
         typer.echo(
             "\n".join(["", " Examples:", *(f"   {ctx.command_path} {example}".rstrip() for example in examples), ""])
         )
 
 
-def _words(ctx: Any) -> str:
+def _command_name(ctx: Any) -> str:
     """The words of the command, without the name of the program."""
     return str(ctx.command_path).removeprefix(ctx.find_root().command_path).strip()

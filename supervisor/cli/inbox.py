@@ -47,13 +47,13 @@ def replay(
     import asyncio
 
     from supervisor.cli import output
-    from supervisor.cli.error_report import wrong_use
+    from supervisor.cli.error_report import usage_error
     from supervisor.db.configured_database import database
     from supervisor.db.queries.operator import refusals
     from supervisor.errors import SettingsInvalid
 
     if every == bool(ids) or (topic is not None and not every):
-        raise wrong_use("[ID]...", "or --all is required, but not both; --topic needs --all")
+        raise usage_error("[ID]...", "or --all is required, but not both; --topic needs --all")
     settings = db.load()
     if not settings.consume:
         raise SettingsInvalid(["SUPERVISOR_CONSUME is not set: run this command with the settings of the consumer"])

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from supervisor.cli import trial
-from supervisor.cli.error_report import read_option, say, wrong_use
+from supervisor.cli.error_report import read_option, say, usage_error
 from supervisor.cli.matching_jobs import NOT_PERMITTED, carry_out
-from supervisor.cli.selection import read_length
-from supervisor.cli.trial import MOST_REHEARSED, read_share
+from supervisor.cli.selection import parse_duration
+from supervisor.cli.trial import MAX_REHEARSED, read_share
 from supervisor.control import retry_preview
 from supervisor.control.job_commands import CHOICES, CancelJobs, ReleaseOrder, RescheduleJobs, RetryJobs
 from supervisor.control.jobs import GRACE_S, MAX_GRACE_S
@@ -32,11 +32,11 @@ if TYPE_CHECKING:
     from supervisor.control.selection import Selection
     from supervisor.settings import Settings
 
-_LONGEST_DELAY_S = 10 * 366 * 86400.0
-_MOST_LISTED = 20
-_LISTED_BY_STEP = ("new_key", "same_key", "writes_again", "new_children", "resumed")
-_RUN_NOTHING = ("undecided", "replaced", "orphan_skipped", "cancelled_instead")
-_AFTER_WAIT = {
+_MAX_DELAY_S = 10 * 366 * 86400.0
+_MAX_LISTED = 20
+_PER_STEP_EFFECTS = ("new_key", "same_key", "writes_again", "new_children", "resumed")
+_NO_RUN_EFFECTS = ("undecided", "replaced", "orphan_skipped", "cancelled_instead")
+_SUFFIX_BY_WAIT = {
     None: "",
     "sleep": ": its sleep ends then",
     "signal": ", but still waits for its signal",
@@ -50,11 +50,13 @@ _AFTER_WAIT = {
 class CommandForm:
     """One call of a command: it reads the command's own options, and prints its answer."""
 
-    unfit_hint = ""  # follows the list of jobs that have the wrong status
+    wrong_status_hint = ""  # follows the list of jobs that have the wrong status
 
     def __init__(self, command: JobCommand) -> None:
         self.command = command
-        self.refused: list[int] = []  # jobs that have a fitting status; `tell` says why they were not changed
+        self.refused_ids: list[
+            int
+        ] = []  # jobs that have a fitting status; `print_result` says why they were not changed
 
     def check(self, settings: Settings, jobs: Selection | list[int]) -> None:
         """Raise if the command would be refused, so that no consequences are announced for it."""
@@ -62,11 +64,11 @@ class CommandForm:
     def prepare(self, settings: Settings, jobs: Selection | list[int]) -> None:
         """Read what the answer needs to know about the jobs, before they are changed."""
 
-    def lines(self, found: Preview) -> list[str]:
+    def lines(self, preview: Preview) -> list[str]:
         """The preview for people, which is printed before anything else."""
-        return found.lines
+        return preview.lines
 
-    def instead(self, settings: Settings, jobs: Selection | list[int], *, as_json: bool) -> bool:
+    def run_alternative(self, settings: Settings, jobs: Selection | list[int], *, as_json: bool) -> bool:
         """Do something else with the jobs, if an option says so. Return whether that was done."""
         return False
 
@@ -78,13 +80,13 @@ class CommandForm:
         """The answer for people, as one line."""
         return f"{count(answer.done)} {self.command.did}"
 
-    def tell(self, out: Console, answer: Answer) -> None:
+    def print_result(self, out: Console, answer: Answer) -> None:
         """Print the answer for people."""
         out.print(self.summary(answer), style="green" if answer.done + answer.asked else "yellow")
 
 
 class _RetryForm(CommandForm):
-    unfit_hint = "; only dead and cancelled jobs can be retried. To run a queued job now, use `jobs reschedule`"
+    wrong_status_hint = "; only dead and cancelled jobs can be retried. To run a queued job now, use `jobs reschedule`"
 
     def __init__(
         self,
@@ -120,7 +122,7 @@ class _RetryForm(CommandForm):
             int | None,
             typer.Option(
                 min=1,
-                max=MOST_REHEARSED,
+                max=MAX_REHEARSED,
                 metavar="COUNT",
                 help="Dry run: run this many of the jobs, roll back their transactions, and print the outcomes.",
             ),
@@ -135,9 +137,9 @@ class _RetryForm(CommandForm):
         ] = None,
     ) -> None:
         if dependent not in (None, *CHOICES):
-            raise wrong_use("--dependent", "must be keep or repeat")
+            raise usage_error("--dependent", "must be keep or repeat")
         if dependent is not None and (rehearse is not None or canary is not None):
-            raise wrong_use("--dependent", "cannot be combined with --rehearse or --canary")
+            raise usage_error("--dependent", "cannot be combined with --rehearse or --canary")
         super().__init__(
             RetryJobs(from_, from_start, new_keys=new_keys, dependent=dependent, skip_orphans=skip_orphans)
         )
@@ -149,19 +151,20 @@ class _RetryForm(CommandForm):
         self._steps: dict[int, list[retry_preview.RepeatedStep]] = {}
         self._obstacles: dict[int, retry_preview.Obstacles] = {}
         self._compensating = False
-        self._repeats, self._new_keys = from_ is not None or from_start, new_keys
-        if new_keys and not self._repeats:
-            raise wrong_use("--new-keys", "needs --from or --from-start, which select the steps to repeat")
+        self._repeats_steps = from_ is not None or from_start
+        self._new_keys = new_keys
+        if new_keys and not self._repeats_steps:
+            raise usage_error("--new-keys", "needs --from or --from-start, which select the steps to repeat")
         if from_ is not None and from_start:
-            raise wrong_use("--from", "and --from-start: give one of the two")
-        if sum((rehearse is not None, canary is not None, self._repeats)) > 1:
-            raise wrong_use("--rehearse", ", --canary and --from: give one of them")
+            raise usage_error("--from", "and --from-start: give one of the two")
+        if sum((rehearse is not None, canary is not None, self._repeats_steps)) > 1:
+            raise usage_error("--rehearse", ", --canary and --from: give one of them")
         self._rehearse = rehearse
         self._canary = None if canary is None else read_share(canary)
 
     def check(self, settings: Settings, jobs: Selection | list[int]) -> None:
         """Raise if only some of a few jobs have the step of `--from`."""
-        if self._all_need_step and isinstance(jobs, list) and 1 < len(jobs) <= _MOST_LISTED:
+        if self._all_need_step and isinstance(jobs, list) and 1 < len(jobs) <= _MAX_LISTED:
             carry_out(self.command, settings, jobs, yes=True, dry_run=True)
 
     def prepare(self, settings: Settings, jobs: Selection | list[int]) -> None:
@@ -175,44 +178,47 @@ class _RetryForm(CommandForm):
         if isinstance(jobs, list):
             with connection(settings) as conn:
                 try:
-                    run, few = PsycopgAdapter(conn).run, jobs if len(jobs) <= _MOST_LISTED else []
-                    self.refused = run(retry_preview.committed(settings.schema_, jobs))
-                    self._steps = {entry: run(self._preview(settings.schema_, entry)) for entry in few}
+                    run = PsycopgAdapter(conn).run
+                    previewed_ids = jobs if len(jobs) <= _MAX_LISTED else []
+                    self.refused_ids = run(retry_preview.committed(settings.schema_, jobs))
+                    self._steps = {job_id: run(self._preview(settings.schema_, job_id)) for job_id in previewed_ids}
                     self._compensating = any(
-                        retry_preview.is_compensating(conn, settings.schema_, entry) for entry in few
+                        retry_preview.is_compensating(conn, settings.schema_, job_id) for job_id in previewed_ids
                     )
-                    self._obstacles = {entry: retry_preview.obstacles(conn, settings.schema_, entry) for entry in few}
+                    self._obstacles = {
+                        job_id: retry_preview.obstacles(conn, settings.schema_, job_id) for job_id in previewed_ids
+                    }
                 except Exception as error:
                     if sqlstate(error) != NOT_PERMITTED:  # `announce` tells the user
                         raise
 
-    def lines(self, found: Preview) -> list[str]:
+    def lines(self, preview: Preview) -> list[str]:
         """List each step of a few jobs, in place of the totals for their kinds."""
-        self._undecided = found.undecided
-        if any(line.effect == "replaced" for line in found.found):
-            self.unfit_hint = "; or it is a child job that its workflow replaces"
-        self._cancelled = sum(line.jobs for line in found.found if line.effect == "cancelled_instead")
-        if any(line.effect in _RUN_NOTHING for line in found.found):
+        self._undecided = preview.undecided
+        if any(line.effect == "replaced" for line in preview.found):
+            self.wrong_status_hint = "; or it is a child job that its workflow replaces"
+        self._cancelled = sum(line.jobs for line in preview.found if line.effect == "cancelled_instead")
+        if any(line.effect in _NO_RUN_EFFECTS for line in preview.found):
             self._steps = {}
-        if any(line.effect in ("orphan", "duplicate") for line in found.found):
-            return found.lines  # it begins with them
-        if not self._steps or any(len(steps) > _MOST_LISTED for steps in self._steps.values()):
-            return found.lines
-        others = found._replace(
-            found=[consequence for consequence in found.found if consequence.effect not in _LISTED_BY_STEP]
+        if any(line.effect in ("orphan", "duplicate") for line in preview.found):
+            return preview.lines  # it begins with them
+        if not self._steps or any(len(steps) > _MAX_LISTED for steps in self._steps.values()):
+            return preview.lines
+        remainder = preview._replace(
+            found=[consequence for consequence in preview.found if consequence.effect not in _PER_STEP_EFFECTS]
         )
-        told = {
+        already_listed = {
             (consequence.first, consequence.step)
-            for consequence in others.found
+            for consequence in remainder.found
             if consequence.effect == "compensated_and_repeated"
         }
         steps = [(job_id, step) for job_id, steps in self._steps.items() for step in steps]
         return [
-            *(f"job {job_id}: {step.text}" for job_id, step in steps if (job_id, step.step) not in told),
-            *others.lines,
+            *(f"job {job_id}: {step.text}" for job_id, step in steps if (job_id, step.step) not in already_listed),
+            *remainder.lines,
         ]
 
-    def instead(self, settings: Settings, jobs: Selection | list[int], *, as_json: bool) -> bool:
+    def run_alternative(self, settings: Settings, jobs: Selection | list[int], *, as_json: bool) -> bool:
         """Rehearse the retry, or retry a few jobs at first."""
         if self._rehearse is not None:
             trial.rehearse(settings, jobs, self._rehearse, as_json=as_json)
@@ -221,36 +227,43 @@ class _RetryForm(CommandForm):
         return self._rehearse is not None or self._canary is not None
 
     def document(self, answer: Answer) -> dict[str, Any]:
-        steps = [{"id": job_id, **step._asdict()} for job_id, found in self._repeated(answer) for step in found]
+        steps = [
+            {"id": job_id, **step._asdict()} for job_id, repeated in self._repeated_steps(answer) for step in repeated
+        ]
         return {"retried": answer.done, "unique_key_taken": answer.left, **({"repeated_steps": steps} if steps else {})}
 
-    def _repeated(self, answer: Answer) -> list[tuple[int, list[retry_preview.RepeatedStep]]]:
+    def _repeated_steps(self, answer: Answer) -> list[tuple[int, list[retry_preview.RepeatedStep]]]:
         return [(job_id, steps) for job_id, steps in self._steps.items() if steps and job_id not in answer.left]
 
     def summary(self, answer: Answer) -> str:
-        asked = min(self._undecided, answer.done)
-        cancelled = min(self._cancelled, answer.done - asked)
-        others = {"waiting for your choice": asked, "cancelled": cancelled, "left out": answer.orphans}
-        rest = "".join(f", {count(jobs)} {what}" for what, jobs in others.items() if jobs)
-        return f"{count(answer.done - asked - cancelled)} queued again{rest}"
+        undecided = min(self._undecided, answer.done)
+        cancelled = min(self._cancelled, answer.done - undecided)
+        other_counts = {"waiting for your choice": undecided, "cancelled": cancelled, "left out": answer.orphans}
+        suffix = "".join(f", {count(jobs)} {label}" for label, jobs in other_counts.items() if jobs)
+        return f"{count(answer.done - undecided - cancelled)} queued again{suffix}"
 
-    def tell(self, out: Console, answer: Answer) -> None:
-        super().tell(out, answer)
-        for job_id in self.refused:
+    def print_result(self, out: Console, answer: Answer) -> None:
+        super().print_result(out, answer)
+        for job_id in self.refused_ids:
             say(f"job {job_id} has committed its transaction, and a retry would repeat it: do its other steps by hand")
         if answer.done and self._new_keys:
             say("the repeated steps get new idempotency keys, so external services will do the work again")
-        elif answer.done and self._repeats:
-            say(self._about_keys())
-        if answer.done and self._compensating and not self._new_keys and (self._repeats or self._repeated(answer)):
+        elif answer.done and self._repeats_steps:
+            say(self._idempotency_notice())
+        if (
+            answer.done
+            and self._compensating
+            and not self._new_keys
+            and (self._repeats_steps or self._repeated_steps(answer))
+        ):
             say(retry_preview.COMPENSATING)
-        for job_id, found in self._obstacles.items():
+        for job_id, obstacles in self._obstacles.items():
             if answer.done and job_id not in answer.left:
-                self._tell_obstacles(job_id, found)
+                self._print_obstacles(job_id, obstacles)
 
-    def _about_keys(self) -> str:
+    def _idempotency_notice(self) -> str:
         """What --from does to idempotency keys. It mentions only what the jobs have, if their steps were read."""
-        steps = [step for found in self._steps.values() for step in found]
+        steps = [step for job_steps in self._steps.values() for step in job_steps]
         kinds = {step.kind for step in steps} if self._steps else {"transaction", "jobs"}
         compensated = (
             not self._steps
@@ -265,21 +278,21 @@ class _RetryForm(CommandForm):
             + (". A repeated gather enqueues new child jobs with new keys" if "jobs" in kinds else "")
         )
 
-    def _tell_obstacles(self, job_id: int, found: retry_preview.Obstacles) -> None:
-        if found.blocked_by is not None:
+    def _print_obstacles(self, job_id: int, obstacles: retry_preview.Obstacles) -> None:
+        if obstacles.blocked_by is not None:
             say(
-                f"job {job_id} cannot start until its compensation job, job {found.blocked_by}, has "
+                f"job {job_id} cannot start until its compensation job, job {obstacles.blocked_by}, has "
                 f"succeeded, but that job is dead or cancelled. Fix the cause, then run "
-                f"`supervisor jobs retry {found.blocked_by}`. That compensates the remaining steps, and "
+                f"`supervisor jobs retry {obstacles.blocked_by}`. That compensates the remaining steps, and "
                 f"job {job_id} then runs them again"
             )
-        if found.unanswered is not None and not self._repeats:
+        if obstacles.unanswered is not None and not self._repeats_steps:
             say(
                 f"job {job_id} will stop again at a step whose result could not be stored. Supply that result with "
-                f"`supervisor jobs answer {job_id} {quoted(clean(found.unanswered))} --value JSON`"
+                f"`supervisor jobs answer {job_id} {quoted(clean(obstacles.unanswered))} --value JSON`"
             )
-        if found.handled and not self._repeats:
-            verb = "may" if self._steps.get(job_id) or found.blocked_by else "will"  # compensated steps run again
+        if obstacles.handled and not self._repeats_steps:
+            verb = "may" if self._steps.get(job_id) or obstacles.blocked_by else "will"  # compensated steps run again
             say(
                 f"job {job_id} caught a step's error and then failed. A plain retry replays that error, so it {verb} "
                 "fail the same way unless you have changed the code. To run the step again, retry the dead job with "
@@ -299,17 +312,17 @@ class _CancelForm(CommandForm):
         ] = None,
     ) -> None:
         if grace is not None and not force:
-            raise wrong_use("--grace", "needs --force: without it no worker is killed")
-        patience_s = GRACE_S if grace is None else read_length("--grace", grace, MAX_GRACE_S)
-        super().__init__(CancelJobs(patience_s if force else None))
-        self._within = f" within {length(patience_s)}" if force else ""
+            raise usage_error("--grace", "needs --force: without it no worker is killed")
+        grace_s = GRACE_S if grace is None else parse_duration("--grace", grace, MAX_GRACE_S)
+        super().__init__(CancelJobs(grace_s if force else None))
+        self._grace_text = f" within {length(grace_s)}" if force else ""
 
     def document(self, answer: Answer) -> dict[str, Any]:
         return {"cancelled": answer.done, "asked": answer.asked}
 
     def summary(self, answer: Answer) -> str:
         running = answer.asked - answer.recorded
-        stopping = f", {count(running)} running and asked to stop{self._within}" if running else ""
+        stopping = f", {count(running)} running and asked to stop{self._grace_text}" if running else ""
         held = f", {count(answer.recorded)} held and to be cancelled by a retry" if answer.recorded else ""
         return super().summary(answer) + stopping + held
 
@@ -327,30 +340,30 @@ class _RescheduleForm(CommandForm):
             str | None, typer.Option(metavar="TIME", help="Date and time, such as 2030-01-31T09:00:00+01:00.")
         ] = None,
     ) -> None:
-        from supervisor.cli.enqueue import point
+        from supervisor.cli.enqueue import parse_datetime
         from supervisor.runtime.durations import seconds
 
         if in_ is not None and at is not None:
-            raise wrong_use("--in", "and --at: give one of the two")
+            raise usage_error("--in", "and --at: give one of the two")
         delay_s = None if in_ is None else read_option("--in", in_, seconds)
-        if delay_s is not None and delay_s > _LONGEST_DELAY_S:
-            raise wrong_use("--in", "is longer than ten years")
-        super().__init__(RescheduleJobs(None if at is None else read_option("--at", at, point), delay_s))
+        if delay_s is not None and delay_s > _MAX_DELAY_S:
+            raise usage_error("--in", "is longer than ten years")
+        super().__init__(RescheduleJobs(None if at is None else read_option("--at", at, parse_datetime), delay_s))
 
     def document(self, answer: Answer) -> dict[str, Any]:
         return {"rescheduled": [{"id": job_id, **moved._asdict()} for job_id, moved in answer.moved.items()]}
 
-    def tell(self, out: Console, answer: Answer) -> None:
-        if 0 < len(answer.moved) <= _MOST_LISTED:
+    def print_result(self, out: Console, answer: Answer) -> None:
+        if 0 < len(answer.moved) <= _MAX_LISTED:
             for job_id, moved in answer.moved.items():
-                out.print(f"job {job_id} is due {ago(moved.run_at)}{_AFTER_WAIT[moved.waited_for]}", style="green")
+                out.print(f"job {job_id} is due {ago(moved.run_at)}{_SUFFIX_BY_WAIT[moved.waited_for]}", style="green")
             return
-        every = list(answer.moved.values())
-        due = f", due {ago(every[0].run_at)}" if every else ""
-        out.print(f"{count(len(every))} rescheduled{due}", style="green")
-        if asleep := sum(moved.waited_for == "sleep" for moved in every):
+        moved_jobs = list(answer.moved.values())
+        due = f", due {ago(moved_jobs[0].run_at)}" if moved_jobs else ""
+        out.print(f"{count(len(moved_jobs))} rescheduled{due}", style="green")
+        if asleep := sum(moved.waited_for == "sleep" for moved in moved_jobs):
             out.print(f"{count(asleep)} of them sleeping until that time")
-        if waiting := sum(moved.waits_on for moved in every):
+        if waiting := sum(moved.waits_on for moved in moved_jobs):
             out.print(f"{count(waiting)} of them still waiting for a signal, a message, child jobs or a dependency")
 
 

@@ -43,19 +43,19 @@ def logs(
     from supervisor.features.job_logs.queries import MOST_RUNS, job_logs
 
     with db.connect() as conn:
-        found = job_logs(conn, db.schema, job_id, decrypt=decrypt)[-(runs or MOST_RUNS) :]
-        if not found and operator_sql.show_job(conn, db.schema, job_id, most=0) is None:
+        run_logs = job_logs(conn, db.schema, job_id, decrypt=decrypt)[-(runs or MOST_RUNS) :]
+        if not run_logs and operator_sql.show_job(conn, db.schema, job_id, most=0) is None:
             raise no_such_job(job_id, db)
     if as_json:
-        documents = [run._asdict() | {"lines": [line._asdict() for line in run.lines]} for run in found]
+        documents = [run._asdict() | {"lines": [line._asdict() for line in run.lines]} for run in run_logs]
         output.print_json({"id": job_id, "runs": documents})
         return
     out = output.console()
-    if not found:
+    if not run_logs:
         out.print(f"no lines: job {job_id} has logged none within SUPERVISOR_KEEP_LOG_DAYS", style="dim")
-    elif len(found) == MOST_RUNS:
+    elif len(run_logs) == MOST_RUNS:
         out.print(f"only the last {MOST_RUNS} runs with log lines are kept", style="dim")
-    for run in found:
+    for run in run_logs:
         _show(out, run)
 
 
@@ -70,14 +70,14 @@ def _show(out: Console, run: RunLog) -> None:
     for line in run.lines:
         if line.left_out:
             out.print(f"  ... {count(line.left_out)} of {count(run.logged)} lines left out", style="dim")
-        first, *more = line.message.splitlines() or [""]
+        first_line, *other_lines = line.message.splitlines() or [""]
         text = Text.assemble(
             (f"  {line.at.astimezone().isoformat(' ', 'milliseconds')} ", "dim"),
             (f"{clean(line.level):<8} ", _STYLES.get(line.level, "")),
             (line.logger and f"{clean(line.logger)}: ", "dim"),
-            clean(first),
+            clean(first_line),
             (line.details and f"  {clean(line.details)}", "cyan"),
         )
-        for further in (*more, *(line.exception or "").splitlines()):
-            text.append(f"\n      {clean(further)}")
+        for continuation in (*other_lines, *(line.exception or "").splitlines()):
+            text.append(f"\n      {clean(continuation)}")
         out.print(text, soft_wrap=True)

@@ -13,7 +13,7 @@ import typer
 
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.cli.options import Decrypt, JobId, Json
-from supervisor.cli.selection import chosen, with_filter_options
+from supervisor.cli.selection import selection_from_options, with_filter_options
 from supervisor.db.schema.job_columns import shown
 from supervisor.model.steps import DEPENDENT_HEADER, FOLLOW_UP_HEADER, UNDONE_HEADER
 
@@ -48,12 +48,12 @@ def list_(
     from supervisor.control.selection import select
     from supervisor.control.story import status_word
 
-    wanted = chosen(filters, select)
+    selection = selection_from_options(filters, select)
     with db.connect() as conn:
-        found = PsycopgAdapter(conn).run(paging.page(db.schema, wanted, before=before, limit=limit))
-    rows, following = found.rows, found.older
+        page = PsycopgAdapter(conn).run(paging.page(db.schema, selection, before=before, limit=limit))
+    rows, next_before = page.rows, page.older
     if as_json:
-        output.print_json({"jobs": [asdict(row) for row in rows], "next_before": following})
+        output.print_json({"jobs": [asdict(row) for row in rows], "next_before": next_before})
         return
     out = output.console()
     if not rows:
@@ -62,11 +62,11 @@ def list_(
     columns = ("id", "status", "queue", "kind", "prio", "attempts", "crashes", "when", "error")
     table = output.table("", columns, right=("id", "prio", "attempts", "crashes"), fold=("error",))
     for row in rows:
-        when = row.finished_at or (row.started_at if row.status == "running" else row.run_at)
-        word = "due " if row.status == "queued" else "started " if row.status == "running" else ""
-        why = output.first_line(row.last_error, 120)
+        timestamp = row.finished_at or (row.started_at if row.status == "running" else row.run_at)
+        time_prefix = {"queued": "due ", "running": "started "}.get(row.status, "")
+        reason = output.first_line(row.last_error, 120)
         if row.reason and row.status == "dead":
-            why = f"{row.reason}: {why}" if why else row.reason
+            reason = f"{row.reason}: {reason}" if reason else row.reason
         kind = output.cell(row.kind)
         for name, texts in shown(asdict(row)).items():
             kind.append(f"\n{name.replace('_', ' ')}: {output.clean(', '.join(texts))}", "dim")
@@ -78,12 +78,12 @@ def list_(
             str(row.priority),
             f"{row.attempts}/{row.max_attempts}",
             str(row.crashes),
-            f"waits for {row.waits_for}" if row.waits_for else word + output.ago(when),
-            output.cell(why or ""),
+            f"waits for {row.waits_for}" if row.waits_for else time_prefix + output.ago(timestamp),
+            output.cell(reason or ""),
         )
     out.print(table)
-    if following is not None:
-        out.print(f"more: --before {following}", style="dim")
+    if next_before is not None:
+        out.print(f"more: --before {next_before}", style="dim")
 
 
 def no_such_job(job_id: int, db: DatabaseOptions) -> CommandFailed:
@@ -111,28 +111,28 @@ def show(db: DatabaseOptions, job_id: JobId, decrypt: Decrypt = False, as_json: 
     from supervisor.features.needs import queries as needs_sql
 
     with db.connect() as conn:
-        job = describe(conn, db.schema, job_id, max_chars=None if as_json or decrypt else _MOST_OF_VALUE)
+        job = describe(conn, db.schema, job_id, max_chars=None if as_json or decrypt else _MAX_VALUE_CHARS)
         if job is None:
             raise no_such_job(job_id, db)
         row, steps, mailbox = job.row, job.steps, job.mailbox
         gate = gates_sql.of_job(conn, db.schema, job_id)
-        will_run = forecast_sql.forecast_of(conn, db.schema, job_id) if job.can_run else None
+        forecast = forecast_sql.forecast_of(conn, db.schema, job_id) if job.can_run else None
         row["need"] = needs_sql.of_job(conn, db.schema, job_id) if job.is_unfinished else None
-        aside = set_aside_sql.of_job(conn, db.schema, row, (step["signal"] for step in steps if step["signal"]))
+        set_aside = set_aside_sql.of_job(conn, db.schema, row, (step["signal"] for step in steps if step["signal"]))
     if decrypt:
         _decrypt(row, steps, mailbox)
     if as_json:
-        outlook: dict[str, Any] = {"gate": gate and gate._asdict(), "forecast": will_run and will_run._asdict()}
-        outlook["set_aside"] = [item._asdict() for item in aside]
+        details: dict[str, Any] = {"gate": gate and gate._asdict(), "forecast": forecast and forecast._asdict()}
+        details["set_aside"] = [item._asdict() for item in set_aside]
         messages = {
             "messages": [_document(message._asdict()) for message in mailbox.first],
             "messages_all": mailbox.total,
         }
-        output.print_json({**row, **outlook, "steps": [_document(step) for step in steps], **messages})
+        output.print_json({**row, **details, "steps": [_document(step) for step in steps], **messages})
         return
-    _show(output.console(), row, gate, steps_of({**row, "steps": steps}), will_run, aside, job.follower)
+    _show(output.console(), row, gate, steps_of({**row, "steps": steps}), forecast, set_aside, job.follow_up_label)
     if mailbox.total:
-        output.console().print(_messages(mailbox))
+        output.console().print(_messages_table(mailbox))
 
 
 def _decrypt(row: dict[str, Any], steps: list[dict[str, Any]], mailbox: Mailbox) -> None:
@@ -153,17 +153,17 @@ def _document(step: dict[str, Any]) -> dict[str, Any]:
     """A step or a message as JSON data, with its value as such."""
     from supervisor.db.queries.operator import read_json
 
-    left_out = ("cut", "jobs_all", "failed", "steps_all")
+    internal_fields = ("cut", "jobs_all", "failed", "steps_all")
     value = None if step["value"] is None else read_json(step["value"])
-    return {name: value for name, value in step.items() if name not in left_out} | {"value": value}
+    return {name: value for name, value in step.items() if name not in internal_fields} | {"value": value}
 
 
-def _local(at: datetime) -> str:
+def _format_local_time(at: datetime) -> str:
     """A time in the local zone, with its offset."""
     return at.astimezone().isoformat(" ", "milliseconds")
 
 
-def _steps(steps: list[HandlerStep]) -> Table:
+def _steps_table(steps: list[HandlerStep]) -> Table:
     """The steps of a durable job."""
     from supervisor.cli import output
 
@@ -171,7 +171,7 @@ def _steps(steps: list[HandlerStep]) -> Table:
     table = output.table("Steps", columns, right=("took", "failures"), fold=("value",))
     for step in steps:
         table.add_row(
-            "" if step.began_at is None else _local(step.began_at),
+            "" if step.began_at is None else _format_local_time(step.began_at),
             output.cell(step.title),
             output.cell(step.shown_state, "bold red" if step.state == "failed" or step.asks else ""),
             "" if step.took_s is None else output.length(step.took_s),
@@ -181,19 +181,19 @@ def _steps(steps: list[HandlerStep]) -> Table:
     return table
 
 
-def _messages(mailbox: Mailbox) -> Table:
+def _messages_table(mailbox: Mailbox) -> Table:
     """The messages that a job has not received."""
     from supervisor.cli import output
 
-    some = f"the first {len(mailbox.first)} of " if mailbox.total > len(mailbox.first) else ""
-    title = f"Messages not received: {some}{output.count(mailbox.total)}"
+    prefix = f"the first {len(mailbox.first)} of " if mailbox.total > len(mailbox.first) else ""
+    title = f"Messages not received: {prefix}{output.count(mailbox.total)}"
     table = output.table(title, ("sent", "topic", "value"), fold=("value",))
     for message in mailbox.first:
-        table.add_row(_local(message.sent_at), output.cell(message.topic), output.cell(message.line))
+        table.add_row(_format_local_time(message.sent_at), output.cell(message.topic), output.cell(message.line))
     return table
 
 
-def _answers(job_id: int, step: HandlerStep) -> str:
+def _answer_commands(job_id: int, step: HandlerStep) -> str:
     """The commands that answer for a step."""
     from shlex import quote
 
@@ -208,7 +208,7 @@ def _answers(job_id: int, step: HandlerStep) -> str:
     return f"{command} --value JSON   (continue with this result)\n{command} --again        (run it a second time)"
 
 
-def _lines(value: Any) -> list[str]:
+def _json_lines(value: Any) -> list[str]:
     """A payload or a result as lines of JSON, or what to do if it is encrypted."""
     import json
 
@@ -219,10 +219,19 @@ def _lines(value: Any) -> list[str]:
     return json.dumps(value, ensure_ascii=False, indent=2).splitlines()
 
 
-_BOOKKEEPING = (UNDONE_HEADER, DEPENDENT_HEADER, FOLLOW_UP_HEADER)
-_MOST_OF_VALUE = 120
-_NEVER = 9999  # a run_at in this year means "never"
-_TIMES = ("created_at", "run_at", "start_by", "started_at", "finish_by", "finished_at", "cancel_at", "locked_until")
+_INTERNAL_HEADERS = (UNDONE_HEADER, DEPENDENT_HEADER, FOLLOW_UP_HEADER)
+_MAX_VALUE_CHARS = 120
+_NEVER_YEAR = 9999  # a run_at in this year means "never"
+_TIME_COLUMNS = (
+    "created_at",
+    "run_at",
+    "start_by",
+    "started_at",
+    "finish_by",
+    "finished_at",
+    "cancel_at",
+    "locked_until",
+)
 
 
 def _show(
@@ -230,9 +239,9 @@ def _show(
     row: dict[str, Any],
     gate: JobGate | None,
     steps: list[HandlerStep],
-    will_run: Forecast | None,
-    aside: list[ItemAside],
-    follower: str,
+    forecast: Forecast | None,
+    set_aside: list[ItemAside],
+    follow_up_label: str,
 ) -> None:
     from rich.table import Table
     from rich.text import Text
@@ -245,13 +254,13 @@ def _show(
     grid = Table.grid(padding=(0, 2))
     grid.add_column(style="dim", no_wrap=True)
     grid.add_column(overflow="fold")
-    why = f" ({output.clean(row['reason'])})" if row["reason"] else ""
+    reason = f" ({output.clean(row['reason'])})" if row["reason"] else ""
     status = output.status_cell(status_word(row["status"], row["waiting"]))
-    grid.add_row("job", Text.assemble((str(row["id"]), "bold"), "  ", status, why))
+    grid.add_row("job", Text.assemble((str(row["id"]), "bold"), "  ", status, reason))
     for relation, label in (
         ("parent", "parent"),
         ("follows", "handles failure of"),
-        ("follow_up", follower.removesuffix(" job")),
+        ("follow_up", follow_up_label.removesuffix(" job")),
     ):
         if row[relation] is not None:
             grid.add_row(label, f"job {row[relation]}")
@@ -263,8 +272,8 @@ def _show(
     if gate is not None and gate.words:
         grid.add_row("waits for", output.cell(gate.words + (f"; {gate.whom}" if gate.whom else "")))
     if (version := row["missing_version"]) is not None:
-        needed = f"a deploy with version {version} or higher: it started under that version, which was rolled back"
-        grid.add_row("waits for", output.cell(needed, "yellow"))
+        requirement = f"a deploy with version {version} or higher: it started under that version, which was rolled back"
+        grid.add_row("waits for", output.cell(requirement, "yellow"))
     if row["waits_for"] == "resume":
         grid.add_row("waits for", "its kind to be resumed: supervisor kinds paused")
     elif row["need"] is not None:
@@ -272,19 +281,19 @@ def _show(
     for step in steps:
         if step.waits:
             grid.add_row("waits for", output.cell(step.text))
-    for item in aside:
-        why = "maintenance has failed on it, and the log event upkeep.set_aside has the error"
-        grid.add_row("set aside", output.cell(f"{item.words}: {why}", "yellow"))
+    for item in set_aside:
+        reason = "maintenance has failed on it, and the log event upkeep.set_aside has the error"
+        grid.add_row("set aside", output.cell(f"{item.words}: {reason}", "yellow"))
     if gate is not None and gate.holds:
         behind = f"{output.count(gate.behind or 0)} {'job waits' if gate.behind == 1 else 'jobs wait'} behind it"
-        held = f"held by this dead job, {behind}: supervisor jobs retry or release-order {row['id']}"
-        grid.add_row("ordering key", output.cell(f"{gate.ordering_key} ({held})", "yellow"))
+        hold_notice = f"held by this dead job, {behind}: supervisor jobs retry or release-order {row['id']}"
+        grid.add_row("ordering key", output.cell(f"{gate.ordering_key} ({hold_notice})", "yellow"))
     if row["compensation_held"]:
-        held = (
+        hold_notice = (
             f"held, because the deployed code cannot continue it. To resume the workflow, deploy the right code "
             f"and run: supervisor jobs retry {row['id']}. To reverse it, run: supervisor jobs compensate {row['id']}"
         )
-        grid.add_row("compensation", output.cell(held, "yellow"))
+        grid.add_row("compensation", output.cell(hold_notice, "yellow"))
     if gate is not None and gate.children:
         grid.add_row("prerequisite of", ", ".join(map(str, gate.children)))
     for name in ("unique_key", "ordering_key", "concurrency_key", "rate_key", "locked_by"):
@@ -294,42 +303,48 @@ def _show(
         grid.add_row(name.replace("_", " "), output.cell(", ".join(texts)))
     if row["timeout_s"] is not None:
         grid.add_row("timeout", output.length(row["timeout_s"]))
-    for name in _TIMES:
-        if row[name] is not None and row[name].year < _NEVER:
-            grid.add_row(name.removesuffix("_at").replace("_", " "), f"{_local(row[name])}  ({output.ago(row[name])})")
-    if will_run is not None:
-        grid.add_row("forecast", output.cell(words(will_run, datetime.now(UTC))))
+    for name in _TIME_COLUMNS:
+        if row[name] is not None and row[name].year < _NEVER_YEAR:
+            grid.add_row(
+                name.removesuffix("_at").replace("_", " "),
+                f"{_format_local_time(row[name])}  ({output.ago(row[name])})",
+            )
+    if forecast is not None:
+        grid.add_row("forecast", output.cell(words(forecast, datetime.now(UTC))))
     if row["progress"] is not None:
         note = f"  {output.clean(row['progress_note'])}" if row["progress_note"] else ""
         grid.add_row("progress", Text(f"{row['progress']:.0%}{note}  ({output.ago(row['progress_at'])})"))
     if row["result_bytes"] is not None:
-        lines = _lines(row["result"])
-        kept = f"  (kept until {row['result_until'].astimezone().isoformat(' ', 'seconds')})"
-        grid.add_row("result", Text("\n".join(map(output.clean, lines)) + kept))
+        lines = _json_lines(row["result"])
+        expiry = f"  (kept until {row['result_until'].astimezone().isoformat(' ', 'seconds')})"
+        grid.add_row("result", Text("\n".join(map(output.clean, lines)) + expiry))
     elif row["result_until"] is not None:
         grid.add_row("result", Text("expired (result_for)", style="dim"))
     if row["headers"]:  # the table of steps says what these do
-        row = {**row, "headers": {name: value for name, value in row["headers"].items() if name not in _BOOKKEEPING}}
+        row = {
+            **row,
+            "headers": {name: value for name, value in row["headers"].items() if name not in _INTERNAL_HEADERS},
+        }
     for name in ("payload", "headers"):
         if row[name] is None:
             grid.add_row(name, Text("not kept (SUPERVISOR_KEEP_PAYLOAD)", style="dim"))
         elif row[name] or name == "payload":
-            grid.add_row(name, Text("\n".join(map(output.clean, _lines(row[name])))))
+            grid.add_row(name, Text("\n".join(map(output.clean, _json_lines(row[name])))))
     out.print(grid)
     if steps:
-        out.print(_steps(steps))
+        out.print(_steps_table(steps))
     if row["status"] in ("dead", "cancelled"):
         for step in steps:
             if step.asks:
                 out.print(Text(f"to resolve step {step.name}, run one of:", style="bold"))
-                out.print(Text(_answers(row["id"], step)), soft_wrap=True)
+                out.print(Text(_answer_commands(row["id"], step)), soft_wrap=True)
     errors = with_whole_errors(row["errors"] or [], row["last_error"])
     if errors:
         table = output.table("Errors, oldest first", ("at", "event", "attempt", "error"), fold=("error",))
         for error in errors:
             lines = shorten_traceback(error.get("error") or "").strip().splitlines()
             table.add_row(
-                output.cell(_local(at) if (at := time_of(error.get("at"))) else error.get("at")),
+                output.cell(_format_local_time(at) if (at := time_of(error.get("at"))) else error.get("at")),
                 output.cell(error.get("event")),
                 output.cell(error.get("attempt")),
                 Text("\n".join(map(output.clean, lines))),

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from supervisor.db.queries.encryption_keys import Usage
     from supervisor.runtime.encryption import Keyring
 
-_MOST_WALKS: Final = 5
+_MAX_PASSES: Final = 5
 """Jobs move between tables during a walk, so one is not always enough."""
 
 
@@ -39,31 +39,33 @@ def list_(db: DatabaseOptions, as_json: Json = False) -> None:
     ring = keyring()
     with db.connect() as conn:
         stores = {key: dict[str, int]() for key in (ring.ids if ring else ())}
-        used = _by_key(keys_sql.usage(conn, db.schema))
+        rows_by_key = _group_by_key(keys_sql.usage(conn, db.schema))
         services = keys_sql.of_services(conn, db.schema)
-    plain = used.pop(None, {})
-    stores |= {key: found for key, found in used.items() if key is not None}
+    unencrypted = rows_by_key.pop(None, {})
+    stores |= {key: row_counts for key, row_counts in rows_by_key.items() if key is not None}
     if as_json:
         output.print_json(
             {
                 "keys": [
-                    {"id": key, "here": _use_of(key, ring), "rows": sum(found.values()), "stores": found}
-                    for key, found in stores.items()
+                    {"id": key, "here": _key_role(key, ring), "rows": sum(row_counts.values()), "stores": row_counts}
+                    for key, row_counts in stores.items()
                 ],
-                "not_encrypted": plain,
+                "not_encrypted": unencrypted,
                 "services": [{"name": name, "keys": keys} for name, keys in services],
             }
         )
         return
     table = output.table("", ("key", "in this shell", "rows", "where"), right=("rows",), fold=("where",))
-    for key, found in stores.items():
-        table.add_row(key, _use_of(key, ring), output.count(sum(found.values())), _words(found) or "-")
-    table.add_row("none", "-", output.count(sum(plain.values())), _words(plain) or "-")
+    for key, row_counts in stores.items():
+        table.add_row(
+            key, _key_role(key, ring), output.count(sum(row_counts.values())), _format_row_counts(row_counts) or "-"
+        )
+    table.add_row("none", "-", output.count(sum(unencrypted.values())), _format_row_counts(unencrypted) or "-")
     out = output.console()
     out.print(table)
     for name, keys in services:
-        has = "does not report its keys" if keys is None else f"has {', '.join(keys) or 'no key'}"
-        out.print(output.cell(f"supervisor {name} {has}"))
+        key_summary = "does not report its keys" if keys is None else f"has {', '.join(keys) or 'no key'}"
+        out.print(output.cell(f"supervisor {name} {key_summary}"))
 
 
 @with_database_options
@@ -84,64 +86,70 @@ def reencrypt(db: DatabaseOptions, as_json: Json = False) -> None:
     ring = keyring()
     if ring is None:
         raise SettingsInvalid([f"{VARIABLE} is not set: set it to the new key, a comma, and the old one"])
-    first = ring.ids[0]
+    primary_key_id = ring.ids[0]
     changed = Counter[str]()
     with db.connect() as conn:
-        _check_services(keys_sql.of_services(conn, db.schema), first)
-        for walk in range(_MOST_WALKS + 1):
-            left = [key_usage for key_usage in keys_sql.usage(conn, db.schema) if key_usage.key_id not in (None, first)]
-            readable = [key_usage for key_usage in left if key_usage.key_id in ring]
-            if not readable or walk == _MOST_WALKS:
+        _check_services(keys_sql.of_services(conn, db.schema), primary_key_id)
+        for pass_number in range(_MAX_PASSES + 1):
+            remaining = [
+                key_usage
+                for key_usage in keys_sql.usage(conn, db.schema)
+                if key_usage.key_id not in (None, primary_key_id)
+            ]
+            readable = [key_usage for key_usage in remaining if key_usage.key_id in ring]
+            if not readable or pass_number == _MAX_PASSES:
                 break
-            old = {str(key_usage.key_id) for key_usage in readable}
+            old_key_ids = {str(key_usage.key_id) for key_usage in readable}
             for store in sorted({key_usage.store for key_usage in readable}):
-                changed[store] += keys_sql.encrypt_anew(conn, db.schema, store, ring, old)
-    done = f"{output.count(changed.total())} rows were re-encrypted with key {first}"
-    if left:
-        raise CommandFailed(f"{done}, but other keys are still needed. {_why_left(left, ring)}")
+                changed[store] += keys_sql.encrypt_anew(conn, db.schema, store, ring, old_key_ids)
+    summary = f"{output.count(changed.total())} rows were re-encrypted with key {primary_key_id}"
+    if remaining:
+        raise CommandFailed(f"{summary}, but other keys are still needed. {_explain_remaining(remaining, ring)}")
     if as_json:
-        output.print_json({"key": first, "rows": changed.total(), "stores": dict(changed)})
+        output.print_json({"key": primary_key_id, "rows": changed.total(), "stores": dict(changed)})
     else:
-        output.console().print(f"{done}; no stored value needs another key", style="green")
+        output.console().print(f"{summary}; no stored value needs another key", style="green")
 
 
-def _check_services(services: Iterable[tuple[str, list[str] | None]], first: str) -> None:
+def _check_services(services: Iterable[tuple[str, list[str] | None]], primary_key_id: str) -> None:
     """Refuse while a service could not read the new values, or would write more old ones."""
-    others = [
+    mismatched = [
         f"{name} ({keys[0] if keys else 'no key'})"
         for name, keys in services
-        if keys is not None and keys[:1] != [first]
+        if keys is not None and keys[:1] != [primary_key_id]
     ]
-    if others:
+    if mismatched:
         raise CommandFailed(
-            f"the first key here is {first}, but these supervisors do not encrypt with it: {', '.join(others)}. "
+            f"the first key here is {primary_key_id}, but these supervisors do not encrypt with it: "
+            f"{', '.join(mismatched)}. "
             "Nothing was changed: restart them with the keys of this shell, and run this command again"
         )
 
 
-def _why_left(left: Iterable[Usage], ring: Keyring) -> str:
-    moved = (
+def _explain_remaining(remaining: Iterable[Usage], ring: Keyring) -> str:
+    locked_advice = (
         "these rows are locked or damaged, or an application still encrypts with this key: restart it, and run this "
         "command again"
     )
-    missing = "this shell lacks the key: add it to SUPERVISOR_PAYLOAD_KEYS, and run this command again"
+    missing_key_advice = "this shell lacks the key: add it to SUPERVISOR_PAYLOAD_KEYS, and run this command again"
     return " ".join(
-        f"Key {key} ({_words(found)}): {moved if key in ring else missing}." for key, found in _by_key(left).items()
+        f"Key {key} ({_format_row_counts(row_counts)}): {locked_advice if key in ring else missing_key_advice}."
+        for key, row_counts in _group_by_key(remaining).items()
     )
 
 
-def _by_key(usage: Iterable[Usage]) -> dict[str | None, dict[str, int]]:
-    found: dict[str | None, dict[str, int]] = {}
+def _group_by_key(usage: Iterable[Usage]) -> dict[str | None, dict[str, int]]:
+    row_counts: dict[str | None, dict[str, int]] = {}
     for key_usage in usage:
-        found.setdefault(key_usage.key_id, {})[key_usage.store] = key_usage.rows
-    return found
+        row_counts.setdefault(key_usage.key_id, {})[key_usage.store] = key_usage.rows
+    return row_counts
 
 
-def _use_of(key: str, ring: Keyring | None) -> str:
+def _key_role(key: str, ring: Keyring | None) -> str:
     if ring is None or key not in ring:
         return "missing"
     return "encrypts" if key == ring.ids[0] else "decrypts"
 
 
-def _words(stores: Mapping[str, int]) -> str:
+def _format_row_counts(stores: Mapping[str, int]) -> str:
     return ", ".join(f"{store}: {rows:,}" for store, rows in stores.items())

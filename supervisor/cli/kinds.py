@@ -15,75 +15,75 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-PATIENCE_S = 30.0
-_MARK = "kinds-known-here "
+IMPORT_TIMEOUT_S = 30.0
+_REPLY_PREFIX = "kinds-known-here "
 
 
-def kinds(modules: Sequence[str], *, patience_s: float = PATIENCE_S) -> tuple[dict[str, str] | None, str]:
+def kinds(modules: Sequence[str], *, timeout_s: float = IMPORT_TIMEOUT_S) -> tuple[dict[str, str] | None, str]:
     """The queue of each kind and alias that *modules* declare. If they cannot be imported: None, and the reason."""
-    found = _ask(modules, patience_s)
-    return (found["kinds"], "") if "kinds" in found else (None, str(found["reason"]))
+    reply = _import_in_subprocess(modules, timeout_s)
+    return (reply["kinds"], "") if "kinds" in reply else (None, str(reply["reason"]))
 
 
 def import_problem(modules: Sequence[str]) -> str:
     """Why *modules* cannot be imported, with the traceback if there is one. Empty if they can."""
-    found = _ask(modules, PATIENCE_S)
-    return "" if "kinds" in found else str(found.get("traceback") or found["reason"])
+    reply = _import_in_subprocess(modules, IMPORT_TIMEOUT_S)
+    return "" if "kinds" in reply else str(reply.get("traceback") or reply["reason"])
 
 
 def check(modules: Sequence[str], kind: str, kept: Mapping[str, Any], new: Mapping[str, Any]) -> dict[str, Any] | None:
     """Do what `check_with_handler` does, with the handlers of *modules*. None if they cannot be imported."""
     from supervisor.errors import InvalidJob
 
-    found = _ask(modules, PATIENCE_S, json.dumps([kind, kept, new]))
-    if "misfit" in found:
-        raise InvalidJob("arguments", found["misfit"])
-    return found.get("written")
+    reply = _import_in_subprocess(modules, IMPORT_TIMEOUT_S, json.dumps([kind, kept, new]))
+    if "misfit" in reply:
+        raise InvalidJob("arguments", reply["misfit"])
+    return reply.get("written")
 
 
-def _ask(modules: Sequence[str], patience_s: float, job: str = "") -> dict[str, Any]:
+def _import_in_subprocess(modules: Sequence[str], timeout_s: float, job_json: str = "") -> dict[str, Any]:
     """Import *modules* in another process. Returns their kinds, or the reason why that failed."""
     path = os.pathsep.join([os.getcwd(), *filter(None, [os.environ.get("PYTHONPATH", "")])])
     try:
-        done = subprocess.run(
+        process = subprocess.run(
             [sys.executable, "-m", "pg_supervisor.cli.kinds", *modules],
             env={**os.environ, "PYTHONPATH": path},
-            input=job,
+            input=job_json,
             capture_output=True,
             encoding="utf-8",
             errors="replace",
-            timeout=patience_s,
+            timeout=timeout_s,
             check=False,
         )
     except subprocess.TimeoutExpired:
-        return {"reason": f"importing them took longer than {patience_s:g} s"}
-    for line in reversed(done.stdout.splitlines()):
-        if line.startswith(_MARK):
-            document: dict[str, Any] = json.loads(line.removeprefix(_MARK))
+        return {"reason": f"importing them took longer than {timeout_s:g} s"}
+    for line in reversed(process.stdout.splitlines()):
+        if line.startswith(_REPLY_PREFIX):
+            document: dict[str, Any] = json.loads(line.removeprefix(_REPLY_PREFIX))
             return document
-    return {"reason": f"the process that imported them ended with code {done.returncode}"}
+    return {"reason": f"the process that imported them ended with code {process.returncode}"}
 
 
-def _answer(modules: Sequence[str]) -> None:
+def _subprocess_main(modules: Sequence[str]) -> None:
     from supervisor.control.correction import check_with_handler
     from supervisor.errors import HandlersFailed, InvalidJob
     from supervisor.model.handler import registry
     from supervisor.worker.handler_import import import_handlers
 
-    job = sys.stdin.read()
+    job_json = sys.stdin.read()
     try:
         import_handlers(modules)
         document: dict[str, object] = {"kinds": {kind: handler.queue for kind, handler in registry().items()}}
-        if job:
-            document["written"] = check_with_handler(*json.loads(job))
+        if job_json:
+            document["written"] = check_with_handler(*json.loads(job_json))
     except InvalidJob as error:
         document = {"misfit": error.reason}
     except HandlersFailed as error:
         document = {"reason": str(error), "traceback": error.traceback_text}
-    sys.stdout.write(f"\n{_MARK}{json.dumps(document)}\n")
+    sys.stdout.write(f"\n{_REPLY_PREFIX}{json.dumps(document)}\n")
     sys.stdout.flush()
     os._exit(0)  # threads that the handlers' import has started must not keep this process alive
 
 
 if __name__ == "__main__":
-    _answer(sys.argv[1:])
+    _subprocess_main(sys.argv[1:])

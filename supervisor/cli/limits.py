@@ -29,12 +29,12 @@ def set_(
     is safe to interrupt the command and run it again.
     """
     from supervisor.cli import output
-    from supervisor.cli.error_report import CommandFailed, wrong_use
+    from supervisor.cli.error_report import CommandFailed, usage_error
     from supervisor.features.keys.api import set_key_limit
     from supervisor.features.queue_limits.api import read_rate
 
     if (concurrency is None) == (rate is None):
-        raise wrong_use("--concurrency", "or --rate is required, but not both")
+        raise usage_error("--concurrency", "or --rate is required, but not both")
     limit, period_s = (None, None) if rate is None else read_rate(rate)
     with db.connect() as conn:
         change = set_key_limit(
@@ -49,10 +49,12 @@ def set_(
     if as_json:
         output.print_json({"key": key, "dry_run": dry_run, **change._asdict()})
     else:
-        named = f"the {'rate' if rate else 'concurrency'} key {key}"
-        got = f"{'would get' if dry_run else 'got'} the new limit {rate or concurrency}"
+        key_text = f"the {'rate' if rate else 'concurrency'} key {key}"
+        outcome = f"{'would get' if dry_run else 'got'} the new limit {rate or concurrency}"
         text = (
-            f"{change.changed:,} of {change.jobs:,} jobs with {named} {got}" if change.jobs else f"no job has {named}"
+            f"{change.changed:,} of {change.jobs:,} jobs with {key_text} {outcome}"
+            if change.jobs
+            else f"no job has {key_text}"
         )
         output.console().print(output.clean(text), style="green" if change.changed else "yellow", markup=False)
     if change.locked:

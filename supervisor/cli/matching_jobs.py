@@ -35,22 +35,22 @@ if TYPE_CHECKING:
     from supervisor.control.selection import Selection
     from supervisor.settings import Settings
 
-COUNTED = 100_000
-_NAMED = 5
+MAX_COUNTED = 100_000
+_MAX_IDS_SHOWN = 5
 NOT_PERMITTED = "42501"
 
 
-def in_words(found: paging.Counted) -> str:
+def format_matches(matches: paging.Counted) -> str:
     """The number of jobs and the first ids, as text."""
-    some = f" (ids {', '.join(map(str, found.ids))}{', ...' if found.total > len(found.ids) else ''})"
-    return f"{count(found.total, found.more)} job{'s' * (found.total != 1)}{some if found.ids else ''}"
+    id_list = f" (ids {', '.join(map(str, matches.ids))}{', ...' if matches.total > len(matches.ids) else ''})"
+    return f"{count(matches.total, matches.more)} job{'s' * (matches.total != 1)}{id_list if matches.ids else ''}"
 
 
-def announce(
+def print_consequences(
     command: JobCommand,
     settings: Settings,
     jobs: Selection | list[int],
-    lines: Callable[[consequences.Preview], list[str]] = attrgetter("lines"),
+    format_lines: Callable[[consequences.Preview], list[str]] = attrgetter("lines"),
 ) -> consequences.Preview:
     """Say which steps *command* would reverse or repeat, before anything is changed."""
     from supervisor.cli.common import connection
@@ -58,25 +58,27 @@ def announce(
     if not command.affects_steps:
         return consequences.Preview([])
     with connection(settings) as conn:
-        run, schema, more = PsycopgAdapter(conn).run, settings.schema_, False
+        run = PsycopgAdapter(conn).run
+        schema = settings.schema_
+        has_more = False
         if not isinstance(jobs, list):
-            _, jobs, more = run(paging.count(schema, jobs, most=COUNTED, kept=COUNTED))
+            _, jobs, has_more = run(paging.count(schema, jobs, most=MAX_COUNTED, kept=MAX_COUNTED))
         try:
-            found = run(consequences.preview(schema, command, jobs, more=more))
+            preview = run(consequences.preview(schema, command, jobs, more=has_more))
         except Exception as error:
             if sqlstate(error) != NOT_PERMITTED:  # the command itself needs no right on a table
                 raise
             say("this role may not read steps, so the steps that are compensated or run again are not listed")
             return consequences.Preview([])
-    for line in lines(found):
+    for line in format_lines(preview):
         say(clean(line))
-    if found.undecided:
+    if preview.undecided:
         say("to choose, run `supervisor jobs retry` with --dependent keep or --dependent repeat (and --dry-run first)")
-    if any(line.effect == "orphan" for line in found.found):
+    if any(line.effect == "orphan" for line in preview.found):
         say("`supervisor jobs retry --skip-orphans` leaves out the child jobs of compensated workflows")
-    if again := next((line for line in found.found if line.effect.endswith("message_again")), None):
-        say(f"if a message is wrong, find and discard it with `supervisor jobs discard {again.first}`")
-    return found
+    if redelivery := next((line for line in preview.found if line.effect.endswith("message_again")), None):
+        say(f"if a message is wrong, find and discard it with `supervisor jobs discard {redelivery.first}`")
+    return preview
 
 
 def without_orphans(command: JobCommand, settings: Settings, jobs: Selection | list[int]) -> Selection | list[int]:
@@ -86,14 +88,15 @@ def without_orphans(command: JobCommand, settings: Settings, jobs: Selection | l
     if not (isinstance(command, RetryJobs) and command.skip_orphans):
         return jobs
     with connection(settings) as conn:
-        run, schema = PsycopgAdapter(conn).run, settings.schema_
+        run = PsycopgAdapter(conn).run
+        schema = settings.schema_
         if isinstance(jobs, list):
             return sorted(set(jobs) - run(command.orphans_among(schema, jobs)))
         return run(command.narrowed(schema, jobs))
 
 
-def look(
-    command: JobCommand, settings: Settings, wanted: Selection, plan_file: str | None
+def count_for_dry_run(
+    command: JobCommand, settings: Settings, selection: Selection, plan_file: str | None
 ) -> tuple[paging.Counted, int]:
     """Find the jobs that *command* would change, and count the running ones that it would leave alone.
 
@@ -101,19 +104,22 @@ def look(
     """
     from supervisor.cli.common import connection
 
-    schema, spared = settings.schema_, list[int]()
-    most, kept = (COUNTED, _NAMED) if plan_file is None else (None, None)
+    schema = settings.schema_
+    running_ids = list[int]()
+    count_limit, max_ids = (MAX_COUNTED, _MAX_IDS_SHOWN) if plan_file is None else (None, None)
     with connection(settings) as conn:
         adapter = PsycopgAdapter(conn)
-        adapter.run(command.check(schema, wanted))
-        if command.spares_running and "running" in wanted.statuses:
-            spared = adapter.run(paging.count(schema, replace(wanted, statuses=("running",)), kept=None)).ids
-            wanted = replace(wanted, statuses=tuple(status for status in wanted.statuses if status != "running"))
-        found = adapter.run(paging.count(schema, wanted, most=most, kept=kept))
-        _tell_skipped(adapter, schema, wanted, found)
+        adapter.run(command.check(schema, selection))
+        if command.spares_running and "running" in selection.statuses:
+            running_ids = adapter.run(paging.count(schema, replace(selection, statuses=("running",)), kept=None)).ids
+            selection = replace(
+                selection, statuses=tuple(status for status in selection.statuses if status != "running")
+            )
+        matches = adapter.run(paging.count(schema, selection, most=count_limit, kept=max_ids))
+        _print_skipped(adapter, schema, selection, matches)
     if plan_file is not None:
-        plan.write(plan_file, sorted({*found.ids, *spared}))
-    return found._replace(ids=found.ids[:_NAMED]), len(spared)
+        plan.write(plan_file, sorted({*matches.ids, *running_ids}))
+    return matches._replace(ids=matches.ids[:_MAX_IDS_SHOWN]), len(running_ids)
 
 
 def carry_out(
@@ -125,74 +131,84 @@ def carry_out(
     from supervisor.cli import output
     from supervisor.cli.common import connection
 
-    schema, screen = settings.schema_, output.console(stderr=True)
+    schema = settings.schema_
+    console = output.console(stderr=True)
     columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
-    reached = 0
+    changed_count = 0
 
-    def watch(answer: Answer, size: int) -> None:
-        nonlocal reached
-        reached = answer.done + answer.asked
+    def on_batch(answer: Answer, size: int) -> None:
+        nonlocal changed_count
+        changed_count = answer.done + answer.asked
         progress.advance(bar, size)
 
     with connection(settings, dry_run=dry_run) as conn:
-        adapter, start = PsycopgAdapter(conn), None
+        adapter = PsycopgAdapter(conn)
+        start = None
         if isinstance(jobs, list):
             total: int | None = len(jobs)
         else:
             start = adapter.run(paging.begin(schema))
-            found = adapter.run(paging.count(schema, jobs, start, most=COUNTED, kept=_NAMED))
-            _tell_skipped(adapter, schema, jobs, found, start)
-            total = _confirmed(command, found, yes)
-        shown = screen.is_terminal and (total is None or total > paging.BATCH)
-        with Progress(*columns, console=screen, transient=True, disable=not shown) as progress:
+            matches = adapter.run(paging.count(schema, jobs, start, most=MAX_COUNTED, kept=_MAX_IDS_SHOWN))
+            _print_skipped(adapter, schema, jobs, matches, start)
+            total = _confirm(command, matches, yes)
+        show_progress = console.is_terminal and (total is None or total > paging.BATCH)
+        with Progress(*columns, console=console, transient=True, disable=not show_progress) as progress:
             bar = progress.add_task(command.verb, total=total)
             try:
-                return adapter.run(command.carry_out(schema, jobs, start, watch))
+                return adapter.run(command.carry_out(schema, jobs, start, on_batch))
             except BaseException:
                 progress.stop()
-                if reached:
-                    say(f"interrupted after {counted(reached, 'job, which stays', 'jobs, which stay')} changed")
+                if changed_count:
+                    say(f"interrupted after {counted(changed_count, 'job, which stays', 'jobs, which stay')} changed")
                 raise
 
 
-def _tell_skipped(
-    adapter: PsycopgAdapter, schema: str, wanted: Selection, found: paging.Counted, start: paging.Place | None = None
+def _print_skipped(
+    adapter: PsycopgAdapter,
+    schema: str,
+    selection: Selection,
+    matches: paging.Counted,
+    start: paging.Place | None = None,
 ) -> None:
-    """Say which jobs the filter leaves out, although the user may expect them among those *found*."""
+    """Say which jobs the filter leaves out, although the user may expect them among those *matches*."""
 
-    def others(wider: Selection) -> int:
-        return 0 if found.more else adapter.run(paging.count(schema, wider, start, most=COUNTED)).total - found.total
+    def extra_matches(wider_selection: Selection) -> int:
+        return (
+            0
+            if matches.more
+            else adapter.run(paging.count(schema, wider_selection, start, most=MAX_COUNTED)).total - matches.total
+        )
 
-    if wanted.no_follow_ups and (skipped := others(replace(wanted, no_follow_ups=False))) > 0:
+    if selection.no_follow_ups and (skipped := extra_matches(replace(selection, no_follow_ups=False))) > 0:
         say(
             f"skipping {count(skipped)} failure handler jobs (when_dead handlers and their child jobs), which may be "
             "compensations: to include them, select them with --kind"
         )
-    if wanted.no_rejected and (skipped := others(replace(wanted, no_rejected=False))) > 0:
+    if selection.no_rejected and (skipped := extra_matches(replace(selection, no_rejected=False))) > 0:
         say(
             f"skipping {counted(skipped, 'job that was', 'jobs that were')} rejected on purpose (Reject): "
             "to retry one, give its id"
         )
-    if wanted.no_replaced and (skipped := others(replace(wanted, no_replaced=False))) > 0:
+    if selection.no_replaced and (skipped := extra_matches(replace(selection, no_replaced=False))) > 0:
         say(
             f"skipping {counted(skipped, 'child job that was', 'child jobs that were')} replaced: "
             "to retry one, give its id"
         )
-    only_scheduled = "scheduled" in wanted.statuses and {"waiting", "queued"}.isdisjoint(wanted.statuses)
-    if only_scheduled and (skipped := others(replace(wanted, statuses=(*wanted.statuses, "waiting")))) > 0:
+    only_scheduled = "scheduled" in selection.statuses and {"waiting", "queued"}.isdisjoint(selection.statuses)
+    if only_scheduled and (skipped := extra_matches(replace(selection, statuses=(*selection.statuses, "waiting")))) > 0:
         say(
             f"skipping {count(skipped)} waiting jobs, such as those that sleep in a step: to include them, use "
             "--status scheduled,waiting"
         )
 
 
-def _confirmed(command: JobCommand, found: paging.Counted, yes: bool) -> int | None:
+def _confirm(command: JobCommand, matches: paging.Counted, yes: bool) -> int | None:
     """Ask the user for a confirmation, unless *yes*. Return how many jobs match, or None if not all were counted."""
-    if found.total and not yes:
+    if matches.total and not yes:
         if not sys.stdin.isatty():
             raise CommandFailed(
-                f"the filter matches {in_words(found)}: to {command.verb} them without confirmation, add --yes",
+                f"the filter matches {format_matches(matches)}: to {command.verb} them without confirmation, add --yes",
                 exit_codes.USAGE,
             )
-        typer.confirm(f"{command.verb} {in_words(found)}?", abort=True, err=True)
-    return None if found.more else found.total
+        typer.confirm(f"{command.verb} {format_matches(matches)}?", abort=True, err=True)
+    return None if matches.more else matches.total

@@ -14,56 +14,68 @@ from typing import Any, Final
 from supervisor.runtime.tracebacks import shorten_traceback
 
 _APPLICATION_DATA: Final = ("payload", "headers", "result", "value", "fields")
-_CUTS: Final = ((4000, 100), (1000, 50), (300, 20), (100, 10), (40, 5))
+_TRUNCATION_LIMITS: Final = ((4000, 100), (1000, 50), (300, 20), (100, 10), (40, 5))
 """The longest text and the longest list, from the mildest cut to the hardest."""
 
 
-def fitted(document: Mapping[str, Any], most: int) -> str:
-    """*document* as JSON of at most *most* characters."""
-    document = _folded(document)
-    text = _text(document)
-    if len(text) <= most:
+def fitted(document: Mapping[str, Any], max_chars: int) -> str:
+    """*document* as JSON of at most *max_chars* characters."""
+    document = _shorten_tracebacks(document)
+    text = _to_json(document)
+    if len(text) <= max_chars:
         return text
-    for chars, items in _CUTS:
+    for max_length, max_items in _TRUNCATION_LIMITS:
         left_out: dict[str, int] = {}
-        short = _shortened(document, chars, items, "", left_out)
-        made = _text({**short, "left_out": left_out, "hint": "ask for less: a filter, a lower limit, or one job"})
-        if len(made) <= most:
-            return made
-    for kept in (most // 2, most // 8):  # quotes and control characters take more room once they are escaped
-        made = _text({"cut_after": kept, "beginning": text[:kept]})
-        if len(made) <= most:
+        truncated = _truncate(document, max_length, max_items, "", left_out)
+        answer = _to_json(
+            {**truncated, "left_out": left_out, "hint": "ask for less: a filter, a lower limit, or one job"}
+        )
+        if len(answer) <= max_chars:
+            return answer
+    for kept_chars in (
+        max_chars // 2,
+        max_chars // 8,
+    ):  # quotes and control characters take more room once they are escaped
+        answer = _to_json({"cut_after": kept_chars, "beginning": text[:kept_chars]})
+        if len(answer) <= max_chars:
             break
-    return made
+    return answer
 
 
-def _folded(value: Any, name: str = "") -> Any:
+def _shorten_tracebacks(value: Any, name: str = "") -> Any:
     """*value* with our own frames folded in each error. The application's own data is left as it is."""
     if isinstance(value, str) and name in ("error", "last_error"):
         return shorten_traceback(value)
     if isinstance(value, list):
-        return [_folded(member) for member in value]
+        return [_shorten_tracebacks(member) for member in value]
     if isinstance(value, Mapping):
-        return {key: member if key in _APPLICATION_DATA else _folded(member, key) for key, member in value.items()}
+        return {
+            key: member if key in _APPLICATION_DATA else _shorten_tracebacks(member, key)
+            for key, member in value.items()
+        }
     return value
 
 
-def _text(document: Mapping[str, Any]) -> str:
+def _to_json(document: Mapping[str, Any]) -> str:
     return json.dumps(document, ensure_ascii=False, separators=(",", ":"))
 
 
-def _shortened(value: Any, chars: int, items: int, path: str, left_out: dict[str, int]) -> Any:
+def _truncate(value: Any, max_length: int, max_items: int, path: str, left_out: dict[str, int]) -> Any:
     """*value* with shorter texts and lists. Notes in *left_out* how many characters or entries are missing where."""
-    if isinstance(value, str) and len(value) > chars:
-        left_out[path] = len(value) - chars
-        return f"{value[: chars // 4]} ... {value[-(chars - chars // 4) :]}"  # a traceback ends with the error
+    if isinstance(value, str) and len(value) > max_length:
+        left_out[path] = len(value) - max_length
+        head_length = max_length // 4
+        return f"{value[:head_length]} ... {value[-(max_length - head_length) :]}"  # a traceback ends with the error
     if isinstance(value, list):
-        if len(value) > items:
-            left_out[path] = len(value) - items
-        return [_shortened(member, chars, items, f"{path}[{at}]", left_out) for at, member in enumerate(value[:items])]
+        if len(value) > max_items:
+            left_out[path] = len(value) - max_items
+        return [
+            _truncate(member, max_length, max_items, f"{path}[{index}]", left_out)
+            for index, member in enumerate(value[:max_items])
+        ]
     if isinstance(value, dict):
         return {
-            name: _shortened(member, chars, items, f"{path}.{name}" if path else name, left_out)
+            name: _truncate(member, max_length, max_items, f"{path}.{name}" if path else name, left_out)
             for name, member in value.items()
         }
     return value

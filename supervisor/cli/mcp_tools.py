@@ -36,9 +36,9 @@ CHANGES: Final = (
     "schedules pause", "schedules resume", "schedules run", "schedules set", "schedules unset",
     "needs close", "needs open", "outbox replay", "outbox drop",
 )  # fmt: skip
-_MOST_CHARS: Final = 10_000
-_UNFIT: Final = re.compile(r"[\x00\ud800-\udfff]")
-_OURS: Final = frozenset(
+_MAX_CHARS: Final = 10_000
+_UNSTORABLE_CHARS: Final = re.compile(r"[\x00\ud800-\udfff]")
+_HIDDEN_PARAMETERS: Final = frozenset(
     {"database_url", "schema", "as_json", "yes", "dry_run", "plan", "by", "decrypt", "fail_on", "quiet"}
 )  # parameters that the server sets, or that have no use in an answer
 
@@ -77,47 +77,49 @@ class CommandTool:
 
     def words(self, arguments: Mapping[str, Any]) -> list[str]:
         """The words of the command line for a call. Raises ValueError for arguments that do not fit."""
-        given = self.arguments.model_validate({name: value for name, value in arguments.items() if value is not None})
-        made, positional = self.command.split(), list[str]()
+        validated = self.arguments.model_validate(
+            {name: value for name, value in arguments.items() if value is not None}
+        )
+        args, positional = self.command.split(), list[str]()
         for name, option in self.options.items():
-            if name not in given.model_fields_set:
+            if name not in validated.model_fields_set:
                 continue
-            value = getattr(given, name)
-            _check_words(name, value if isinstance(value, list) else [value])
+            value = getattr(validated, name)
+            _check_values(name, value if isinstance(value, list) else [value])
             if option is None:
                 positional += map(str, value if isinstance(value, list) else [value])
             elif isinstance(value, bool):
-                made += [option] if value else []
+                args += [option] if value else []
             else:
-                made += [f"{option}={member}" for member in (value if isinstance(value, list) else [value])]
-        return [*made, "--json", "--", *positional]
+                args += [f"{option}={member}" for member in (value if isinstance(value, list) else [value])]
+        return [*args, "--json", "--", *positional]
 
 
-def _check_words(name: str, values: list[Any]) -> None:
+def _check_values(name: str, values: list[Any]) -> None:
     """Raise ValueError for values that no command line or no column can hold."""
     for value in values:
         if isinstance(value, int) and value.bit_length() > 63:
             raise ValueError(f"{name}: is too large")
-        if isinstance(value, str) and len(value) > _MOST_CHARS:
-            raise ValueError(f"{name}: is too long, the limit is {_MOST_CHARS} characters")
-        if isinstance(value, str) and (found := _UNFIT.search(value)):
-            raise ValueError(f"{name}: holds the character {found[0]!a}, which PostgreSQL cannot store")
+        if isinstance(value, str) and len(value) > _MAX_CHARS:
+            raise ValueError(f"{name}: is too long, the limit is {_MAX_CHARS} characters")
+        if isinstance(value, str) and (match := _UNSTORABLE_CHARS.search(value)):
+            raise ValueError(f"{name}: holds the character {match[0]!a}, which PostgreSQL cannot store")
 
 
 def tools(app: typer.Typer, commands: tuple[str, ...]) -> list[CommandTool]:
     """The tools for these *commands* of *app*."""
-    known = dict(_functions(app))
-    return [_tool(command, known[command]) for command in commands]
+    functions = dict(_functions(app))
+    return [_tool(command, functions[command]) for command in commands]
 
 
-def _functions(app: typer.Typer, before: str = "") -> Iterator[tuple[str, Callable[..., Any]]]:
+def _functions(app: typer.Typer, prefix: str = "") -> Iterator[tuple[str, Callable[..., Any]]]:
     """The functions of all commands, by their words."""
     for info in app.registered_commands:
         assert info.callback is not None
-        yield before + (info.name or info.callback.__name__.replace("_", "-")), info.callback
+        yield prefix + (info.name or info.callback.__name__.replace("_", "-")), info.callback
     for group in app.registered_groups:
         assert group.typer_instance is not None
-        yield from _functions(group.typer_instance, f"{before}{group.typer_instance.info.name} ")
+        yield from _functions(group.typer_instance, f"{prefix}{group.typer_instance.info.name} ")
 
 
 def _tool(command: str, function: Callable[..., Any]) -> CommandTool:
@@ -125,46 +127,48 @@ def _tool(command: str, function: Callable[..., Any]) -> CommandTool:
     options: dict[str, str | None] = {}
     parameters = inspect.signature(function, eval_str=True).parameters
     for name, parameter in parameters.items():
-        if name in _OURS:
+        if name in _HIDDEN_PARAMETERS:
             continue
-        kind, info, *more = get_args(parameter.annotation)
+        annotation, info, *metadata = get_args(parameter.annotation)
         assert isinstance(info, ParameterInfo)
         required = parameter.default is inspect.Parameter.empty
         fields[name] = (
-            _of_condition(more[0]) if more and isinstance(more[0], Condition) else _plain(kind),
+            _condition_type(metadata[0])
+            if metadata and isinstance(metadata[0], Condition)
+            else _argument_type(annotation),
             Field(
                 ... if required else parameter.default,
                 alias=name.removesuffix("_"),
                 description=info.help,
                 ge=info.min,
                 le=info.max,
-                json_schema_extra=_without_null,
+                json_schema_extra=_drop_null_default,
             ),
         )
-        words = (info.default, *(info.param_decls or ()))  # typer keeps the first word as `default`
-        named = next((word for word in words if isinstance(word, str) and word.startswith("--")), None)
-        options[name] = None if isinstance(info, ArgumentInfo) else named or "--" + name.replace("_", "-")
+        declarations = (info.default, *(info.param_decls or ()))  # typer keeps the first word as `default`
+        long_flag = next((flag for flag in declarations if isinstance(flag, str) and flag.startswith("--")), None)
+        options[name] = None if isinstance(info, ArgumentInfo) else long_flag or "--" + name.replace("_", "-")
     model = create_model(command, __config__=ConfigDict(extra="forbid"), **fields)
     text = " ".join((inspect.getdoc(function) or "").split())
     return CommandTool(command, text, model, options, "yes" in parameters, "by" in parameters, "plan" in parameters)
 
 
-def _of_condition(one: Condition) -> Any:
+def _condition_type(condition: Condition) -> Any:
     """The type of an argument of the filter. An id or a length of time may be a number."""
-    if one.many:
-        return _plain(list[str])
-    return str if one.read is str else StrictInt | StrictFloat | str
+    if condition.many:
+        return _argument_type(list[str])
+    return str if condition.read is str else StrictInt | StrictFloat | str
 
 
-def _plain(kind: Any) -> Any:
+def _argument_type(annotation: Any) -> Any:
     """The type of an argument, without None, and with the values of an enumeration instead of its members."""
-    if get_origin(kind) in (Union, UnionType):
-        [kind] = (member for member in get_args(kind) if member is not type(None))
-    if isinstance(kind, type) and issubclass(kind, Enum):
-        return Literal[tuple(str(member.value) for member in kind)]
-    return Annotated[kind, Field(min_length=1)] if get_origin(kind) is list else kind
+    if get_origin(annotation) in (Union, UnionType):
+        [annotation] = (member for member in get_args(annotation) if member is not type(None))
+    if isinstance(annotation, type) and issubclass(annotation, Enum):
+        return Literal[tuple(str(member.value) for member in annotation)]
+    return Annotated[annotation, Field(min_length=1)] if get_origin(annotation) is list else annotation
 
 
-def _without_null(schema: dict[str, Any]) -> None:
+def _drop_null_default(schema: dict[str, Any]) -> None:
     if schema.get("default", ...) is None:
         del schema["default"]

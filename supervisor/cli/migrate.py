@@ -71,10 +71,10 @@ def migrate(
     start at 1. In rare cases two names map to the same range, and the list is rejected. Numbered names such as
     `shard_1` do not collide.
     """
-    from supervisor.cli import output
+    from supervisor.cli import error_report, output
     from supervisor.cli.common import load
     from supervisor.cli.each_database import EachDatabase
-    from supervisor.cli.error_report import say, wrong_use
+    from supervisor.cli.error_report import usage_error
     from supervisor.compatibility import release_of
     from supervisor.db.configured_database import database
     from supervisor.db.queries.operator import refusals
@@ -85,21 +85,21 @@ def migrate(
     from supervisor.errors import SchemaTooNew
 
     if (role_prefix is not None or print_only) and not roles:
-        raise wrong_use("--print" if print_only else "--role-prefix", "needs --roles")
+        raise usage_error("--print" if print_only else "--role-prefix", "needs --roles")
     if as_json and (print_only or as_sql):
-        raise wrong_use("--json", f"cannot be used with {'--print' if print_only else '--sql'}")
+        raise usage_error("--json", f"cannot be used with {'--print' if print_only else '--sql'}")
     if print_only and as_sql:
-        raise wrong_use("--print", "cannot be used with --sql, which prints the roles too")
+        raise usage_error("--print", "cannot be used with --sql, which prints the roles too")
     if since is not None and not as_sql:
-        raise wrong_use("--from", "needs --sql")
+        raise usage_error("--from", "needs --sql")
     if since is not None and not 0 <= since <= known_version():
-        raise wrong_use("--from", f"must be 0 to {known_version()}, the version of this release")
+        raise usage_error("--from", f"must be 0 to {known_version()}, the version of this release")
     if as_release is not None and print_only:
-        raise wrong_use("--as-release", "cannot be used with --print")
+        raise usage_error("--as-release", "cannot be used with --print")
     try:
         release = None if as_release is None else release_of(as_release)
     except ValueError as error:
-        raise wrong_use("--as-release", str(error)) from None
+        raise usage_error("--as-release", str(error)) from None
     settings = load(several=not as_sql, database_url=database_url, schema=schema)
     prefix = (role_prefix or settings.schema_) if roles else None
     if as_sql:
@@ -109,32 +109,32 @@ def migrate(
         sys.stdout.write(role_script(settings.schema_, prefix))
         return
 
-    def work(one: Settings) -> MigrationReport:
-        with database(one, migrated=False) as url, refusals(one.schema_):
+    def migrate_database(db_settings: Settings) -> MigrationReport:
+        with database(db_settings, migrated=False) as url, refusals(db_settings.schema_):
             try:
                 return apply(
                     url,
-                    one.schema_,
+                    db_settings.schema_,
                     role_prefix=prefix,
-                    database_name=one.database_name,
+                    database_name=db_settings.database_name,
                     as_release=release,
-                    say=lambda text: say(output.clean(text)),
+                    say=lambda text: error_report.say(output.clean(text)),
                 )
-            except SchemaTooNew as newer:
+            except SchemaTooNew as too_new:
                 if not keep_newer:
                     raise
-                return MigrationReport(one.schema_, newer.found, newer.found, (), functions_installed=False)
+                return MigrationReport(db_settings.schema_, too_new.found, too_new.found, (), functions_installed=False)
 
     if settings.database_names:
-        each = EachDatabase(settings, work)
-        each.run(None if as_json else _show)
+        databases = EachDatabase(settings, migrate_database)
+        databases.run(None if as_json else _show)
         if as_json:
-            output.print_json(each.document(_document))
-        each.exit_if_failed(skip_down=skip_down)
+            output.print_json(databases.document(_document))
+        databases.exit_if_failed(skip_down=skip_down)
         return
-    screen = output.console(stderr=True)
-    with screen.status(f"migrating schema {settings.schema_}") if screen.is_terminal else nullcontext():
-        report = work(settings)
+    console = output.console(stderr=True)
+    with console.status(f"migrating schema {settings.schema_}") if console.is_terminal else nullcontext():
+        report = migrate_database(settings)
     if as_json:
         output.print_json(_document(report))
     else:
@@ -168,16 +168,16 @@ def _show(report: MigrationReport) -> None:
     if report.functions_installed:
         out.print("installed functions")
     if report.before == report.after:
-        changed = "its functions were replaced" if report.functions_installed else "nothing to do"
+        outcome = "its functions were replaced" if report.functions_installed else "nothing to do"
         if report.named is not None and not report.functions_installed:
-            changed = "stored the database name"
+            outcome = "stored the database name"
         if report.as_release is not None and not report.functions_installed:
-            changed = "stored the release"
+            outcome = "stored the release"
         if report.after > known_version():
-            changed = "left it as it is, because it is newer than this release"
+            outcome = "left it as it is, because it is newer than this release"
         if report.functions_of is not None:
-            changed = f"left the functions of release {report.functions_of}, which is newer than this one"
-        out.print(f"schema {report.schema} is at version {report.after}: {changed}")
+            outcome = f"left the functions of release {report.functions_of}, which is newer than this one"
+        out.print(f"schema {report.schema} is at version {report.after}: {outcome}")
     else:
         out.print(f"schema {report.schema} went from version {report.before} to {report.after}")
     if report.as_release is not None:

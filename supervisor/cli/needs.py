@@ -21,23 +21,23 @@ def list_(db: DatabaseOptions, as_json: Json = False) -> None:
     from supervisor.features.needs.api import needs
 
     with db.connect() as conn:
-        found = needs(conn, schema=db.schema)
+        dependencies = needs(conn, schema=db.schema)
     if as_json:
-        output.print_json({"needs": [need._asdict() for need in found]})
+        output.print_json({"needs": [need._asdict() for need in dependencies]})
         return
     out = output.console()
-    if not found:
+    if not dependencies:
         out.print("no dependency is unavailable", style="dim")
         return
     table = output.table("", ("needs", "state", "since", "jobs wait", "why"), right=("jobs wait",), fold=("why",))
-    for need in found:
-        closed = f"closed by {need.closed_by}" if need.closed_by else need.error
+    for need in dependencies:
+        reason = f"closed by {need.closed_by}" if need.closed_by else need.error
         table.add_row(
             output.cell(need.name, "bold"),
             output.cell(need.state, "red" if need.state == "closed" else "yellow"),
             output.ago(need.since),
             output.count(need.waiting),
-            output.cell(closed),
+            output.cell(reason),
         )
     out.print(table)
 
@@ -58,10 +58,10 @@ def close(
 ) -> None:
     """Mark a dependency as unavailable, so that the jobs that use it wait. Running jobs are not interrupted."""
     from supervisor.cli import output
-    from supervisor.cli.selection import read_length
+    from supervisor.cli.selection import parse_duration
     from supervisor.features.needs.api import MAX_CLOSED_S, close_need
 
-    for_s = read_length("--for", for_, MAX_CLOSED_S)
+    for_s = parse_duration("--for", for_, MAX_CLOSED_S)
     with db.connect(dry_run=dry_run) as conn:
         changed = close_need(conn, name, for_=for_s, by=by or user_name(), schema=db.schema)
     if as_json:

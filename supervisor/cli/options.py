@@ -52,12 +52,12 @@ By = Annotated[
 ]
 
 
-def user_name(given: str | None = None) -> str | None:
-    """The author of a command: the name *given* with --by, or else the user's name if the system knows it."""
+def user_name(by: str | None = None) -> str | None:
+    """The author of a command: the name *by* with --by, or else the user's name if the system knows it."""
     import getpass
 
-    if given is not None:
-        return given
+    if by is not None:
+        return by
     try:
         return getpass.getuser()[:100]
     except (OSError, KeyError):

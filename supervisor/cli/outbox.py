@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 Topic = Annotated[str | None, typer.Option("--topic", help="Only events of this topic.", show_default=False)]
 Ids = Annotated[list[int] | None, typer.Argument(metavar="[ID]...", help="Ids of parked events.", show_default=False)]
 All = Annotated[bool, typer.Option("--all", help="Select all parked events, or all in --topic.")]
-_BATCH = 500
+_BATCH_SIZE = 500
 
 
 @with_database_options
@@ -52,12 +52,12 @@ def status(db: DatabaseOptions, as_json: Json = False) -> None:
             style="bold red" if state.pending else "yellow",
         )
     columns = ("relay", "host", "pid", "broker", "partitions", "published", "parked", "broker error")
-    shown = output.table("Relays", columns, right=("pid", "partitions", "published", "parked"), fold=("broker error",))
+    table = output.table("Relays", columns, right=("pid", "partitions", "published", "parked"), fold=("broker error",))
     for relay in relays:
         names = ("name", "host", "pid", "broker", "parts", "published", "parked", "broker_error")
-        shown.add_row(*(output.cell(relay[name]) for name in names))
+        table.add_row(*(output.cell(relay[name]) for name in names))
     if relays:
-        out.print(shown)
+        out.print(table)
 
 
 @with_database_options
@@ -77,36 +77,36 @@ def list_(
     Use --pending or --sent to list unpublished or published events instead.
     """
     from supervisor.cli import output
-    from supervisor.cli.error_report import wrong_use
+    from supervisor.cli.error_report import usage_error
     from supervisor.db.queries.operator import refusals
     from supervisor.outbox.queries import operator as outbox_sql
 
     if sent and pending:
-        raise wrong_use("--sent", "and --pending cannot be used together")
+        raise usage_error("--sent", "and --pending cannot be used together")
     place = "sent" if sent else "pending" if pending else "parked"
     with db.connect() as conn, refusals(db.schema):
-        found = outbox_sql.events(conn, db.schema, place, topic=topic, after=after, limit=limit)
+        events = outbox_sql.events(conn, db.schema, place, topic=topic, after=after, limit=limit)
     if as_json:
-        output.print_json({"place": place, "events": found})
+        output.print_json({"place": place, "events": events})
         return
-    if not found:
+    if not events:
         output.console().print(f"no {place} events")
         return
-    last = {"parked": "parked_at", "sent": "sent_at", "pending": "retry_at"}[place]
+    time_column = {"parked": "parked_at", "sent": "sent_at", "pending": "retry_at"}[place]
     # Only --json shows the event's own id: in the table it would leave no room for the error.
-    columns = ["id", "topic", "key", "created", "attempts", last.replace("_at", ""), "error"]
-    shown = output.table(f"{place.capitalize()} events", columns, right=("id", "attempts"), fold=("error",))
-    for event in found:
-        shown.add_row(
+    columns = ["id", "topic", "key", "created", "attempts", time_column.replace("_at", ""), "error"]
+    table = output.table(f"{place.capitalize()} events", columns, right=("id", "attempts"), fold=("error",))
+    for event in events:
+        table.add_row(
             output.cell(event["id"]),
             output.cell(event["topic"]),
             output.cell(event["key"]),
             output.cell(output.ago(event["created_at"])),
             output.cell(event["attempts"]),
-            output.cell(output.ago(event[last])),
+            output.cell(output.ago(event[time_column])),
             output.cell(output.first_line(event.get("last_error"))),
         )
-    output.console().print(shown)
+    output.console().print(table)
 
 
 @with_database_options
@@ -124,7 +124,7 @@ def replay(
 
     Later events with the same keys are published after them.
     """
-    _change(db, "replay", "requeued", ids, every, topic, yes, dry_run, plan, as_json)
+    _change_parked_events(db, "replay", "requeued", ids, every, topic, yes, dry_run, plan, as_json)
 
 
 @with_database_options
@@ -142,15 +142,15 @@ def drop(
 
     This unblocks later events with the same keys.
     """
-    _change(db, "drop", "dropped", ids, every, topic, yes, dry_run, plan, as_json)
+    _change_parked_events(db, "drop", "dropped", ids, every, topic, yes, dry_run, plan, as_json)
 
 
-def _change(
+def _change_parked_events(
     db: DatabaseOptions,
-    word: str,
-    done: str,
+    verb: str,
+    past_tense: str,
     ids: list[int] | None,
-    every: bool,
+    select_all: bool,
     topic: str | None,
     yes: bool,
     dry_run: bool,
@@ -158,44 +158,48 @@ def _change(
     as_json: bool,
 ) -> None:
     from supervisor.cli import output, plan
-    from supervisor.cli.error_report import say, wrong_use
+    from supervisor.cli.error_report import say, usage_error
     from supervisor.db.queries.operator import refusals
     from supervisor.outbox.queries import operator as outbox_sql
 
-    if every == bool(ids) or (topic is not None and not every):
-        raise wrong_use("[ID]...", "or --all is required, but not both; --topic needs --all")
-    act: Callable[[SyncConn, str, list[int]], list[int]] = outbox_sql.replay if word == "replay" else outbox_sql.drop
+    if select_all == bool(ids) or (topic is not None and not select_all):
+        raise usage_error("[ID]...", "or --all is required, but not both; --topic needs --all")
+    action: Callable[[SyncConn, str, list[int]], list[int]] = outbox_sql.replay if verb == "replay" else outbox_sql.drop
     db.load()
-    planned = None if plan_file is None or dry_run else plan.read(plan_file)
+    planned_ids = None if plan_file is None or dry_run else plan.read(plan_file)
 
-    def allowed(some: list[int]) -> list[int]:
-        return [event_id for event_id in some if planned is None or event_id in planned]
+    def only_planned(event_ids: list[int]) -> list[int]:
+        return [event_id for event_id in event_ids if planned_ids is None or event_id in planned_ids]
 
-    touched: list[int] = []
+    changed_ids: list[int] = []
     missing: list[int] = []
     with db.connect(dry_run=dry_run) as conn, refusals(db.schema):
         if ids:
-            touched = act(conn, db.schema, allowed(ids))
-            missing = sorted(set(ids) - set(touched))
+            changed_ids = action(conn, db.schema, only_planned(ids))
+            missing = sorted(set(ids) - set(changed_ids))
         else:
             if not yes and not dry_run:
-                which = "all parked events" if topic is None else f"all parked events of topic {topic!r}"
-                typer.confirm(f"{word} {which}?", abort=True, err=True)
+                scope = "all parked events" if topic is None else f"all parked events of topic {topic!r}"
+                typer.confirm(f"{verb} {scope}?", abort=True, err=True)
             after = -1
-            while batch := _ids(outbox_sql.events(conn, db.schema, "parked", topic=topic, after=after, limit=_BATCH)):
-                touched += act(conn, db.schema, allowed(batch))
+            while batch := _ids(
+                outbox_sql.events(conn, db.schema, "parked", topic=topic, after=after, limit=_BATCH_SIZE)
+            ):
+                changed_ids += action(conn, db.schema, only_planned(batch))
                 after = batch[-1]
     if plan_file is not None and dry_run:
-        plan.write(plan_file, touched)
+        plan.write(plan_file, changed_ids)
     if as_json:
-        output.print_json({"put_back" if word == "replay" else "dropped": len(touched), "missing": missing})
+        output.print_json({"put_back" if verb == "replay" else "dropped": len(changed_ids), "missing": missing})
     else:
-        output.console().print(f"{output.count(len(touched))} {done}", style="green" if touched else "yellow")
+        output.console().print(
+            f"{output.count(len(changed_ids))} {past_tense}", style="green" if changed_ids else "yellow"
+        )
         if missing:
             say(f"not parked: {', '.join(map(str, missing[:10]))}{' and more' if len(missing) > 10 else ''}")
     if missing:
         raise typer.Exit(exit_codes.FAILED)
 
 
-def _ids(found: list[dict[str, Any]]) -> list[int]:
-    return [event["id"] for event in found]
+def _ids(events: list[dict[str, Any]]) -> list[int]:
+    return [event["id"] for event in events]

@@ -30,13 +30,13 @@ __all__ = [
     "clean",
     "console",
     "count",
+    "exit_on_broken_pipe",
     "first_line",
     "hanging",
     "has_width",
     "length",
     "print_json",
     "rate",
-    "reader_gone",
     "status_cell",
     "table",
 ]
@@ -63,13 +63,13 @@ class _Console(Console):
         try:
             super().print(*objects, **options)
         except BrokenPipeError:  # rich before 13.8 does not call on_broken_pipe
-            reader_gone()
+            exit_on_broken_pipe()
 
     def on_broken_pipe(self) -> None:
-        reader_gone()
+        exit_on_broken_pipe()
 
 
-def reader_gone() -> NoReturn:
+def exit_on_broken_pipe() -> NoReturn:
     """End without an error after the reader of stdout has closed it, as in `supervisor jobs list | head`."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
     raise typer.Exit(0)
@@ -78,8 +78,8 @@ def reader_gone() -> NoReturn:
 def console(*, stderr: bool = False) -> Console:
     """A console on stdout or stderr. If that is no terminal, lines are wide and contain no escape codes."""
     stream = sys.stderr if stderr else sys.stdout
-    wide = None if has_width(stderr=stderr) else _PIPE_WIDTH
-    return _Console(file=stream, width=wide, highlight=False, markup=False, emoji=False)
+    width = None if has_width(stderr=stderr) else _PIPE_WIDTH
+    return _Console(file=stream, width=width, highlight=False, markup=False, emoji=False)
 
 
 def has_width(*, stderr: bool = False) -> bool:
@@ -89,19 +89,25 @@ def has_width(*, stderr: bool = False) -> bool:
 
 def hanging(text: str, indent: int, width: int) -> str:
     """*text* in lines for a column that begins at *indent*. Words and `commands` stay whole, so they can be copied."""
-    glued = re.sub(r"`[^`]*`", lambda command: command[0].replace(" ", "\0"), text)
-    first, *more = textwrap.wrap(glued, max(1, width - indent), break_long_words=False, break_on_hyphens=False) or [""]
-    return "\n".join([first, *(" " * min(indent, width - len(line)) + line for line in more)]).replace("\0", " ")
+    unbreakable = re.sub(r"`[^`]*`", lambda command: command[0].replace(" ", "\0"), text)
+    head, *continuations = textwrap.wrap(
+        unbreakable, max(1, width - indent), break_long_words=False, break_on_hyphens=False
+    ) or [""]
+    return "\n".join([head, *(" " * min(indent, width - len(line)) + line for line in continuations)]).replace(
+        "\0", " "
+    )
 
 
 def print_json(document: Mapping[str, Any]) -> None:
     """Print the whole result as one JSON document on one line."""
     try:
-        escaped = (sys.stdout.encoding or "utf-8").lower() != "utf-8"  # as in a pipe on Windows; JSON is read as UTF-8
-        sys.stdout.write(json.dumps(document, ensure_ascii=escaped, default=_plain) + "\n")
+        ascii_only = (
+            sys.stdout.encoding or "utf-8"
+        ).lower() != "utf-8"  # as in a pipe on Windows; JSON is read as UTF-8
+        sys.stdout.write(json.dumps(document, ensure_ascii=ascii_only, default=_json_default) + "\n")
         sys.stdout.flush()
     except BrokenPipeError:
-        reader_gone()
+        exit_on_broken_pipe()
 
 
 def print_json_with_list(document: Mapping[str, Any], name: str, items: Iterable[Mapping[str, Any]]) -> None:
@@ -113,10 +119,10 @@ def print_json_with_list(document: Mapping[str, Any], name: str, items: Iterable
         sys.stdout.write("]}\n")
         sys.stdout.flush()
     except BrokenPipeError:
-        reader_gone()
+        exit_on_broken_pipe()
 
 
-def _plain(value: object) -> object:
+def _json_default(value: object) -> object:
     if isinstance(value, datetime):
         return value.astimezone(UTC).isoformat()
     return value.isoformat() if isinstance(value, date) else str(value)
@@ -134,12 +140,12 @@ def status_cell(status: str) -> Text:
 
 def table(title: str, columns: Sequence[str], *, right: Sequence[str] = (), fold: Sequence[str] = ()) -> Table:
     """An empty table. Columns in *right* are aligned to the right; those in *fold* may take several lines."""
-    made = FittedTable(title=title, title_justify="left", title_style="bold", box=box.SIMPLE_HEAD, pad_edge=False)
+    new_table = FittedTable(title=title, title_justify="left", title_style="bold", box=box.SIMPLE_HEAD, pad_edge=False)
     for name in columns:
-        made.add_column(
+        new_table.add_column(
             name,
             justify="right" if name in right else "left",
             no_wrap=name not in fold,
             overflow="fold" if name in fold else "ellipsis",
         )
-    return made
+    return new_table

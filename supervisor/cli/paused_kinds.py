@@ -19,11 +19,11 @@ def paused(db: DatabaseOptions, as_json: Json = False) -> None:
     from supervisor.features.paused_kinds.api import paused_kinds
 
     with db.connect() as conn:
-        found = paused_kinds(conn, schema=db.schema)
+        kinds = paused_kinds(conn, schema=db.schema)
     if as_json:
-        output.print_json({"paused_kinds": [paused_kind._asdict() for paused_kind in found]})
+        output.print_json({"paused_kinds": [paused_kind._asdict() for paused_kind in kinds]})
         return
-    for line in [paused_kind.words for paused_kind in found] or ["no kind is paused"]:
+    for line in [paused_kind.words for paused_kind in kinds] or ["no kind is paused"]:
         output.console().print(output.clean(line), markup=False)
 
 

@@ -16,13 +16,13 @@ from itertools import chain
 from tempfile import TemporaryFile
 from typing import IO, Final
 
-from supervisor.cli.error_report import CommandFailed, say, wrong_use
+from supervisor.cli.error_report import CommandFailed, say, usage_error
 from supervisor.errors import InvalidJob
 from supervisor.model.payload import MAX_PAYLOAD_BYTES, NOT_AN_OBJECT, JsonText, check_json, syntax_problem
 
 _IN_MEMORY_BYTES: Final = 32 * 1024 * 1024
 _CHUNK_BYTES: Final = 256 * 1024
-_MOST_LINE_CHARS: Final = 3 * MAX_PAYLOAD_BYTES  # an escape such as \u00e9 is stored in a third of its length
+_MAX_LINE_CHARS: Final = 3 * MAX_PAYLOAD_BYTES  # an escape such as \u00e9 is stored in a third of its length
 _LINE_END: Final = re.compile(r"\r*\n|\r")  # splitlines would also split inside of strings
 
 
@@ -37,8 +37,8 @@ class PayloadFile:
         self.lines = array("q")
         self._offsets = array("q", [0])
         self._file: IO[bytes] | None = None
-        self._in_file = 0  # the bytes before this offset are in the file, and the others in _recent
-        self._recent = bytearray()
+        self._file_size = 0  # the bytes before this offset are in the file, and the others in _buffer
+        self._buffer = bytearray()
         self._can_write = True
 
     def __len__(self) -> int:
@@ -46,8 +46,8 @@ class PayloadFile:
 
     def __getitem__(self, position: int) -> JsonText:
         start, end = self._offsets[position], self._offsets[position + 1]
-        if self._file is None or start >= self._in_file:
-            return JsonText(self._recent[start - self._in_file : end - self._in_file], "utf-8")
+        if self._file is None or start >= self._file_size:
+            return JsonText(self._buffer[start - self._file_size : end - self._file_size], "utf-8")
         self._file.seek(start)
         return JsonText(self._file.read(end - start), "utf-8")
 
@@ -61,10 +61,10 @@ class PayloadFile:
             data = check_json(line).encode()
         except InvalidJob as error:
             raise bad_line(number, error.field, _format_problem(line) or error.reason) from None
-        self._recent += data
-        self._offsets.append(self._in_file + len(self._recent))
+        self._buffer += data
+        self._offsets.append(self._file_size + len(self._buffer))
         self.lines.append(number)
-        if len(self._recent) > _IN_MEMORY_BYTES and self._can_write:
+        if len(self._buffer) > _IN_MEMORY_BYTES and self._can_write:
             self._move_to_file()
 
     def close(self) -> None:
@@ -75,25 +75,25 @@ class PayloadFile:
     def _move_to_file(self) -> None:
         try:
             self._file = self._file or TemporaryFile(buffering=0)  # noqa: SIM115 - see close
-            written = self._file.write(self._recent)
-            while written < len(self._recent):
-                written += self._file.write(self._recent[written:])
+            written = self._file.write(self._buffer)
+            while written < len(self._buffer):
+                written += self._file.write(self._buffer[written:])
         except OSError as error:  # containers often have a small or read-only temporary directory
             self._can_write = False
             if self._file is not None:
-                self._file.truncate(self._in_file)
+                self._file.truncate(self._file_size)
             say(f"cannot write a temporary file ({error.strerror}), so the lines stay in memory. TMPDIR sets its place")
         else:
-            self._in_file += written
-            self._recent.clear()
+            self._file_size += written
+            self._buffer.clear()
 
 
 @contextmanager
 def read_payloads(path: str, progress: Callable[[int], None]) -> Iterator[PayloadFile]:
     """Read *path*, or the standard input for -. *progress* gets the number of payloads so far."""
     with closing(PayloadFile()) as payloads:
-        for first, lines in _lines(path):
-            for number, line in enumerate(lines, first):
+        for first_number, lines in _read_lines(path):
+            for number, line in enumerate(lines, first_number):
                 if line.removeprefix("\ufeff").strip():
                     payloads.append(number, line)
             progress(len(payloads))
@@ -102,45 +102,45 @@ def read_payloads(path: str, progress: Callable[[int], None]) -> Iterator[Payloa
 
 def bad_line(number: int, field: str, reason: str) -> CommandFailed:
     """The error for a line that cannot become a job."""
-    return wrong_use(f"line {number}:", f"{field}: {reason}. No job was enqueued")
+    return usage_error(f"line {number}:", f"{field}: {reason}. No job was enqueued")
 
 
-def _chunks(path: str) -> Iterator[bytes]:
+def _read_chunks(path: str) -> Iterator[bytes]:
     """Yield the content of *path*, and then an empty chunk."""
     try:
         with nullcontext(sys.stdin.buffer) if path == "-" else open(path, "rb") as file:
             while len(chunk := file.read(_CHUNK_BYTES)) == _CHUNK_BYTES:
                 yield chunk
     except OSError as error:
-        raise wrong_use("--lines", f"{path} cannot be read: {error.strerror}") from None
+        raise usage_error("--lines", f"{path} cannot be read: {error.strerror}") from None
     yield from (chunk, b"") if chunk else (b"",)
 
 
-def _lines(path: str) -> Iterator[tuple[int, list[str]]]:
+def _read_lines(path: str) -> Iterator[tuple[int, list[str]]]:
     """Yield consecutive lines of UTF-8, UTF-16 or UTF-32 text, with the number of the first."""
-    chunks = _chunks(path)
+    chunks = _read_chunks(path)
     start = next(chunks)
     encoding = json.detect_encoding(start)
     decoder = codecs.getincrementaldecoder(encoding)()
-    number, unfinished = 1, list[str]()
+    number, partial_line = 1, list[str]()
     for chunk in chain([start], chunks):
         try:
             text = decoder.decode(chunk, final=not chunk)
         except UnicodeDecodeError as error:
-            before = "".join(unfinished) + error.object[: error.start].decode(error.encoding)
-            found = f"byte 0x{error.object[error.start]:02x} in line {number + len(_LINE_END.findall(before))}"
-            reason = f"is not {encoding.upper().removesuffix('-SIG')} text ({found}): write it in UTF-8"
-            raise wrong_use("--lines", f"{reason}. No job was enqueued") from None
+            valid_text = "".join(partial_line) + error.object[: error.start].decode(error.encoding)
+            location = f"byte 0x{error.object[error.start]:02x} in line {number + len(_LINE_END.findall(valid_text))}"
+            reason = f"is not {encoding.upper().removesuffix('-SIG')} text ({location}): write it in UTF-8"
+            raise usage_error("--lines", f"{reason}. No job was enqueued") from None
         end = max(text.rfind("\n"), text.rstrip("\r").rfind("\r")) + 1  # a last \r may be half of a line end
         if end:
-            lines = _LINE_END.split("".join(unfinished) + text[:end])[:-1]
+            lines = _LINE_END.split("".join(partial_line) + text[:end])[:-1]
             yield number, lines
-            number, unfinished = number + len(lines), []
-        unfinished.append(text[end:])
-        if sum(map(len, unfinished)) > _MOST_LINE_CHARS:
+            number, partial_line = number + len(lines), []
+        partial_line.append(text[end:])
+        if sum(map(len, partial_line)) > _MAX_LINE_CHARS:
             reason = f"is far above the limit of {MAX_PAYLOAD_BYTES // 2**20} MiB. Write one JSON object on each line"
             raise bad_line(number, "payload", reason)
-    yield number, _LINE_END.split("".join(unfinished))
+    yield number, _LINE_END.split("".join(partial_line))
 
 
 def _format_problem(line: str) -> str | None:

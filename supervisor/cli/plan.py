@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from pathlib import Path
 
-from supervisor.cli.error_report import wrong_use
+from supervisor.cli.error_report import usage_error
 from supervisor.errors import InvalidJob
 
 
@@ -14,7 +14,7 @@ def write(path: str, ids: Iterable[int]) -> None:
         draft.write_text("".join(f"{job_id}\n" for job_id in ids), encoding="ascii")
         draft.replace(path)
     except OSError as error:
-        raise wrong_use("--plan", f"{path} cannot be written: {error.strerror}") from None
+        raise usage_error("--plan", f"{path} cannot be written: {error.strerror}") from None
 
 
 def read(path: str) -> frozenset[int]:
@@ -25,15 +25,15 @@ def read(path: str) -> frozenset[int]:
     try:
         lines = json_text(Path(path).read_bytes()).splitlines()
     except OSError as error:
-        raise wrong_use("--plan", f"{path} cannot be read: {error.strerror}. Make it with --dry-run") from None
+        raise usage_error("--plan", f"{path} cannot be read: {error.strerror}. Make it with --dry-run") from None
     except InvalidJob as error:
-        raise wrong_use("--plan", f"{path} {error.reason}") from None
+        raise usage_error("--plan", f"{path} {error.reason}") from None
     ids = set()
     for number, line in enumerate(map(plain, lines), 1):
         if line.isascii() and line.isdigit() and len(line) <= 30:
             ids.add(int(line))
         elif line:
-            raise wrong_use(
+            raise usage_error(
                 "--plan", f"{path} has no id in line {number}: write one id on each line, not {line[:40]!r}"
             )
     return frozenset(ids)

@@ -22,12 +22,12 @@ if TYPE_CHECKING:
     from supervisor.model.connections import SyncConn
 
 QueueArgument = Annotated[str, typer.Argument(metavar="QUEUE", help="The queue's name.", show_default=False)]
-_COUNT_S = 10.0
-_AGAIN_S = 0.1
+_COUNT_TIMEOUT_S = 10.0
+_COUNT_RETRY_S = 0.1
 
 
 @dataclass(frozen=True, slots=True)
-class Shown:
+class QueueRow:
     """A line of the list. `running` is the number of permits in use; None if max_running is not set."""
 
     queue: str
@@ -49,7 +49,7 @@ def list_(db: DatabaseOptions, as_json: Json = False) -> None:
     with db.connect() as conn:
         stored = {queue.name: queue for queue in queues_sql.settings(conn, db.schema)}
         names = sorted({*stored, *queues_sql.names(conn, db.schema)})
-    lines = [_shown(name, stored.get(name)) for name in names]
+    lines = [_queue_row(name, stored.get(name)) for name in names]
     if as_json:
         output.print_json({"queues": [asdict(line) for line in lines]})
         return
@@ -57,13 +57,13 @@ def list_(db: DatabaseOptions, as_json: Json = False) -> None:
     if not lines:
         out.print("no queue has jobs or settings", style="dim")
         return
-    right = ("max running", "running", "per worker", "rate limit")
-    table = output.table("", ("queue", "state", *right), right=right)
+    numeric_columns = ("max running", "running", "per worker", "rate limit")
+    table = output.table("", ("queue", "state", *numeric_columns), right=numeric_columns)
     for line in lines:
-        since = f"paused {output.ago(line.paused_at)}" + (f" by {line.paused_by}" if line.paused_by else "")
+        paused_text = f"paused {output.ago(line.paused_at)}" + (f" by {line.paused_by}" if line.paused_by else "")
         table.add_row(
             output.cell(line.queue, "bold"),
-            output.cell(since, "yellow") if line.paused_at else output.cell("open", "green"),
+            output.cell(paused_text, "yellow") if line.paused_at else output.cell("open", "green"),
             output.cell(line.max_running),
             output.cell(line.running),
             output.cell(line.max_per_worker),
@@ -86,11 +86,11 @@ def pause(
     """
     from supervisor.features.queue_limits.api import check_settings, pause_queue
 
-    who = user_name(by)
-    check_settings(queue, by=who)
-    _send(
+    author = user_name(by)
+    check_settings(queue, by=author)
+    _run_and_report(
         db, queue, dry_run, as_json,
-        lambda conn, where: pause_queue(conn, queue, by=who, schema=where), "paused", "was paused already",
+        lambda conn, schema: pause_queue(conn, queue, by=author, schema=schema), "paused", "was paused already",
     )  # fmt: skip
 
 
@@ -100,9 +100,9 @@ def resume(db: DatabaseOptions, queue: QueueArgument, dry_run: DryRun = False, a
     from supervisor.features.queue_limits.api import check_settings, resume_queue
 
     check_settings(queue)
-    _send(
+    _run_and_report(
         db, queue, dry_run, as_json,
-        lambda conn, where: resume_queue(conn, queue, schema=where), "resumed", "was not paused",
+        lambda conn, schema: resume_queue(conn, queue, schema=schema), "resumed", "was not paused",
     )  # fmt: skip
 
 
@@ -134,27 +134,27 @@ def set_(
     Jobs that are already running count towards a concurrency limit, but are not interrupted.
     """
     from supervisor.cli import output
-    from supervisor.cli.error_report import wrong_use
+    from supervisor.cli.error_report import usage_error
     from supervisor.features.queue_limits.api import check_settings, read_rate, set_queue
 
     if max_running is None and max_per_worker is None and rate is None:
-        raise wrong_use("nothing to set:", "give --max-running, --max-per-worker or --rate")
+        raise usage_error("nothing to set:", "give --max-running, --max-per-worker or --rate")
     limit, period_s = read_rate(rate) if rate is not None else (None, None)
-    new: dict[str, Any] = {
+    limits: dict[str, Any] = {
         "max_running": max_running, "max_per_worker": max_per_worker, "rate_limit": limit, "rate_period": period_s
     }  # fmt: skip
-    check_settings(queue, **new)
+    check_settings(queue, **limits)
 
-    def command(conn: SyncConn, where: str) -> bool:
-        set_queue(conn, queue, **new, schema=where)
+    def command(conn: SyncConn, schema: str) -> bool:
+        set_queue(conn, queue, **limits, schema=schema)
         if not dry_run:
-            _count(conn, where, queue)
+            _count_running_jobs(conn, schema, queue)
         return True
 
     phrases = [f"runs at most {max_running} at one time"] if max_running is not None else []
     phrases += [f"runs at most {max_per_worker} at one time in each worker"] if max_per_worker is not None else []
     phrases += [f"starts at most {output.rate(limit, period_s)}"] if limit is not None else []
-    _send(db, queue, dry_run, as_json, command, " and ".join(phrases), "")
+    _run_and_report(db, queue, dry_run, as_json, command, " and ".join(phrases), "")
 
 
 @with_database_options
@@ -176,22 +176,22 @@ def unset(
     from supervisor.features.queue_limits.api import What, check_settings, unset_queue
 
     check_settings(queue, what=what)
-    named = "limit" if what is None else what
-    _send(
+    limit_name = "limit" if what is None else what
+    _run_and_report(
         db, queue, dry_run, as_json,
-        lambda conn, where: unset_queue(conn, queue, what=cast("What | None", what), schema=where),
-        f"has no {named} any more", f"had no {named}",
+        lambda conn, schema: unset_queue(conn, queue, what=cast("What | None", what), schema=schema),
+        f"has no {limit_name} any more", f"had no {limit_name}",
     )  # fmt: skip
 
 
-def _send(
+def _run_and_report(
     db: DatabaseOptions,
     queue: str,
     dry_run: bool,
     as_json: bool,
     command: Any,
-    done: str,
-    as_before: str,
+    changed_text: str,
+    unchanged_text: str,
 ) -> None:
     from supervisor.cli import output
     from supervisor.cli.error_report import say
@@ -199,37 +199,37 @@ def _send(
 
     with db.connect(dry_run=dry_run) as conn:
         changed = bool(command(conn, db.schema))
-        now = next((stored for stored in queues_sql.settings(conn, db.schema) if stored.name == queue), None)
-        known = queue in queues_sql.names(conn, db.schema)
+        current = next((stored for stored in queues_sql.settings(conn, db.schema) if stored.name == queue), None)
+        is_known = queue in queues_sql.names(conn, db.schema)
     if as_json:
-        output.print_json({**asdict(_shown(queue, now)), "changed": changed})
+        output.print_json({**asdict(_queue_row(queue, current)), "changed": changed})
     else:
-        text = f"queue {output.clean(queue)} {done if changed else as_before}"
+        text = f"queue {output.clean(queue)} {changed_text if changed else unchanged_text}"
         output.console().print(text, style="green" if changed else "yellow", markup=False)
-    if not known:
+    if not is_known:
         say(f"no job of queue {output.clean(queue)!r} is known yet: is the name right?")
 
 
-def _count(conn: SyncConn, schema: str, queue: str) -> None:
+def _count_running_jobs(conn: SyncConn, schema: str, queue: str) -> None:
     """Count the running jobs for a new max_running. A supervisor may count at the same time, or finish the count."""
     from supervisor.cli.error_report import say
     from supervisor.features.queue_limits import queries as queues_sql
 
-    until = time.monotonic() + _COUNT_S
+    deadline = time.monotonic() + _COUNT_TIMEOUT_S
     for stored in queues_sql.settings(conn, schema):
         if stored.name == queue and stored.max_running is not None and not stored.counted:
             counting = queues_sql.Counting(stored)
             while counting.try_step(conn, schema) is None:
-                if time.monotonic() > until:
+                if time.monotonic() > deadline:
                     say("the running jobs are not counted yet: claims begin when a supervisor has counted them")
                     return
-                time.sleep(0 if counting.reading else _AGAIN_S)
+                time.sleep(0 if counting.reading else _COUNT_RETRY_S)
 
 
-def _shown(name: str, settings: QueueSettings | None) -> Shown:
+def _queue_row(name: str, settings: QueueSettings | None) -> QueueRow:
     if settings is None:
-        return Shown(name)
-    return Shown(
+        return QueueRow(name)
+    return QueueRow(
         name,
         settings.paused_at,
         settings.paused_by,

@@ -84,7 +84,7 @@ def consume(
 
 def _serve(role: "Role", **flags: Any) -> None:
     refuse_on_windows("a relay or a consumer")
-    from supervisor.cli.common import leave, load
+    from supervisor.cli.common import exit_now, load
     from supervisor.cli.error_report import report, report_fault
     from supervisor.db.configured_database import database
     from supervisor.errors import SupervisorError
@@ -103,4 +103,4 @@ def _serve(role: "Role", **flags: Any) -> None:
         code = report(error)
     except Exception:
         code = report_fault()
-    leave(code)
+    exit_now(code)

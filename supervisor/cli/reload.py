@@ -32,9 +32,9 @@ from supervisor.runtime.log import get_logger
 if TYPE_CHECKING:
     from supervisor.settings import Settings
 
-_LOOK_EVERY_S: Final = 0.3
-_SHARE: Final = 5  # the scans take a fifth of the time at most, however many files there are
-_NAMED: Final = 5
+_SCAN_INTERVAL_S: Final = 0.3
+_SLEEP_TO_SCAN_RATIO: Final = 5  # the scans take a fifth of the time at most, however many files there are
+_MAX_NAMES_SHOWN: Final = 5
 _STOP: Final = b"stop"
 _SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 
@@ -44,24 +44,24 @@ log = get_logger("reload")
 class _Event(Enum):
     STOP = "a signal"
     CHANGE = "the handlers have changed, and can be imported"
-    MISTAKE = "they have changed, and cannot be imported"
+    IMPORT_ERROR = "they have changed, and cannot be imported"
 
 
 def run_reloading(settings: Settings, database_url: str) -> int:
     """Run the service until a signal stops it or it ends by itself. Returns its exit code."""
-    events, wanted = Pipe(duplex=False)
+    events, event_writer = Pipe(duplex=False)
     service = _Service(ServiceSpec(settings, database_url, os.getcwd()), events)
 
     def stop(*_: object) -> None:
-        wanted.send_bytes(_STOP)
+        event_writer.send_bytes(_STOP)
 
-    before = [(number, signal.signal(number, stop)) for number in _SIGNALS]
-    threading.Thread(target=_watch, args=(places(settings.modules), wanted), name="files", daemon=True).start()
+    previous_handlers = [(signum, signal.signal(signum, stop)) for signum in _SIGNALS]
+    threading.Thread(target=_watch, args=(places(settings.modules), event_writer), name="files", daemon=True).start()
     try:
         return service.run()
     finally:
-        for number, handler in before:
-            signal.signal(number, handler)
+        for signum, handler in previous_handlers:
+            signal.signal(signum, handler)
 
 
 class _Service:
@@ -78,7 +78,7 @@ class _Service:
                 code = self._serve(process)
             except HandlersFailed:  # the service has logged the traceback
                 log.warning("reload.waiting", reason="the handlers cannot be imported", did="waiting for a change")
-                while (event := self._next()) is _Event.MISTAKE:
+                while (event := self._next_event()) is _Event.IMPORT_ERROR:
                     pass
                 code = exit_codes.CONFIG if event is _Event.STOP else None
             if code is not None:
@@ -91,14 +91,14 @@ class _Service:
             ready = ready or process.ready(None)
             if ready and process.until_gone():
                 return process.wait()
-            match self._next():
+            match self._next_event():
                 case _Event.STOP:
-                    return self._end(process)
+                    return self._stop_process(process)
                 case _Event.CHANGE:
                     process.stop()
                     return None
 
-    def _next(self) -> _Event:
+    def _next_event(self) -> _Event:
         """Wait for the next event."""
         text = self._events.recv_bytes()
         if text == _STOP:
@@ -108,9 +108,9 @@ class _Service:
         if not problem:
             return _Event.CHANGE
         log.error("reload.refused", reason="the handlers cannot be imported", traceback=problem, did="changed nothing")
-        return _Event.MISTAKE
+        return _Event.IMPORT_ERROR
 
-    def _end(self, process: AttachedProcess) -> int:
+    def _stop_process(self, process: AttachedProcess) -> int:
         """Stop *process*. Another signal ends its wait for running jobs."""
 
         def hurry() -> None:
@@ -124,34 +124,34 @@ class _Service:
 
 def places(modules: tuple[str, ...]) -> list[Path]:
     """The directories and files to watch: the current directory, and where the handlers are."""
-    found = {Path.cwd()}
+    roots = {Path.cwd()}
     for module in modules:
         module = module.removeprefix("celery:").partition(":")[0]
         spec = PathFinder.find_spec(module.partition(".")[0], [os.getcwd(), *sys.path])  # imports nothing
-        if spec is not None and not any(place in Path(spec.origin or "").parents for place in found):
-            found.update(map(Path, spec.submodule_search_locations or ([spec.origin] if spec.origin else [])))
-    return sorted(found)
+        if spec is not None and not any(root in Path(spec.origin or "").parents for root in roots):
+            roots.update(map(Path, spec.submodule_search_locations or ([spec.origin] if spec.origin else [])))
+    return sorted(roots)
 
 
-def _watch(watched: list[Path], changed: Any) -> None:
-    seen = dict(sources(watched))
+def _watch(roots: list[Path], event_writer: Any) -> None:
+    previous = dict(sources(roots))
     while True:
-        began = time.monotonic()
-        now = dict(sources(watched))
-        if now != seen:
-            names = sorted({path for path, _ in set(now.items()) ^ set(seen.items())})
-            more = f" and {len(names) - _NAMED} more" if len(names) > _NAMED else ""
-            changed.send_bytes((", ".join(map(os.path.relpath, names[:_NAMED])) + more).encode())
-            seen = now
-        time.sleep(max(_LOOK_EVERY_S, _SHARE * (time.monotonic() - began)))
+        started_at = time.monotonic()
+        current = dict(sources(roots))
+        if current != previous:
+            names = sorted({path for path, _ in set(current.items()) ^ set(previous.items())})
+            suffix = f" and {len(names) - _MAX_NAMES_SHOWN} more" if len(names) > _MAX_NAMES_SHOWN else ""
+            event_writer.send_bytes((", ".join(map(os.path.relpath, names[:_MAX_NAMES_SHOWN])) + suffix).encode())
+            previous = current
+        time.sleep(max(_SCAN_INTERVAL_S, _SLEEP_TO_SCAN_RATIO * (time.monotonic() - started_at)))
 
 
-def sources(watched: list[Path]) -> Iterator[tuple[str, tuple[int, int]]]:
+def sources(roots: list[Path]) -> Iterator[tuple[str, tuple[int, int]]]:
     """Each Python file, with what changes when it is written. Hidden directories and environments are left out."""
-    for place in watched:
-        if place.is_file():
-            yield from _source(str(place))
-        for folder, folders, names in os.walk(place):
+    for root in roots:
+        if root.is_file():
+            yield from _stat_source(str(root))
+        for folder, folders, names in os.walk(root):
             folders[:] = [
                 name
                 for name in folders
@@ -161,12 +161,12 @@ def sources(watched: list[Path]) -> Iterator[tuple[str, tuple[int, int]]]:
             ]
             for name in names:
                 if name.endswith(".py"):
-                    yield from _source(os.path.join(folder, name))
+                    yield from _stat_source(os.path.join(folder, name))
 
 
-def _source(path: str) -> Iterator[tuple[str, tuple[int, int]]]:
+def _stat_source(path: str) -> Iterator[tuple[str, tuple[int, int]]]:
     try:
-        found = os.stat(path)
+        stat = os.stat(path)
     except OSError:  # deleted meanwhile
         return
-    yield path, (found.st_mtime_ns, found.st_size)
+    yield path, (stat.st_mtime_ns, stat.st_size)

@@ -43,8 +43,8 @@ class _CommandLine(GroupWithEnvFile):
         if name not in self.commands and not ctx.resilient_parsing:
             groups = [group for group, command in self.commands.items() if name in getattr(command, "commands", ())]
             if groups:
-                meant = " or ".join(f"'{group} {name}'" for group in groups)
-                ctx.fail(f"No such command {name!r}. Did you mean {meant}?")
+                suggestions = " or ".join(f"'{group} {name}'" for group in groups)
+                ctx.fail(f"No such command {name!r}. Did you mean {suggestions}?")
         return super().resolve_command(ctx, args)
 
 
@@ -52,8 +52,8 @@ class _CommandLine(GroupWithEnvFile):
 _ParserError: Any = [base for base in typer.BadParameter.__mro__ if hasattr(base, "format_message")][-1]
 
 
-def _version(wanted: bool) -> None:
-    if wanted:
+def _version(is_requested: bool) -> None:
+    if is_requested:
         from supervisor import __version__
 
         typer.echo(f"pg-supervisor {__version__}")
@@ -101,8 +101,8 @@ def complete(app: typer.Typer) -> None:
             command.cls, command.help = CommandWithEnvFile, _help_of(command.callback)
 
 
-def main(app: typer.Typer, words: Sequence[str] | None = None, program: str = "supervisor") -> None:
-    """Run the command of *app* that *words* name, and exit. *program* is what the user has typed before them."""
+def main(app: typer.Typer, args: Sequence[str] | None = None, program: str = "supervisor") -> None:
+    """Run the command of *app* that *args* name, and exit. *program* is what the user has typed before them."""
     if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors == "strict":
         sys.stdout.reconfigure(errors="backslashreplace")  # a pipe on Windows has a code page with few characters
     with contextlib.ExitStack() as stack:
@@ -110,14 +110,14 @@ def main(app: typer.Typer, words: Sequence[str] | None = None, program: str = "s
             null = stack.enter_context(open(os.devnull, "w", encoding="utf-8"))
             stack.enter_context(contextlib.redirect_stdout(sys.stdout or null))
             stack.enter_context(contextlib.redirect_stderr(sys.stderr or null))
-        sys.exit(run(app, words, program))
+        sys.exit(run(app, args, program))
 
 
-def run(app: typer.Typer, words: Sequence[str] | None, program: str) -> int:
+def run(app: typer.Typer, args: Sequence[str] | None, program: str) -> int:
     """Run one command and return its exit code. See `main`."""
     try:
         # On Windows, typer would replace $NAME, %NAME%, ~ and * in each word, even in a payload.
-        code = app(args=words, prog_name=program, standalone_mode=False, windows_expand_args=False)
+        code = app(args=args, prog_name=program, standalone_mode=False, windows_expand_args=False)
         sys.stdout.flush()
         return code if isinstance(code, int) else exit_codes.OK
     except _ParserError as error:

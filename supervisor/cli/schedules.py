@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
-from supervisor.cli.error_report import read_option, say, wrong_use
+from supervisor.cli.error_report import read_option, say, usage_error
 from supervisor.cli.options import By, DryRun, Json, user_name
 from supervisor.features.cron.pitfalls import warn_of_schedule
 from supervisor.model.cron import read_timing
@@ -63,17 +63,17 @@ def list_(
     from supervisor.features.cron import queries as schedules_sql
 
     with db.connect() as conn:
-        found = schedules_sql.listed(conn, db.schema, prefix=prefix)
+        schedules = schedules_sql.listed(conn, db.schema, prefix=prefix)
     if as_json:
-        output.print_json({"schedules": [_document(schedule, runs) for schedule in found]})
+        output.print_json({"schedules": [_document(schedule, runs) for schedule in schedules]})
         return
     out = output.console()
-    if not found:
+    if not schedules:
         out.print("no schedules: none has been added, or declared by a handler that has run here", style="dim")
         return
     columns = ("name", "cron", "time zone", "missed", "state", "next", "last", "fired", "skipped")
     table = output.table("", columns, right=("fired", "skipped"), fold=("next",))
-    for schedule in found:
+    for schedule in schedules:
         table.add_row(
             output.cell(schedule.name, "bold"),
             output.cell(
@@ -82,9 +82,9 @@ def list_(
                 + (" (set)" if schedule.set_at else "")
             ),
             output.cell(schedule.tz),
-            output.cell(_missed(schedule.missed)),
-            output.cell(_state(schedule), _STYLES[schedule.state]),
-            output.cell(_next(schedule, runs)),
+            output.cell(_format_missed(schedule.missed)),
+            output.cell(_format_state(schedule), _STYLES[schedule.state]),
+            output.cell(_format_next_runs(schedule, runs)),
             output.cell(output.ago(schedule.last_tick) if schedule.last_tick else None),
             output.cell(output.count(schedule.fired)),
             output.cell(output.count(schedule.skipped)),
@@ -121,18 +121,18 @@ def add(
     from supervisor.model.payload import check_json
 
     if cron is None and every is None:
-        raise wrong_use("--cron", "or --every must be given")
-    every_s, jitter_s = _seconds("--every", every), _seconds("--jitter", jitter)
+        raise usage_error("--cron", "or --every must be given")
+    every_s, jitter_s = _parse_seconds("--every", every), _parse_seconds("--jitter", jitter)
     with warnings.catch_warnings(action="ignore"), redirected(lambda _: None):  # add_schedule gives the same warnings
         ticks = next_ticks(cron, every=every_s, tz=tz, count=_TICKS_SHOWN)
     arguments = check_json(payload)
-    most = read_missed(missed)
-    policy = "skip" if most == 0 else most
-    _send(
+    max_missed = read_missed(missed)
+    policy = "skip" if max_missed == 0 else max_missed
+    _run_and_report(
         db, name, dry_run, as_json,
-        lambda conn, where: add_schedule(
+        lambda conn, schema: add_schedule(
             conn, name, kind, json.loads(arguments), cron=cron, every=every_s, tz=tz, missed=policy, queue=queue,
-            jitter=jitter_s, schema=where,
+            jitter=jitter_s, schema=schema,
         ),
         "added", "changed", ticks,
     )  # fmt: skip
@@ -171,11 +171,11 @@ def pause(
     """
     from supervisor.features.cron.api import check_command, pause_schedule
 
-    who = user_name(by)
-    check_command(name, by=who)
-    _send(
+    author = user_name(by)
+    check_command(name, by=author)
+    _run_and_report(
         db, name, dry_run, as_json,
-        lambda conn, where: pause_schedule(conn, name, by=who, schema=where), "paused", "was paused already",
+        lambda conn, schema: pause_schedule(conn, name, by=author, schema=schema), "paused", "was paused already",
     )  # fmt: skip
 
 
@@ -185,9 +185,9 @@ def resume(db: DatabaseOptions, name: ScheduleArgument, dry_run: DryRun = False,
     from supervisor.features.cron.api import check_command, resume_schedule
 
     check_command(name)
-    _send(
+    _run_and_report(
         db, name, dry_run, as_json,
-        lambda conn, where: resume_schedule(conn, name, schema=where), "resumed", "was not paused",
+        lambda conn, schema: resume_schedule(conn, name, schema=schema), "resumed", "was not paused",
     )  # fmt: skip
 
 
@@ -203,10 +203,10 @@ def run(
     from supervisor.cli import output
     from supervisor.features.cron.api import check_command, run_schedule
 
-    who = user_name(by)
-    check_command(name, by=who)
+    author = user_name(by)
+    check_command(name, by=author)
     with db.connect(dry_run=dry_run) as conn:
-        job, created = run_schedule(conn, name, by=who, schema=db.schema)
+        job, created = run_schedule(conn, name, by=author, schema=db.schema)
     if as_json:
         output.print_json({"schedule": name, "id": job, "created": created})
         return
@@ -245,17 +245,17 @@ def set_(
     from supervisor.features.cron.api import check_command, read_missed, set_schedule
 
     if all(option is None for option in (cron, every, jitter, tz, missed)):
-        raise wrong_use("nothing to set:", "give --cron, --tz or --missed, or --every or --jitter")
-    most = None if missed is None else read_missed(missed)
-    policy = "skip" if most == 0 else most
-    every_s, jitter_s = _seconds("--every", every), _seconds("--jitter", jitter)
-    stored, zone = (None, tz) if cron is None and every is None else read_timing(cron, every_s, tz)
-    who = user_name(by)
-    check_command(name, by=who, cron=stored, tz=zone, missed=most)
-    _send(
+        raise usage_error("nothing to set:", "give --cron, --tz or --missed, or --every or --jitter")
+    max_missed = None if missed is None else read_missed(missed)
+    policy = "skip" if max_missed == 0 else max_missed
+    every_s, jitter_s = _parse_seconds("--every", every), _parse_seconds("--jitter", jitter)
+    expression, zone = (None, tz) if cron is None and every is None else read_timing(cron, every_s, tz)
+    author = user_name(by)
+    check_command(name, by=author, cron=expression, tz=zone, missed=max_missed)
+    _run_and_report(
         db, name, dry_run, as_json,
-        lambda conn, where: set_schedule(
-            conn, name, cron=cron, every=every_s, jitter=jitter_s, tz=tz, missed=policy, by=who, schema=where
+        lambda conn, schema: set_schedule(
+            conn, name, cron=cron, every=every_s, jitter=jitter_s, tz=tz, missed=policy, by=author, schema=schema
         ),
         "set", "set",
     )  # fmt: skip
@@ -270,20 +270,20 @@ def unset(db: DatabaseOptions, name: ScheduleArgument, dry_run: DryRun = False, 
     from supervisor.features.cron.api import check_command, unset_schedule
 
     check_command(name)
-    _send(
-        db, name, dry_run, as_json, lambda conn, where: unset_schedule(conn, name, schema=where),
+    _run_and_report(
+        db, name, dry_run, as_json, lambda conn, schema: unset_schedule(conn, name, schema=schema),
         "was reset to its handler's settings", "already has its handler's settings",
     )  # fmt: skip
 
 
-def _send(
+def _run_and_report(
     db: DatabaseOptions,
     name: str,
     dry_run: bool,
     as_json: bool,
     command: Callable[[SyncConn, str], bool | None],
-    done: str,
-    as_before: str,
+    changed_text: str,
+    unchanged_text: str,
     ticks: Sequence[datetime] = (),
 ) -> None:
     """Send *command*, and print the next runs. *ticks* stand for them if this role may not read the entry."""
@@ -293,28 +293,28 @@ def _send(
     with db.connect(dry_run=dry_run) as conn:
         with warnings.catch_warnings(record=True, action="always", category=RuntimeWarning) as caught:
             changed = command(conn, db.schema) is not False
-        now = _read(conn, db.schema, name)
+        current = _read_schedule(conn, db.schema, name)
     for warning in dict.fromkeys(str(warning.message) for warning in caught):
         say(warning)
-    if now and now.problem is None:  # the command may have set only the interval or only the time zone
-        warn_of_schedule(name, None, now.cron, now.tz)
-    if now:
-        ticks = next_runs(now, len(ticks) or 1)
+    if current and current.problem is None:  # the command may have set only the interval or only the time zone
+        warn_of_schedule(name, None, current.cron, current.tz)
+    if current:
+        ticks = next_runs(current, len(ticks) or 1)
     if as_json:
-        entry = _document(now, 0) if now else {"name": name}
+        entry = _document(current, 0) if current else {"name": name}
         output.print_json({**entry, "next": [tick.isoformat() for tick in ticks], "changed": changed})
         return
-    text = f"schedule {output.clean(name)} {done if changed else as_before}"
-    if now or ticks:
-        times = ", ".join(map(_time, ticks)) or "never"
-        paused = now is not None and now.state == "paused"
+    text = f"schedule {output.clean(name)} {changed_text if changed else unchanged_text}"
+    if current or ticks:
+        times = ", ".join(map(_format_tick, ticks)) or "never"
+        paused = current is not None and current.state == "paused"
         text += f"; next: none until it is resumed (otherwise {times})" if paused else f"; next: {times}"
-    if now and now.jitter_s:
-        text += f"; its jobs are due up to {length(now.jitter_s)} later"
+    if current and current.jitter_s:
+        text += f"; its jobs are due up to {length(current.jitter_s)} later"
     output.console().print(text, style="green" if changed else "yellow", markup=False)
 
 
-def _read(conn: SyncConn, schema: str, name: str) -> Schedule | None:
+def _read_schedule(conn: SyncConn, schema: str, name: str) -> Schedule | None:
     """The entry *name*. None if it has been removed meanwhile, or for a producer, who may add entries but read none."""
     from supervisor.db.queries.operator import StatementRefused, refusals
     from supervisor.features.cron import queries as schedules_sql
@@ -331,39 +331,44 @@ def _read(conn: SyncConn, schema: str, name: str) -> Schedule | None:
         return None
 
 
-def _document(one: Schedule, runs: int) -> dict[str, Any]:
+def _document(schedule: Schedule, runs: int) -> dict[str, Any]:
     from supervisor.features.cron.api import missed_word, next_runs
 
-    made = {key: value for key, value in one._asdict().items() if key != "now"}
-    words = {"missed": missed_word(one.missed), "defined_missed": missed_word(one.defined_missed)}
-    return {**made, **words, "state": one.state, "next": [run.isoformat() for run in next_runs(one, runs)]}
+    fields = {key: value for key, value in schedule._asdict().items() if key != "now"}
+    policies = {"missed": missed_word(schedule.missed), "defined_missed": missed_word(schedule.defined_missed)}
+    return {
+        **fields,
+        **policies,
+        "state": schedule.state,
+        "next": [run.isoformat() for run in next_runs(schedule, runs)],
+    }
 
 
-def _next(one: Schedule, runs: int) -> str | None:
+def _format_next_runs(schedule: Schedule, runs: int) -> str | None:
     from supervisor.features.cron.api import next_runs
 
-    return "\n".join(map(_time, next_runs(one, runs))) or None
+    return "\n".join(map(_format_tick, next_runs(schedule, runs))) or None
 
 
-def _time(tick: datetime) -> str:
+def _format_tick(tick: datetime) -> str:
     return f"{tick:%Y-%m-%d %H:%M:%S %z}"
 
 
-def _seconds(option: str, text: str | None) -> float | None:
+def _parse_seconds(option: str, text: str | None) -> float | None:
     from supervisor.runtime.durations import seconds
 
     return None if text is None else read_option(option, text, seconds)
 
 
-def _state(one: Schedule) -> str:
+def _format_state(schedule: Schedule) -> str:
     from supervisor.cli import output
 
-    if one.state == "paused":
-        return f"paused {output.ago(one.paused_at)}" + (f" by {one.paused_by}" if one.paused_by else "")
-    return f"{one.state}: {one.problem}" if one.state == "broken" else one.state
+    if schedule.state == "paused":
+        return f"paused {output.ago(schedule.paused_at)}" + (f" by {schedule.paused_by}" if schedule.paused_by else "")
+    return f"{schedule.state}: {schedule.problem}" if schedule.state == "broken" else schedule.state
 
 
-def _missed(missed: int) -> str:
+def _format_missed(missed: int) -> str:
     from supervisor.features.cron.api import missed_word
 
     return missed_word(missed)

@@ -14,7 +14,7 @@ from typing import Annotated, Any
 
 import typer
 
-from supervisor.cli.error_report import read_option, say, wrong_use
+from supervisor.cli.error_report import read_option, say, usage_error
 from supervisor.control.selection import CONDITIONS, STATUSES, Selection, from_texts, status_words
 from supervisor.errors import InvalidJob
 from supervisor.model.options import OPTIONS
@@ -28,22 +28,26 @@ def option_of(name: str) -> str:
 def filter_options(statuses: tuple[str, ...]) -> Iterator[Parameter]:
     """A parameter for each condition, for a command that reaches jobs with these *statuses*."""
     for name, condition in CONDITIONS.items():
-        words, text = [option_of(name)], condition.help + (" Repeatable." if condition.many else "")
+        flags = [option_of(name)]
+        text = condition.help + (" Repeatable." if condition.many else "")
         if name == "status":
-            words, text = [*words, "-s"], f"{', '.join(status_words(statuses))}; repeatable."
-        option = typer.Option(*words, metavar=condition.metavar, help=text, show_default=False)
-        kind = Annotated[list[str] | None, option, condition]  # always a list, so that a repeated option is noticed
-        yield Parameter(name, Parameter.POSITIONAL_OR_KEYWORD, default=None, annotation=kind)
+            flags = [*flags, "-s"]
+            text = f"{', '.join(status_words(statuses))}; repeatable."
+        option = typer.Option(*flags, metavar=condition.metavar, help=text, show_default=False)
+        annotation = Annotated[
+            list[str] | None, option, condition
+        ]  # always a list, so that a repeated option is noticed
+        yield Parameter(name, Parameter.POSITIONAL_OR_KEYWORD, default=None, annotation=annotation)
 
 
 def with_filter_options(command: Callable[..., None]) -> Callable[..., None]:
     """Give *command* the options of the filter. It takes them as `**filters`."""
-    *own, _ = signature(command, eval_str=True).parameters.values()
-    vars(command)["__signature__"] = Signature([*filter_options(STATUSES), *own])
+    *own_parameters, _ = signature(command, eval_str=True).parameters.values()
+    vars(command)["__signature__"] = Signature([*filter_options(STATUSES), *own_parameters])
     return command
 
 
-def chosen(
+def selection_from_options(
     options: Mapping[str, Any], select: Callable[[dict[str, Any]], Selection], *, strict: bool = False
 ) -> Selection:
     """What *select* makes of those *options* that are conditions. *strict* refuses what could be read as "either"."""
@@ -55,35 +59,35 @@ def chosen(
         if not condition.many and len(set(values)) > 1:
             problem = f"is given {len(values)} times, but takes one value"
             if strict:
-                raise wrong_use(option_of(name), f"{problem}: run the command once for each")
+                raise usage_error(option_of(name), f"{problem}: run the command once for each")
             say(f"{option_of(name)} {problem}: only the last one counts")
     if strict and any("," in tag for tag in texts.get("tags", ())):
-        raise wrong_use(
+        raise usage_error(
             "--tag", "takes no comma: repeat --tag for jobs that have all tags, or run the command once for each tag"
         )
-    with as_wrong_use():
-        wanted = select(from_texts(texts))
-    if len(tags := wanted.conditions.get("tags", ())) > 1:
+    with as_usage_error():
+        selection = select(from_texts(texts))
+    if len(tags := selection.conditions.get("tags", ())) > 1:
         say(f"only jobs that have all {len(tags)} tags match: {' and '.join(tags)}")
-    return wanted
+    return selection
 
 
 @contextmanager
-def as_wrong_use() -> Iterator[None]:
+def as_usage_error() -> Iterator[None]:
     """Report a condition that is refused under the name of its option."""
     try:
         yield
     except InvalidJob as error:
         if error.field not in CONDITIONS:
             raise
-        raise wrong_use(option_of(error.field), error.reason) from None
+        raise usage_error(option_of(error.field), error.reason) from None
 
 
-def read_length(name: str, text: str, most_s: float) -> float:
+def parse_duration(name: str, text: str, max_s: float) -> float:
     """The length of time *text* in seconds, as given to the option *name*."""
     from supervisor.runtime.durations import seconds
 
     value: float = read_option(name, text, seconds)
-    if value > most_s:
-        raise wrong_use(name, f"is longer than {most_s:g} seconds")
+    if value > max_s:
+        raise usage_error(name, f"is longer than {max_s:g} seconds")
     return value

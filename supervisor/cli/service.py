@@ -77,7 +77,7 @@ def run(
     increasing intervals.
     """
     refuse_on_windows("a supervisor")
-    from supervisor.cli.common import leave, load, serve
+    from supervisor.cli.common import exit_now, load, serve
     from supervisor.cli.error_report import report, report_fault
     from supervisor.errors import SupervisorError
     from supervisor.runtime import exit_codes
@@ -109,4 +109,4 @@ def run(
         code = report(error)
     except Exception:
         code = report_fault()
-    leave(code)
+    exit_now(code)

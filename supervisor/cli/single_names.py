@@ -8,17 +8,17 @@ from typing import Any, Final
 
 from supervisor.cli.error_report import say
 
-_NAMES: Final = ("queue", "kind", "ignore_kind", "need", "remove")
-_LIST: Final = re.compile(r"[\w.:-]+(?:(?: *[,;|] *| +)[\w.:-]+)+")
+_SINGLE_NAME_PARAMETERS: Final = ("queue", "kind", "ignore_kind", "need", "remove")
+_LIST_PATTERN: Final = re.compile(r"[\w.:-]+(?:(?: *[,;|] *| +)[\w.:-]+)+")
 
 
 def warn_of_lists(ctx: Any) -> None:
     """Print a warning for each such value among the parsed parameters of a command."""
     for parameter in ctx.command.params:
-        if parameter.name not in _NAMES:
+        if parameter.name not in _SINGLE_NAME_PARAMETERS:
             continue
-        given = ctx.params.get(parameter.name)
-        for value in given if isinstance(given, list | tuple) else [given]:
-            if isinstance(value, str) and _LIST.fullmatch(value):
+        parsed = ctx.params.get(parameter.name)
+        for value in parsed if isinstance(parsed, list | tuple) else [parsed]:
+            if isinstance(value, str) and _LIST_PATTERN.fullmatch(value):
                 option = parameter.opts[0] if parameter.opts[0].startswith("-") else parameter.name.upper()
                 say(f"{option} takes one name, so {value!r} is not read as a list")

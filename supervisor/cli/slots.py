@@ -8,8 +8,8 @@ import typer
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.cli.options import Json
 
-_PATIENCE_S = 3.0
-_LOOK_EVERY_S = 0.05
+_CONFIRM_TIMEOUT_S = 3.0
+_POLL_INTERVAL_S = 0.05
 
 
 @with_database_options
@@ -31,42 +31,42 @@ def slots(
     that is higher. If SUPERVISOR_PREFETCH is not set, it counts as 400.
     """
     from supervisor.cli import output
-    from supervisor.cli.error_report import CommandFailed, say, wrong_use
+    from supervisor.cli.error_report import CommandFailed, say, usage_error
     from supervisor.db.queries import status as status_sql
 
     if count is not None and reset:
-        raise wrong_use("--reset", "or COUNT: give one of the two")
+        raise usage_error("--reset", "or COUNT: give one of the two")
     if count is not None and not 1 <= count <= 1000:
-        raise wrong_use("COUNT", f"is {count}, must be 1 to 1000; to stop all claims, use `supervisor drain`")
+        raise usage_error("COUNT", f"is {count}, must be 1 to 1000; to stop all claims, use `supervisor drain`")
     changed = count is not None or reset
     with db.connect() as conn:
         if changed:
             status_sql.set_slots(conn, db.schema, count, name)
-        until = time.monotonic() + _PATIENCE_S
+        deadline = time.monotonic() + _CONFIRM_TIMEOUT_S
         while True:
-            found = [
+            parents = [
                 parent for parent in status_sql.parents(conn, db.schema) if parent.alive and name in (None, parent.name)
             ]
-            late = [
-                parent.name for parent in found if changed and parent.detail.get("slots_set", "") != parent.slots_set
+            unconfirmed = [
+                parent.name for parent in parents if changed and parent.detail.get("slots_set", "") != parent.slots_set
             ]
-            if not late or time.monotonic() > until:
+            if not unconfirmed or time.monotonic() > deadline:
                 break
-            time.sleep(_LOOK_EVERY_S)
-    if not found:
+            time.sleep(_POLL_INTERVAL_S)
+    if not parents:
         raise CommandFailed("no supervisor runs" + (f" with the name {output.clean(name)!r}" if name else ""))
-    lines = [(parent.name, parent.detail.get("slots"), len(parent.detail.get("workers", []))) for parent in found]
+    lines = [(parent.name, parent.detail.get("slots"), len(parent.detail.get("workers", []))) for parent in parents]
     if as_json:
         output.print_json({"services": [dict(zip(("name", "slots", "workers"), line, strict=True)) for line in lines]})
     else:
-        for service, number, workers in lines:
+        for service, slot_count, workers in lines:
             text = (
                 f"{output.clean(service)}: {workers} worker{'s' * (workers != 1)} with "
-                f"{number if number is not None else '?'} slot{'s' * (number != 1)} each"
+                f"{slot_count if slot_count is not None else '?'} slot{'s' * (slot_count != 1)} each"
             )
             output.console().print(text, markup=False)
-    if late:
+    if unconfirmed:
         say(
-            f"{', '.join(map(output.clean, late))} has not responded yet, or runs a release that does not support this "
-            "command"
+            f"{', '.join(map(output.clean, unconfirmed))} has not responded yet, or runs a release that does "
+            "not support this command"
         )

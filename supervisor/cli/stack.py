@@ -31,14 +31,14 @@ def stack(
     from supervisor.features.stacks.api import job_stack
 
     with db.connect() as conn:
-        found = job_stack(conn, job_id, timeout=timeout, schema=db.schema)
-    if found is None:
+        report = job_stack(conn, job_id, timeout=timeout, schema=db.schema)
+    if report is None:
         raise no_such_job(job_id, db)
-    if not found.stacks:
-        raise CommandFailed(f"no stack of job {job_id}. {found.note}")
+    if not report.stacks:
+        raise CommandFailed(f"no stack of job {job_id}. {report.note}")
     if as_json:
-        output.print_json(asdict(found))
+        output.print_json(asdict(report))
         return
-    parts = [f"job {job_id} runs on {found.worker} (pid {found.pid})", found.note, *map(str, found.stacks)]
+    parts = [f"job {job_id} runs on {report.worker} (pid {report.pid})", report.note, *map(str, report.stacks)]
     for line in "\n\n".join(filter(None, parts)).split("\n"):
         output.console().print(output.clean(line), markup=False, highlight=False, soft_wrap=True)

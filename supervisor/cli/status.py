@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from supervisor.features.paused_kinds.queries import PausedKind
     from supervisor.settings import Settings
 
-_SUMMED: Final = ("due", "scheduled", "waiting", "running", "dead")
+_SUMMED_COUNTS: Final = ("due", "scheduled", "waiting", "running", "dead")
 
 
 def status(
@@ -42,25 +42,27 @@ def status(
     """Show the queues, the supervisors with their workers, and the latest dead jobs."""
     from supervisor.cli import output
     from supervisor.cli.common import load
-    from supervisor.cli.each_database import EachDatabase, patience_s
+    from supervisor.cli.each_database import EachDatabase, database_timeout_s
 
     if fresh is None:  # a script acts on the counts, and would not notice their age
         fresh = as_json or not sys.stdout.isatty()
     settings = load(several=True, database_url=database_url, schema=schema)
     if not settings.database_names:
-        found = _read(settings, dead, fresh)
+        db_status = _read(settings, dead, fresh)
         if as_json:
-            output.print_json(_document(found))
+            output.print_json(_document(db_status))
         else:
-            _show(found)
+            _show(db_status)
         return
-    each = EachDatabase(settings, lambda database: _read(database, dead, fresh), limit_s=patience_s(settings))
-    each.run(None if as_json else _show)
+    all_databases = EachDatabase(
+        settings, lambda database: _read(database, dead, fresh), limit_s=database_timeout_s(settings)
+    )
+    all_databases.run(None if as_json else _show)
     if as_json:
-        output.print_json({**each.document(_document), "sum": _sum(each.results.values())})
+        output.print_json({**all_databases.document(_document), "sum": _sum(all_databases.results.values())})
     else:
-        _show_sum(each)
-    each.exit_if_failed()
+        _show_sum(all_databases)
+    all_databases.exit_if_failed()
 
 
 class DatabaseStatus(NamedTuple):
@@ -70,12 +72,12 @@ class DatabaseStatus(NamedTuple):
     queues: list[QueueDepth]
     ended: EndedCounts
     parents: list[ParentRow]
-    lacking: list[Any]
-    latest: list[DeadJob]
+    unavailable_needs: list[Any]
+    recent_dead: list[DeadJob]
     paused: list[PausedKind]
 
 
-def _read(settings: Settings, dead: int, fresh: bool) -> DatabaseStatus:
+def _read(settings: Settings, max_dead: int, fresh: bool) -> DatabaseStatus:
     from supervisor.cli.common import connection
     from supervisor.db.queries import status as status_sql
     from supervisor.features.needs import queries as needs_sql
@@ -88,67 +90,74 @@ def _read(settings: Settings, dead: int, fresh: bool) -> DatabaseStatus:
             status_sql.ended(conn, settings.schema_),
             status_sql.parents(conn, settings.schema_),
             [need for need in needs_sql.needs(conn, settings.schema_) if need.away],
-            status_sql.recent_dead(conn, settings.schema_, limit=dead),
+            status_sql.recent_dead(conn, settings.schema_, limit=max_dead),
             paused_sql.paused(conn, settings.schema_),
         )
 
 
-def _document(found: DatabaseStatus) -> dict[str, Any]:
-    made = document(found.schema, found.queues, found.ended, found.parents, found.latest)
-    if found.paused:
-        made["paused_kinds"] = [paused_kind._asdict() for paused_kind in found.paused]
-    return {**made, "needs": [unserved._asdict() for unserved in found.lacking]}
+def _document(db_status: DatabaseStatus) -> dict[str, Any]:
+    result = document(db_status.schema, db_status.queues, db_status.ended, db_status.parents, db_status.recent_dead)
+    if db_status.paused:
+        result["paused_kinds"] = [paused_kind._asdict() for paused_kind in db_status.paused]
+    return {**result, "needs": [need._asdict() for need in db_status.unavailable_needs]}
 
 
-def _show(found: DatabaseStatus) -> None:
+def _show(db_status: DatabaseStatus) -> None:
     from supervisor.cli import output
 
     out = output.console()
-    _show_queues(out, found.queues, found.ended)
-    for notice in (*found.paused, *found.lacking):
+    _show_queues(out, db_status.queues, db_status.ended)
+    for notice in (*db_status.paused, *db_status.unavailable_needs):
         out.print(output.clean(notice.words), style="yellow", markup=False)
-    _show_parents(out, found.parents)
-    _show_dead(out, found.latest)
+    _show_parents(out, db_status.parents)
+    _show_dead(out, db_status.recent_dead)
 
 
 def _sum(databases: Collection[DatabaseStatus]) -> dict[str, Any]:
     """The jobs of all queues of these databases. `at_least` names the sums that are lower bounds."""
     queues = [queue for database in databases for queue in database.queues]
     return {
-        **{name: sum(getattr(queue, name) or 0 for queue in queues) for name in _SUMMED},
+        **{name: sum(getattr(queue, name) or 0 for queue in queues) for name in _SUMMED_COUNTS},
         "oldest_due_s": max((queue.oldest_due_s for queue in queues if queue.oldest_due_s is not None), default=None),
         "supervisors": sum(parent.alive for database in databases for parent in database.parents),
         "at_least": [
-            name for name in _SUMMED if any(name in queue.at_least or getattr(queue, name) is None for queue in queues)
+            name
+            for name in _SUMMED_COUNTS
+            if any(name in queue.at_least or getattr(queue, name) is None for queue in queues)
         ],
     }
 
 
-def _show_sum(each: EachDatabase[DatabaseStatus]) -> None:
+def _show_sum(all_databases: EachDatabase[DatabaseStatus]) -> None:
     from supervisor.cli import output
     from supervisor.db.connections.link import is_outage
 
-    numbers = (*_SUMMED, "oldest", "supervisors")
-    table = output.table("Databases", ("database", "state", *numbers), right=numbers)
+    count_columns = (*_SUMMED_COUNTS, "oldest", "supervisors")
+    table = output.table("Databases", ("database", "state", *count_columns), right=count_columns)
 
     def add(name: str, state: Text, databases: Collection[DatabaseStatus]) -> None:
-        total, due = _sum(databases), _due([queue for database in databases for queue in database.queues])
-        counts = (due if key == "due" else output.count(total[key], key in total["at_least"]) for key in _SUMMED)
+        total = _sum(databases)
+        due = _format_due([queue for database in databases for queue in database.queues])
+        counts = (due if key == "due" else output.count(total[key], key in total["at_least"]) for key in _SUMMED_COUNTS)
         oldest = output.length(total["oldest_due_s"])
         table.add_row(output.cell(name, "bold"), state, *counts, oldest, str(total["supervisors"]))
 
-    for name in each.names:
-        if name in each.results:
-            add(name, output.cell("up", "green"), [each.results[name]])
+    for name in all_databases.names:
+        if name in all_databases.results:
+            add(name, output.cell("up", "green"), [all_databases.results[name]])
         else:
-            state = "down" if is_outage(each.failures[name]) else "refused"
-            table.add_row(output.cell(name, "bold"), output.cell(state, "bold red"), *("-" for _ in numbers))
-    add("sum", output.cell(f"{len(each.results)} of {len(each.names)}"), each.results.values())
+            state = "down" if is_outage(all_databases.failures[name]) else "refused"
+            table.add_row(output.cell(name, "bold"), output.cell(state, "bold red"), *("-" for _ in count_columns))
+    add(
+        "sum",
+        output.cell(f"{len(all_databases.results)} of {len(all_databases.names)}"),
+        all_databases.results.values(),
+    )
     output.console().print(table)
 
 
 def document(
-    schema: str, queues: list[QueueDepth], ended: EndedCounts, parents: list[ParentRow], latest: list[DeadJob]
+    schema: str, queues: list[QueueDepth], ended: EndedCounts, parents: list[ParentRow], recent_dead: list[DeadJob]
 ) -> dict[str, Any]:
     """The result for --json. Counting stops at a limit; `at_least` names the counts that reached it."""
     return {
@@ -171,31 +180,33 @@ def document(
             }
             for parent in parents
         ],
-        "recent_dead": [asdict(job) for job in latest],
+        "recent_dead": [asdict(job) for job in recent_dead],
     }
 
 
 def _show_queues(out: Console, queues: list[QueueDepth], ended: EndedCounts) -> None:
     from supervisor.cli import output
 
-    gated = any(queue.waiting != 0 for queue in queues)
-    numbers = ("due", "oldest", "scheduled", *(("waiting",) if gated else ()), "running", "dead")
-    shown = any(queue.paused or queue.max_running or queue.rate_limit for queue in queues)
-    settings = ("state", "max running", "rate limit") if shown else ()
-    table = output.table("Queues", ("queue", *numbers, *settings), right=(*numbers, "max running", "rate limit"))
+    show_waiting = any(queue.waiting != 0 for queue in queues)
+    count_columns = ("due", "oldest", "scheduled", *(("waiting",) if show_waiting else ()), "running", "dead")
+    show_settings = any(queue.paused or queue.max_running or queue.rate_limit for queue in queues)
+    settings = ("state", "max running", "rate limit") if show_settings else ()
+    table = output.table(
+        "Queues", ("queue", *count_columns, *settings), right=(*count_columns, "max running", "rate limit")
+    )
     for queue in queues:
         capped = queue.at_least
         table.add_row(
             output.cell(queue.queue, "bold"),
-            _due([queue]),
+            _format_due([queue]),
             output.length(queue.oldest_due_s),
             output.count(queue.scheduled, "scheduled" in capped),
-            *((_waiting(queue),) if gated else ()),
+            *((_waiting_cell(queue),) if show_waiting else ()),
             output.cell("?", "yellow")
             if queue.running is None
             else output.cell(output.count(queue.running, "running" in capped), "blue"),
             output.cell(output.count(queue.dead, "dead" in capped), "bold red" if queue.dead else ""),
-            *_settings(queue, shown=bool(settings)),
+            *_settings_cells(queue, shown=bool(settings)),
         )
     if queues:
         out.print(table)
@@ -211,18 +222,19 @@ def _show_queues(out: Console, queues: list[QueueDepth], ended: EndedCounts) -> 
     out.print(f"done {done} (in the history) · dead {dead} · cancelled {cancelled}\n")
 
 
-def _due(queues: Collection[QueueDepth]) -> str:
+def _format_due(queues: Collection[QueueDepth]) -> str:
     """The due jobs of *queues*. Only a terminal gets an estimate, because a script may read the table as numbers."""
     from supervisor.cli import output
     from supervisor.db.queries.backlog import BacklogSize
 
-    capped, size = any("due" in queue.at_least for queue in queues), BacklogSize.of(*queues)
+    capped = any("due" in queue.at_least for queue in queues)
+    size = BacklogSize.of(*queues)
     if capped and not size.at_least and sys.stdout.isatty():
         return f"about {output.count(int(float(f'{size.jobs:.3g}')))}"
     return output.count(sum(queue.due for queue in queues), capped)
 
 
-def _waiting(queue: QueueDepth) -> Text:
+def _waiting_cell(queue: QueueDepth) -> Text:
     from supervisor.cli import output
 
     if queue.waiting is None:
@@ -230,14 +242,14 @@ def _waiting(queue: QueueDepth) -> Text:
     return output.cell(output.count(queue.waiting, "waiting" in queue.at_least))
 
 
-def _settings(queue: QueueDepth, *, shown: bool) -> tuple[Text, ...]:
+def _settings_cells(queue: QueueDepth, *, shown: bool) -> tuple[Text, ...]:
     from supervisor.cli import output
 
     if not shown:
         return ()
-    claims = output.cell("paused", "yellow") if queue.paused else output.cell("open", "green")
+    state = output.cell("paused", "yellow") if queue.paused else output.cell("open", "green")
     return (
-        claims,
+        state,
         output.cell(queue.max_running),
         output.cell(output.rate(queue.rate_limit, queue.rate_period_s)),
     )
@@ -249,9 +261,9 @@ def _show_parents(out: Console, parents: list[ParentRow]) -> None:
     if not parents:
         out.print("no supervisor runs: start one with `supervisor run`\n", style="yellow")
         return
-    right = ("pid", "workers", "running")
+    numeric_columns = ("pid", "workers", "running")
     columns = ("supervisor", "host", "pid", "state", "up", "version", "workers", "running", "finds jobs by")
-    table = output.table("Supervisors", columns, right=right)
+    table = output.table("Supervisors", columns, right=numeric_columns)
     for parent in parents:
         workers = parent.detail.get("workers", [])
         ready = sum(worker.get("state") == "ready" for worker in workers)
@@ -272,14 +284,14 @@ def _show_parents(out: Console, parents: list[ParentRow]) -> None:
         out.print(output.cell(f"In quarantine, because they have had workers killed: {', '.join(kinds)}\n", "yellow"))
 
 
-def _show_dead(out: Console, latest: list[DeadJob]) -> None:
+def _show_dead(out: Console, recent_dead: list[DeadJob]) -> None:
     from supervisor.cli import output
 
-    if not latest:
+    if not recent_dead:
         return
     columns = ("id", "kind", "queue", "reason", "attempts", "crashes", "died", "error")
     table = output.table("Latest dead jobs", columns, right=("id", "attempts", "crashes"), fold=("error",))
-    for job in latest:
+    for job in recent_dead:
         table.add_row(
             str(job.id),
             output.cell(job.kind),

@@ -10,7 +10,7 @@ from typing import Annotated
 import typer
 
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
-from supervisor.cli.error_report import say, wrong_use
+from supervisor.cli.error_report import say, usage_error
 from supervisor.cli.options import JobId, Json
 from supervisor.runtime import exit_codes
 
@@ -27,14 +27,14 @@ def signal(
     from supervisor.cli import output
     from supervisor.client import signals
 
-    given = _json("VALUE-JSON", value)
-    if remove and given is not None:
-        raise wrong_use("--remove", "takes only the name of the signal, and no value")
+    parsed_value = _parse_json_option("VALUE-JSON", value)
+    if remove and parsed_value is not None:
+        raise usage_error("--remove", "takes only the name of the signal, and no value")
     with db.connect() as conn:
         if remove:
             changed = signals.remove_signal(conn, name, schema=db.schema)
         else:
-            changed = signals.signal(conn, name, given, schema=db.schema)
+            changed = signals.signal(conn, name, parsed_value, schema=db.schema)
     if as_json:
         output.print_json({"name": name, "removed" if remove else "first": changed})
     elif changed:
@@ -59,9 +59,9 @@ def send(
     from supervisor.cli import output
     from supervisor.control.signals import send_message
 
-    given = _json("VALUE-JSON", value)
+    parsed_value = _parse_json_option("VALUE-JSON", value)
     with db.connect() as conn:
-        send_message(conn, db.schema, job_id, topic, given)
+        send_message(conn, db.schema, job_id, topic, parsed_value)
     if as_json:
         output.print_json({"id": job_id, "topic": topic})
     else:
@@ -82,14 +82,14 @@ def unreceived(
     from supervisor.db.queries import messages as messages_sql
 
     with db.connect() as conn:
-        found = messages_sql.unreceived(conn, db.schema, limit)
+        rows = messages_sql.unreceived(conn, db.schema, limit)
     if as_json:
-        output.print_json({"unreceived": [signal._asdict() for signal in found]})
+        output.print_json({"unreceived": [row._asdict() for row in rows]})
         return
     table = output.table("Unreceived messages", messages_sql.Unreceived._fields, right=("id", "messages"))
-    for signal in found:
-        table.add_row(*(output.cell(str(field)) for field in signal))
-    output.console().print(table if found else "no finished job has unreceived messages")
+    for row in rows:
+        table.add_row(*(output.cell(str(field)) for field in row))
+    output.console().print(table if rows else "no finished job has unreceived messages")
 
 
 @with_database_options
@@ -135,14 +135,14 @@ def discard(
 
     if message is None:
         with db.connect() as conn:
-            found = messages_sql.listed(conn, db.schema, job_id)
+            rows = messages_sql.listed(conn, db.schema, job_id)
         if as_json:
-            output.print_json({"id": job_id, "messages": [row._asdict() for row in found]})
+            output.print_json({"id": job_id, "messages": [row._asdict() for row in rows]})
             return
         table = output.table("Messages", messages_sql.Listed._fields, right=("message",))
-        for row in found:
+        for row in rows:
             table.add_row(*(output.cell(str(field)) for field in row))
-        output.console().print(table if found else f"job {job_id} has no messages")
+        output.console().print(table if rows else f"job {job_id} has no messages")
         say(f"nothing was changed: to discard a message, run `supervisor jobs discard {job_id} MESSAGE`")
         return
     with db.connect() as conn:
@@ -183,20 +183,20 @@ def answer(
     """
     from supervisor.cli import output
     from supervisor.cli.jobs import no_such_job
-    from supervisor.cli.matching_jobs import announce
+    from supervisor.cli.matching_jobs import print_consequences
     from supervisor.control.job_commands import RetryJobs
     from supervisor.control.jobs import answer_step
     from supervisor.db.queries import operator as operator_sql
 
     if again == (value is not None):
-        raise wrong_use("--value", "or --again: give one of the two")
-    given = None if value is None else _json("--value", value)
-    announce(RetryJobs(), db.load(), [job_id])
+        raise usage_error("--value", "or --again: give one of the two")
+    parsed_value = None if value is None else _parse_json_option("--value", value)
+    print_consequences(RetryJobs(), db.load(), [job_id])
     with db.connect() as conn:
         if again:
             answered = answer_step(conn, job_id, step, again=True, schema=db.schema)
         else:
-            answered = answer_step(conn, job_id, step, given, schema=db.schema)
+            answered = answer_step(conn, job_id, step, parsed_value, schema=db.schema)
         row = None if answered else operator_sql.show_job(conn, db.schema, job_id)
     if not answered and row is None:
         raise no_such_job(job_id, db)
@@ -205,16 +205,16 @@ def answer(
     elif answered:
         output.console().print(f"job {job_id} queued again", style="green")
     if row is not None:
-        why = "has committed its transaction" if row["reason"] == "committed" else f"is {row['status']}, not dead"
-        say(f"job {job_id} {why}: nothing was changed")
+        reason = "has committed its transaction" if row["reason"] == "committed" else f"is {row['status']}, not dead"
+        say(f"job {job_id} {reason}: nothing was changed")
         raise typer.Exit(exit_codes.FAILED)
 
 
-def _json(option: str, text: str) -> object:
+def _parse_json_option(option: str, text: str) -> object:
     from supervisor.errors import InvalidJob
     from supervisor.model.payload import parse_json
 
     try:
         return parse_json(text, option)
     except InvalidJob as error:
-        raise wrong_use(option, f"{error.reason}; a JSON string needs its own quotes: '\"yes\"'") from None
+        raise usage_error(option, f"{error.reason}; a JSON string needs its own quotes: '\"yes\"'") from None

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from supervisor.control.story import Story
 
 
-_MOST_OF_VALUE = 2000
+_MAX_VALUE_CHARS = 2000
 
 
 @with_database_options
@@ -30,15 +30,15 @@ def story(db: DatabaseOptions, job_id: JobId, as_json: Json = False) -> None:
     from supervisor.db.queries import operator as operator_sql
 
     with db.connect() as conn:
-        job = describe(conn, db.schema, job_id, max_bytes=0, max_chars=_MOST_OF_VALUE)
+        job = describe(conn, db.schema, job_id, max_bytes=0, max_chars=_MAX_VALUE_CHARS)
         now = operator_sql.now(conn, db.schema)
     if job is None:
         raise no_such_job(job_id, db)
-    made = job.story(now)
+    history = job.story(now)
     if as_json:
-        output.print_json(made.document())
+        output.print_json(history.document())
     else:
-        _show(output.console(), made, status_word(job.row["status"], job.row["waiting"]))
+        _show(output.console(), history, status_word(job.row["status"], job.row["waiting"]))
 
 
 def _show(out: Console, story: Story, status: str) -> None:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import typer
 
-from supervisor.cli.error_report import CommandFailed, wrong_use
+from supervisor.cli.error_report import CommandFailed, usage_error
 from supervisor.control import paging
 from supervisor.runtime import exit_codes
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from supervisor.control.selection import Selection
     from supervisor.settings import Settings
 
-MOST_REHEARSED = 10_000
+MAX_REHEARSED = 10_000
 _STYLES = {
     "done": "green",
     "waits": "green",
@@ -33,10 +33,10 @@ _STYLES = {
 
 def read_share(text: str) -> float:
     """The share that --canary gives, such as 1% or 0.5%."""
-    found = re.fullmatch(r"(\d{1,3}(?:\.\d+)?)\s*%", text.strip())
-    if found is None or not 0 < float(found[1]) <= 100:
-        raise wrong_use("--canary", "must be a percentage of the jobs, such as 1%")
-    return float(found[1]) / 100
+    match = re.fullmatch(r"(\d{1,3}(?:\.\d+)?)\s*%", text.strip())
+    if match is None or not 0 < float(match[1]) <= 100:
+        raise usage_error("--canary", "must be a percentage of the jobs, such as 1%")
+    return float(match[1]) / 100
 
 
 def _ids(adapter: PsycopgAdapter, schema: str, jobs: Selection | list[int]) -> list[int]:
@@ -56,25 +56,25 @@ def rehearse(settings: Settings, jobs: Selection | list[int], count: int, *, as_
     schema = settings.schema_
     with database(settings) as url:
         with connection(settings) as conn:
-            every = _ids(PsycopgAdapter(conn), schema, jobs)
-            sample = failures.dead_kinds(conn, schema, rehearsal.sample(every, count))
-        found = rehearsal.rehearse(
+            job_ids = _ids(PsycopgAdapter(conn), schema, jobs)
+            sample = failures.dead_kinds(conn, schema, rehearsal.sample(job_ids, count))
+        results = rehearsal.rehearse(
             url, schema, settings.modules, sample, statement_timeout_s=settings.statement_timeout_s
         )
-    alike = rehearsal.grouped(found)
-    traces = rehearsal.traces(found)
-    good = all(result.end in rehearsal.GOOD for result in alike)
+    groups = rehearsal.grouped(results)
+    traces = rehearsal.traces(results)
+    all_succeeded = all(result.end in rehearsal.GOOD for result in groups)
     if as_json:
-        ends = [result.document() for result in alike]
-        output.print_json({"jobs": len(every), "rehearsed": len(found), "ends": ends, "traces": traces})
+        ends = [result.document() for result in groups]
+        output.print_json({"jobs": len(job_ids), "rehearsed": len(results), "ends": ends, "traces": traces})
     else:
         out = output.console()
-        head = f"{output.count(len(found))} of {output.count(len(every))} jobs rehearsed; {traces}"
-        out.print(output.clean(head), markup=False, highlight=False)
-        for result in alike:
+        heading = f"{output.count(len(results))} of {output.count(len(job_ids))} jobs rehearsed; {traces}"
+        out.print(output.clean(heading), markup=False, highlight=False)
+        for result in groups:
             out.print(output.clean(result.text), style=_STYLES.get(result.end, "red"), markup=False, highlight=False)
         out.print(rehearsal.BLIND_SPOT, style="dim")
-    if not good:
+    if not all_succeeded:
         raise typer.Exit(exit_codes.FAILED)
 
 
@@ -83,31 +83,31 @@ def canary(settings: Settings, jobs: Selection | list[int], share: float, *, as_
     from supervisor.adapters.psycopg import PsycopgAdapter
     from supervisor.cli import output
     from supervisor.cli.common import connection
-    from supervisor.control.canary import LOOK_EVERY_S, Canary
+    from supervisor.control.canary import POLL_INTERVAL_S, Canary
 
     schema = settings.schema_
-    screen = output.console(stderr=True)
+    console = output.console(stderr=True)
     with connection(settings) as conn:
         adapter = PsycopgAdapter(conn)
-        one = Canary(_ids(adapter, schema, jobs), share)
+        rollout = Canary(_ids(adapter, schema, jobs), share)
         last_printed = ""
         try:
             while True:
-                adapter.run(one.go_on(schema))
-                if one.state != "running":
+                adapter.run(rollout.go_on(schema))
+                if rollout.state != "running":
                     break
-                if one.text != last_printed:
-                    last_printed = one.text
-                    screen.print(last_printed, style="dim", highlight=False)
-                time.sleep(LOOK_EVERY_S)
+                if rollout.text != last_printed:
+                    last_printed = rollout.text
+                    console.print(last_printed, style="dim", highlight=False)
+                time.sleep(POLL_INTERVAL_S)
         except KeyboardInterrupt:
-            raise CommandFailed(f"interrupted: {one.text}. The remaining jobs stay dead") from None
+            raise CommandFailed(f"interrupted: {rollout.text}. The remaining jobs stay dead") from None
     if as_json:
         output.print_json(
-            {"state": one.state, "jobs": one.total, "retried": one.retried, "good": one.good, "failed": one.failed,
-             "left": one.left}
+            {"state": rollout.state, "jobs": rollout.total, "retried": rollout.retried, "good": rollout.good,
+             "failed": rollout.failed, "left": rollout.left}
         )  # fmt: skip
     else:
-        output.console().print(one.text, style="green" if one.state == "done" else "bold red", highlight=False)
-    if one.state == "stopped":
+        output.console().print(rollout.text, style="green" if rollout.state == "done" else "bold red", highlight=False)
+    if rollout.state == "stopped":
         raise typer.Exit(exit_codes.FAILED)

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from supervisor.cli.error_report import CommandFailed, say, wrong_use
+from supervisor.cli.error_report import CommandFailed, say, usage_error
 from supervisor.cli.options import DatabaseUrl, Json, Schema
 from supervisor.runtime import exit_codes
 
@@ -27,14 +27,14 @@ if TYPE_CHECKING:
     from supervisor.model.handler import Handler
     from supervisor.settings import Settings
 
-_UNDONE = "rolled back: the job and its transactions. Other side effects were not undone"
-_ENDED = (
+_ROLLED_BACK_NOTICE = "rolled back: the job and its transactions. Other side effects were not undone"
+_TRANSACTION_ENDED_ERROR = (
     "the handler ended the transaction that the job runs in. The job and its earlier writes were rolled back, but "
     "later writes may have been committed. Remove the COMMIT or ROLLBACK from the handler"
 )
 
 
-class _Undo(Exception):
+class _Rollback(Exception):
     """Rolls the transaction back."""
 
 
@@ -96,32 +96,46 @@ def try_(
 
     payload = NewJob(kind, payload_text(payload)).payload_json
     settings = load(database_url=database_url, schema=schema, handlers=handlers)
-    given = dict(_named("--signal", text) for text in signals or ())
-    sent = [_named("--message", text) for text in messages or ()]
+    signal_values = dict(_parse_named_value("--signal", text) for text in signals or ())
+    message_values = [_parse_named_value("--message", text) for text in messages or ()]
     with _stdout_to_stderr() if as_json else nullcontext():
-        handler = _handler(kind, settings)
-        _tell(f"running {kind} here; its transactions {'commit if it succeeds' if commit else 'will be rolled back'}")
-        tried, late = _run(
-            handler, payload, settings, given, sent, commit=commit, skip_waits=skip_waits, post_mortem=post_mortem
+        handler = _import_handler(kind, settings)
+        _flush_and_print(
+            f"running {kind} here; its transactions {'commit if it succeeds' if commit else 'will be rolled back'}"
         )
-    ran, committed = tried.ran, commit and tried.ran.status == "done"
-    code, words = _verdict(tried)
-    if late is not None:
-        code, words = exit_codes.FAILED, f"{words}, but an on_commit function has failed, and no later one ran: {late}"
+        trial, on_commit_error = _run(
+            handler,
+            payload,
+            settings,
+            signal_values,
+            message_values,
+            commit=commit,
+            skip_waits=skip_waits,
+            post_mortem=post_mortem,
+        )
+    last_run = trial.ran
+    committed = commit and trial.ran.status == "done"
+    code, summary = _verdict(trial)
+    if on_commit_error is not None:
+        code, summary = (
+            exit_codes.FAILED,
+            f"{summary}, but an on_commit function has failed, and no later one ran: {on_commit_error}",
+        )
     if as_json:
-        facts = {name: getattr(ran, name) for name in ("id", "kind", "event", "reason", "error")}
+        fields = {name: getattr(last_run, name) for name in ("id", "kind", "event", "reason", "error")}
         output.print_json(
-            {**facts, "returned": _shown(tried.value), "committed": committed} | ({"error": late} if late else {})
+            {**fields, "returned": _format_value(trial.value), "committed": committed}
+            | ({"error": on_commit_error} if on_commit_error else {})
         )
-    _tell(f"{ran.kind} {words}")
+    _flush_and_print(f"{last_run.kind} {summary}")
     if committed:
-        _tell(f"committed as job {ran.id}, with what it wrote in its transactions")
+        _flush_and_print(f"committed as job {last_run.id}, with what it wrote in its transactions")
     else:
-        _tell(_UNDONE + (" (use --commit to keep the changes)" if code == exit_codes.OK else ""))
+        _flush_and_print(_ROLLED_BACK_NOTICE + (" (use --commit to keep the changes)" if code == exit_codes.OK else ""))
     raise typer.Exit(code)
 
 
-def _named(option: str, text: str) -> tuple[str, str]:
+def _parse_named_value(option: str, text: str) -> tuple[str, str]:
     """The name of a signal or the topic of a message, and its value as it is stored."""
     from supervisor.errors import InvalidJob
     from supervisor.model.payload import encode_value, parse_json
@@ -133,10 +147,10 @@ def _named(option: str, text: str) -> tuple[str, str]:
         parsed = parse_json(value, option) if equals else None
         return name, seal(encode_value(parsed, field=option, max_bytes=MAX_STEP_BYTES))
     except InvalidJob as error:
-        raise wrong_use(option, f"{error.reason}; a JSON string needs its own quotes: '{name}=\"yes\"'") from None
+        raise usage_error(option, f"{error.reason}; a JSON string needs its own quotes: '{name}=\"yes\"'") from None
 
 
-def _handler(kind: str, settings: Settings) -> Handler[...]:
+def _import_handler(kind: str, settings: Settings) -> Handler[...]:
     """Import the handlers, and return that of *kind*."""
     from supervisor.cli.debugging import print_traceback
     from supervisor.errors import HandlersFailed
@@ -157,10 +171,10 @@ def _handler(kind: str, settings: Settings) -> Handler[...]:
         print_traceback(error.__cause__)
         raise
     legacy_overrides.adopt_logging(settings)
-    if (found := registry().get(kind) or find(kind)) is not None:
-        return found
-    near = difflib.get_close_matches(kind, registry(), n=1)
-    hint = f"did you mean {near[0]}?" if near else "name its module with --handlers"
+    if (handler := registry().get(kind) or find(kind)) is not None:
+        return handler
+    suggestions = difflib.get_close_matches(kind, registry(), n=1)
+    hint = f"did you mean {suggestions[0]}?" if suggestions else "name its module with --handlers"
     raise CommandFailed(f"no handler for {kind} is in {', '.join(settings.modules)}: {hint}", exit_codes.USAGE)
 
 
@@ -180,55 +194,55 @@ def _run(
     from supervisor.cli.common import connection
     from supervisor.inline.foreground import Foreground
 
-    with connection(settings) as own, debugging.CtrlC() as ctrl_c:
+    with connection(settings) as own_conn, debugging.CtrlC() as ctrl_c:
         threads = None
         try:
-            with suppress(_Undo), _transaction(own) as (conn, threads):
-                runs = Foreground(
+            with suppress(_Rollback), _transaction(own_conn) as (conn, threads):
+                foreground = Foreground(
                     conn,
                     settings.schema_,
                     signals=signals,
                     messages=messages,
                     skip_waits=skip_waits,
                     commit=commit,
-                    tell=_tell,
+                    tell=_flush_and_print,
                 )
-                ctrl_c.run = runs.current_run
-                tried = _follow(runs, handler, payload)
-                if tried.ran.event not in ("waiting", "snoozed"):
-                    debugging.print_traceback(tried.ran.exception, debug=post_mortem)
-                if tried.ran.status == "done" and threads is not None and threads.refused is not None:
+                ctrl_c.run = foreground.current_run
+                trial = _run_in_foreground(foreground, handler, payload)
+                if trial.ran.event not in ("waiting", "snoozed"):
+                    debugging.print_traceback(trial.ran.exception, debug=post_mortem)
+                if trial.ran.status == "done" and threads is not None and threads.refused is not None:
                     debugging.print_traceback(threads.refused, debug=post_mortem)
-                    tried = tried.failed(str(threads.refused))
-                if not commit or tried.ran.status != "done":
-                    raise _Undo
+                    trial = trial.failed(str(threads.refused))
+                if not commit or trial.ran.status != "done":
+                    raise _Rollback
                 ctrl_c.ignore()  # from here on, nobody could say whether it has committed
         except (Exception, SystemExit) as error:
             if threads is None or not threads.committed:
                 raise
             debugging.print_traceback(error, debug=post_mortem)
-            return tried, f"{type(error).__name__}: {error}"
-    return tried, None
+            return trial, f"{type(error).__name__}: {error}"
+    return trial, None
 
 
-def _follow(runs: Foreground, handler: Handler[...], payload: str) -> Tried:
+def _run_in_foreground(foreground: Foreground, handler: Handler[...], payload: str) -> Tried:
     """Run the job, and report what keeps it from ending."""
     from supervisor.cli import debugging
     from supervisor.inline.foreground import TransactionEnded
     from supervisor.worker.hooks import StartFailed
 
     try:
-        with debugging.quit_interrupts(runs.current_run):
-            return runs.try_job(handler, payload)
+        with debugging.quit_interrupts(foreground.current_run):
+            return foreground.try_job(handler, payload)
     except StartFailed as failed:
         debugging.print_traceback(failed.error)
         raise CommandFailed(str(failed), exit_codes.CONFIG) from None
     except TransactionEnded:
-        debugging.print_traceback(runs.current.exception if runs.current else None)
-        raise CommandFailed(_ENDED, exit_codes.FAILED) from None
+        debugging.print_traceback(foreground.current.exception if foreground.current else None)
+        raise CommandFailed(_TRANSACTION_ENDED_ERROR, exit_codes.FAILED) from None
     except KeyboardInterrupt as interrupt:
-        debugging.print_traceback((runs.current and runs.current.exception) or interrupt)
-        _tell(f"interrupted; {_UNDONE}")
+        debugging.print_traceback((foreground.current and foreground.current.exception) or interrupt)
+        _flush_and_print(f"interrupted; {_ROLLED_BACK_NOTICE}")
         raise KeyboardInterrupt from None
 
 
@@ -247,53 +261,56 @@ def _transaction(conn: Any) -> Iterator[tuple[Any, OtherThreads | None]]:
         yield conn, None
 
 
-def _verdict(tried: Tried) -> tuple[int, str]:
+def _verdict(trial: Tried) -> tuple[int, str]:
     """The exit code, and how the job has ended in words."""
     from supervisor.inline.foreground import MOST_RUNS
     from supervisor.runtime.formatting import first_line, length
 
-    ran, error = tried.ran, first_line(tried.ran.error, 1000)
-    if ran.status == "done" and ran.exception is not None:
+    last_run = trial.ran
+    error = first_line(trial.ran.error, 1000)
+    if last_run.status == "done" and last_run.exception is not None:
         return (
             exit_codes.OK,
             "is done: its transaction had already completed the job when the handler raised "
-            f"{type(ran.exception).__name__}",
+            f"{type(last_run.exception).__name__}",
         )
-    if ran.status == "done":
-        return exit_codes.OK, "is done" + ("" if tried.value is None else f", and returned {_shown(tried.value)}")
-    if ran.reason in ("payload", "unknown_arguments"):
+    if last_run.status == "done":
+        return exit_codes.OK, "is done" + (
+            "" if trial.value is None else f", and returned {_format_value(trial.value)}"
+        )
+    if last_run.reason in ("payload", "unknown_arguments"):
         return exit_codes.USAGE, f"was not called: {error}"
-    if ran.event not in ("waiting", "snoozed", "unavailable"):
-        after = "it would be retried" if ran.status == "queued" else f"it would be {ran.status}"
-        return exit_codes.FAILED, f"has failed ({after}): {error}"
-    if tried.runs == MOST_RUNS:
+    if last_run.event not in ("waiting", "snoozed", "unavailable"):
+        detail = "it would be retried" if last_run.status == "queued" else f"it would be {last_run.status}"
+        return exit_codes.FAILED, f"has failed ({detail}): {error}"
+    if trial.runs == MOST_RUNS:
         return exit_codes.UNFINISHED, f"did not finish in {MOST_RUNS} runs"
-    if ran.event == "unavailable":
+    if last_run.event == "unavailable":
         return exit_codes.UNFINISHED, f"would wait for an unavailable dependency: {error}"
-    if ran.event == "snoozed" and not any(wait.error for wait in tried.waits):
-        return exit_codes.UNFINISHED, f"snoozes for {length(ran.due_in_s)}"
+    if last_run.event == "snoozed" and not any(wait.error for wait in trial.waits):
+        return exit_codes.UNFINISHED, f"snoozes for {length(last_run.due_in_s)}"
     waits = []
-    for wait in tried.waits:
+    for wait in trial.waits:
         if wait.signal is not None:
             waits.append(f"for the signal {wait.signal} (--signal {wait.signal}=JSON sends it)")
         elif wait.receives:
             waits.append(f"for a message of the topic {wait.name} (--message {wait.name}=JSON sends one)")
         elif wait.left_s is not None:
-            after = f" after {first_line(wait.error)}" if wait.error else ""
-            waits.append(f"{length(wait.left_s)} in step {wait.name}{after} (--skip-waits skips the wait)")
+            detail = f" after {first_line(wait.error)}" if wait.error else ""
+            waits.append(f"{length(wait.left_s)} in step {wait.name}{detail} (--skip-waits skips the wait)")
         else:
             waits.append(f"in step {wait.name} for a job that it has not enqueued itself")
     return exit_codes.UNFINISHED, f"would wait {', and '.join(waits)}"
 
 
-def _shown(value: object) -> str | None:
+def _format_value(value: object) -> str | None:
     from supervisor.runtime.formatting import first_line
     from supervisor.runtime.secrets import mask
 
     return None if value is None else first_line(mask(repr(value)), 2000)
 
 
-def _tell(line: str) -> None:
+def _flush_and_print(line: str) -> None:
     """Print *line* after all that the handler has printed and logged."""
     from supervisor.runtime import log
     from supervisor.runtime.secrets import mask
@@ -307,11 +324,11 @@ def _tell(line: str) -> None:
 def _stdout_to_stderr() -> Iterator[None]:
     """Keep what the handler and its programs print out of the JSON document."""
     sys.stdout.flush()
-    kept = os.dup(1)
+    saved_stdout = os.dup(1)
     os.dup2(2, 1)
     try:
         yield
     finally:
         sys.stdout.flush()
-        os.dup2(kept, 1)
-        os.close(kept)
+        os.dup2(saved_stdout, 1)
+        os.close(saved_stdout)
