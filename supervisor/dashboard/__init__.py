@@ -37,8 +37,8 @@ DEFAULT_PORT = 9180
 
 def missing_packages(*, server: bool = True) -> list[str]:
     """Return the names of the packages that the dashboard requires and that are not installed."""
-    wanted = ("starlette", "jinja2", "uvicorn") if server else ("starlette", "jinja2")
-    return [name for name in wanted if find_spec(name) is None]
+    required = ("starlette", "jinja2", "uvicorn") if server else ("starlette", "jinja2")
+    return [name for name in required if find_spec(name) is None]
 
 
 def require_packages(*, server: bool = True) -> None:
@@ -76,8 +76,8 @@ def dashboard_app(
     from supervisor.settings import Settings
 
     settings = settings or Settings.load()
-    address = settings.database_url.get_secret_value() if settings.database_url else None
-    if (url := database_url or address) is None and not settings.database_names:
+    configured_url = settings.database_url.get_secret_value() if settings.database_url else None
+    if (url := database_url or configured_url) is None and not settings.database_names:
         raise SettingsInvalid(
             ["SUPERVISOR_DATABASE_URL is not set: a mounted dashboard needs the database's connection string"]
         )

@@ -36,89 +36,91 @@ class AccessGuard:
         self._user = settings.dashboard_user
         self._password = _secret_text(settings.dashboard_password)
         self._hosts = {host.lower() for host in (*settings.dashboard_allowed_hosts, settings.dashboard_host)}
-        self._elsewhere = guarded_elsewhere
+        self._guarded_elsewhere = guarded_elsewhere
         # Made from the secrets, so that every process of the dashboard has the same key, also after a restart.
         secrets = ("pg-supervisor dashboard", self._token or "", self._user or "", self._password or "", database_url)
         self.key: bytes = hashlib.sha256("\0".join(secrets).encode()).digest()
 
     @property
-    def open(self) -> bool:
+    def is_open(self) -> bool:
         """Whether the dashboard answers without a token or a password."""
-        return self._elsewhere or not (self._token or self._password)
+        return self._guarded_elsewhere or not (self._token or self._password)
 
     @property
     def has_login(self) -> bool:
         """Whether there is a login page, which asks for the token."""
-        return self._token is not None and not self._elsewhere
+        return self._token is not None and not self._guarded_elsewhere
 
     @property
     def challenge(self) -> str:
         """The WWW-Authenticate header for a refused request."""
         return 'Basic realm="supervisor", charset="UTF-8"' if self._password else 'Bearer realm="supervisor"'
 
-    def knows_host(self, request: Request) -> bool:
+    def is_allowed_host(self, request: Request) -> bool:
         """Whether the Host header names this dashboard.
 
         This matters only if the dashboard is open: otherwise another site could point its own host name at this
         machine, and its scripts could then read the pages.
         """
-        if not self.open or self._elsewhere:
+        if not self.is_open or self._guarded_elsewhere:
             return True
         name = request.headers.get("host", "")
         name = name.partition("]")[0] + "]" if name.startswith("[") else name.partition(":")[0]
         return name.lower() in self._hosts or is_loopback(name)
 
-    def knows(self, request: Request) -> bool:
+    def is_authenticated(self, request: Request) -> bool:
         """Whether the sender of the request may see the dashboard."""
-        return self.open or self.by_header(request) or self._by_cookie(request)
+        return self.is_open or self.has_valid_header(request) or self._has_valid_cookie(request)
 
-    def by_header(self, request: Request) -> bool:
+    def has_valid_header(self, request: Request) -> bool:
         """Whether the request has a valid Authorization header."""
-        scheme, _, rest = request.headers.get("authorization", "").partition(" ")
+        scheme, _, credentials = request.headers.get("authorization", "").partition(" ")
         if scheme.lower() == "bearer":
-            return self.is_token(rest.strip())
-        return scheme.lower() == "basic" and self._is_user(rest.strip())
+            return self.is_token(credentials.strip())
+        return scheme.lower() == "basic" and self._is_valid_basic_auth(credentials.strip())
 
-    def by_bearer(self, request: Request) -> bool:
+    def has_valid_bearer(self, request: Request) -> bool:
         """Whether the request has a valid bearer token. Browsers never add one, so another site cannot forge it."""
-        return request.headers.get("authorization", "").lower().startswith("bearer ") and self.by_header(request)
+        return request.headers.get("authorization", "").lower().startswith("bearer ") and self.has_valid_header(request)
 
-    def is_token(self, word: str) -> bool:
-        """Whether *word* is the token."""
-        return self._token is not None and _same(word, self._token)
+    def is_token(self, candidate: str) -> bool:
+        """Whether *candidate* is the token."""
+        return self._token is not None and _secrets_equal(candidate, self._token)
 
-    def _is_user(self, encoded: str) -> bool:
+    def _is_valid_basic_auth(self, encoded: str) -> bool:
         if self._user is None or self._password is None:
             return False
         try:
             user, _, password = base64.b64decode(encoded, validate=True).decode().partition(":")
         except (binascii.Error, ValueError):
             return False
-        known = _same(user, self._user)
-        return _same(password, self._password) and known
+        user_matches = _secrets_equal(user, self._user)
+        return _secrets_equal(password, self._password) and user_matches
 
     # ---- the cookie
 
     def new_cookie(self) -> str:
         """A cookie that is valid for SESSION_S seconds."""
-        until = str(int(time.time()) + SESSION_S)
-        return f"{until}.{self._sign(until)}"
+        expires_at = str(int(time.time()) + SESSION_S)
+        return f"{expires_at}.{self._sign(expires_at)}"
 
-    def _by_cookie(self, request: Request) -> bool:
-        until, _, signature = request.cookies.get(COOKIE, "").partition(".")
-        if not (self.has_login and until.isascii() and until.isdigit() and len(until) < 20):
+    def _has_valid_cookie(self, request: Request) -> bool:
+        expires_at, _, signature = request.cookies.get(COOKIE, "").partition(".")
+        if not (self.has_login and expires_at.isascii() and expires_at.isdigit() and len(expires_at) < 20):
             return False
-        return hmac.compare_digest(signature.encode(), self._sign(until).encode()) and int(until) > time.time()
+        return (
+            hmac.compare_digest(signature.encode(), self._sign(expires_at).encode()) and int(expires_at) > time.time()
+        )
 
-    def _sign(self, until: str) -> str:
-        return hmac.new(self.key, f"session {until}".encode(), hashlib.sha256).hexdigest()
+    def _sign(self, expires_at: str) -> str:
+        return hmac.new(self.key, f"session {expires_at}".encode(), hashlib.sha256).hexdigest()
 
 
-def _same(given: str, right: str) -> bool:
+def _secrets_equal(candidate: str, expected: str) -> bool:
     """Whether two secrets are equal. The time this takes does not depend on how many characters are."""
-    return hmac.compare_digest(hashlib.sha256(given.encode()).digest(), hashlib.sha256(right.encode()).digest())
+    return hmac.compare_digest(hashlib.sha256(candidate.encode()).digest(), hashlib.sha256(expected.encode()).digest())
 
 
 def _secret_text(secret: object) -> str | None:
-    value = getattr(secret, "get_secret_value", None)
-    return str(value()) if value is not None else None
+    get_value = getattr(secret, "get_secret_value", None)
+    return str(get_value()) if get_value is not None else None

@@ -38,7 +38,7 @@ from supervisor.runtime.log import get_logger
 JOB_COMMANDS: Final = {command.name.partition("-")[0]: command for command in job_commands.COMMANDS}
 COMMANDS: Final = (*JOB_COMMANDS, "force", "answer", "signal", "send", "correct")
 _COUNTS: Final = ("done", "asked", "taken", "missing", "waiting", "recorded", "orphans")
-FORCE_S: Final = 5.0
+FORCE_GRACE_S: Final = 5.0
 """How long a handler may take to stop before its worker is killed, if a job is cancelled by force."""
 QUEUE_COMMANDS: Final = ("pause", "resume", "limit", "unlimit", "rate", "unrate")
 FAILURE_COMMANDS: Final = {
@@ -67,8 +67,8 @@ _EVENTS_TEXTS: Final = {
     "replay": "returned to the outbox, ahead of any later events with the same key.",
     "drop": "dropped without being published. Later events with the same key will be sent.",
 }
-_MOST_IDS: Final = 200
-_LONGEST_DELAY_S: Final = 10 * 366 * 86400.0
+_MAX_IDS: Final = 200
+_MAX_DELAY_S: Final = 10 * 366 * 86400.0
 
 log = get_logger("dashboard")
 
@@ -80,7 +80,7 @@ class Done:
     Attributes:
         taken: Jobs that were found, but left alone.
         waiting: Jobs that have a new time, but may wait beyond it.
-        recorded, orphans: As in `Answer`.
+        done, asked, missing, recorded, orphans: As in `Answer`.
     """
 
     command: str
@@ -103,11 +103,11 @@ class Done:
     @classmethod
     def read(cls, params: QueryParams) -> "Done | None":
         """What `query` has written, or None."""
-        of_jobs = (*COMMANDS, *FAILURE_COMMANDS)
-        of_queues = (*QUEUE_COMMANDS, *_ALL_QUEUES_TEXTS, *_KIND_TEXTS)
-        if params.get("said") not in (*of_jobs, *of_queues, *_SCHEDULE_TEXTS, *_NEED_TEXTS, *EVENT_COMMANDS):
+        job_actions = (*COMMANDS, *FAILURE_COMMANDS)
+        queue_actions = (*QUEUE_COMMANDS, *_ALL_QUEUES_TEXTS, *_KIND_TEXTS)
+        if params.get("said") not in (*job_actions, *queue_actions, *_SCHEDULE_TEXTS, *_NEED_TEXTS, *EVENT_COMMANDS):
             return None
-        return cls(params["said"], *(_small(params.get(name)) for name in _COUNTS))
+        return cls(params["said"], *(_parse_count(params.get(name)) for name in _COUNTS))
 
     @property
     def good(self) -> bool:
@@ -158,24 +158,29 @@ class Done:
                 "unrate": "The queue has no rate limit.",
             }
             return queue_texts[self.command]
-        kind = JOB_COMMANDS[{"force": "cancel", "answer": "retry"}.get(self.command, self.command)]
+        command_class = JOB_COMMANDS[{"force": "cancel", "answer": "retry"}.get(self.command, self.command)]
         parts = []
         if self.done:
-            parts.append(f"{_jobs(self.done)} {kind.did}{', with your answer' if self.command == 'answer' else ''}.")
+            suffix = ", with your answer" if self.command == "answer" else ""
+            parts.append(f"{_jobs_text(self.done)} {command_class.did}{suffix}.")
         if self.waiting:
-            parts.append(f"{_jobs(self.waiting)} still waiting for a signal, other jobs or an unavailable dependency.")
+            parts.append(
+                f"{_jobs_text(self.waiting)} still waiting for a signal, other jobs or an unavailable dependency."
+            )
         if self.recorded:
-            parts.append(f"{_jobs(self.recorded)} held, and to be cancelled by a retry.")
+            parts.append(f"{_jobs_text(self.recorded)} held, and to be cancelled by a retry.")
         if self.orphans:
-            parts.append(f"{_jobs(self.orphans)} left out: the workflow has been compensated.")
+            parts.append(f"{_jobs_text(self.orphans)} left out: the workflow has been compensated.")
         if self.asked > self.recorded:
-            limit = f" within {FORCE_S:g} s" if self.command == "force" else ""
-            parts.append(f"{_jobs(self.asked - self.recorded)} running and asked to stop{limit}.")
+            limit = f" within {FORCE_GRACE_S:g} s" if self.command == "force" else ""
+            parts.append(f"{_jobs_text(self.asked - self.recorded)} running and asked to stop{limit}.")
         if self.taken:
-            parts.append(f"{_jobs(self.taken)} skipped: {kind.why_left}.")
+            parts.append(f"{_jobs_text(self.taken)} skipped: {command_class.why_left}.")
         if self.missing:
-            unfit = {"release": "not holding an ordering key", "answer": "not dead"}.get(self.command, kind.unfit)
-            parts.append(f"{_jobs(self.missing)} skipped: {unfit}.")
+            reason = {"release": "not holding an ordering key", "answer": "not dead"}.get(
+                self.command, command_class.unfit
+            )
+            parts.append(f"{_jobs_text(self.missing)} skipped: {reason}.")
             if self.command == "retry":
                 parts.append("Dead jobs whose transaction has already committed are also skipped.")
         return " ".join(parts) or "There was nothing to do."
@@ -199,31 +204,31 @@ def job_command(command: str, fields: Mapping[str, str]) -> JobCommand:
         return retry(fields)
     if command == "reschedule":
         return job_commands.RescheduleJobs(**when(fields))
-    return job_commands.CancelJobs(FORCE_S) if command == "force" else JOB_COMMANDS[command]()
+    return job_commands.CancelJobs(FORCE_GRACE_S) if command == "force" else JOB_COMMANDS[command]()
 
 
 async def carry_out(answers: SharedAnswers, command: str, ids: list[int], fields: Mapping[str, str]) -> Done:
     """Carry out *command* on the jobs of *ids*. Raises RequestRefused for what cannot be done."""
     if command == "answer":
-        done = await _answer(answers, ids, fields)
+        result = await _answer_step(answers, ids, fields)
     elif command == "signal":
-        done = await _signal(answers, ids, fields)
+        result = await _send_signal(answers, ids, fields)
     elif command == "correct":
         corrected = await correct(answers, ids, fields)
-        done = Done(
+        result = Done(
             command, done=int(corrected.changed), missing=int(not corrected.checked), waiting=len(corrected.kept_steps)
         )
     elif command == "send":
-        done = await _send(answers, ids, fields)
+        result = await _send_message(answers, ids, fields)
     else:
-        given = job_command(command, fields)
-        answer = await answers.send(lambda schema: given.carry_out(schema, ids))
+        bulk_command = job_command(command, fields)
+        answer = await answers.send(lambda schema: bulk_command.carry_out(schema, ids))
         waiting = sum(moved_job.waits_on for moved_job in answer.moved.values())
-        done = Done(command, answer.done, answer.asked, len(answer.left), len(answer.missing), waiting)
-        done = replace(done, recorded=answer.recorded, orphans=answer.orphans)
-    answers.forget()
-    log_action("dashboard.order", order=command, job_ids=list(ids)[:20], done=done.done, asked=done.asked)
-    return done
+        result = Done(command, answer.done, answer.asked, len(answer.left), len(answer.missing), waiting)
+        result = replace(result, recorded=answer.recorded, orphans=answer.orphans)
+    answers.invalidate()
+    log_action("dashboard.order", order=command, job_ids=list(ids)[:20], done=result.done, asked=result.asked)
+    return result
 
 
 def retry(fields: Mapping[str, str]) -> JobCommand:
@@ -234,49 +239,51 @@ def retry(fields: Mapping[str, str]) -> JobCommand:
         raise RequestRefused(400, "Give from_step or from_start, not both.")
     if new_keys and not (from_step or from_start):
         raise RequestRefused(400, "new_keys requires from_step or from_start, to select the steps to repeat.")
-    skips = parameters.choice(fields, "skip_orphans", ("1",)) is not None
+    skip_orphans = parameters.choice(fields, "skip_orphans", ("1",)) is not None
     dependent = parameters.choice(fields, "dependent", job_commands.CHOICES)
-    return job_commands.RetryJobs(from_step, from_start, new_keys=new_keys, dependent=dependent, skip_orphans=skips)
+    return job_commands.RetryJobs(
+        from_step, from_start, new_keys=new_keys, dependent=dependent, skip_orphans=skip_orphans
+    )
 
 
-def choice_in(fields: Mapping[str, str]) -> dict[str, str]:
+def failure_retry_fields(fields: Mapping[str, str]) -> dict[str, str]:
     """The fields of `retry` for all jobs of a failure."""
     return {"dependent": fields.get("dependent", ""), "skip_orphans": "1"}
 
 
-async def _answer(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[str, str]) -> Done:
+async def _answer_step(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[str, str]) -> Done:
     """Say what became of a step: `value` is what it returned, as JSON. With `again` it runs again."""
     step = fields.get("step", "")
     if len(ids) != 1 or not step or "\0" in step:
         raise RequestRefused(400, "Select one job and one of its steps.")
-    said: dict[str, Any] = {"again": True} if fields.get("again") else {"value": json_value(fields.get("value", ""))}
+    outcome: dict[str, Any] = {"again": True} if fields.get("again") else {"value": json_value(fields.get("value", ""))}
     try:
-        known = await answers.pool.command(
-            lambda conn, schema: ids[0] > 0 and jobs.answer_step(conn, ids[0], step, **said, schema=schema)
+        answered = await answers.pool.command(
+            lambda conn, schema: ids[0] > 0 and jobs.answer_step(conn, ids[0], step, **outcome, schema=schema)
         )
     except InvalidJob as error:
         if error.field != "step":
             raise RequestRefused(400, f"The {error.field} {error.reason}.") from None
         raise RequestRefused(409, f"{error.reason[:1].upper()}{error.reason[1:]}.") from None
-    return Done("answer", done=int(known), missing=int(not known))
+    return Done("answer", done=int(answered), missing=int(not answered))
 
 
-async def _signal(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[str, str]) -> Done:
+async def _send_signal(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[str, str]) -> Done:
     """Send the `signal` that a job waits for. Its name is percent-encoded, because browsers change line breaks."""
     name = unquote(fields.get("signal", ""))
     if len(ids) != 1 or not name:
         raise RequestRefused(400, "Select one job and one of its signals.")
     value = json_value(fields.get("value", "").strip() or "null")
     try:
-        first = await answers.pool.command(signals.send_awaited, ids[0], name, value)
+        is_first = await answers.pool.command(signals.send_awaited, ids[0], name, value)
     except InvalidJob as error:
         if error.field != "signal":
             raise RequestRefused(400, f"The {error.field} {error.reason}.") from None
         raise RequestRefused(409, f"Nothing was sent: {error.reason}.") from None
-    return Done("signal", done=int(first), taken=int(not first))
+    return Done("signal", done=int(is_first), taken=int(not is_first))
 
 
-async def _send(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[str, str]) -> Done:
+async def _send_message(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[str, str]) -> Done:
     """Send a message to a job. Its `topic` is percent-encoded, as the name of a signal is."""
     topic = unquote(fields.get("topic", ""))
     if len(ids) != 1 or not topic:
@@ -298,8 +305,8 @@ def json_value(text: str) -> object:
     try:
         return parse_json(text, "value")
     except InvalidJob as error:
-        such = 'such as null, 17, {"paid": true} or "a text" with its quotes'
-        raise RequestRefused(400, f"The value must be JSON, {such}. It {error.reason}.") from None
+        examples = 'such as null, 17, {"paid": true} or "a text" with its quotes'
+        raise RequestRefused(400, f"The value must be JSON, {examples}. It {error.reason}.") from None
 
 
 def failure_of(fields: Mapping[str, str]) -> str:
@@ -323,33 +330,33 @@ async def carry_out_on_failure(answers: SharedAnswers, trials: Trials, fields: M
             trials.start(failure, {"rehearse": "rehearsal"}.get(command, command))
         log_action("dashboard.order", order=command, failure=failure)
         return Done(command)
-    done = Done("retry")
+    result = Done("retry")
     async for ids, _ in answers.batches(job_commands.RetryJobs.select({"failure": failure})):
         if ids:
-            done += await carry_out(answers, "retry", ids, choice_in(fields))
-    log_action("dashboard.order", order="retry", failure=failure, done=done.done, asked=0)
-    return replace(done, missing=0)
+            result += await carry_out(answers, "retry", ids, failure_retry_fields(fields))
+    log_action("dashboard.order", order="retry", failure=failure, done=result.done, asked=0)
+    return replace(result, missing=0)
 
 
-async def carry_out_on_queue(answers: SharedAnswers, fields: Mapping[str, str], who: str) -> Done:
+async def carry_out_on_queue(answers: SharedAnswers, fields: Mapping[str, str], author: str) -> Done:
     """Carry out what a form of the queues page says. Raises RequestRefused for what cannot be done."""
     command, queue = fields.get("order", ""), fields.get("queue", "")
     if not queue or "\0" in queue:
         raise RequestRefused(400, "No queue was chosen.")
     try:
-        await answers.pool.command(_for_queue(command, queue, fields, who))
+        await answers.pool.command(_queue_action(command, queue, fields, author))
     except InvalidQueue as error:
         raise RequestRefused(400, f"{error.field}: {error.reason}".capitalize() + ".") from None
-    answers.forget()
+    answers.invalidate()
     log_action("dashboard.queue_order", order=command, queue=queue)
     return Done(command)
 
 
-def _for_queue(command: str, queue: str, fields: Mapping[str, str], who: str) -> Callable[[Conn, str], object]:
+def _queue_action(command: str, queue: str, fields: Mapping[str, str], author: str) -> Callable[[Conn, str], object]:
     """Check the form, and return a function that sends its command. Raises RequestRefused or InvalidQueue."""
     match command:
         case "pause":
-            return lambda conn, schema: pause_queue(conn, queue, by=who, schema=schema)
+            return lambda conn, schema: pause_queue(conn, queue, by=author, schema=schema)
         case "resume":
             return lambda conn, schema: resume_queue(conn, queue, schema=schema)
         case "unlimit":
@@ -360,21 +367,21 @@ def _for_queue(command: str, queue: str, fields: Mapping[str, str], who: str) ->
             limit, period_s = read_rate(fields.get("rate", ""))
             return lambda conn, schema: set_queue(conn, queue, rate_limit=limit, rate_period=period_s, schema=schema)
         case "limit":
-            most = fields.get("max_running", "").strip()
-            if not (most.isascii() and most.isdigit() and len(most) <= 5):
+            max_running = fields.get("max_running", "").strip()
+            if not (max_running.isascii() and max_running.isdigit() and len(max_running) <= 5):
                 raise RequestRefused(400, "The limit must be a number.")
-            return lambda conn, schema: set_queue(conn, queue, max_running=int(most), schema=schema)
+            return lambda conn, schema: set_queue(conn, queue, max_running=int(max_running), schema=schema)
         case _:
             raise RequestRefused(400, f"The command must be one of {', '.join(QUEUE_COMMANDS)}.")
 
 
-async def carry_out_on_kind(answers: SharedAnswers, fields: Mapping[str, str], who: str) -> Done:
+async def carry_out_on_kind(answers: SharedAnswers, fields: Mapping[str, str], author: str) -> Done:
     """Pause or resume a kind. Raises RequestRefused for what cannot be done."""
     command, kind, unknown = fields.get("order", ""), fields.get("kind", ""), False
     try:
         match command:
             case "pause_kind":
-                await answers.pool.command(lambda conn, schema: pause_kind(conn, kind, by=who, schema=schema))
+                await answers.pool.command(lambda conn, schema: pause_kind(conn, kind, by=author, schema=schema))
                 unknown = await answers.pool.look(has_handler, kind) is False
             case "resume_kind":
                 await answers.pool.command(lambda conn, schema: resume_kind(conn, kind, schema=schema))
@@ -382,12 +389,12 @@ async def carry_out_on_kind(answers: SharedAnswers, fields: Mapping[str, str], w
                 raise RequestRefused(400, f"The command must be one of {', '.join(_KIND_TEXTS)}.")
     except InvalidJob as error:
         raise RequestRefused(400, f"{error.field}: {error.reason}".capitalize() + ".") from None
-    answers.forget()
+    answers.invalidate()
     log_action("dashboard.kind_order", order=command, kind=kind)
     return Done(command, missing=int(unknown))
 
 
-async def carry_out_on_need(answers: SharedAnswers, fields: Mapping[str, str], who: str) -> Done:
+async def carry_out_on_need(answers: SharedAnswers, fields: Mapping[str, str], author: str) -> Done:
     """Hold the jobs that need something, or let them run. Raises RequestRefused for what cannot be done."""
     command, need = fields.get("order", ""), fields.get("need", "")
     try:
@@ -395,35 +402,35 @@ async def carry_out_on_need(answers: SharedAnswers, fields: Mapping[str, str], w
             case "open_need":
                 await answers.pool.command(lambda conn, schema: open_need(conn, need, schema=schema))
             case "close_need":
-                await answers.pool.command(lambda conn, schema: close_need(conn, need, by=who, schema=schema))
+                await answers.pool.command(lambda conn, schema: close_need(conn, need, by=author, schema=schema))
             case _:
                 raise RequestRefused(400, f"The command must be one of {', '.join(_NEED_TEXTS)}.")
     except InvalidJob as error:
         raise RequestRefused(400, f"{error.field}: {error.reason}".capitalize() + ".") from None
-    answers.forget()
+    answers.invalidate()
     log_action("dashboard.need_order", order=command, need=need)
     return Done(command)
 
 
-async def carry_out_on_schedule(answers: SharedAnswers, fields: Mapping[str, str], who: str) -> Done:
+async def carry_out_on_schedule(answers: SharedAnswers, fields: Mapping[str, str], author: str) -> Done:
     """Carry out what a form of the schedules page says. Raises RequestRefused for what cannot be done."""
     command, name = SCHEDULE_COMMANDS.get(fields.get("order", "")), fields.get("name", "")
     added = True
     try:
         match command:
             case "pause_schedule":
-                await answers.pool.command(lambda conn, schema: pause_schedule(conn, name, by=who, schema=schema))
+                await answers.pool.command(lambda conn, schema: pause_schedule(conn, name, by=author, schema=schema))
             case "resume_schedule":
                 await answers.pool.command(lambda conn, schema: resume_schedule(conn, name, schema=schema))
             case "run_schedule":
                 _, added = await answers.pool.command(
-                    lambda conn, schema: run_schedule(conn, name, by=who, schema=schema)
+                    lambda conn, schema: run_schedule(conn, name, by=author, schema=schema)
                 )
             case _:
                 raise RequestRefused(400, f"The command must be one of {', '.join(SCHEDULE_COMMANDS)}.")
     except InvalidSchedule as error:
         raise RequestRefused(409, f"{error.field}: {error.reason}".capitalize() + ".") from None
-    answers.forget()
+    answers.invalidate()
     log_action("dashboard.schedule_order", order=command, name=name)
     return Done(command, taken=int(not added))
 
@@ -433,20 +440,20 @@ async def carry_out_on_events(answers: SharedAnswers, command: str, ids: Sequenc
     action = EVENT_COMMANDS.get(command)
     if action is None:
         raise RequestRefused(400, f"The command must be one of {', '.join(EVENT_COMMANDS)}.")
-    touched = await answers.pool.command(action, ids)
-    answers.forget()
-    log_action("dashboard.event_order", order=command, event_ids=list(ids)[:20], done=len(touched))
-    return Done(command, done=len(touched), missing=len(ids) - len(touched))
+    changed_ids = await answers.pool.command(action, ids)
+    answers.invalidate()
+    log_action("dashboard.event_order", order=command, event_ids=list(ids)[:20], done=len(changed_ids))
+    return Done(command, done=len(changed_ids), missing=len(ids) - len(changed_ids))
 
 
-def chosen_ids(texts: Sequence[str], what: str = "job") -> list[int]:
+def parse_ids(texts: Sequence[str], noun: str = "job") -> list[int]:
     """The ids a form names, each once."""
     if not texts:
-        raise RequestRefused(400, f"No {what} was chosen.")
-    if len(texts) > _MOST_IDS:
-        raise RequestRefused(400, f"{len(texts)} {what}s were selected, but the limit per command is {_MOST_IDS}.")
+        raise RequestRefused(400, f"No {noun} was chosen.")
+    if len(texts) > _MAX_IDS:
+        raise RequestRefused(400, f"{len(texts)} {noun}s were selected, but the limit per command is {_MAX_IDS}.")
     if not all(text.isascii() and text.isdigit() and len(text) < 20 and int(text) < 2**63 for text in texts):
-        raise RequestRefused(400, f"Each {what} id must be a number.")
+        raise RequestRefused(400, f"Each {noun} id must be a number.")
     return sorted({int(text) for text in texts})
 
 
@@ -457,26 +464,26 @@ def when(fields: Mapping[str, str]) -> dict[str, Any]:
         raise RequestRefused(400, "Give a point in time or a delay, not both.")
     if at:
         try:
-            point = datetime.fromisoformat(at)
+            moment = datetime.fromisoformat(at)
         except ValueError:
             raise RequestRefused(400, "The time must be like 2030-01-31T12:00, in UTC.") from None
-        if not 1970 <= point.year <= 9998:
+        if not 1970 <= moment.year <= 9998:
             raise RequestRefused(400, "The time must be between 1970 and 9998.")
-        return {"at": point if point.tzinfo else point.replace(tzinfo=UTC)}
+        return {"at": moment if moment.tzinfo else moment.replace(tzinfo=UTC)}
     if delay:
         try:
             seconds = float(delay) * SECONDS[fields.get("unit", "s")]
         except (ValueError, KeyError):
             raise RequestRefused(400, "The delay must be a number, its unit one of s, min, h, d.") from None
-        if not 0 <= seconds <= _LONGEST_DELAY_S:
+        if not 0 <= seconds <= _MAX_DELAY_S:
             raise RequestRefused(400, "The delay must be between 0 and ten years.")
         return {"delay_s": seconds}
     return {}
 
 
-def _jobs(number: int) -> str:
+def _jobs_text(number: int) -> str:
     return f"{number:,} job" if number == 1 else f"{number:,} jobs"
 
 
-def _small(text: str | None) -> int:
+def _parse_count(text: str | None) -> int:
     return int(text) if text and text.isascii() and text.isdigit() and len(text) < 10 else 0

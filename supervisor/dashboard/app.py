@@ -36,7 +36,7 @@ from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.version import VERSION
 from supervisor.settings import Settings
 
-_USER = "supervisor.user"  # in the scope of a request
+_USER_SCOPE_KEY = "supervisor.user"  # in the scope of a request
 
 log = get_logger("dashboard")
 
@@ -62,19 +62,19 @@ class Dashboard:
             for database in map(settings.of, settings.database_names):
                 assert database.database_url is not None
                 self._views[database.database_name] = DatabaseView(database, database.database_url.get_secret_value())
-        addresses = database_url or (settings.databases.get_secret_value() if settings.databases else "")
-        self.guard: AccessGuard = AccessGuard(settings, addresses, guarded_elsewhere=guarded_elsewhere)
-        self._repeats = LogThrottle()
+        urls = database_url or (settings.databases.get_secret_value() if settings.databases else "")
+        self.guard: AccessGuard = AccessGuard(settings, urls, guarded_elsewhere=guarded_elsewhere)
+        self._log_throttle = LogThrottle()
         self._app = Starlette(
             routes=routes(self, self._views),
-            exception_handlers={HTTPException: self._problem, SupervisorError: self._problem},
+            exception_handlers={HTTPException: self._error_response, SupervisorError: self._error_response},
             lifespan=self._lifespan,
         )
-        self._outer = SecurityHeaders(self._enter)
+        self._app_with_headers = SecurityHeaders(self._dispatch)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer one request."""
-        await self._outer(scope, receive, send)
+        await self._app_with_headers(scope, receive, send)
 
     @asynccontextmanager
     async def _lifespan(self, _: Starlette) -> AsyncIterator[None]:
@@ -83,7 +83,7 @@ class Dashboard:
 
     # ---- access
 
-    async def _enter(self, scope: Scope, receive: Receive, send: Send) -> None:
+    async def _dispatch(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
             await self._app(scope, receive, send)
             return
@@ -91,39 +91,41 @@ class Dashboard:
         request = Request(scope, receive)
         scope[TOP] = _root(request)
         refusal = self._refusal(request) or await self._identify(request)
-        before = acting_user.set(_user(request).name)
+        context_token = acting_user.set(_user(request).name)
         try:
             await (refusal or self._app)(scope, receive, send)
         finally:
-            acting_user.reset(before)
+            acting_user.reset(context_token)
 
     async def _identify(self, request: Request) -> Response | None:
         """Find the user of an authenticated request. Returns an error page if the application's function fails."""
         try:
-            if self.guard.knows(request) and not _below(request).startswith("/static/"):
-                request.scope[_USER] = await user_of(request, self._user_source, self.settings.dashboard_user_header)
+            if self.guard.is_authenticated(request) and not _relative_path(request).startswith("/static/"):
+                request.scope[_USER_SCOPE_KEY] = await user_of(
+                    request, self._user_source, self.settings.dashboard_user_header
+                )
         except Exception as error:
             if not isinstance(error, HTTPException):
-                log.error("dashboard.fault", path=_below(request), exc_info=error)
-            return await self._problem(request, error)
+                log.error("dashboard.fault", path=_relative_path(request), exc_info=error)
+            return await self._error_response(request, error)
         return None
 
     def _refusal(self, request: Request) -> Response | None:
-        if not self.guard.knows_host(request):
+        if not self.guard.is_allowed_host(request):
             self.refused(request, "an unknown Host header")
             text = (
                 "The Host header of this request is not an allowed host. If a proxy serves the dashboard under "
                 "another name, set SUPERVISOR_DASHBOARD_ALLOWED_HOSTS to that name."
             )
             return self.answer(request, problem(RequestRefused(403, text)), here="")
-        path = _below(request)
-        if path.startswith("/static/") or path == "/login" or self.guard.knows(request):
+        path = _relative_path(request)
+        if path.startswith("/static/") or path == "/login" or self.guard.is_authenticated(request):
             return None
         if request.headers.get("authorization"):
             self.refused(request, "a wrong Authorization header")
         if self.guard.has_login and request.method == "GET" and not wants_json(request):
-            here = path + (f"?{request.url.query}" if request.url.query else "")
-            return RedirectResponse(f"{_root(request)}/login?{urlencode({'to': here})}", 303)
+            return_path = path + (f"?{request.url.query}" if request.url.query else "")
+            return RedirectResponse(f"{_root(request)}/login?{urlencode({'to': return_path})}", 303)
         response = self.answer(
             request, problem(RequestRefused(401, "Log in first: this request has no valid token or password.")), here=""
         )
@@ -133,14 +135,14 @@ class Dashboard:
     def refused(self, request: Request, what: str) -> None:
         """Log that a request was refused because of *what*."""
         client = request.client.host if request.client else None
-        self._repeats.tell(log.warning, "dashboard.refused", what=what, client=client)
+        self._log_throttle.tell(log.warning, "dashboard.refused", what=what, client=client)
 
     async def form(self, request: Request) -> list[tuple[str, str]]:
         """The fields of a form. Raises RequestRefused if the form does not come from a page of this dashboard."""
         fields = await forms.read(request)
-        if not self.guard.by_bearer(request) and (why := csrf.refusal(request, self.guard.key, dict(fields))):
-            self.refused(request, why)
-            raise RequestRefused(403, f"Nothing was done: {why}.")
+        if not self.guard.has_valid_bearer(request) and (reason := csrf.refusal(request, self.guard.key, dict(fields))):
+            self.refused(request, reason)
+            raise RequestRefused(403, f"Nothing was done: {reason}.")
         return fields
 
     async def command_form(self, request: Request) -> list[tuple[str, str]]:
@@ -158,23 +160,23 @@ class Dashboard:
     def with_error_page(self, endpoint: Endpoint) -> Endpoint:
         """*endpoint*, with a page for unexpected errors. None of them reaches an application that mounts this one."""
 
-        async def answered(request: Request) -> Response:
+        async def guarded_endpoint(request: Request) -> Response:
             try:
                 return await endpoint(request)
             except (HTTPException, SupervisorError):
                 raise
             except Exception as error:
-                log.error("dashboard.fault", path=_below(request), exc_info=error)
+                log.error("dashboard.fault", path=_relative_path(request), exc_info=error)
                 return self.answer(request, problem(error), here="")
 
-        return answered
+        return guarded_endpoint
 
     def answer(self, request: Request, page: Page, *, here: str) -> Response:
-        """*page* as HTML or JSON, whichever the request asks for."""
+        """*page* as HTML or JSON, whichever the request asks for. *here* names its entry in the navigation."""
         if wants_json(request):
             return as_json(page.data, page.status)
-        done = Done.read(request.query_params)
-        inside = self.guard.knows_host(request) and self.guard.knows(request)
+        result = Done.read(request.query_params)
+        is_authorized = self.guard.is_allowed_host(request) and self.guard.is_authenticated(request)
         common: Mapping[str, Any] = {
             "here": here,
             "schema": self.settings.schema_,
@@ -182,28 +184,28 @@ class Dashboard:
             "version": VERSION,
             "read_only": self.settings.dashboard_read_only or _user(request).read_only,
             "user": _user(request).name,
-            "inside": inside,
-            "can_sign_out": self.guard.has_login and inside,
-            "said": None if done is None else {"text": done.text(), "good": done.good},
+            "is_authorized": is_authorized,
+            "can_sign_out": self.guard.has_login and is_authorized,
+            "flash": None if result is None else {"text": result.text(), "good": result.good},
             "query": request.url.query,
-            "document": _document(request) if here not in ("", "login") else None,
-            **self._switch(request, here),
+            "document": _json_url(request) if here not in ("", "login") else None,
+            **self._database_menu(request, here),
         }
         return as_html(request, page, common, self.guard.key)
 
-    def _switch(self, request: Request, here: str) -> dict[str, Any]:
+    def _database_menu(self, request: Request, here: str) -> dict[str, Any]:
         """Which database a page is about, and the same page of each other one."""
         paths = {name: top(request) + database_path(name) for name in self._views if name is not None}
         if not paths:
             return {"database": self.settings.database_name, "switch": {}}
-        chosen = next((name for name, path in paths.items() if path == _root(request)), None)
-        same = next((link.path for link in NAV if link.name == here), "/")
-        switch = {name: path + same for name, path in paths.items()}
-        return {"database": chosen, "switch": switch, "nav": NAV if chosen else (DATABASES,)}
+        current = next((name for name, path in paths.items() if path == _root(request)), None)
+        page_path = next((link.path for link in NAV if link.name == here), "/")
+        switch = {name: path + page_path for name, path in paths.items()}
+        return {"database": current, "switch": switch, "nav": NAV if current else (DATABASES,)}
 
-    async def _problem(self, request: Request, error: Exception) -> Response:
+    async def _error_response(self, request: Request, error: Exception) -> Response:
         if isinstance(error, SupervisorError):
-            self._repeats.tell(log.warning, "dashboard.trouble", reason=str(error), path=_below(request))
+            self._log_throttle.tell(log.warning, "dashboard.trouble", reason=str(error), path=_relative_path(request))
         response = self.answer(request, problem(error), here="")
         if isinstance(error, HTTPException) and error.headers:
             response.headers.update(error.headers)
@@ -222,7 +224,7 @@ def _strip_doubled_root(scope: Scope) -> None:
 
 
 def _user(request: Request) -> DashboardUser:
-    user: DashboardUser = request.scope.get(_USER, DashboardUser())
+    user: DashboardUser = request.scope.get(_USER_SCOPE_KEY, DashboardUser())
     return user
 
 
@@ -230,13 +232,13 @@ def _root(request: Request) -> str:
     return str(request.scope.get("root_path", "")).rstrip("/")
 
 
-def _document(request: Request) -> str:
+def _json_url(request: Request) -> str:
     """The address of the same page as JSON, relative to the dashboard's root."""
-    path = _below(request).rstrip("/") or "/overview"
+    path = _relative_path(request).rstrip("/") or "/overview"
     return f"{path}.json" + (f"?{request.url.query}" if request.url.query else "")
 
 
-def _below(request: Request) -> str:
+def _relative_path(request: Request) -> str:
     """The path relative to the dashboard's root."""
     path: str = request.scope["path"]
     root = _root(request)

@@ -10,10 +10,10 @@ from supervisor.db.queries.backlog import BacklogSample, BacklogSize
 from supervisor.db.queries.status import QueueDepth
 from supervisor.runtime.formatting import count, length
 
-_SHORTEST_S: Final = 20.0
-_RECENT_S: Final = 180.0
-_LONGEST_S: Final = 900.0
-_KEEPING_UP_S: Final = 5.0
+_MIN_TREND_S: Final = 20.0
+_MAX_LATEST_SAMPLE_AGE_S: Final = 180.0
+_MAX_TREND_S: Final = 900.0
+_MIN_WAIT_FOR_TREND_S: Final = 5.0
 
 
 class _Trend(NamedTuple):
@@ -41,21 +41,21 @@ def described(depths: Sequence[QueueDepth], name: str, history: Sequence[Backlog
     size = BacklogSize.of(*depths)
     age_s = max((depth.counted_s_ago or 0.0 for depth in depths), default=0.0)
     waited_s = max((depth.oldest_due_s or 0.0 for depth in depths), default=0.0)
-    trend = _trend(size, age_s, name, history) if waited_s >= _KEEPING_UP_S else None
+    trend = _trend(size, age_s, name, history) if waited_s >= _MIN_WAIT_FOR_TREND_S else None
     paused = [depth.paused for depth in depths if depth.due]
     if paused and all(paused) and trend and trend.per_s <= 0:  # that was before the pause
         trend = None
     empty_in_s = size.jobs / -trend.per_s if trend and trend.per_s < 0 and not any(paused) else None
-    words = [_trend_words(trend, size)] if trend else []
+    phrases = [_format_trend(trend, size)] if trend else []
     if any(paused):
-        words.append("paused" if all(paused) else "partly paused")
+        phrases.append("paused" if all(paused) else "partly paused")
     elif empty_in_s is not None:
-        words.append(f"empty in about {length(max(1, round(empty_in_s / 60)) * 60)} at that rate")
+        phrases.append(f"empty in about {length(max(1, round(empty_in_s / 60)) * 60)} at that rate")
     return {
         **size._asdict(),
         "per_minute": trend and 60 * trend.per_s,
         "empty_in_s": empty_in_s,
-        "trend": ", ".join(words),
+        "trend": ", ".join(phrases),
         "line": [size.jobs if size else 0 for size in over_time(name, history, points)[:-1]] + [size.jobs],
     }
 
@@ -74,9 +74,14 @@ def _trend(size: BacklogSize, age_s: float, name: str, history: Sequence[Backlog
     steady, steady_jobs = None, 0
     for sample in history:
         seconds, earlier = sample.age_s - age_s, sample.size(name)
-        if seconds < _SHORTEST_S:
+        if seconds < _MIN_TREND_S:
             continue
-        if size.at_least or earlier is None or earlier.at_least or seconds > (_LONGEST_S if steady else _RECENT_S):
+        if (
+            size.at_least
+            or earlier is None
+            or earlier.at_least
+            or seconds > (_MAX_TREND_S if steady else _MAX_LATEST_SAMPLE_AGE_S)
+        ):
             break
         # If the earlier rate had continued, the later period would have shown it clearly. So that change is over.
         if steady and abs(steady_jobs - earlier.jobs) * steady.over_s > 2 * size.margin * (seconds - steady.over_s):
@@ -88,7 +93,7 @@ def _trend(size: BacklogSize, age_s: float, name: str, history: Sequence[Backlog
     return steady
 
 
-def _trend_words(trend: _Trend, size: BacklogSize) -> str:
+def _format_trend(trend: _Trend, size: BacklogSize) -> str:
     period = f"over the last {length(trend.over_s if trend.over_s < 60 else round(trend.over_s / 60) * 60)}"
     if not trend.per_s:
         return f"{'no measurable change' if size.margin else 'unchanged'} {period}"

@@ -18,8 +18,8 @@ from supervisor.features.queue_limits.queries import QueueSettings
 from supervisor.model.bottleneck import WAITS_FOR_PROCESS, Bottleneck
 from supervisor.settings.values import ALL_QUEUES
 
-_BEHIND_S: Final = 5.0
-_AT_RATE: Final = 0.8
+_MIN_BACKLOG_AGE_S: Final = 5.0
+_RATE_REACHED_SHARE: Final = 0.8
 
 
 class Cause(NamedTuple):
@@ -34,7 +34,7 @@ _UNSERVED: Final = Cause("unserved", "SUPERVISOR_QUEUES", "add this queue to tha
 _MAX_RUNNING: Final = Cause("max_running", "the queue's concurrency limit", "raise its --max-running")
 _MAX_PER_WORKER: Final = Cause("max_per_worker", "the queue's limit per worker", "raise its --max-per-worker")
 _RATE: Final = Cause("rate", "the queue's rate limit", "raise its --rate")
-_OF_WORKERS: Final = {
+_WORKER_CAUSES: Final = {
     Bottleneck.PROCESSOR: Cause(
         "processor", "processor time", "add worker processes, each with a core within the container's CPU limit"
     ),
@@ -46,7 +46,7 @@ _OF_WORKERS: Final = {
     Bottleneck.MAIN_THREAD: Cause("slots", "one job at a time in each worker", "raise SUPERVISOR_PROCESSES"),
     **{bottleneck: Cause(bottleneck.name.lower(), *texts) for bottleneck, texts in WAITS_FOR_PROCESS.items()},
 }
-_BY_NAME: Final = {bottleneck.name.lower(): cause for bottleneck, cause in _OF_WORKERS.items()}
+_CAUSES_BY_NAME: Final = {bottleneck.name.lower(): cause for bottleneck, cause in _WORKER_CAUSES.items()}
 
 
 def cause_of(
@@ -58,12 +58,12 @@ def cause_of(
         supervisors: As `worker_reports.fleet` returns them.
         ended_in_minute: How many of the queue's runs ended in the last complete minute.
     """
-    living = [supervisor for supervisor in supervisors if supervisor["alive"]]
-    if not living or depth.paused or (depth.oldest_due_s or 0.0) < _BEHIND_S:
+    live_supervisors = [supervisor for supervisor in supervisors if supervisor["alive"]]
+    if not live_supervisors or depth.paused or (depth.oldest_due_s or 0.0) < _MIN_BACKLOG_AGE_S:
         return None
     serving = [
         supervisor
-        for supervisor in living
+        for supervisor in live_supervisors
         if supervisor["queues"] is None or {ALL_QUEUES, depth.queue} & set(supervisor["queues"])
     ]
     if not serving:
@@ -72,7 +72,7 @@ def cause_of(
     limits = {} if settings is None else _limits(settings, depth.running or 0, len(reports), ended_in_minute)
     if reached := [cause for cause, is_reached in limits.items() if is_reached]:
         return reached[0]
-    causes = Counter(_BY_NAME[name] for name in reports if name in _BY_NAME)
+    causes = Counter(_CAUSES_BY_NAME[name] for name in reports if name in _CAUSES_BY_NAME)
     if 2 * causes.total() > len(reports):
         return causes.most_common(1)[0][0]
     return next(iter(limits), None) if reports else None
@@ -80,11 +80,11 @@ def cause_of(
 
 def _limits(settings: QueueSettings, running: int, workers: int, ended_in_minute: int) -> dict[Cause, bool]:
     """The limits of a queue, each with whether it is seen to be reached. The one that is hardest to see comes first."""
-    found = {}
+    limits = {}
     if settings.rate_limit is not None and settings.rate_period_s:
-        found[_RATE] = ended_in_minute >= _AT_RATE * settings.rate_limit * 60 / settings.rate_period_s
+        limits[_RATE] = ended_in_minute >= _RATE_REACHED_SHARE * settings.rate_limit * 60 / settings.rate_period_s
     if settings.max_running is not None:
-        found[_MAX_RUNNING] = (settings.running or 0) >= settings.max_running
+        limits[_MAX_RUNNING] = (settings.running or 0) >= settings.max_running
     if settings.max_per_worker is not None:
-        found[_MAX_PER_WORKER] = running >= settings.max_per_worker * workers > 0
-    return found
+        limits[_MAX_PER_WORKER] = running >= settings.max_per_worker * workers > 0
+    return limits

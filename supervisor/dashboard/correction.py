@@ -20,14 +20,14 @@ from supervisor.errors import CannotDecrypt, InvalidJob
 from supervisor.model.payload import parse_json
 from supervisor.runtime.encryption import key_of
 
-_MOST_BYTES: Final = 32 * 1024  # half of what a form may have
+_MAX_BYTES: Final = 32 * 1024  # half of what a form may have
 
 
 def editable(payload: object) -> dict[str, str] | None:
     """The fields `payload` and `opened` for a job's form. None if there are no arguments that a form can show."""
     if not payload or not isinstance(payload, dict) or key_of(payload):
         return None
-    if len(text := pretty(payload)) > _MOST_BYTES or len(quote_plus(text)) > _MOST_BYTES:
+    if len(text := pretty(payload)) > _MAX_BYTES or len(quote_plus(text)) > _MAX_BYTES:
         return None
     return {"payload": text, "opened": hashlib.sha256(text.encode()).hexdigest()}
 
@@ -40,7 +40,7 @@ async def correct(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[st
         fields.get(name, "").strip() for name in ("arguments", "remove", "to_queue", "to_priority", "by")
     )
     try:
-        number = int(priority) if priority else None
+        new_priority = int(priority) if priority else None
     except ValueError:
         raise RequestRefused(400, "The priority must be a whole number.") from None
     try:
@@ -48,17 +48,17 @@ async def correct(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[st
             changed, removed = await _edits(answers, ids[0], fields)
         else:
             changed, removed = parse_json(arguments or "{}", "arguments"), remove.replace(",", " ").split()
-        wanted = Correction(
+        correction = Correction(
             ids[0],
             changed,
             remove=removed,
             queue=queue or None,
-            priority=number,
+            priority=new_priority,
             retry=bool(fields.get("retry")),
             from_step=fields.get("from_step") or None,
             by=by or "the dashboard",
         )
-        return await answers.send(wanted.carry_out)
+        return await answers.send(correction.carry_out)
     except InvalidJob as error:
         status = 409 if error.field == "job" else 400
         raise RequestRefused(status, f"Nothing was changed. {error.field}: {error.reason}.") from None
@@ -71,9 +71,9 @@ async def _edits(answers: SharedAnswers, job_id: int, fields: Mapping[str, str])
     after = parse_json(fields.get("payload", ""), "arguments")
     if not isinstance(after, dict):
         raise InvalidJob("arguments", 'must be a JSON object, such as {"to": "ann@example.com"}')
-    row = await answers.pool.look(operator_sql.show_job, job_id, most=_MOST_BYTES)
-    present = editable(row and row["payload"])
-    if row is None or present is None or present["opened"] != fields["opened"]:
+    row = await answers.pool.look(operator_sql.show_job, job_id, most=_MAX_BYTES)
+    current_form = editable(row and row["payload"])
+    if row is None or current_form is None or current_form["opened"] != fields["opened"]:
         raise InvalidJob("job", "its arguments have changed since you opened the form. Open the job again")
     before: dict[str, Any] = row["payload"]
     removed = before.keys() - after.keys()
@@ -82,6 +82,6 @@ async def _edits(answers: SharedAnswers, job_id: int, fields: Mapping[str, str])
     return {name: new for name, new in after.items() if name not in before or _differ(before[name], new)}, [*removed]
 
 
-def _differ(one: object, other: object) -> bool:
+def _differ(old_value: object, new_value: object) -> bool:
     """Compare as JSON, where true is not 1."""
-    return json.dumps(one, sort_keys=True) != json.dumps(other, sort_keys=True)
+    return json.dumps(old_value, sort_keys=True) != json.dumps(new_value, sort_keys=True)

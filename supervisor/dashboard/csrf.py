@@ -18,13 +18,13 @@ from starlette.requests import Request
 
 COOKIE: Final = "supervisor_form"
 FIELD: Final = "form_token"
-_LENGTH: Final = 32
+_COOKIE_LENGTH: Final = 32
 
 
 def form_cookie(request: Request) -> str:
     """The request's cookie, or a new one."""
     cookie = request.cookies.get(COOKIE, "")
-    return cookie if _well_formed(cookie) else secrets.token_hex(_LENGTH // 2)
+    return cookie if _well_formed(cookie) else secrets.token_hex(_COOKIE_LENGTH // 2)
 
 
 def form_token(key: bytes, cookie: str) -> str:
@@ -54,4 +54,4 @@ def refusal(request: Request, key: bytes, form: Mapping[str, str]) -> str | None
 
 
 def _well_formed(cookie: str) -> bool:
-    return len(cookie) == _LENGTH and all(char in "0123456789abcdef" for char in cookie)
+    return len(cookie) == _COOKIE_LENGTH and all(char in "0123456789abcdef" for char in cookie)

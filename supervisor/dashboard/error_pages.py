@@ -36,11 +36,11 @@ def problem(error: Exception) -> Page:
             text = "There is no such page."
         return _page(error.status_code, _TITLES.get(error.status_code, "Refused"), text)
     if isinstance(error, DatabaseUnavailable):
-        done = " The last command may have taken effect: check before you repeat it." if error.unsure else ""
-        return _page(503, "The database does not answer", mask(error.reason) + "." + done, wait=True)
+        commit_warning = " The last command may have taken effect: check before you repeat it." if error.unsure else ""
+        return _page(503, "The database does not answer", mask(error.reason) + "." + commit_warning, auto_refresh=True)
     if isinstance(error, StatementRefused) and error.sqlstate in TIMEOUTS:
         text = "The query took longer than a page allows, and was cancelled. Use a narrower filter, or try again."
-        return _page(503, "That took too long", text, wait=True)
+        return _page(503, "That took too long", text, auto_refresh=True)
     if isinstance(error, StatementRefused) and error.sqlstate == "25006":
         return _page(403, "Refused", "Nothing can be changed here: the database or the dashboard is read-only.")
     if isinstance(error, StatementRefused) and error.sqlstate == "22023":
@@ -56,6 +56,6 @@ def problem(error: Exception) -> Page:
     return _page(500, "An error in the dashboard", "The dashboard's log has the details. Your jobs are not affected.")
 
 
-def _page(status: int, title: str, text: str, *, wait: bool = False) -> Page:
+def _page(status: int, title: str, text: str, *, auto_refresh: bool = False) -> Page:
     data: dict[str, Any] = {"error": title, "reason": text}
-    return Page("problem.html", title, data, refresh_s=5.0 if wait else None, status=status)
+    return Page("problem.html", title, data, refresh_s=5.0 if auto_refresh else None, status=status)

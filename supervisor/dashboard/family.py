@@ -43,17 +43,24 @@ class Member:
 
 def tree(schema: str, job_id: int) -> Operation[Member]:
     """Read the descendants of a job, one generation after the other, until the tree is full."""
-    root, shown, counted = Member(job_id), 0, 0
+    root = Member(job_id)
+    shown = 0
+    counted = 0
     unread = deque([root])
     while unread and shown < _MAX_ROWS and counted < _MAX_COUNTED:
         parent = unread.popleft()
         rows = yield from queries.child_jobs(schema, parent.id, _MAX_CHILDREN)
         parent.counts = {"unfinished" if status == "queued" else status: jobs for *_, status, jobs in rows}
         for child_id, step, is_undone, is_past, status, _ in rows[:_MAX_CHILDREN]:
-            fate = "compensated" if is_undone and status == "done" else "replaced" if is_past else None
+            fate = None
+            if is_undone and status == "done":
+                fate = "compensated"
+            elif is_past:
+                fate = "replaced"
             parent.children.append(Member(child_id, step, fate))
         unread += parent.children
-        shown, counted = shown + len(parent.children), counted + sum(parent.counts.values())
+        shown += len(parent.children)
+        counted += sum(parent.counts.values())
     return root
 
 

@@ -28,9 +28,9 @@ from supervisor.runtime.platform.loops import on_stop_signals
 from supervisor.runtime.platform.windows import is_windows
 from supervisor.settings import Settings
 
-_STOP_S: Final = 2
+_SHUTDOWN_TIMEOUT_S: Final = 2
 _KEEP_ALIVE_S: Final = 15
-_MOST_CONNECTIONS: Final = 200
+_MAX_CONNECTIONS: Final = 200
 
 log = get_logger("dashboard")
 
@@ -40,10 +40,10 @@ def bind(settings: Settings) -> socket.socket:
     host = settings.dashboard_host
     port = DEFAULT_PORT if settings.dashboard_port is None else settings.dashboard_port
     try:
-        found = socket.getaddrinfo(host.strip("[]"), port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        address_infos = socket.getaddrinfo(host.strip("[]"), port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     except (OSError, UnicodeError):
         raise SettingsInvalid([f"SUPERVISOR_DASHBOARD_HOST={host}: no such address"]) from None
-    family, _, _, _, address = found[0]
+    family, _, _, _, address = address_infos[0]
     sock = socket.socket(family, socket.SOCK_STREAM)
     try:
         if not is_windows():  # there it would allow a port that another program listens on
@@ -56,8 +56,8 @@ def bind(settings: Settings) -> socket.socket:
             errno.EADDRINUSE: f"in use on {host}: choose another, or auto for a free one",
             errno.EACCES: "not permitted: ports below 1024 need a privilege",
         }
-        why = reasons.get(error.errno or 0, f"cannot be bound on {host}: {error.strerror}")
-        raise SettingsInvalid([f"SUPERVISOR_DASHBOARD_PORT={port}: {why}"]) from None
+        reason = reasons.get(error.errno or 0, f"cannot be bound on {host}: {error.strerror}")
+        raise SettingsInvalid([f"SUPERVISOR_DASHBOARD_PORT={port}: {reason}"]) from None
     sock.setblocking(False)
     return sock
 
@@ -98,8 +98,8 @@ async def serve(
             server_header=False,
             root_path=settings.dashboard_root_path,
             timeout_keep_alive=_KEEP_ALIVE_S,
-            timeout_graceful_shutdown=_STOP_S,
-            limit_concurrency=_MOST_CONNECTIONS,
+            timeout_graceful_shutdown=_SHUTDOWN_TIMEOUT_S,
+            limit_concurrency=_MAX_CONNECTIONS,
         )
     )
     address = f"http://{_host(sock, settings)}:{sock.getsockname()[1]}{settings.dashboard_root_path}/"
@@ -123,12 +123,12 @@ async def _stopped_by(server: uvicorn.Server, until: asyncio.Event) -> AsyncIter
         await until.wait()
         stop()
 
-    waiting = loop.create_task(wait())
+    stop_task = loop.create_task(wait())
     try:
         with on_stop_signals(stop):
             yield
     finally:
-        waiting.cancel()
+        stop_task.cancel()
 
 
 def _host(sock: socket.socket, settings: Settings) -> str:

@@ -10,7 +10,7 @@ from typing import Final
 from supervisor.control import paging
 from supervisor.control.selection import Selection
 from supervisor.dashboard import backlog
-from supervisor.dashboard.pages.queues import known
+from supervisor.dashboard.pages.queues import read_queue_overview
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.db.queries import status as status_sql
 from supervisor.db.queries.backlog import BacklogSize
@@ -20,9 +20,9 @@ from supervisor.errors import DatabaseUnavailable
 from supervisor.runtime.formatting import count
 
 UNKNOWN: Final = "?"
-_COUNTS_EVERY_S: Final = 1.0
-_ENDED_EVERY_S: Final = 10.0
-_COSTLY_EVERY_S: Final = 15.0
+_COUNTS_TTL_S: Final = 1.0
+_ENDED_TTL_S: Final = 10.0
+_COSTLY_TTL_S: Final = 15.0
 _COSTLY_ROWS: Final = 5_000
 _WAIT_S: Final = 1.0  # if a day of the history is locked, the list does not wait for its count
 
@@ -33,62 +33,64 @@ def are_zero(counts: Mapping[str, str], statuses: Collection[str]) -> bool:
     return all(counts.get(status) in ("0", "0 due") for status in (*statuses, *not_due))
 
 
-async def of_matches(
-    answers: SharedAnswers, wanted: Selection, statuses: Sequence[str], listed: paging.JobPage, patience_s: float
+async def count_matches(
+    answers: SharedAnswers, selection: Selection, statuses: Sequence[str], page: paging.JobPage, patience_s: float
 ) -> dict[str, str]:
-    """The number of jobs with each of *statuses* that meet the conditions of *wanted*, whose page is *listed*."""
+    """The number of jobs with each of *statuses* that meet the conditions of *selection*, whose page is *page*."""
     counts: dict[str, paging.Counted] = {}
     # The history is counted separately, so that the other counts are there even if it is slow or locked.
     for group in (
         [status for status in statuses if status != "done"],
         [status for status in statuses if status == "done"],
     ):
-        counts |= await _counted(answers, wanted, group, patience_s / 2)
-    return {status: _text(status, counted, wanted, listed) for status, counted in counts.items()}
+        counts |= await _count_statuses(answers, selection, group, patience_s / 2)
+    return {status: _format_count(status, counted, selection, page) for status, counted in counts.items()}
 
 
-async def may_match(answers: SharedAnswers, wanted: Selection) -> bool:
-    """False if one short search per status is enough to tell that no job matches *wanted*."""
-    counts = await _counted(answers, wanted, list(wanted.statuses), patience_s=0)
+async def may_match(answers: SharedAnswers, selection: Selection) -> bool:
+    """False if one short search per status is enough to tell that no job matches *selection*."""
+    counts = await _count_statuses(answers, selection, list(selection.statuses), patience_s=0)
     return any(count.total or count.more for count in counts.values())
 
 
-async def _counted(
-    answers: SharedAnswers, wanted: Selection, statuses: list[str], patience_s: float
+async def _count_statuses(
+    answers: SharedAnswers, selection: Selection, statuses: list[str], patience_s: float
 ) -> dict[str, paging.Counted]:
-    name = f"matches {statuses} {wanted.conditions}"
+    name = f"matches {statuses} {selection.conditions}"
     counting = partial(
-        paging.count_statuses, wanted=wanted, statuses=statuses, most=MOST_COUNTED, patience_s=patience_s
+        paging.count_statuses, selection=selection, statuses=statuses, most=MOST_COUNTED, patience_s=patience_s
     )
     try:
-        answer = await answers.soon(name, _COSTLY_EVERY_S, partial(answers.read, counting), _WAIT_S)
+        answer = await answers.shared_if_ready(name, _COSTLY_TTL_S, partial(answers.read, counting), _WAIT_S)
     except (DatabaseUnavailable, StatementRefused):  # the list has been read, and shows these counts as unknown
         answer = None
     if answer is None:
         return dict.fromkeys(statuses, paging.Counted(0, [], more=True))
-    counts, looked = answer
-    if looked < _COSTLY_ROWS:
-        answers.forget(name)  # a small database shows each change at once
+    counts, rows_read = answer
+    if rows_read < _COSTLY_ROWS:
+        answers.invalidate(name)  # a small database shows each change at once
     return counts
 
 
-def _text(status: str, counted: paging.Counted, wanted: Selection, listed: paging.JobPage) -> str:
+def _format_count(status: str, counted: paging.Counted, selection: Selection, page: paging.JobPage) -> str:
     """A count that agrees with the list, which may be newer or have searched further."""
-    is_alone = wanted.statuses == (status,)
-    shown = sum(is_alone or row.status == status for row in listed.rows)
-    if listed.is_complete and (is_alone or (status in wanted.statuses and status not in ("scheduled", "waiting"))):
-        return count(shown)
-    total, more = max(counted.total, shown), counted.more or shown > counted.total
-    return UNKNOWN if more and not total else count(total, more)
+    is_only_status = selection.statuses == (status,)
+    on_page = sum(is_only_status or row.status == status for row in page.rows)
+    if page.is_complete and (
+        is_only_status or (status in selection.statuses and status not in ("scheduled", "waiting"))
+    ):
+        return count(on_page)
+    total, is_lower_bound = max(counted.total, on_page), counted.more or on_page > counted.total
+    return UNKNOWN if is_lower_bound and not total else count(total, is_lower_bound)
 
 
-async def of_queues(answers: SharedAnswers, filters: Mapping[str, str | None]) -> dict[str, str]:
+async def queue_counts(answers: SharedAnswers, filters: Mapping[str, str | None]) -> dict[str, str]:
     """The counts that the overview has too. Those that it does not know for these *filters* are missing."""
     if any(value for name, value in filters.items() if name not in ("status", "queue")):
         return {}
     queue = filters["queue"]
     await answers.report_viewer()
-    queues = await answers.shared("counts", _COUNTS_EVERY_S, lambda: known(answers))
+    queues = await answers.shared("counts", _COUNTS_TTL_S, lambda: read_queue_overview(answers))
     depths = [depth for depth in queues.depths if queue in (None, depth.queue)]
     counts = {"queued": f"{backlog.size_words(BacklogSize.of(*depths))} due"}
     for status in ("scheduled", "waiting", "running", "dead"):
@@ -98,6 +100,8 @@ async def of_queues(answers: SharedAnswers, filters: Mapping[str, str | None]) -
         counts["running"] = count(
             sum(worker["running"] for supervisor in queues.supervisors for worker in supervisor["workers"])
         )
-        if ended := await answers.soon("ended", _ENDED_EVERY_S, partial(answers.pool.look, status_sql.ended), _WAIT_S):
+        if ended := await answers.shared_if_ready(
+            "ended", _ENDED_TTL_S, partial(answers.pool.look, status_sql.ended), _WAIT_S
+        ):
             counts |= {name: count(getattr(ended, name), name in ended.at_least) for name in ("done", "cancelled")}
     return counts

@@ -5,8 +5,8 @@ from typing import Final
 
 from supervisor.dashboard.error_pages import RequestRefused
 
-_LONGEST: Final = 1_000
-_BIGGEST: Final = 2**63 - 1
+_MAX_TEXT_CHARS: Final = 1_000
+_MAX_BIGINT: Final = 2**63 - 1
 
 
 def text(params: Mapping[str, str], name: str, *, exact: bool = False) -> str | None:
@@ -14,8 +14,8 @@ def text(params: Mapping[str, str], name: str, *, exact: bool = False) -> str | 
     value = params.get(name, "") if exact else params.get(name, "").strip()
     if "\0" in value:
         raise RequestRefused(400, f"{name} contains a NUL character, which no job can contain")
-    if len(value) > _LONGEST:
-        raise RequestRefused(400, f"{name} has {len(value)} characters, but at most {_LONGEST} are allowed")
+    if len(value) > _MAX_TEXT_CHARS:
+        raise RequestRefused(400, f"{name} has {len(value)} characters, but at most {_MAX_TEXT_CHARS} are allowed")
     return value or None
 
 
@@ -27,11 +27,13 @@ def choice(params: Mapping[str, str], name: str, choices: Collection[str]) -> st
     return value or None
 
 
-def number(params: Mapping[str, str], name: str, what: str = "a job's id", most: int = _BIGGEST) -> int | None:
-    """A whole number from 0 to *most*, or None."""
+def number(
+    params: Mapping[str, str], name: str, description: str = "a job's id", maximum: int = _MAX_BIGINT
+) -> int | None:
+    """A whole number from 0 to *maximum*, or None."""
     value = params.get(name, "").strip()
     if not value:
         return None
-    if not (value.isascii() and value.isdigit()) or len(value) > 19 or int(value) > most:
-        raise RequestRefused(400, f"{name} must be {what}")
+    if not (value.isascii() and value.isdigit()) or len(value) > 19 or int(value) > maximum:
+        raise RequestRefused(400, f"{name} must be {description}")
     return int(value)

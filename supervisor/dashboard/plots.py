@@ -15,8 +15,8 @@ from supervisor.runtime.formatting import length
 
 _DAY_S: Final = 86_400
 _TICKS_S: Final = (300, 900, 7_200, 21_600, 2 * _DAY_S, 7 * _DAY_S)
-_MOST_TICKS: Final = 5
-_MOST_LEVELS: Final = 7
+_MAX_TICKS: Final = 5
+_MAX_LEVELS: Final = 7
 _LEVELS_S: Final = (0.001, 0.01, 0.1, 1, 10, 60, 600, 3_600, 21_600, 2 * _DAY_S, 30 * _DAY_S)
 
 
@@ -47,12 +47,14 @@ def _last_bound(times: Times) -> float:
     return max(bound for bound in times.buckets if bound != inf)
 
 
-def ticks(first: int, seconds: int) -> list[tuple[float, int, str]]:
+def ticks(start_s: int, seconds: int) -> list[tuple[float, int, str]]:
     """Round times in a range: the place of each in percent from the left, its seconds since 1970, and its label."""
-    step = next(step for step in _TICKS_S if seconds / step <= _MOST_TICKS)
-    form = "%b %d" if step >= _DAY_S else "%H:%M"
-    places = {at: round(100 * (at - first) / seconds, 1) for at in range(first + -first % step, first + seconds, step)}
-    return [(x, at, f"{datetime.fromtimestamp(at, UTC):{form}}") for at, x in places.items() if x < 96]
+    step = next(step for step in _TICKS_S if seconds / step <= _MAX_TICKS)
+    time_format = "%b %d" if step >= _DAY_S else "%H:%M"
+    positions = {
+        at: round(100 * (at - start_s) / seconds, 1) for at in range(start_s + -start_s % step, start_s + seconds, step)
+    }
+    return [(x, at, f"{datetime.fromtimestamp(at, UTC):{time_format}}") for at, x in positions.items() if x < 96]
 
 
 def of_ends(periods: Sequence[Stats], ends: Sequence[str]) -> Plot:
@@ -80,10 +82,10 @@ def _bars(counts: Sequence[dict[str, int]], parts: Sequence[str], readings: list
                 height = max(0.8, 100 * count / top)  # a single run among thousands must be seen
                 paths[end] += f"M{x}.1 {y:.1f}v-{height:.1f}h.8v{height:.1f}z"
                 y -= height
-    return Plot(paths, [(0, _short(top)), (50, _short(top // 2)), (100, "0")], readings)
+    return Plot(paths, [(0, _abbreviate(top)), (50, _abbreviate(top // 2)), (100, "0")], readings)
 
 
-def _short(count: int) -> str:
+def _abbreviate(count: int) -> str:
     return next((f"{count / size:g}{unit}" for size, unit in ((10**6, "M"), (10**3, "k")) if count >= size), str(count))
 
 
@@ -94,9 +96,9 @@ def of_times(periods: Sequence[Times]) -> Plot:
         for x, period in enumerate(periods)
         if (mean := period.mean_s) is not None and (bound := period.within_s(95)) is not None
     }
-    shown = [seconds for pair in values.values() for seconds in pair] or [1]
-    low = max((level for level in _LEVELS_S if level < min(shown)), default=_LEVELS_S[0])
-    high = min((level for level in _LEVELS_S if level >= max(shown)), default=_LEVELS_S[-1])
+    plotted_s = [seconds for pair in values.values() for seconds in pair] or [1]
+    low = max((level for level in _LEVELS_S if level < min(plotted_s)), default=_LEVELS_S[0])
+    high = min((level for level in _LEVELS_S if level >= max(plotted_s)), default=_LEVELS_S[-1])
 
     def y(seconds: float) -> float:
         return round(100 * log10(high / min(high, max(low, seconds))) / log10(high / low), 1)
@@ -110,4 +112,4 @@ def of_times(periods: Sequence[Times]) -> Plot:
         for x, period in enumerate(periods)
     ]
     levels = [(y(level), duration(level)) for level in reversed(_LEVELS_S) if low <= level <= high]
-    return Plot(paths, levels[:: ceil(len(levels) / _MOST_LEVELS)], readings)
+    return Plot(paths, levels[:: ceil(len(levels) / _MAX_LEVELS)], readings)

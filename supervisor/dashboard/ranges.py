@@ -6,7 +6,7 @@ from supervisor.db.queries.run_stats import MINUTE_S, QUARTER_S, SIX_HOURS_S
 
 
 class ChartRange(NamedTuple):
-    """A time up to now. Charts show it as `points` periods, and sparklines as `bars` counts."""
+    """A time up to now, labelled `words`. Charts show it as `points` periods, and sparklines as `bars` counts."""
 
     words: str
     period_s: int

@@ -71,7 +71,7 @@ def wants_json(request: Request) -> bool:
 
 def as_json(data: Mapping[str, Any], status: int = 200) -> Response:
     """A response with *data* as a JSON document."""
-    text = json.dumps(data, ensure_ascii=False, default=_plain)
+    text = json.dumps(data, ensure_ascii=False, default=_json_default)
     for char in "<>&":
         text = text.replace(char, f"\\u{ord(char):04x}")
     # A lone surrogate cannot be encoded. PostgreSQL never stores one, but an address may contain one.
@@ -84,8 +84,8 @@ def as_html(request: Request, page: Page, common: Mapping[str, Any], key: bytes)
     root = str(request.scope.get("root_path", "")).rstrip("/")
 
     def href(path: str, **query: object) -> str:
-        given = {name: value for name, value in query.items() if value is not None and value != ""}
-        return root + path + (f"?{urlencode(given, doseq=True)}" if given else "")
+        params = {name: value for name, value in query.items() if value is not None and value != ""}
+        return root + path + (f"?{urlencode(params, doseq=True)}" if params else "")
 
     text = (
         environment()
@@ -129,7 +129,7 @@ def set_cookie(request: Request, response: Response, name: str, value: str, max_
 @cache
 def environment() -> Environment:
     """The environment of the templates."""
-    made = Environment(
+    env = Environment(
         loader=PackageLoader("supervisor.dashboard"),
         autoescape=True,
         undefined=StrictUndefined,
@@ -137,7 +137,7 @@ def environment() -> Environment:
         trim_blocks=True,
         lstrip_blocks=True,
     )
-    made.filters.update(
+    env.filters.update(
         ago=formatting.ago,
         span=formatting.length,
         size=formatting.size,
@@ -151,9 +151,9 @@ def environment() -> Environment:
         stamp=stamp,
         iso=lambda at: at.astimezone(UTC).isoformat(timespec="milliseconds"),
     )
-    made.globals.update(spark=spark, count=formatting.count, ranges=RANGES, conditions=CONDITIONS)
-    made.globals.update(shown=lambda job: job_columns.shown(job if isinstance(job, dict) else asdict(job)))
-    return made
+    env.globals.update(spark=spark, count=formatting.count, ranges=RANGES, conditions=CONDITIONS)
+    env.globals.update(shown=lambda job: job_columns.shown(job if isinstance(job, dict) else asdict(job)))
+    return env
 
 
 def visible(value: object) -> object:
@@ -166,7 +166,7 @@ def visible(value: object) -> object:
         char if char in "\n\t" or unicodedata.category(char) not in ("Cc", "Cs") else f"\\u{ord(char):04x}"
         for char in value
     )
-    return _DIRECTION_CHANGES.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
+    return _DIRECTION_CHANGES.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
 
 
 def ident(name: str) -> str:
@@ -178,7 +178,7 @@ def pretty(value: object) -> str:
     """*value* as indented JSON."""
     try:
         # Unlike `dumps` from Python 3.14 on, this stops at the recursion limit, before it has indented gigabytes.
-        return "".join(json.JSONEncoder(ensure_ascii=False, indent=2, default=_plain).iterencode(value))
+        return "".join(json.JSONEncoder(ensure_ascii=False, indent=2, default=_json_default).iterencode(value))
     except RecursionError:
         return "(nested too deeply to show)"
 
@@ -188,7 +188,7 @@ def stamp(at: datetime | None) -> str:
     return "-" if at is None else at.astimezone(UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
 
 
-def _plain(value: object) -> object:
+def _json_default(value: object) -> object:
     if isinstance(value, datetime):
         return value.astimezone(UTC).isoformat()
     if isinstance(value, date):

@@ -65,11 +65,11 @@ from supervisor.runtime.id_ranges import DEFAULT, ids_of
 PageEndpoint = Callable[[Request], Awaitable[Page]]
 Endpoint = Callable[[Request], Awaitable[Response]]
 _FILTERS = (*jobs.FILTERS, "before", "after")
-_MOST_BACK = 4_000
-_TYPED = ("correct", "answer", "signal", "send")  # a refusal shows their form again, with what was typed
+_MAX_RETURN_URL_CHARS = 4_000
+_COMMANDS_WITH_INPUT = ("correct", "answer", "signal", "send")  # a refusal shows their form again, with what was typed
 
 
-class Answering(Protocol):
+class DashboardProtocol(Protocol):
     """What the routes need of the application (app.py)."""
 
     guard: AccessGuard
@@ -81,35 +81,48 @@ class Answering(Protocol):
     async def command_form(self, request: Request) -> list[tuple[str, str]]: ...
 
 
-def routes(dashboard: Answering, views: Mapping[str | None, DatabaseView]) -> list[BaseRoute]:
+def routes(dashboard: DashboardProtocol, views: Mapping[str | None, DatabaseView]) -> list[BaseRoute]:
     """The routes of one dashboard. *views* has its databases by name, or its only one as None."""
     static = Mount("/static", StaticFiles(packages=[("supervisor.dashboard", "static")]), name="static")
-    found: list[BaseRoute] = [
+    common_routes: list[BaseRoute] = [
         static,
         Route("/login", dashboard.with_error_page(_login(dashboard)), methods=["GET", "POST"]),
         Route("/logout", dashboard.with_error_page(_logout(dashboard)), methods=["POST"]),
     ]
-    named = {name: view for name, view in views.items() if name is not None}
-    if not named:
-        return [*found, *_of_database(dashboard, views[None])]
-    lines = {name: databases.DatabaseLine(view.answers) for name, view in named.items()}
-    first = dashboard.with_error_page(_shown(dashboard, "databases", lambda _: databases.page(lines)))
-    find = dashboard.with_error_page(_find_job(lines))
+    named_views = {name: view for name, view in views.items() if name is not None}
+    if not named_views:
+        return [*common_routes, *_database_routes(dashboard, views[None])]
+    lines = {name: databases.DatabaseLine(view.answers) for name, view in named_views.items()}
+    index = dashboard.with_error_page(_page_endpoint(dashboard, "databases", lambda _: databases.page(lines)))
+    find_job = dashboard.with_error_page(_find_job(lines))
     return [
-        *found,
-        *(Route(path, first, methods=["GET"]) for path in ("/", "/overview.json")),
-        *(Route(path, find, methods=["GET"]) for path in ("/jobs/open", "/jobs/{id:int}", "/jobs/{id:int}.json")),
-        *(Mount(database_path(name), routes=[static, *_of_database(dashboard, view)]) for name, view in named.items()),
+        *common_routes,
+        *(Route(path, index, methods=["GET"]) for path in ("/", "/overview.json")),
+        *(Route(path, find_job, methods=["GET"]) for path in ("/jobs/open", "/jobs/{id:int}", "/jobs/{id:int}.json")),
+        *(
+            Mount(database_path(name), routes=[static, *_database_routes(dashboard, view)])
+            for name, view in named_views.items()
+        ),
     ]
 
 
-def _of_database(dashboard: Answering, view: DatabaseView) -> list[BaseRoute]:
+def _database_routes(dashboard: DashboardProtocol, view: DatabaseView) -> list[BaseRoute]:
     answers, settings = view.answers, view.settings
     pages: list[tuple[str, str, str, PageEndpoint]] = [
         ("overview", "/", "/overview.json", lambda _: overview.page(answers)),
         ("charts", "/charts", "/charts.json", lambda request: charts.page(answers, request.query_params)),
-        ("jobs", "/jobs/all", "/jobs/all.json", lambda request: all_jobs.ask(answers, request.query_params)),
-        ("queues", "/queues/all", "/queues/all.json", lambda request: all_queues.ask(answers, request.query_params)),
+        (
+            "jobs",
+            "/jobs/all",
+            "/jobs/all.json",
+            lambda request: all_jobs.confirmation_page(answers, request.query_params),
+        ),
+        (
+            "queues",
+            "/queues/all",
+            "/queues/all.json",
+            lambda request: all_queues.confirmation_page(answers, request.query_params),
+        ),
         (
             "jobs",
             "/jobs",
@@ -134,7 +147,7 @@ def _of_database(dashboard: Answering, view: DatabaseView) -> list[BaseRoute]:
         ("outbox", "/outbox", "/outbox.json", lambda _: outbox.page(answers)),
         ("health", "/health", "/health.json", lambda _: database_health.page(answers, settings)),
     ]
-    found: list[BaseRoute] = [
+    database_routes: list[BaseRoute] = [
         Route("/jobs/open", dashboard.with_error_page(_open_job), methods=["GET"]),
         Route("/jobs/all", dashboard.with_error_page(_all_jobs_command(dashboard, view)), methods=["POST"]),
         Route("/queues/all", dashboard.with_error_page(_all_queues_command(dashboard, view)), methods=["POST"]),
@@ -146,212 +159,224 @@ def _of_database(dashboard: Answering, view: DatabaseView) -> list[BaseRoute]:
         Route("/schedules/order", dashboard.with_error_page(_schedule_command(dashboard, view)), methods=["POST"]),
         Route("/outbox/order", dashboard.with_error_page(_event_command(dashboard, view)), methods=["POST"]),
     ]
-    for name, path, document, answer in pages:
-        endpoint = dashboard.with_error_page(_shown(dashboard, name, answer))
-        found += [Route(document, endpoint, methods=["GET"]), Route(path, endpoint, methods=["GET"])]
-    return found
+    for name, path, json_path, build_page in pages:
+        endpoint = dashboard.with_error_page(_page_endpoint(dashboard, name, build_page))
+        database_routes += [Route(json_path, endpoint, methods=["GET"]), Route(path, endpoint, methods=["GET"])]
+    return database_routes
 
 
-def _shown(dashboard: Answering, name: str, answer: PageEndpoint) -> Endpoint:
+def _page_endpoint(dashboard: DashboardProtocol, name: str, build_page: PageEndpoint) -> Endpoint:
     async def endpoint(request: Request) -> Response:
-        return dashboard.answer(request, await answer(request), here=name)
+        return dashboard.answer(request, await build_page(request), here=name)
 
     return endpoint
 
 
-def _job_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
+def _job_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
-        given = await dashboard.command_form(request)
-        fields = dict(given)
-        ids = actions.chosen_ids([value for name, value in given if name == "id"])
+        form_items = await dashboard.command_form(request)
+        fields = dict(form_items)
+        ids = actions.parse_ids([value for name, value in form_items if name == "id"])
         try:
             if fields.get("ask") and (fields.get("order") in ("signal", "send") or {"signal", "topic"} & fields.keys()):
-                return dashboard.answer(request, sending.ask(ids[0], fields), here="jobs")
-            if fields.get("ask") and (question := await confirmation.of_jobs(view.answers, ids, given)):
-                return dashboard.answer(request, question, here="jobs")
-            done = await actions.carry_out(view.answers, fields.get("order", ""), ids, fields)
+                return dashboard.answer(request, sending.confirmation_page(ids[0], fields), here="jobs")
+            if fields.get("ask") and (confirm_page := await confirmation.page_for_jobs(view.answers, ids, form_items)):
+                return dashboard.answer(request, confirm_page, here="jobs")
+            result = await actions.carry_out(view.answers, fields.get("order", ""), ids, fields)
         except RequestRefused as refusal:
-            if wants_json(request) or len(ids) > 1 or fields.get("order") not in _TYPED:
+            if wants_json(request) or len(ids) > 1 or fields.get("order") not in _COMMANDS_WITH_INPUT:
                 raise
-            return dashboard.answer(request, await job.refused(view.answers, ids[0], fields, refusal), here="jobs")
+            return dashboard.answer(request, await job.refusal_page(view.answers, ids[0], fields, refusal), here="jobs")
         if wants_json(request):
-            return as_json({"text": done.text(), **done.query()}, 200 if done.good else 409)
-        back = fields.get("back")
-        if back is None:
-            return _see(request, f"/jobs/{ids[0]}", done.query())
-        return _back(request, "/jobs", back, done)
+            return as_json({"text": result.text(), **result.query()}, 200 if result.good else 409)
+        return_query = fields.get("back")
+        if return_query is None:
+            return _redirect(request, f"/jobs/{ids[0]}", result.query())
+        return _redirect_to_list(request, "/jobs", return_query, result)
 
     return endpoint
 
 
 async def _open_job(request: Request) -> Response:
     job_id = parameters.number(request.query_params, "id")
-    return _see(request, "/jobs" if job_id is None else f"/jobs/{job_id}", {})
+    return _redirect(request, "/jobs" if job_id is None else f"/jobs/{job_id}", {})
 
 
 def _find_job(lines: Mapping[str, databases.DatabaseLine]) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         job_id = request.path_params.get("id", parameters.number(request.query_params, "id"))
         if job_id is None:
-            return _see(request, "/", {})
+            return _redirect(request, "/", {})
         if (name := next((name for name in lines if job_id in ids_of(name)), None)) is None:
             raise RequestRefused(
                 404,
                 f"The id {job_id} is not in the id range of any database. For an older job, choose its database first.",
             )
-        others = [other for other in lines if other != name] if name == DEFAULT else []  # all once counted from 1
-        given = await asyncio.gather(*(lines[other].may_have_given(job_id) for other in others))
-        if any(given):
-            either = " or ".join([name, *itertools.compress(others, given)])
-            raise RequestRefused(404, f"The id {job_id} could belong to a job in {either}. Choose its database first.")
-        ending = ".json" if request.url.path.endswith(".json") else ""
-        return _see(request, f"{database_path(name)}/jobs/{job_id}{ending}", {})
+        other_names = [other for other in lines if other != name] if name == DEFAULT else []  # all once counted from 1
+        may_have_issued = await asyncio.gather(*(lines[other].may_have_issued(job_id) for other in other_names))
+        if any(may_have_issued):
+            candidates = " or ".join([name, *itertools.compress(other_names, may_have_issued)])
+            raise RequestRefused(
+                404, f"The id {job_id} could belong to a job in {candidates}. Choose its database first."
+            )
+        suffix = ".json" if request.url.path.endswith(".json") else ""
+        return _redirect(request, f"{database_path(name)}/jobs/{job_id}{suffix}", {})
 
     return endpoint
 
 
-async def _all_fields(dashboard: Answering, request: Request) -> dict[str, str]:
+async def _all_fields(dashboard: DashboardProtocol, request: Request) -> dict[str, str]:
     """The parameters of a command's address and the fields of its form. A filter counts in either place."""
-    given = [*request.query_params.items(), *await dashboard.command_form(request)]
-    return {name: value for name, value in given if name != csrf.FIELD}
+    form_items = [*request.query_params.items(), *await dashboard.command_form(request)]
+    return {name: value for name, value in form_items if name != csrf.FIELD}
 
 
-def _all_jobs_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
+def _all_jobs_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
-        page = await all_jobs.go_on(view.answers, await _all_fields(dashboard, request))
+        page = await all_jobs.run_next_part(view.answers, await _all_fields(dashboard, request))
         if page.data["next"] or wants_json(request):
             return dashboard.answer(request, page, here="jobs")
-        return _see(request, "/jobs", {**page.data["filter"], **page.hints["so_far"].query()})
+        return _redirect(request, "/jobs", {**page.data["filter"], **page.hints["so_far"].query()})
 
     return endpoint
 
 
-def _all_queues_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
+def _all_queues_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
-        done = await all_queues.carry_out(view.answers, await _all_fields(dashboard, request), actions.actor())
+        result = await all_queues.carry_out(view.answers, await _all_fields(dashboard, request), actions.actor())
         if wants_json(request):
-            return as_json({"text": done.text(), **done.query()})
-        return _back(request, "/queues", request.url.query, done)
+            return as_json({"text": result.text(), **result.query()})
+        return _redirect_to_list(request, "/queues", request.url.query, result)
 
     return endpoint
 
 
-def _failure_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
-    async def endpoint(request: Request) -> Response:
-        fields = dict(await dashboard.command_form(request))
-        if fields.get("ask") and (question := await confirmation.of_failure(view.answers, fields, request.url.query)):
-            return dashboard.answer(request, question, here="failures")
-        done = await actions.carry_out_on_failure(view.answers, view.trials, fields)
-        if wants_json(request):
-            return as_json({"text": done.text(), **done.query()}, 200 if done.good else 409)
-        return _back(request, "/failures", request.url.query, done)
-
-    return endpoint
-
-
-def _queue_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
+def _failure_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         fields = dict(await dashboard.command_form(request))
-        done = await actions.carry_out_on_queue(view.answers, fields, actions.actor())
+        if fields.get("ask") and (
+            confirm_page := await confirmation.page_for_failure(view.answers, fields, request.url.query)
+        ):
+            return dashboard.answer(request, confirm_page, here="failures")
+        result = await actions.carry_out_on_failure(view.answers, view.trials, fields)
         if wants_json(request):
-            return as_json({"text": done.text(), **done.query()})
-        return _back(request, "/queues", request.url.query, done)
+            return as_json({"text": result.text(), **result.query()}, 200 if result.good else 409)
+        return _redirect_to_list(request, "/failures", request.url.query, result)
 
     return endpoint
 
 
-def _kind_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
+def _queue_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         fields = dict(await dashboard.command_form(request))
-        done = await actions.carry_out_on_kind(view.answers, fields, actions.actor())
+        result = await actions.carry_out_on_queue(view.answers, fields, actions.actor())
         if wants_json(request):
-            return as_json({"text": done.text(), **done.query()})
-        return _see(request, "/queues", done.query())
+            return as_json({"text": result.text(), **result.query()})
+        return _redirect_to_list(request, "/queues", request.url.query, result)
 
     return endpoint
 
 
-def _need_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
+def _kind_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         fields = dict(await dashboard.command_form(request))
-        done = await actions.carry_out_on_need(view.answers, fields, actions.actor())
+        result = await actions.carry_out_on_kind(view.answers, fields, actions.actor())
         if wants_json(request):
-            return as_json({"text": done.text(), **done.query()})
-        return _see(request, "/queues", done.query())
+            return as_json({"text": result.text(), **result.query()})
+        return _redirect(request, "/queues", result.query())
 
     return endpoint
 
 
-def _schedule_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
+def _need_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         fields = dict(await dashboard.command_form(request))
-        done = await actions.carry_out_on_schedule(view.answers, fields, actions.actor())
+        result = await actions.carry_out_on_need(view.answers, fields, actions.actor())
         if wants_json(request):
-            return as_json({"text": done.text(), **done.query()})
-        return _see(request, "/schedules", done.query())
+            return as_json({"text": result.text(), **result.query()})
+        return _redirect(request, "/queues", result.query())
 
     return endpoint
 
 
-def _event_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
+def _schedule_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
-        given = await dashboard.command_form(request)
-        ids = actions.chosen_ids([value for name, value in given if name == "id"], "event")
-        done = await actions.carry_out_on_events(view.answers, dict(given).get("order", ""), ids)
+        fields = dict(await dashboard.command_form(request))
+        result = await actions.carry_out_on_schedule(view.answers, fields, actions.actor())
         if wants_json(request):
-            return as_json({"text": done.text(), **done.query()}, 200 if done.good else 409)
-        return _see(request, "/outbox", done.query())
+            return as_json({"text": result.text(), **result.query()})
+        return _redirect(request, "/schedules", result.query())
 
     return endpoint
 
 
-def _login(dashboard: Answering) -> Endpoint:
+def _event_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint:
+    async def endpoint(request: Request) -> Response:
+        form_items = await dashboard.command_form(request)
+        ids = actions.parse_ids([value for name, value in form_items if name == "id"], "event")
+        result = await actions.carry_out_on_events(view.answers, dict(form_items).get("order", ""), ids)
+        if wants_json(request):
+            return as_json({"text": result.text(), **result.query()}, 200 if result.good else 409)
+        return _redirect(request, "/outbox", result.query())
+
+    return endpoint
+
+
+def _login(dashboard: DashboardProtocol) -> Endpoint:
     guard = dashboard.guard
 
     async def endpoint(request: Request) -> Response:
         if not guard.has_login:
             raise RequestRefused(404, "This dashboard has no login page.")
-        to = request.query_params.get("to", "")
-        wrong = False
+        target = request.query_params.get("to", "")
+        is_wrong_token = False
         if request.method == "POST":
             fields = dict(await dashboard.form(request))
-            to = fields.get("to", "")
+            target = fields.get("to", "")
             if guard.is_token(fields.get("token", "").strip()):
-                response = _see(request, _inside(to), {})
+                response = _redirect(request, _safe_local_path(target), {})
                 set_cookie(request, response, COOKIE, guard.new_cookie(), SESSION_S)
                 return response
-            wrong = True
+            is_wrong_token = True
             dashboard.refused(request, "a wrong token")
-        page = Page("login.html", "Sign in", {}, {"wrong": wrong, "to": _inside(to)}, status=403 if wrong else 200)
+        page = Page(
+            "login.html",
+            "Sign in",
+            {},
+            {"is_wrong_token": is_wrong_token, "to": _safe_local_path(target)},
+            status=403 if is_wrong_token else 200,
+        )
         return dashboard.answer(request, page, here="login")
 
     return endpoint
 
 
-def _logout(dashboard: Answering) -> Endpoint:
+def _logout(dashboard: DashboardProtocol) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         await dashboard.form(request)
-        response = _see(request, "/login", {})
+        response = _redirect(request, "/login", {})
         response.delete_cookie(COOKIE, path=request.scope.get("root_path", "").rstrip("/") or "/")
         return response
 
     return endpoint
 
 
-def _inside(to: str) -> str:
-    """*to* if it is a path of the dashboard, else the first page. So a login never leads to another site."""
-    plain = to.isprintable() and "\\" not in to and len(to) <= _MOST_BACK
-    return to if plain and to.startswith("/") and not to.startswith("//") else "/"
+def _safe_local_path(target: str) -> str:
+    """*target* if it is a path of the dashboard, else the first page. So a login never leads to another site."""
+    is_safe = target.isprintable() and "\\" not in target and len(target) <= _MAX_RETURN_URL_CHARS
+    return target if is_safe and target.startswith("/") and not target.startswith("//") else "/"
 
 
-def _back(request: Request, path: str, query: str, done: actions.Done) -> RedirectResponse:
+def _redirect_to_list(request: Request, path: str, query: str, result: actions.Done) -> RedirectResponse:
     """Lead back to a list. Only its filters are kept: a forged form could otherwise put anything into the address."""
-    kept = [pair for pair in parse_qsl(query[:_MOST_BACK]) if pair[0] in _FILTERS]
-    return _see(request, path, [*kept, *done.query().items()])
+    filters = [pair for pair in parse_qsl(query[:_MAX_RETURN_URL_CHARS]) if pair[0] in _FILTERS]
+    return _redirect(request, path, [*filters, *result.query().items()])
 
 
-def _see(request: Request, path: str, query: Mapping[str, object] | Sequence[tuple[str, object]]) -> RedirectResponse:
+def _redirect(
+    request: Request, path: str, query: Mapping[str, object] | Sequence[tuple[str, object]]
+) -> RedirectResponse:
     root = request.scope.get("root_path", "").rstrip("/")
     text = urlencode(query)
-    joint = "&" if "?" in path else "?"
-    return RedirectResponse(root + path + (joint + text if text else ""), 303)
+    separator = "&" if "?" in path else "?"
+    return RedirectResponse(root + path + (separator + text if text else ""), 303)

@@ -28,12 +28,12 @@ from supervisor.runtime.log import LogThrottle, get_logger
 T = TypeVar("T")
 
 STATEMENT_TIMEOUT_S: Final = 3.0
-PATIENCE_S: Final = 0.3
-_WAITING_AND_ALL_S: Final = 0.6
-_LEAST_PATIENCE_S: Final = 0.03
-_LOOK_EVERY_S: Final = 2.0
-_LOOK_LASTS_S: Final = 6.0
-_STUCK_EVERY_S: Final = 5.0
+PATIENCE_S: Final = 0.3  # the time that a page may spend on a search
+_WAIT_AND_SEARCH_S: Final = 0.6
+_MIN_SEARCH_S: Final = 0.03
+_VIEWER_REPORT_INTERVAL_S: Final = 2.0
+_VIEWER_REPORT_TTL_S: Final = 6.0
+_STUCK_TTL_S: Final = 5.0
 
 log = get_logger("dashboard")
 
@@ -43,37 +43,39 @@ class SharedAnswers:
 
     def __init__(self, pool: DashboardPool) -> None:
         self.pool = pool
-        self._search = asyncio.Lock()
+        self._search_lock = asyncio.Lock()
         self._searchers = 0
         self._answers: dict[str, tuple[float, asyncio.Task[Any]]] = {}
         self._reported_at = 0.0
-        self._repeats = LogThrottle()
+        self._log_throttle = LogThrottle()
 
-    async def shared(self, name: str, lasts_s: float, ask: Callable[[], Awaitable[T]]) -> T:
-        """The result of *ask*, or the shared one of this *name* if it is at most *lasts_s* seconds old."""
-        until, task = self._answers.get(name, (0.0, None))
-        if task is None or (task.done() and (time.monotonic() >= until or task.exception() is not None)):
-            self._drop_old()
-            task = asyncio.get_running_loop().create_task(_awaited(ask))
+    async def shared(self, name: str, ttl_s: float, query: Callable[[], Awaitable[T]]) -> T:
+        """The result of *query*, or the shared one of this *name* if it is at most *ttl_s* seconds old."""
+        expires_at, task = self._answers.get(name, (0.0, None))
+        if task is None or (task.done() and (time.monotonic() >= expires_at or task.exception() is not None)):
+            self._drop_expired()
+            task = asyncio.get_running_loop().create_task(_as_coroutine(query))
             task.add_done_callback(
                 lambda done: done.cancelled() or done.exception()
             )  # reads the error: every caller may have left
-            self._answers[name] = (time.monotonic() + lasts_s, task)
+            self._answers[name] = (time.monotonic() + ttl_s, task)
         answer: T = await asyncio.shield(task)
         return answer
 
-    def _drop_old(self) -> None:
+    def _drop_expired(self) -> None:
         """Drop old results. Their names contain what users search for, so their number has no other limit."""
         now = time.monotonic()
         self._answers = {
             name: answer for name, answer in self._answers.items() if now < answer[0] or not answer[1].done()
         }
 
-    async def soon(self, name: str, lasts_s: float, ask: Callable[[], Awaitable[T]], wait_s: float) -> T | None:
+    async def shared_if_ready(
+        self, name: str, ttl_s: float, query: Callable[[], Awaitable[T]], wait_s: float
+    ) -> T | None:
         """Like `shared`, for a slow query: None if there is no result within *wait_s* seconds. The query goes on."""
         try:
             async with asyncio.timeout(wait_s):
-                return await self.shared(name, lasts_s, ask)
+                return await self.shared(name, ttl_s, query)
         except TimeoutError:
             return None
 
@@ -85,52 +87,52 @@ class SharedAnswers:
         waited for long, or that has others waiting behind it, gets less time. So even five users who search at once
         get their pages in time.
         """
-        arrived = time.monotonic()
+        arrived_at = time.monotonic()
         self._searchers += 1
         try:
-            async with self._search:
-                left = arrived + _WAITING_AND_ALL_S - time.monotonic()
-                yield max(_LEAST_PATIENCE_S, min(PATIENCE_S, left / self._searchers))
+            async with self._search_lock:
+                remaining_s = arrived_at + _WAIT_AND_SEARCH_S - time.monotonic()
+                yield max(_MIN_SEARCH_S, min(PATIENCE_S, remaining_s / self._searchers))
         finally:
             self._searchers -= 1
 
-    async def read(self, make: Callable[[str], Operation[T]]) -> T:
-        """Run the operation that *make* returns for the schema. It cannot change anything."""
-        return await self.pool.look(lambda conn, schema: PsycopgAdapter(conn).run(make(schema)))
+    async def read(self, make_operation: Callable[[str], Operation[T]]) -> T:
+        """Run the operation that *make_operation* returns for the schema. It cannot change anything."""
+        return await self.pool.look(lambda conn, schema: PsycopgAdapter(conn).run(make_operation(schema)))
 
-    async def read_long(self, make: Callable[[str], Operation[T]]) -> T:
+    async def read_long(self, make_operation: Callable[[str], Operation[T]]) -> T:
         """Like `read`, for an operation of any length. Each statement has its own turn and its own time limit."""
 
-        def single(statement: Any, schema: str) -> Operation[Any]:
+        def single_statement(statement: Any, schema: str) -> Operation[Any]:
             return (yield statement)
 
-        operation, rows = make(self.pool.schema), None
+        operation, rows = make_operation(self.pool.schema), None
         while True:
             try:
                 statement = operation.send(rows)
             except StopIteration as end:
                 answer: T = end.value
                 return answer
-            rows = await self.read(partial(single, statement))
+            rows = await self.read(partial(single_statement, statement))
 
-    async def send(self, make: Callable[[str], Operation[T]]) -> T:
-        """Run the operation that *make* returns for the schema, and commit it."""
-        return await self.pool.command(lambda conn, schema: PsycopgAdapter(conn).run(make(schema)))
+    async def send(self, make_operation: Callable[[str], Operation[T]]) -> T:
+        """Run the operation that *make_operation* returns for the schema, and commit it."""
+        return await self.pool.command(lambda conn, schema: PsycopgAdapter(conn).run(make_operation(schema)))
 
     async def batches(
-        self, wanted: Selection, start: paging.Place | None = None, window: int | None = None
+        self, selection: Selection, start: paging.Place | None = None, window: int | None = None
     ) -> AsyncIterator[tuple[list[int], paging.Place | None]]:
-        """The ids of each batch of *wanted*, and the place after it. No connection is held between batches."""
+        """The ids of each batch of *selection*, and the place after it. No connection is held between batches."""
         place: paging.Place | None = start or await self.read(paging.begin)
         while place is not None:
-            ids, place = await self.read(partial(paging.next_batch, wanted=wanted, place=place, window=window))
+            ids, place = await self.read(partial(paging.next_batch, selection=selection, place=place, window=window))
             yield ids, place
 
     async def stuck_jobs(self) -> list[stuck_sql.StuckJob]:
         """The running jobs that seem to be stuck, as of some seconds ago."""
-        return await self.shared("stuck", _STUCK_EVERY_S, lambda: self.pool.look(stuck_sql.stuck_jobs))
+        return await self.shared("stuck", _STUCK_TTL_S, lambda: self.pool.look(stuck_sql.stuck_jobs))
 
-    def forget(self, *names: str) -> None:
+    def invalidate(self, *names: str) -> None:
         """Drop the results of these *names*, or all, so that the next page shows what a command has changed."""
         for name in names or tuple(self._answers):
             self._answers.pop(name, None)
@@ -141,13 +143,13 @@ class SharedAnswers:
         If this fails, the page only shows older data, so the failure is logged and not raised.
         """
         now = time.monotonic()
-        if now - self._reported_at >= _LOOK_EVERY_S:
+        if now - self._reported_at >= _VIEWER_REPORT_INTERVAL_S:
             self._reported_at = now
             try:
-                await self.pool.look(dashboard_sql.look, seconds=_LOOK_LASTS_S)
+                await self.pool.look(dashboard_sql.look, seconds=_VIEWER_REPORT_TTL_S)
             except SupervisorError as error:
-                self._repeats.tell(log.info, "dashboard.look_untold", reason=str(error))
+                self._log_throttle.tell(log.info, "dashboard.look_untold", reason=str(error))
 
 
-async def _awaited(ask: Callable[[], Awaitable[T]]) -> T:
-    return await ask()
+async def _as_coroutine(query: Callable[[], Awaitable[T]]) -> T:
+    return await query()

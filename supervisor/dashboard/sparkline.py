@@ -22,23 +22,23 @@ def spark(counts: Sequence[int], kind: str, label: str, minutes: int = 1) -> Mar
         label: What is counted, such as "done per minute". Screen readers read it.
         minutes: The time that one count covers.
     """
-    return _drawn(tuple(counts), kind, label, minutes)
+    return _render(tuple(counts), kind, label, minutes)
 
 
 @lru_cache(maxsize=512)  # a page has two for each queue, and few change between its refreshes
-def _drawn(counts: tuple[int, ...], kind: str, label: str, minutes: int) -> Markup:
-    most = max(counts, default=0)
+def _render(counts: tuple[int, ...], kind: str, label: str, minutes: int) -> Markup:
+    peak = max(counts, default=0)
     step = _WIDTH / max(1, len(counts))
     bars = []
     for index, number in enumerate(counts):
         if number > 0:
-            height = max(1.5, (_HEIGHT - 2) * number / most)
+            height = max(1.5, (_HEIGHT - 2) * number / peak)
             bars.append(f"M{index * step:.1f} {_HEIGHT}v-{height:.1f}h{step * 0.8:.1f}v{height:.1f}z")
     description = (
-        f"{label}: {counts[-1] if counts else 0:,} in the current minute, {most:,} at most in {len(counts)} minutes"
+        f"{label}: {counts[-1] if counts else 0:,} in the current minute, {peak:,} at most in {len(counts)} minutes"
     )
     if minutes > 1:
-        description = f"{label}: at most {most:,} in {length(60 * minutes)}"
+        description = f"{label}: at most {peak:,} in {length(60 * minutes)}"
     return Markup(
         '<svg class="spark {kind}" viewBox="0 0 {width} {height}" preserveAspectRatio="none" role="img" '
         'aria-label="{description}"><title>{description}</title>'

@@ -10,22 +10,22 @@ from markupsafe import Markup
 
 from supervisor.control.time_spent import ACTIVITIES, Period, fine_length
 
-_LEAST_PERCENT: Final = 0.6  # so that a step of milliseconds shows beside a wait of days
+_MIN_WIDTH_PERCENT: Final = 0.6  # so that a step of milliseconds shows beside a wait of days
 _RECT: Final = Markup('<rect class="in-{}" x="{:.2f}%" width="{:.2f}%" height="100%"><title>{} {}</title></rect>')
 
 
-def bars(life: Sequence[Period], *periods: Period) -> Markup:
-    """*periods* on an axis from the beginning of *life* to its end. What lies outside is left out."""
-    if not life:
+def bars(lifetime: Sequence[Period], *periods: Period) -> Markup:
+    """*periods* on an axis from the beginning of *lifetime* to its end. What lies outside is left out."""
+    if not lifetime:
         return Markup()
-    began, ended = life[0].began, life[-1].ended
-    drawn = []
+    began, ended = lifetime[0].began, lifetime[-1].ended
+    rects = []
     for period in periods:
         start, end = (
             100 * ((at - began) / (ended - began)) for at in (max(period.began, began), min(period.ended, ended))
         )
         if start <= end and period.activity != "unknown":
-            width = max(end - start, _LEAST_PERCENT if len(periods) == 1 else 0)
-            words = fine_length(period.seconds), ACTIVITIES[period.activity]
-            drawn.append(_RECT.format(period.activity, min(start, 100 - width), width, *words))
-    return Markup('<svg class="time" aria-hidden="true">{}</svg>').format(Markup().join(drawn)) if drawn else Markup()
+            width = max(end - start, _MIN_WIDTH_PERCENT if len(periods) == 1 else 0)
+            tooltip = fine_length(period.seconds), ACTIVITIES[period.activity]
+            rects.append(_RECT.format(period.activity, min(start, 100 - width), width, *tooltip))
+    return Markup('<svg class="time" aria-hidden="true">{}</svg>').format(Markup().join(rects)) if rects else Markup()

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from supervisor import rehearsal
-from supervisor.control.canary import LOOK_EVERY_S, Canary
+from supervisor.control.canary import POLL_INTERVAL_S, Canary
 from supervisor.control.job_commands import RetryJobs
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.shared_answers import SharedAnswers
@@ -23,9 +23,9 @@ from supervisor.errors import SupervisorError
 from supervisor.runtime.log import get_logger
 from supervisor.settings import Settings
 
-REHEARSED: Final = 20
-_SHARE: Final = 0.01
-_MOST_KEPT: Final = 50
+REHEARSAL_SAMPLE_SIZE: Final = 20
+_CANARY_SHARE: Final = 0.01
+_MAX_FINISHED_TRIALS: Final = 50
 
 log = get_logger("dashboard")
 
@@ -34,10 +34,10 @@ log = get_logger("dashboard")
 class Trial:
     """What is under way for one failure, or how it has ended."""
 
-    what: str
+    mode: str
     text: str
     running: bool = True
-    good: bool = True
+    is_ok: bool = True
     task: asyncio.Task[None] | None = None
 
 
@@ -48,65 +48,65 @@ class Trials:
         self._answers = answers
         self._settings = settings
         self._url = database_url
-        self._found: dict[str, Trial] = {}
+        self._trials: dict[str, Trial] = {}
 
     def texts(self) -> dict[str, dict[str, Any]]:
         """What people see of each trial, by failure."""
         return {
-            failure: {"what": trial.what, "text": trial.text, "running": trial.running, "good": trial.good}
-            for failure, trial in self._found.items()
+            failure: {"what": trial.mode, "text": trial.text, "running": trial.running, "good": trial.is_ok}
+            for failure, trial in self._trials.items()
         }
 
-    def start(self, failure: str, what: str) -> None:
+    def start(self, failure: str, mode: str) -> None:
         """Begin a rehearsal or a canary. Raises RequestRefused if one is under way."""
-        earlier = self._found.pop(failure, None)
+        earlier = self._trials.pop(failure, None)
         if earlier is not None and earlier.running:
-            self._found[failure] = earlier
-            name = "dry run" if earlier.what == "rehearsal" else earlier.what
+            self._trials[failure] = earlier
+            name = "dry run" if earlier.mode == "rehearsal" else earlier.mode
             raise RequestRefused(409, f"A {name} is already in progress for this failure.")
-        for old in [name for name, trial in self._found.items() if not trial.running][: -_MOST_KEPT or None]:
-            del self._found[old]
-        trial = self._found[failure] = Trial(what, "Starting")
-        work = self._rehearse(failure, trial) if what == "rehearsal" else self._retry(failure, trial)
-        trial.task = asyncio.get_running_loop().create_task(self._watched(trial, work))
+        for old in [name for name, trial in self._trials.items() if not trial.running][: -_MAX_FINISHED_TRIALS or None]:
+            del self._trials[old]
+        trial = self._trials[failure] = Trial(mode, "Starting")
+        work = self._rehearse(failure, trial) if mode == "rehearsal" else self._retry(failure, trial)
+        trial.task = asyncio.get_running_loop().create_task(self._run_trial(trial, work))
 
     def stop(self, failure: str) -> None:
         """End a canary: the jobs that it has not retried stay dead."""
-        trial = self._found.get(failure)
+        trial = self._trials.get(failure)
         if trial is not None and trial.task is not None:
             trial.task.cancel()
 
     async def close(self) -> None:
         """End all trials."""
-        for failure in self._found:
+        for failure in self._trials:
             self.stop(failure)
 
-    async def _watched(self, trial: Trial, work: Any) -> None:
+    async def _run_trial(self, trial: Trial, work: Any) -> None:
         try:
             await work
         except asyncio.CancelledError:
-            trial.text, trial.good = f"{trial.text}. Stopped by an operator", False
+            trial.text, trial.is_ok = f"{trial.text}. Stopped by an operator", False
         except SupervisorError as error:
-            trial.text, trial.good = str(error).partition("\n")[0], False
+            trial.text, trial.is_ok = str(error).partition("\n")[0], False
         except Exception as error:
             log.error("dashboard.fault", path="/failures", exc_info=error)
-            trial.text, trial.good = "Unexpected error: see the dashboard's log", False
+            trial.text, trial.is_ok = "Unexpected error: see the dashboard's log", False
         finally:
             trial.running = False
-            self._answers.forget()
+            self._answers.invalidate()
 
     async def _ids(self, failure: str) -> list[int]:
-        wanted = RetryJobs.select({"failure": failure})
-        found = [job_id async for ids, _ in self._answers.batches(wanted) for job_id in ids]
-        orphans = await self._answers.read_long(lambda schema: RetryJobs().orphans_among(schema, found))
-        return [job_id for job_id in found if job_id not in orphans]
+        selection = RetryJobs.select({"failure": failure})
+        dead_ids = [job_id async for ids, _ in self._answers.batches(selection) for job_id in ids]
+        orphans = await self._answers.read_long(lambda schema: RetryJobs().orphans_among(schema, dead_ids))
+        return [job_id for job_id in dead_ids if job_id not in orphans]
 
     async def _rehearse(self, failure: str, trial: Trial) -> None:
         ids = await self._ids(failure)
         schema = self._answers.pool.schema
-        jobs = await self._answers.pool.look(dead_kinds, rehearsal.sample(ids, REHEARSED))
+        jobs = await self._answers.pool.look(dead_kinds, rehearsal.sample(ids, REHEARSAL_SAMPLE_SIZE))
         trial.text = f"Dry run of {len(jobs)} {'job' if len(jobs) == 1 else 'jobs'} in progress"
-        found = await asyncio.to_thread(
+        results = await asyncio.to_thread(
             rehearsal.rehearse,
             self._url,
             schema,
@@ -114,15 +114,15 @@ class Trials:
             jobs,
             statement_timeout_s=self._settings.statement_timeout_s,
         )
-        alike = rehearsal.grouped(found)
-        trial.good = all(result.end in rehearsal.GOOD for result in alike)
-        trial.text = "; ".join(result.text for result in alike) or "None of these jobs is still dead"
+        groups = rehearsal.grouped(results)
+        trial.is_ok = all(result.end in rehearsal.GOOD for result in groups)
+        trial.text = "; ".join(result.text for result in groups) or "None of these jobs is still dead"
 
     async def _retry(self, failure: str, trial: Trial) -> None:
-        canary = Canary(await self._ids(failure), _SHARE)
+        canary = Canary(await self._ids(failure), _CANARY_SHARE)
         while True:
             await self._answers.send(canary.go_on)
-            trial.text, trial.good = canary.text, canary.state != "stopped"
+            trial.text, trial.is_ok = canary.text, canary.state != "stopped"
             if canary.state != "running":
                 return
-            await asyncio.sleep(LOOK_EVERY_S)
+            await asyncio.sleep(POLL_INTERVAL_S)

@@ -33,85 +33,92 @@ from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.errors import InvalidJob, SupervisorError
 
-WORK_S: Final = 1.0
+REQUEST_BUDGET_S: Final = 1.0
 _COUNTS: Final = ("done", "asked", "taken", "missing")
-_KNOWN: Final = frozenset({*FILTERS, *_COUNTS, *Place._fields, "order", "in", "unit", "dependent"})
-_LATEST_S: Final = 2**37
+_KNOWN_PARAMETERS: Final = frozenset({*FILTERS, *_COUNTS, *Place._fields, "order", "in", "unit", "dependent"})
+_MAX_EPOCH_S: Final = 2**37
 
 
-async def ask(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
+async def confirmation_page(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
     """The page that says how many jobs the command would reach."""
-    command, wanted = _command(params)
-    given = actions.job_command(command, _fields(params))
-    await _check(answers, given, wanted)
+    command, selection = _command(params)
+    job_command = actions.job_command(command, _fields(params))
+    await _check(answers, job_command, selection)
     place = await answers.read(partial(paging.begin, timed=True))
     async with answers.searching() as patience_s:
-        count = partial(paging.count, wanted=wanted, start=place, patience_s=patience_s, kept=confirmation.MOST_READ)
-        found = await answers.read(count)
-    shown = await confirmation.preview(answers, given, found)
-    page = _page(params, wanted, Done(command), place, {"matching": found.total, "at_least": found.more})
+        count = partial(
+            paging.count, selection=selection, start=place, patience_s=patience_s, kept=confirmation.MAX_PREVIEWED_JOBS
+        )
+        matches = await answers.read(count)
+    preview = await confirmation.preview(answers, job_command, matches)
+    page = _page(params, selection, Done(command), place, {"matching": matches.total, "at_least": matches.more})
     return replace(
         page,
-        data={**page.data, **shown.document()},
-        hints={**page.hints, "lines": shown.lines, "choices": confirmation.choices(shown, params)},
+        data={**page.data, **preview.document()},
+        hints={**page.hints, "lines": preview.lines, "choices": confirmation.choices(preview, params)},
     )
 
 
-async def go_on(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
+async def run_next_part(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
     """Carry out the next part of a command. In the data of the page, `next` is None if it was the last part."""
-    command, wanted = _command(params)
-    upto, at = parameters.number(params, "upto"), parameters.number(params, "at", "seconds since 1970", _LATEST_S)
+    command, selection = _command(params)
+    upto = parameters.number(params, "upto")
+    at = parameters.number(params, "at", "seconds since 1970", _MAX_EPOCH_S)
     if upto is None or at is None:
         raise RequestRefused(400, "GET this URL as JSON first, then POST to the URL in the response's `next` field.")
-    round_, after = parameters.number(params, "round", "0 or 1", 1), parameters.number(params, "after")
+    round_ = parameters.number(params, "round", "0 or 1", 1)
+    after = parameters.number(params, "after")
     place: Place | None = Place(upto, at, round_ or 0, after or 0)
-    done = Done(command, *(parameters.number(params, name, "a count") or 0 for name in _COUNTS))
-    given, until = actions.job_command(command, _fields(params)), time.monotonic() + WORK_S
+    result = Done(command, *(parameters.number(params, name, "a count") or 0 for name in _COUNTS))
+    job_command = actions.job_command(command, _fields(params))
+    deadline = time.monotonic() + REQUEST_BUDGET_S
     if not after:
-        await _check(answers, given, wanted)
+        await _check(answers, job_command, selection)
     try:
         parts: list[Selection] = []
-        if not (after or round_) or given.disturbs(wanted):
-            parts = await answers.read_long(partial(given.parts, wanted=wanted, start=place))
+        if not (after or round_) or job_command.changes_matches(selection):
+            parts = await answers.read_long(partial(job_command.parts, selection=selection, start=place))
         if parts:  # after an error the place is the same, so the next request lists the jobs that are left
-            unmet = {job_id for part in parts for job_id in part.among or ()}
+            unprocessed = {job_id for part in parts for job_id in part.among or ()}
             for part in parts:
                 async for ids, _ in answers.batches(part, place, paging.BATCH):
                     if ids:
-                        done += await actions.carry_out(answers, command, ids, _fields(params))
-                        unmet.difference_update(ids)
-            done += Done(command, len(await answers.read_long(partial(given.taken_along, unmet=unmet))))
-            return _page(params, wanted, done, None, {})
-        async for ids, following in answers.batches(wanted, place, paging.BATCH):
+                        result += await actions.carry_out(answers, command, ids, _fields(params))
+                        unprocessed.difference_update(ids)
+            result += Done(
+                command, len(await answers.read_long(partial(job_command.changed_by_cascade, unprocessed=unprocessed)))
+            )
+            return _page(params, selection, result, None, {})
+        async for ids, next_place in answers.batches(selection, place, paging.BATCH):
             if ids:
-                done += await actions.carry_out(answers, command, ids, _fields(params))
-            place = following
-            if time.monotonic() >= until:
+                result += await actions.carry_out(answers, command, ids, _fields(params))
+            place = next_place
+            if time.monotonic() >= deadline:
                 break
     except SupervisorError as error:
-        trouble = problem(error)
-        return replace(_page(params, wanted, done, place, trouble.data), status=trouble.status)
-    return _page(params, wanted, done, place, {})
+        error_page = problem(error)
+        return replace(_page(params, selection, result, place, error_page.data), status=error_page.status)
+    return _page(params, selection, result, place, {})
 
 
-async def _check(answers: SharedAnswers, command: JobCommand, wanted: Selection) -> None:
+async def _check(answers: SharedAnswers, command: JobCommand, selection: Selection) -> None:
     try:
-        await answers.read(partial(command.check, wanted=wanted))
+        await answers.read(partial(command.check, selection=selection))
     except InvalidJob as error:
         raise RequestRefused(400, f"{error.field.replace('_', ' ')} {error.reason}") from None
 
 
 def _command(params: Mapping[str, str]) -> tuple[str, Selection]:
     # A filter with a wrong name must not be ignored: the command would reach more jobs.
-    if unknown := sorted(params.keys() - _KNOWN):
+    if unknown := sorted(params.keys() - _KNOWN_PARAMETERS):
         raise RequestRefused(400, f"{unknown[0][:40]} is not a filter. The filters are {', '.join(FILTERS)}.")
     command = parameters.choice(params, "order", JOB_COMMANDS)
     if command is None:
         raise RequestRefused(400, f"order must be one of {', '.join(JOB_COMMANDS)}")
     if command == "delete" and isinstance(params, QueryParams):
-        for address, name in FILTERS.items():
-            if not CONDITIONS[name].many and len(set(params.getlist(address))) > 1:
-                raise RequestRefused(400, f"{address} accepts only one value: run the command once per value")
+        for parameter, name in FILTERS.items():
+            if not CONDITIONS[name].many and len(set(params.getlist(parameter))) > 1:
+                raise RequestRefused(400, f"{parameter} accepts only one value: run the command once per value")
     return command, Asked.read(params).selection(actions.job_command(command, _fields(params)).select)
 
 
@@ -125,23 +132,23 @@ def _fields(params: Mapping[str, str]) -> dict[str, str]:
 
 
 def _page(
-    params: Mapping[str, str], wanted: Selection, done: Done, place: Place | None, more: Mapping[str, Any]
+    params: Mapping[str, str], selection: Selection, result: Done, place: Place | None, extra_data: Mapping[str, Any]
 ) -> Page:
     filters = {name: value for name, value in Asked.read(params).filters.items() if value}
-    counts = {name: getattr(done, name) for name in _COUNTS}
-    following = None
+    counts = {name: getattr(result, name) for name in _COUNTS}
+    next_url = None
     if place is not None:
-        query = {"order": done.command, **_options(params), **filters, **place._asdict(), **counts}
-        following = "/jobs/all?" + urlencode(query)
+        query = {"order": result.command, **_options(params), **filters, **place._asdict(), **counts}
+        next_url = "/jobs/all?" + urlencode(query)
     return Page(
         "all_jobs.html",
-        f"{done.command.capitalize()} all that match",
-        {"order": done.command, "filter": filters, **counts, "next": following, **more},
+        f"{result.command.capitalize()} all that match",
+        {"order": result.command, "filter": filters, **counts, "next": next_url, **extra_data},
         {
-            "so_far": done,
-            "statuses": " or ".join(wanted.statuses),
-            "command": JOB_COMMANDS[done.command],
-            "names": FILTERS,
+            "so_far": result,
+            "statuses": " or ".join(selection.statuses),
+            "command": JOB_COMMANDS[result.command],
+            "condition_names": FILTERS,
             "delay": _options(params),
         },
     )

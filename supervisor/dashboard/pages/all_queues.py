@@ -8,14 +8,14 @@ from collections.abc import Mapping
 from supervisor.dashboard import parameters
 from supervisor.dashboard.actions import Done, log_action
 from supervisor.dashboard.error_pages import RequestRefused
-from supervisor.dashboard.pages.queues import known, matching
+from supervisor.dashboard.pages.queues import matching, read_queue_overview
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.db.connections.dashboard_pool import Conn
 from supervisor.features.queue_limits.api import pause_queue, resume_queue
 
 
-async def ask(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
+async def confirmation_page(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
     """The page that names the queues which the command would change."""
     if unknown := sorted(params.keys() - {"order", "q"}):
         raise RequestRefused(
@@ -24,25 +24,25 @@ async def ask(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
     command, text = parameters.choice(params, "order", ("pause", "resume")), parameters.text(params, "q")
     if command is None:
         raise RequestRefused(400, "order must be one of pause, resume")
-    depths, settings, *_ = await known(answers)
+    depths, settings, *_ = await read_queue_overview(answers)
     paused = {name for name, queue in settings.items() if queue.paused_at}
     names = {depth.queue for depth in matching(depths, text)}
     data = {"order": command, "q": text, "queues": sorted(names - paused if command == "pause" else names & paused)}
     return Page("all_queues.html", f"{command.capitalize()} all that match", data)
 
 
-async def carry_out(answers: SharedAnswers, params: Mapping[str, str], who: str) -> Done:
+async def carry_out(answers: SharedAnswers, params: Mapping[str, str], author: str) -> Done:
     """Pause or resume the queues that match now."""
-    found = (await ask(answers, params)).data
-    command, names = found["order"], found["queues"]
+    data = (await confirmation_page(answers, params)).data
+    command, names = data["order"], data["queues"]
 
     def change(conn: Conn, schema: str) -> int:
         if command == "pause":
-            return sum(pause_queue(conn, name, by=who, schema=schema) for name in names)
+            return sum(pause_queue(conn, name, by=author, schema=schema) for name in names)
         return sum(resume_queue(conn, name, schema=schema) for name in names)
 
     changed = await answers.pool.command(change)
-    answers.forget()
+    answers.invalidate()
     for name in names:
         log_action("dashboard.queue_order", order=command, queue=name)
     return Done(f"{command}_all", done=changed)

@@ -12,7 +12,7 @@ from math import inf
 from typing import Any, Final
 
 from supervisor.dashboard import backlog, parameters, plots
-from supervisor.dashboard.pages.queues import known
+from supervisor.dashboard.pages.queues import read_queue_overview
 from supervisor.dashboard.ranges import RANGES
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
@@ -25,17 +25,17 @@ from supervisor.db.queries.depths import MOST_COUNTED
 from supervisor.db.queries.run_stats import ENDS, MINUTE_S, Stats, StatsSelection, Times
 from supervisor.metrics import MAX_LABELS, OTHER
 
-MOST_SHOWN: Final = 50
-_BAD: Final = ("failed", "crashed", "dead")
+MAX_SHOWN: Final = 50
+_FAILURE_OUTCOMES: Final = ("failed", "crashed", "dead")
 
 
-def _bad(stats: Stats) -> int:
-    return sum(stats.ends.get(end, 0) for end in _BAD)
+def _failure_count(stats: Stats) -> int:
+    return sum(stats.ends.get(end, 0) for end in _FAILURE_OUTCOMES)
 
 
 SORTS: Final[Mapping[str, Callable[[Stats], float]]] = {
     "done": lambda stats: stats.ends["done"],
-    "bad": _bad,
+    "bad": _failure_count,
     "run": lambda stats: stats.run.mean_s or 0,
     "busy": lambda stats: stats.run.total_s,
     "wait": lambda stats: stats.wait.mean_s or 0,
@@ -45,72 +45,74 @@ SORTS: Final[Mapping[str, Callable[[Stats], float]]] = {
 async def page(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
     """The page for the runs that match the parameters."""
     kind = parameters.text(params, "kind")
-    asked = {
+    filters = {
         "range": parameters.choice(params, "range", RANGES) or "1h",
         "queue": parameters.text(params, "queue"),
         "kind": kind,
         "by": parameters.choice(params, "by", ("kind", "queue")) or ("queue" if kind else "kind"),
         "sort": parameters.choice(params, "sort", SORTS) or "done",
     }
-    return await answers.shared(f"charts {asked}", 2.0, lambda: _gather(answers, asked))
+    return await answers.shared(f"charts {filters}", 2.0, lambda: _load_data(answers, filters))
 
 
-async def _gather(answers: SharedAnswers, asked: Mapping[str, Any]) -> Page:
+async def _load_data(answers: SharedAnswers, filters: Mapping[str, Any]) -> Page:
     due = None
-    if not asked["kind"]:  # backlogs are counted by queue only
-        queues = await known(answers)
-        depths = [depth for depth in queues.depths if asked["queue"] in (None, depth.queue)]
-        due = backlog.described(depths, asked["queue"] or ALL_QUEUES, queues.history, 0)
-    return await answers.pool.look(_read, asked, due)
+    if not filters["kind"]:  # backlogs are counted by queue only
+        queues = await read_queue_overview(answers)
+        depths = [depth for depth in queues.depths if filters["queue"] in (None, depth.queue)]
+        due = backlog.described(depths, filters["queue"] or ALL_QUEUES, queues.history, 0)
+    return await answers.pool.look(_read, filters, due)
 
 
-def _backlogs(conn: Conn, schema: str, asked: Mapping[str, Any], now: BacklogSize) -> list[BacklogSize | None]:
-    """The backlog in each period. The last period includes the one of *now*."""
-    span = RANGES[asked["range"]]
+def _backlogs(
+    conn: Conn, schema: str, filters: Mapping[str, Any], current_size: BacklogSize
+) -> list[BacklogSize | None]:
+    """The backlog in each period. The last period includes the one of *current_size*."""
+    span = RANGES[filters["range"]]
     history = backlog_sql.samples(conn, schema, span.period_s, span.points)
-    sizes = backlog.over_time(asked["queue"] or ALL_QUEUES, history, span.points)
+    sizes = backlog.over_time(filters["queue"] or ALL_QUEUES, history, span.points)
     # The history does not say which sizes were estimated, but those above the limit of a count may be.
     *earlier, last = (size._replace(margin=1) if size and size.jobs > MOST_COUNTED else size for size in sizes)
-    return [*earlier, max(last, now) if last and span.period_s > MINUTE_S else now]
+    return [*earlier, max(last, current_size) if last and span.period_s > MINUTE_S else current_size]
 
 
-def _read(conn: Conn, schema: str, asked: Mapping[str, Any], due: Mapping[str, Any] | None) -> Page:
-    span = RANGES[asked["range"]]
+def _read(conn: Conn, schema: str, filters: Mapping[str, Any], due: Mapping[str, Any] | None) -> Page:
+    span = RANGES[filters["range"]]
     now = dashboard_sql.now(conn, schema)
-    first = (now // span.period_s + 1) * span.period_s - span.seconds
-    chosen = StatsSelection(span.period_s, first, span.points, asked["by"], asked["queue"], asked["kind"])
-    periods, named = run_stats.sums(conn, schema, chosen)
-    names = sorted(named, key=lambda name: (-SORTS[asked["sort"]](named[name]), name))
-    lines = run_stats.lines(conn, schema, chosen, names[:MOST_SHOWN], bars=span.bars)
-    whole = sum(named.values(), Stats())
-    starts = [datetime.fromtimestamp(at, UTC) for at in range(first, first + span.seconds, span.period_s)]
-    sizes = _backlogs(conn, schema, asked, BacklogSize(due["jobs"], due["margin"], due["at_least"])) if due else []
+    start_s = (now // span.period_s + 1) * span.period_s - span.seconds
+    selection = StatsSelection(span.period_s, start_s, span.points, filters["by"], filters["queue"], filters["kind"])
+    periods, stats_by_name = run_stats.sums(conn, schema, selection)
+    names = sorted(stats_by_name, key=lambda name: (-SORTS[filters["sort"]](stats_by_name[name]), name))
+    lines = run_stats.lines(conn, schema, selection, names[:MAX_SHOWN], bars=span.bars)
+    total_stats = sum(stats_by_name.values(), Stats())
+    starts = [datetime.fromtimestamp(at, UTC) for at in range(start_s, start_s + span.seconds, span.period_s)]
+    sizes = _backlogs(conn, schema, filters, BacklogSize(due["jobs"], due["margin"], due["at_least"])) if due else []
     data = {
-        "filter": asked,
+        "filter": filters,
         "backlog": due and {**due, "line": [size and size.jobs for size in sizes]},
         "period_s": span.period_s,
-        "totals": _document(whole),
+        "totals": _document(total_stats),
         "periods": [{"at": at, **_document(period)} for at, period in zip(starts, periods, strict=True)],
         "rows": [
-            {"name": name, **_document(named[name]), "done_line": done, "bad_line": bad}
+            {"name": name, **_document(stats_by_name[name]), "done_line": done, "bad_line": bad}
             for name, (done, bad) in lines.items()
         ],
         "left_out": len(names) - len(lines),
     }
     hints = {
-        "whole": whole,
-        "named": named,
-        "minutes": (now - first) / 60,
+        "total_stats": total_stats,
+        "stats_by_name": stats_by_name,
+        "minutes": (now - start_s) / 60,
         "bar_minutes": span.seconds // span.bars // 60,
-        "other": OTHER,
-        "most_names": MAX_LABELS,
-        "starts": [f"{at:%H:%M}" if span.period_s == MINUTE_S else f"{at:%b %d %H:%M}" for at in starts],
-        "first_s": first,
-        "ticks": plots.ticks(first, span.seconds),
+        "other_label": OTHER,
+        "max_names": MAX_LABELS,
+        "period_labels": [f"{at:%H:%M}" if span.period_s == MINUTE_S else f"{at:%b %d %H:%M}" for at in starts],
+        "first_s": start_s,
+        "ticks": plots.ticks(start_s, span.seconds),
         "plots": {
             "backlog": plots.of_backlog(sizes) if sizes else None,
             "done": plots.of_ends(periods, ("done",)),
-            "bad": plots.of_ends(periods, _BAD),
+            "bad": plots.of_ends(periods, _FAILURE_OUTCOMES),
             "run": plots.of_times([period.run for period in periods]),
             "wait": plots.of_times([period.wait for period in periods]),
         },
@@ -120,7 +122,7 @@ def _read(conn: Conn, schema: str, asked: Mapping[str, Any], due: Mapping[str, A
 
 def _document(stats: Stats) -> dict[str, Any]:
     ends = {end: stats.ends.get(end, 0) for end in ENDS}
-    return {**ends, "bad": _bad(stats), "run": _times(stats.run), "wait": _times(stats.wait)}
+    return {**ends, "bad": _failure_count(stats), "run": _times(stats.run), "wait": _times(stats.wait)}
 
 
 def _times(times: Times) -> dict[str, float | None]:

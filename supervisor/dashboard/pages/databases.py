@@ -23,11 +23,11 @@ from supervisor.db.schema import naming
 from supervisor.errors import SupervisorError
 
 _WAIT_S: Final = 1.0
-_SILENT_S: Final = 3.0
+_MAX_SILENCE_S: Final = 3.0
 """While a database is asked again, its last figures are shown for this long."""
 _RECENT_S: Final = 10.0
-_CAPPED: Final = ("due", "scheduled", "waiting", "dead")
-_SUMMED: Final = (*_CAPPED, "running", "done_in_hour", "bad_in_hour")
+_CAPPED_COUNTS: Final = ("due", "scheduled", "waiting", "dead")
+_SUMMED_COUNTS: Final = (*_CAPPED_COUNTS, "running", "done_in_hour", "bad_in_hour")
 
 
 class DatabaseLine:
@@ -35,44 +35,54 @@ class DatabaseLine:
 
     def __init__(self, answers: SharedAnswers) -> None:
         self._answers = answers
-        self._asking: asyncio.Task[None] | None = None
-        self._asked_at = self._ended_at = -math.inf
-        self._last: dict[str, Any] = {}
+        self._refresh_task: asyncio.Task[None] | None = None
+        self._started_at = self._ended_at = -math.inf
+        self._last_status: dict[str, Any] = {}
 
     async def now(self) -> dict[str, Any]:
         """`state` is up, with the figures; or slow, down or refused, with the `reason`."""
-        if self._asking is None or self._asking.done():
-            self._asked_at, self._asking = time.monotonic(), asyncio.create_task(self._ask())
-        asking, recent = self._asking, time.monotonic() - self._ended_at < _RECENT_S
-        if recent and self._last["state"] != "up":
-            return self._last
-        await asyncio.wait({asking}, timeout=max(0.0, self._asked_at + _WAIT_S - time.monotonic()))
-        waited_s = time.monotonic() - self._asked_at
-        if asking.done():
-            asking.result()
-        elif not recent or waited_s >= _SILENT_S:
-            return {"state": "slow" if waited_s < _SILENT_S else "down", "reason": f"no answer for {waited_s:.0f} s."}
-        return self._last
+        if self._refresh_task is None or self._refresh_task.done():
+            self._started_at = time.monotonic()
+            self._refresh_task = asyncio.create_task(self._refresh())
+        task = self._refresh_task
+        is_recent = time.monotonic() - self._ended_at < _RECENT_S
+        if is_recent and self._last_status["state"] != "up":
+            return self._last_status
+        await asyncio.wait({task}, timeout=max(0.0, self._started_at + _WAIT_S - time.monotonic()))
+        waited_s = time.monotonic() - self._started_at
+        if task.done():
+            task.result()
+        elif not is_recent or waited_s >= _MAX_SILENCE_S:
+            return {
+                "state": "slow" if waited_s < _MAX_SILENCE_S else "down",
+                "reason": f"no answer for {waited_s:.0f} s.",
+            }
+        return self._last_status
 
-    async def may_have_given(self, job_id: int) -> bool:
+    async def may_have_issued(self, job_id: int) -> bool:
         """Whether the database gave out this id before it had its name, or does not say so in time."""
         try:
-            found = await self._answers.soon(
+            identity = await self._answers.shared_if_ready(
                 "identity", _RECENT_S, partial(self._answers.pool.look, naming.identity), _WAIT_S
             )
         except SupervisorError:
             return True
-        return found is None or found.name is None or job_id <= found.earlier_ids
+        return identity is None or identity.name is None or job_id <= identity.earlier_ids
 
-    async def _ask(self) -> None:
+    async def _refresh(self) -> None:
         try:
             data = await overview.figures(self._answers)
         except SupervisorError as error:
             state = "down" if is_outage(error) else "refused"
-            self._last = {"state": state, "reason": problem(error).data["reason"]}
+            self._last_status = {"state": state, "reason": problem(error).data["reason"]}
         else:
             workers = sum(len(supervisor["workers"]) for supervisor in data["supervisors"] if supervisor["alive"])
-            self._last = {"state": "up", "totals": data["totals"], "workers": workers, "remarks": data["remarks"]}
+            self._last_status = {
+                "state": "up",
+                "totals": data["totals"],
+                "workers": workers,
+                "remarks": data["remarks"],
+            }
         self._ended_at = time.monotonic()
 
 
@@ -82,17 +92,17 @@ async def page(lines: Mapping[str, DatabaseLine]) -> Page:
     databases = [
         {"name": name, "path": database_path(name), **state} for name, state in zip(lines, states, strict=True)
     ]
-    counted = [database["totals"] for database in databases if database["state"] == "up"]
-    ages = [queue_totals["oldest_due_s"] for queue_totals in counted if queue_totals["oldest_due_s"] is not None]
+    all_totals = [database["totals"] for database in databases if database["state"] == "up"]
+    ages = [totals["oldest_due_s"] for totals in all_totals if totals["oldest_due_s"] is not None]
     data = {
         "asked_at": datetime.now(UTC),
         "minutes": MINUTES,
         "missing": [database["name"] for database in databases if database["state"] != "up"],
         "totals": {
-            **{key: sum(queue_totals[key] for queue_totals in counted) for key in _SUMMED},
-            **{f"{key}_at_least": any(queue_totals[f"{key}_at_least"] for queue_totals in counted) for key in _CAPPED},
+            **{key: sum(totals[key] for totals in all_totals) for key in _SUMMED_COUNTS},
+            **{f"{key}_at_least": any(totals[f"{key}_at_least"] for totals in all_totals) for key in _CAPPED_COUNTS},
             "backlog": {
-                key: combine(queue_totals["backlog"][key] for queue_totals in counted)
+                key: combine(totals["backlog"][key] for totals in all_totals)
                 for key, combine in (("jobs", sum), ("margin", sum), ("at_least", any))
             },
             "oldest_due_s": max(ages, default=None),

@@ -15,27 +15,27 @@ from supervisor.dashboard.trials import Trials
 from supervisor.db.queries import failures as failures_sql
 from supervisor.db.queries import operator as operator_sql
 
-MOST_SHOWN: Final = 50
+MAX_SHOWN: Final = 50
 
 
 async def page(answers: SharedAnswers, trials: Trials, params: Mapping[str, str]) -> Page:
     """The page with the latest failures that match the parameters."""
     text, span = parameters.text(params, "q"), parameters.choice(params, "range", RANGES)
-    data = await answers.shared(f"failures {text!r} {span}", 2.0, lambda: _gather(answers, text, span))
+    data = await answers.shared(f"failures {text!r} {span}", 2.0, lambda: _load_data(answers, text, span))
     texts = trials.texts()
     busy = any(trial["running"] for trial in texts.values())
     return Page("failures.html", "Failures", {**data, "trials": texts}, refresh_s=1.0 if busy else 5.0)
 
 
-async def _gather(answers: SharedAnswers, text: str | None, span: str | None) -> dict[str, Any]:
+async def _load_data(answers: SharedAnswers, text: str | None, span: str | None) -> dict[str, Any]:
     within_s = RANGES[span].seconds if span else None
-    found = await answers.pool.look(failures_sql.failures, limit=MOST_SHOWN, text=text, within_s=within_s)
-    last = [failure.job_id for failure in found if failure.dead]
-    jobs = await answers.pool.look(operator_sql.job_names, last) if last else {}
+    failures = await answers.pool.look(failures_sql.failures, limit=MAX_SHOWN, text=text, within_s=within_s)
+    latest_job_ids = [failure.job_id for failure in failures if failure.dead]
+    jobs = await answers.pool.look(operator_sql.job_names, latest_job_ids) if latest_job_ids else {}
     return {
         "no_plain_retry": [job_id for job_id, job in jobs.items() if job["reason"] in NO_PLAIN_RETRY],
         "filter": {"q": text, "range": span},
-        "failures": [failure.document() for failure in found],
-        "left_out": found[0].failures - len(found) if found else 0,
+        "failures": [failure.document() for failure in failures],
+        "left_out": failures[0].failures - len(failures) if failures else 0,
         "counted": failures_sql.MOST_COUNTED,
     }

@@ -23,12 +23,12 @@ from supervisor.db.queries import dashboard as dashboard_sql
 from supervisor.errors import InvalidJob
 from supervisor.features.needs import queries as needs_sql
 
-SIZE: Final = 50
-MOST_RUNNING: Final = 200
-_MOST_REREAD: Final = 20_000  # a search that reads more jobs is not repeated by itself
-_MOST_CHARS: Final = 300
-_CHOICES_EVERY_S: Final = 30.0
-_NO_TIME_HELPS: Final = ("signal", "message", "jobs")
+SIZE: Final = 50  # jobs per page
+MAX_RUNNING_SHOWN: Final = 200
+_MAX_REFRESHED_ROWS: Final = 20_000  # a search that reads more jobs is not repeated by itself
+_MAX_CHARS: Final = 300
+_CHOICES_TTL_S: Final = 30.0
+_UNTIMED_WAITS: Final = ("signal", "message", "jobs")
 FILTERS: Final = {condition.address or name: name for name, condition in CONDITIONS.items()}
 """The name of each condition, by its name in addresses."""
 
@@ -45,20 +45,24 @@ class Asked:
     def read(cls, params: Mapping[str, str]) -> "Asked":
         """Read and check the parameters. Raises RequestRefused for an invalid one."""
         if isinstance(params, QueryParams):  # each value of a repeated parameter counts, as on the command line
-            many = (address for address, name in FILTERS.items() if CONDITIONS[name].many)
-            params = {**params, **{address: ",".join(filter(None, params.getlist(address))) for address in many}}
+            repeatable = (parameter for parameter, name in FILTERS.items() if CONDITIONS[name].many)
+            params = {
+                **params,
+                **{parameter: ",".join(filter(None, params.getlist(parameter))) for parameter in repeatable},
+            }
         filters = {
-            address: parameters.text(params, address, exact=CONDITIONS[name].exact) for address, name in FILTERS.items()
+            parameter: parameters.text(params, parameter, exact=CONDITIONS[name].exact)
+            for parameter, name in FILTERS.items()
         }
         filters["status"] = (filters["status"] or "").lower()
-        asked = cls(filters, parameters.number(params, "before"), parameters.number(params, "after"))
-        asked.selection()
-        return asked
+        query = cls(filters, parameters.number(params, "before"), parameters.number(params, "after"))
+        query.selection()
+        return query
 
     def selection(self, select: Callable[..., Selection] = select) -> Selection:
         """What *select* makes of the filters. Raises RequestRefused."""
         try:
-            texts = {name: self.filters[address] or None for address, name in FILTERS.items()}
+            texts = {name: self.filters[parameter] or None for parameter, name in FILTERS.items()}
             return select(from_texts(texts), any_name=True)
         except InvalidJob as error:
             raise RequestRefused(400, f"{CONDITIONS[error.field].address or error.field} {error.reason}") from None
@@ -66,104 +70,116 @@ class Asked:
 
 async def page(answers: SharedAnswers, params: Mapping[str, str], *, data_only: bool = False) -> Page:
     """The page with the jobs that match the parameters. With *data_only*, it can be rendered only as JSON."""
-    asked = Asked.read(params)
-    wanted = asked.selection()
-    totals = counts = await job_counts.of_queues(answers, asked.filters)
-    is_running = wanted.statuses == ("running",)
-    searches = bool(wanted.conditions) if is_running else wanted.narrow
-    async with answers.searching() if searches else nullcontext(PATIENCE_S) as patience_s:
+    query = Asked.read(params)
+    selection = query.selection()
+    totals = counts = await job_counts.queue_counts(answers, query.filters)
+    is_running = selection.statuses == ("running",)
+    is_search = bool(selection.conditions) if is_running else selection.narrow
+    async with answers.searching() if is_search else nullcontext(PATIENCE_S) as patience_s:
         refresh_s: float | None = 2.0
         if is_running:
-            found = await answers.read(partial(paging.running, wanted=wanted, limit=MOST_RUNNING))
+            job_page = await answers.read(partial(paging.running, selection=selection, limit=MAX_RUNNING_SHOWN))
         else:
-            found = await answers.read(
+            job_page = await answers.read(
                 lambda schema: paging.page(
-                    schema, wanted, before=asked.before, after=asked.after, limit=SIZE, patience_s=patience_s
+                    schema, selection, before=query.before, after=query.after, limit=SIZE, patience_s=patience_s
                 )
             )
-            first = asked.before is None and asked.after is None
-            refresh_s = 5.0 if first and not found.stopped and found.looked <= _MOST_REREAD else None
-        if wanted.conditions and not data_only:
+            is_first_page = query.before is None and query.after is None
+            refresh_s = (
+                5.0 if is_first_page and not job_page.stopped and job_page.looked <= _MAX_REFRESHED_ROWS else None
+            )
+        if selection.conditions and not data_only:
             missing = [status for status in status_words() if status not in counts]
-            totals = counts | await job_counts.of_matches(answers, wanted, missing, found, patience_s)
-    data = {"jobs": found.rows, "filter": asked.filters, "counts": counts}
-    data |= {name: getattr(found, name) for name in ("older", "newer", "looked", "stopped")}
+            totals = counts | await job_counts.count_matches(answers, selection, missing, job_page, patience_s)
+    data = {"jobs": job_page.rows, "filter": query.filters, "counts": counts}
+    data |= {name: getattr(job_page, name) for name in ("older", "newer", "looked", "stopped")}
     if data_only:
         return Page("jobs.html", "Jobs", data)
-    ids = [row.id for row in found.rows]
-    running = any(row.status == "running" for row in found.rows)
-    ended = [row.id for row in found.rows if row.status in ("dead", "cancelled")]
-    held = [row.id for row in found.rows if row.waits_for == "need"]
+    ids = [row.id for row in job_page.rows]
+    has_running = any(row.status == "running" for row in job_page.rows)
+    ended = [row.id for row in job_page.rows if row.status in ("dead", "cancelled")]
+    blocked_by_need = [row.id for row in job_page.rows if row.waits_for == "need"]
     hints = {
-        "needs": await answers.pool.look(needs_sql.of_jobs, held) if held else {},
-        "payloads": await answers.pool.look(dashboard_sql.payload_starts, ids, _MOST_CHARS + 1) if ids else {},
-        "stuck": {stuck_job.id for stuck_job in await answers.stuck_jobs()} if running else (),
-        "renewed": await answers.pool.look(dashboard_sql.with_new_keys, ended) if ended else (),
+        "needs": await answers.pool.look(needs_sql.of_jobs, blocked_by_need) if blocked_by_need else {},
+        "payloads": await answers.pool.look(dashboard_sql.payload_starts, ids, _MAX_CHARS + 1) if ids else {},
+        "stuck": {stuck_job.id for stuck_job in await answers.stuck_jobs()} if has_running else (),
+        "compensated_ids": await answers.pool.look(dashboard_sql.with_new_keys, ended) if ended else (),
         "totals": totals,
-        "suggested": await _suggested(answers, found),
+        "suggestions": await _filter_suggestions(answers, job_page),
         "choices": status_words(),
-        "names": FILTERS,
-        "by": next(iter(wanted.conditions.get("payload_contains", ())), None),
-        "most_running": MOST_RUNNING,
-        "most_chars": _MOST_CHARS,
+        "condition_names": FILTERS,
+        "payload_search": next(iter(selection.conditions.get("payload_contains", ())), None),
+        "max_running": MAX_RUNNING_SHOWN,
+        "max_chars": _MAX_CHARS,
     }
-    return Page("jobs.html", "Jobs", data, hints | await _commands(answers, asked, found, totals), refresh_s=refresh_s)
+    return Page(
+        "jobs.html", "Jobs", data, hints | await _commands(answers, query, job_page, totals), refresh_s=refresh_s
+    )
 
 
-async def _suggested(answers: SharedAnswers, found: paging.JobPage) -> dict[str, list[str]]:
+async def _filter_suggestions(answers: SharedAnswers, job_page: paging.JobPage) -> dict[str, list[str]]:
     """The values that the fields suggest, including the names on this page, which may be new."""
-    known = await answers.shared("choices", _CHOICES_EVERY_S, lambda: answers.read(filter_choices.choices))
-    listed = {"kind": {row.kind for row in found.rows}, "queue": {row.queue for row in found.rows}}
-    return known | {name: sorted(values.union(known[name])) for name, values in listed.items()}
+    choices = await answers.shared("choices", _CHOICES_TTL_S, lambda: answers.read(filter_choices.choices))
+    on_page = {"kind": {row.kind for row in job_page.rows}, "queue": {row.queue for row in job_page.rows}}
+    return choices | {name: sorted(values.union(choices[name])) for name, values in on_page.items()}
 
 
 async def _commands(
-    answers: SharedAnswers, asked: Asked, found: paging.JobPage, totals: Mapping[str, str]
+    answers: SharedAnswers, query: Asked, job_page: paging.JobPage, totals: Mapping[str, str]
 ) -> dict[str, object]:
     """The template's values that say which commands apply to the filter, and which to each job."""
     commands = {}
-    for order, kind in JOB_COMMANDS.items():
+    for order, command_class in JOB_COMMANDS.items():
         with suppress(RequestRefused):  # it cannot change jobs with this status
-            asked.selection(kind.select)
-            commands[order] = kind
-    if asked.filters["waits_for"] in _NO_TIME_HELPS:
+            query.selection(command_class.select)
+            commands[order] = command_class
+    if query.filters["waits_for"] in _UNTIMED_WAITS:
         commands.pop("reschedule", None)
-    if not asked.filters["compensation"]:
+    if not query.filters["compensation"]:
         commands.pop("compensate", None)
-    hopeless = [row.id for row in found.rows if row.status == "dead" and row.reason in NO_PLAIN_RETRY]
-    for_all = dict(commands)
-    if hopeless and hopeless == [row.id for row in found.rows if row.status in ("dead", "cancelled")]:
+    unretryable = [row.id for row in job_page.rows if row.status == "dead" and row.reason in NO_PLAIN_RETRY]
+    bulk_commands = dict(commands)
+    if unretryable and unretryable == [row.id for row in job_page.rows if row.status in ("dead", "cancelled")]:
         commands.pop("retry", None)
-        if found.is_complete:
-            for_all.pop("retry", None)
-    spared = {
-        "retry": hopeless,
-        "reschedule": [row.id for row in found.rows if row.waits_for in _NO_TIME_HELPS],
-        "release": await _without_key(answers, [row.id for row in found.rows if row.status == "dead"]),
-        "delete": [row.id for row in found.rows if row.status == "running"],
+        if job_page.is_complete:
+            bulk_commands.pop("retry", None)
+    excluded_ids = {
+        "retry": unretryable,
+        "reschedule": [row.id for row in job_page.rows if row.waits_for in _UNTIMED_WAITS],
+        "release": await _without_key(answers, [row.id for row in job_page.rows if row.status == "dead"]),
+        "delete": [row.id for row in job_page.rows if row.status == "running"],
     }
-    fitting = {
+    commands_by_job = {
         row.id: [
             order
-            for order, kind in commands.items()
-            if row.status in kind.statuses and row.id not in spared.get(order, ())
+            for order, command_class in commands.items()
+            if row.status in command_class.statuses and row.id not in excluded_ids.get(order, ())
         ]
-        for row in found.rows
+        for row in job_page.rows
     }
-    useless = {
+    hidden_commands = {
         order
-        for order in set(for_all).difference(*fitting.values())
-        if found.is_complete
-        or job_counts.are_zero(totals, for_all[order].statuses)
-        or (order == "release" and not await job_counts.may_match(answers, asked.selection(for_all[order].select)))
+        for order in set(bulk_commands).difference(*commands_by_job.values())
+        if job_page.is_complete
+        or job_counts.are_zero(totals, bulk_commands[order].statuses)
+        or (
+            order == "release" and not await job_counts.may_match(answers, query.selection(bulk_commands[order].select))
+        )
     }
-    return {"commands": commands, "for_all": for_all, "hopeless": hopeless, "fitting": fitting, "useless": useless}
+    return {
+        "commands": commands,
+        "bulk_commands": bulk_commands,
+        "unretryable": unretryable,
+        "commands_by_job": commands_by_job,
+        "hidden_commands": hidden_commands,
+    }
 
 
 async def _without_key(answers: SharedAnswers, dead: list[int]) -> list[int]:
     """Those of the *dead* jobs that hold no ordering key."""
     if not dead:
         return []
-    holding = Selection(("dead",), {"holds_order": True}, among=tuple(sorted(dead)))
-    ids, _ = await answers.read(partial(paging.next_batch, wanted=holding, place=paging.Place(max(dead))))
+    key_holders = Selection(("dead",), {"holds_order": True}, among=tuple(sorted(dead)))
+    ids, _ = await answers.read(partial(paging.next_batch, selection=key_holders, place=paging.Place(max(dead))))
     return [job_id for job_id in dead if job_id not in ids]

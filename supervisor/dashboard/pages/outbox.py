@@ -10,23 +10,23 @@ from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.outbox.queries import debezium as debezium_sql
 from supervisor.outbox.queries import operator as outbox_sql
 
-PARTS: Final = 64
-MOST_SHOWN: Final = 100
+PARTITIONS: Final = 64
+MAX_SHOWN: Final = 100
 
 
 async def page(answers: SharedAnswers) -> Page:
     """The page with the counts, the relays and the first parked events."""
-    data = await answers.shared("outbox", 1.0, lambda: _gather(answers))
+    data = await answers.shared("outbox", 1.0, lambda: _load_data(answers))
     return Page("outbox.html", "Outbox", data, refresh_s=5.0)
 
 
-async def _gather(answers: SharedAnswers) -> dict[str, Any]:
+async def _load_data(answers: SharedAnswers) -> dict[str, Any]:
     state = await answers.pool.look(outbox_sql.state)
     connector = await answers.pool.look(debezium_sql.state)
     return {
         **state._asdict(),
         "connector": connector and connector._asdict(),
-        "parts_in_all": PARTS,
+        "parts_in_all": PARTITIONS,
         "relay_list": await answers.pool.look(outbox_sql.relays),
-        "parked_events": await answers.pool.look(outbox_sql.events, "parked", limit=MOST_SHOWN),
+        "parked_events": await answers.pool.look(outbox_sql.events, "parked", limit=MAX_SHOWN),
     }

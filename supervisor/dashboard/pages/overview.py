@@ -6,7 +6,7 @@ from typing import Any, Final
 from urllib.parse import urlencode
 
 from supervisor.dashboard import backlog
-from supervisor.dashboard.pages.queues import MINUTES, Lines, as_lines, described, hour, known
+from supervisor.dashboard.pages.queues import MINUTES, MinuteSeries, as_lines, describe_queue, hour, read_queue_overview
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.db.connections.dashboard_pool import Conn
@@ -18,11 +18,11 @@ from supervisor.features.needs import queries as needs_sql
 from supervisor.features.paused_kinds import queries as paused_sql
 from supervisor.runtime.formatting import count, length
 
-_SHOWN: Final = 50
+_MAX_SHOWN: Final = 50
 _DEAD_SHOWN: Final = 5
 _STUCK_SHOWN: Final = 3
 _LATE_S: Final = 60.0
-_STRANDED_S: Final = 15.0
+_STRANDED_TTL_S: Final = 15.0
 
 
 async def page(answers: SharedAnswers) -> Page:
@@ -33,25 +33,27 @@ async def page(answers: SharedAnswers) -> Page:
 
 async def figures(answers: SharedAnswers) -> dict[str, Any]:
     """The data of the page."""
-    return await answers.shared("overview", 0.9, lambda: _gather(answers))
+    return await answers.shared("overview", 0.9, lambda: _load_data(answers))
 
 
-async def _gather(answers: SharedAnswers) -> dict[str, Any]:
-    depths, settings, supervisors, history = await known(answers)
-    shown = depths[:_SHOWN]
-    lines, whole, away, paused, dead = await answers.pool.look(_read, [depth.queue for depth in shown])
+async def _load_data(answers: SharedAnswers) -> dict[str, Any]:
+    depths, settings, supervisors, history = await read_queue_overview(answers)
+    shown = depths[:_MAX_SHOWN]
+    lines, total_lines, unavailable_needs, paused, dead = await answers.pool.look(
+        _read, [depth.queue for depth in shown]
+    )
     running = sum(worker["running"] for supervisor in supervisors for worker in supervisor["workers"])
     stuck = await answers.stuck_jobs() if running else []
     held = await answers.read(held_sql.held) if any(depth.dead for depth in depths) else []
-    stranded = await answers.shared("stranded", _STRANDED_S, lambda: answers.read(held_sql.stranded))
+    stranded = await answers.shared("stranded", _STRANDED_TTL_S, lambda: answers.read(held_sql.stranded))
     data = {
         "stranded": [workflow._asdict() | {"words": workflow.words} for workflow in stranded[:_DEAD_SHOWN]],
         "held_compensations": [
             compensation._asdict() | {"words": compensation.words} for compensation in held[:_DEAD_SHOWN]
         ],
-        "stuck": [stuck_job._asdict() | {"words": stuck_job.words} for stuck_job in stuck[:_SHOWN]],
+        "stuck": [stuck_job._asdict() | {"words": stuck_job.words} for stuck_job in stuck[:_MAX_SHOWN]],
         "stuck_all": len(stuck),
-        "needs": [need._asdict() | {"words": need.words} for need in away[:_DEAD_SHOWN]],
+        "needs": [need._asdict() | {"words": need.words} for need in unavailable_needs[:_DEAD_SHOWN]],
         "paused_kinds": [paused_kind._asdict() | {"words": paused_kind.words} for paused_kind in paused[:_DEAD_SHOWN]],
         "asked_at": datetime.now(UTC),
         "minutes": MINUTES,
@@ -69,9 +71,9 @@ async def _gather(answers: SharedAnswers) -> dict[str, Any]:
             "oldest_due_s": max(
                 (depth.oldest_due_s for depth in depths if depth.oldest_due_s is not None), default=None
             ),
-            **hour(whole.get("", {})),
+            **hour(total_lines.get("", {})),
         },
-        "queues": [described(depth, lines, settings.get(depth.queue), history, supervisors) for depth in shown],
+        "queues": [describe_queue(depth, lines, settings.get(depth.queue), history, supervisors) for depth in shown],
         "left_out": len(depths) - len(shown),
         "supervisors": supervisors,
         "recent_dead": dead,
@@ -81,7 +83,7 @@ async def _gather(answers: SharedAnswers) -> dict[str, Any]:
 
 def _read(
     conn: Conn, schema: str, queues: list[str]
-) -> tuple[Lines, Lines, list[needs_sql.Need], list[paused_sql.PausedKind], list[status_sql.DeadJob]]:
+) -> tuple[MinuteSeries, MinuteSeries, list[needs_sql.Need], list[paused_sql.PausedKind], list[status_sql.DeadJob]]:
     """The last hour of *queues* and of all queues, unavailable dependencies, paused kinds, and the latest dead jobs."""
     return (
         as_lines(dashboard_sql.lines(conn, schema, minutes=MINUTES, queues=queues)),
@@ -92,18 +94,22 @@ def _read(
     )
 
 
-def _jobs(size: dict[str, Any]) -> str:
-    words = backlog.size_words(size)
-    return "1 job" if words == "1" else f"{words} jobs"
+def _format_job_count(size: dict[str, Any]) -> str:
+    size_text = backlog.size_words(size)
+    return "1 job" if size_text == "1" else f"{size_text} jobs"
 
 
 def _remarks(data: dict[str, Any]) -> Iterator[dict[str, str]]:
     """The problems that an operator should see first. There are none if all is well."""
-    living = [supervisor for supervisor in data["supervisors"] if supervisor["alive"]]
+    live_supervisors = [supervisor for supervisor in data["supervisors"] if supervisor["alive"]]
     totals = data["totals"]
-    if not living:
-        waits = f", and the backlog is {_jobs(totals['backlog'])}" if totals["due"] else ""
-        yield {"level": "bad", "text": f"No supervisor is running{waits}: start one with supervisor run.", "path": ""}
+    if not live_supervisors:
+        backlog_note = f", and the backlog is {_format_job_count(totals['backlog'])}" if totals["due"] else ""
+        yield {
+            "level": "bad",
+            "text": f"No supervisor is running{backlog_note}: start one with supervisor run.",
+            "path": "",
+        }
     for supervisor in data["supervisors"]:
         if not supervisor["alive"] and not supervisor["gone"]:
             text = (
@@ -111,7 +117,7 @@ def _remarks(data: dict[str, Any]) -> Iterator[dict[str, str]]:
                 "has missed its heartbeat."
             )
             yield {"level": "bad", "text": text, "path": ""}
-    for supervisor in living:
+    for supervisor in live_supervisors:
         if supervisor["beat_problem"]:
             text = f"Celery's beat in supervisor {supervisor['name']} does not work: {supervisor['beat_problem']}."
             yield {"level": "bad", "text": text, "path": "/health"}
@@ -119,10 +125,12 @@ def _remarks(data: dict[str, Any]) -> Iterator[dict[str, str]]:
             text = f"Supervisor {supervisor['name']} finds jobs by polling: notifications do not reach it."
             yield {"level": "warn", "text": text, "path": "/health"}
     for kind, cause in sorted(
-        {kind: cause for supervisor in living for kind, cause in supervisor["quarantined"].items()}.items()
+        {kind: cause for supervisor in live_supervisors for kind, cause in supervisor["quarantined"].items()}.items()
     ):
-        did = "was charged with a worker's crash" if cause == "crash" else "ignored its timeout, so a worker was killed"
-        text = f"Kind {kind} is in quarantine: one of its jobs {did}. Its jobs now run apart from other kinds."
+        incident = (
+            "was charged with a worker's crash" if cause == "crash" else "ignored its timeout, so a worker was killed"
+        )
+        text = f"Kind {kind} is in quarantine: one of its jobs {incident}. Its jobs now run apart from other kinds."
         yield {"level": "warn", "text": text, "path": f"/jobs?{urlencode({'kind': kind})}"}
     for compensation in data["held_compensations"]:
         path = f"/jobs?{urlencode({'status': 'dead', 'compensation': 'held', 'kind': compensation['kind']})}"
@@ -140,11 +148,11 @@ def _remarks(data: dict[str, Any]) -> Iterator[dict[str, str]]:
     for stuck_job in data["stuck"][:_STUCK_SHOWN]:
         text = f"Job {stuck_job['id']} ({stuck_job['kind']}) may be stuck: it {stuck_job['words']}. See its stack."
         yield {"level": "bad", "text": text, "path": f"/jobs/{stuck_job['id']}#where"}
-    if (more := data["stuck_all"] - _STUCK_SHOWN) > 0:
-        text = f"{count(more)} more {'job' if more == 1 else 'jobs'} may be stuck."
+    if (omitted := data["stuck_all"] - _STUCK_SHOWN) > 0:
+        text = f"{count(omitted)} more {'job' if omitted == 1 else 'jobs'} may be stuck."
         yield {"level": "bad", "text": text, "path": "/jobs?status=running"}
     for queue in [queue for queue in data["queues"] if queue["paused_at"] and queue["due"]][:3]:
-        text = f"Queue {queue['queue']} is paused, with a backlog of {_jobs(queue['backlog'])}."
+        text = f"Queue {queue['queue']} is paused, with a backlog of {_format_job_count(queue['backlog'])}."
         yield {"level": "warn", "text": text, "path": "/queues"}
     for paused_kind in data["paused_kinds"]:
         yield {"level": "warn", "text": paused_kind["words"], "path": "/queues#kinds"}
@@ -166,10 +174,10 @@ def _remarks(data: dict[str, Any]) -> Iterator[dict[str, str]]:
         text = f"Jobs are late in {len(late) - 3} more {'queue' if len(late) == 4 else 'queues'}, too."
         yield {"level": "warn", "text": text, "path": "/queues"}
     if totals["bad_in_hour"]:
-        bad, done = totals["bad_in_hour"], totals["done_in_hour"]
+        failed, done = totals["bad_in_hour"], totals["done_in_hour"]
         text = (
-            f"{count(bad)} {'run' if bad == 1 else 'runs'} failed or crashed in the last {MINUTES} minutes, and "
+            f"{count(failed)} {'run' if failed == 1 else 'runs'} failed or crashed in the last {MINUTES} minutes, and "
             f"{count(done)} {'job' if done == 1 else 'jobs'} succeeded."
         )
-        level = "bad" if bad > done else "warn"
+        level = "bad" if failed > done else "warn"
         yield {"level": level, "text": text, "path": "/failures?range=1h"}

@@ -30,14 +30,14 @@ from supervisor.features.queue_limits.queries import QueueSettings
 from supervisor.runtime.formatting import rate
 
 MINUTES: Final = 60
-BAD: Final = frozenset({"failed", "dead", "crashed"})
-MOST_SHOWN: Final = 200
+FAILURE_OUTCOMES: Final = frozenset({"failed", "dead", "crashed"})
+MAX_SHOWN: Final = 200
 _REGISTER_EVERY_S: Final = 30.0
-_GATES_EVERY_S: Final = 5.0
-_COSTLY_EVERY_S: Final = 5.0
-_COUNTED_IN_ALL: Final = 40_000
+_GATES_TTL_S: Final = 5.0
+_COSTLY_TTL_S: Final = 5.0
+_MAX_COUNTED_TOTAL: Final = 40_000
 
-Lines: TypeAlias = dict[str, dict[str, list[int]]]
+MinuteSeries: TypeAlias = dict[str, dict[str, list[int]]]
 
 
 class QueueOverview(NamedTuple):
@@ -53,7 +53,7 @@ async def queues(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
     """The page with the queues that have `q` in their name. Those whose jobs have waited longest come first."""
     text = parameters.text(params, "q")
     await answers.report_viewer()
-    data = await answers.shared(f"queues {text!r}", 1.0, lambda: _gather(answers, text))
+    data = await answers.shared(f"queues {text!r}", 1.0, lambda: _load_data(answers, text))
     return Page("queues.html", "Queues", data, refresh_s=5.0)
 
 
@@ -62,57 +62,57 @@ def matching(depths: Iterable[QueueDepth], text: str | None) -> list[QueueDepth]
     return [depth for depth in depths if (text or "").casefold() in depth.queue.casefold()]
 
 
-async def _gather(answers: SharedAnswers, text: str | None) -> dict[str, Any]:
-    depths, settings, supervisors, history = await known(answers)
+async def _load_data(answers: SharedAnswers, text: str | None) -> dict[str, Any]:
+    depths, settings, supervisors, history = await read_queue_overview(answers)
     depths = matching(depths, text)
-    shown = depths[:MOST_SHOWN]
+    shown = depths[:MAX_SHOWN]
     lines = as_lines(
         await answers.pool.look(dashboard_sql.lines, minutes=MINUTES, queues=[depth.queue for depth in shown])
     )
-    waiting, gates_age_s = await answers.shared("gates", _GATES_EVERY_S, lambda: answers.pool.look(_waiting))
+    waiting, gates_age_s = await answers.shared("gates", _GATES_TTL_S, lambda: answers.pool.look(_read_waiting))
     needs = await answers.pool.look(needs_sql.needs)
     paused = await answers.pool.look(paused_sql.paused)
     return {
         "q": text,
         "gates": None if waiting is None else _dicts(waiting.by_gate),
         "steps": None if waiting is None else _dicts(waiting.by_step),
-        "needs": [need._asdict() | {"words": need.words, "away": need.away} for need in needs[:MOST_SHOWN]],
-        "paused_kinds": [paused_kind._asdict() | {"words": paused_kind.words} for paused_kind in paused[:MOST_SHOWN]],
+        "needs": [need._asdict() | {"words": need.words, "away": need.away} for need in needs[:MAX_SHOWN]],
+        "paused_kinds": [paused_kind._asdict() | {"words": paused_kind.words} for paused_kind in paused[:MAX_SHOWN]],
         "gates_counted_s_ago": gates_age_s,
         "gates_limit": gates_sql.MOST_COUNTED,
         "minutes": MINUTES,
-        "queues": [described(depth, lines, settings.get(depth.queue), history, supervisors) for depth in shown],
+        "queues": [describe_queue(depth, lines, settings.get(depth.queue), history, supervisors) for depth in shown],
         "left_out": len(depths) - len(shown),
     }
 
 
-def _waiting(conn: Conn, schema: str) -> tuple[gates_sql.Gates | None, float | None]:
+def _read_waiting(conn: Conn, schema: str) -> tuple[gates_sql.Gates | None, float | None]:
     return figures.GATES.shared(conn, schema) or (gates_sql.waiting(conn, schema), None)
 
 
-def _dicts(found: Mapping[str, gates_sql.Gate]) -> dict[str, dict[str, Any]]:
-    return {name: record._asdict() for name, record in found.items()}
+def _dicts(by_name: Mapping[str, gates_sql.Gate]) -> dict[str, dict[str, Any]]:
+    return {name: record._asdict() for name, record in by_name.items()}
 
 
-async def known(answers: SharedAnswers) -> QueueOverview:
+async def read_queue_overview(answers: SharedAnswers) -> QueueOverview:
     """The queues that are in use or have settings. Those whose jobs have waited longest come first.
 
     Running jobs are counted from the workers' reports, so a job that is claimed but not started does not count.
     """
     await answers.shared("lanes", _REGISTER_EVERY_S, lambda: answers.pool.command(status_sql.register_lanes))
-    counted, history = await answers.shared("depths", _COSTLY_EVERY_S, lambda: answers.pool.look(_counted))
-    read = sum(
+    counted, history = await answers.shared("depths", _COSTLY_TTL_S, lambda: answers.pool.look(_read_depths))
+    rows_read = sum(
         depth.due + depth.scheduled + (depth.waiting or 0) + depth.dead
         for depth in counted
         if depth.counted_s_ago is None
     )
-    if read < figures.COSTLY_ROWS:
-        answers.forget("depths")  # a small database shows each change at once
+    if rows_read < figures.COSTLY_ROWS:
+        answers.invalidate("depths")  # a small database shows each change at once
     depths = [replace(depth) for depth in counted]
-    listed, supervisors = await answers.pool.look(
+    all_settings, supervisors = await answers.pool.look(
         lambda conn, schema: (queues_sql.settings(conn, schema), fleet(conn, schema))
     )
-    settings = {queue.name: queue for queue in listed}
+    settings = {queue.name: queue for queue in all_settings}
     idle = sorted(settings.keys() - {depth.queue for depth in depths})
     depths += [QueueDepth(name) for name in idle]
     running = Counter(
@@ -125,26 +125,28 @@ async def known(answers: SharedAnswers) -> QueueOverview:
     return QueueOverview(depths, settings, supervisors, history)
 
 
-def _counted(conn: Conn, schema: str) -> tuple[list[QueueDepth], list[BacklogSample]]:
+def _read_depths(conn: Conn, schema: str) -> tuple[list[QueueDepth], list[BacklogSample]]:
     """Every queue in use, without its running jobs, and the history of the backlogs."""
     history = backlog_sql.samples(conn, schema, MINUTE_S, MINUTES)
-    depths = status_sql.depths(conn, schema, in_all=_COUNTED_IN_ALL, running=False)
+    depths = status_sql.depths(conn, schema, in_all=_MAX_COUNTED_TOTAL, running=False)
     return sorted(depths, key=lambda depth: (-(depth.oldest_due_s or 0.0), depth.queue)), history
 
 
-def described(
+def describe_queue(
     depth: QueueDepth,
-    lines: Lines,
+    lines: MinuteSeries,
     settings: QueueSettings | None,
     history: Sequence[BacklogSample],
     supervisors: Sequence[Mapping[str, Any]],
 ) -> dict[str, Any]:
     """A queue with the counts of its last hour and its settings."""
-    ends = hour(lines.get(depth.queue, {}))
-    cause = bottlenecks.cause_of(depth, settings, supervisors, ends["done_line"][-2] + ends["bad_line"][-2])
+    hour_counts = hour(lines.get(depth.queue, {}))
+    cause = bottlenecks.cause_of(
+        depth, settings, supervisors, hour_counts["done_line"][-2] + hour_counts["bad_line"][-2]
+    )
     return {
         **asdict(depth),
-        **ends,
+        **hour_counts,
         "limited_by": cause and cause._asdict(),
         "backlog": backlog.described([depth], depth.queue, history, MINUTES),
         "paused_at": settings.paused_at if settings else None,
@@ -157,18 +159,18 @@ def described(
     }
 
 
-def as_lines(rows: Iterable[MinuteCount]) -> Lines:
+def as_lines(rows: Iterable[MinuteCount]) -> MinuteSeries:
     """The counts by queue and event, one number per minute."""
-    found: Lines = {}
+    by_name: MinuteSeries = {}
     for row in rows:
         if 0 <= row.minute < MINUTES:
-            found.setdefault(row.queue, {}).setdefault(row.event, [0] * MINUTES)[row.minute] += row.jobs
-    return found
+            by_name.setdefault(row.queue, {}).setdefault(row.event, [0] * MINUTES)[row.minute] += row.jobs
+    return by_name
 
 
 def hour(events: dict[str, list[int]]) -> dict[str, Any]:
     """The charts of one queue and their sums: jobs that were done, and bad ends (failed, dead, crashed)."""
     done = events.get("done", [0] * MINUTES)
-    bad = [sum(minute) for minute in zip(*(events[name] for name in BAD if name in events), strict=True)]
+    bad = [sum(minute) for minute in zip(*(events[name] for name in FAILURE_OUTCOMES if name in events), strict=True)]
     bad = bad or [0] * MINUTES
     return {"done_line": done, "bad_line": bad, "done_in_hour": sum(done), "bad_in_hour": sum(bad)}

@@ -17,24 +17,26 @@ from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.db.queries import operator as operator_sql
 
-MOST_STEPS: Final = 100
-_MOST_OF_NAMES: Final = 10_000  # characters, so that long names do not make a page large
-_NOT_ON_THE_PAGE: Final = ("lacks_child", "orphan", "duplicate", "cancelled_instead", "message_again")
+MAX_STEPS: Final = 100
+_MAX_TOTAL_NAME_CHARS: Final = 10_000  # characters, so that long names do not make a page large
+_UNLISTED_EFFECTS: Final = ("lacks_child", "orphan", "duplicate", "cancelled_instead", "message_again")
 
 
-def starts(steps: Iterable[HandlerStep]) -> list[HandlerStep]:
+def restartable_steps(steps: Iterable[HandlerStep]) -> list[HandlerStep]:
     """The latest of *steps* from which a retry can begin. Compensated steps run again in any retry."""
-    found = [step for step in steps if step.follow_up is None]
-    return found[-(_MOST_OF_NAMES // max((len(step.name) for step in found), default=1)) :]
+    candidates = [step for step in steps if step.follow_up is None]
+    return candidates[-(_MAX_TOTAL_NAME_CHARS // max((len(step.name) for step in candidates), default=1)) :]
 
 
-async def repeats(answers: SharedAnswers, job_id: int, from_step: str | None = None, **how: Any) -> dict[str, Any]:
+async def repeated_steps(
+    answers: SharedAnswers, job_id: int, from_step: str | None = None, **options: Any
+) -> dict[str, Any]:
     """The first steps that a retry runs again, how many there are, and how many of them get new keys."""
-    found = await answers.read(lambda schema: retry_preview.preview(schema, job_id, from_step, **how))
+    steps = await answers.read(lambda schema: retry_preview.preview(schema, job_id, from_step, **options))
     return {
-        "steps": [step._asdict() | {"text": step.text} for step in found[:MOST_STEPS]],
-        "all": len(found),
-        "new_keys": sum(step.new_key for step in found),
+        "steps": [step._asdict() | {"text": step.text} for step in steps[:MAX_STEPS]],
+        "all": len(steps),
+        "new_keys": sum(step.new_key for step in steps),
         "caveat": retry_preview.caveat(compensating=await answers.pool.look(retry_preview.is_compensating, job_id)),
     }
 
@@ -50,8 +52,8 @@ async def page(answers: SharedAnswers, job_id: int, params: Mapping[str, str]) -
         raise RequestRefused(409, f"Job {job_id} is {row['status']}. Only a dead or cancelled job can be retried.")
     if row["reason"] == "committed":
         raise RequestRefused(409, f"Job {job_id} cannot be retried, because its transaction is committed.")
-    found = await answers.pool.look(operator_sql.job_steps, job_id, most=MOST_STEPS, chars=0)
-    names = [step.name for step in starts(steps_of({**row, "steps": found}))]
+    step_rows = await answers.pool.look(operator_sql.job_steps, job_id, most=MAX_STEPS, chars=0)
+    names = [step.name for step in restartable_steps(steps_of({**row, "steps": step_rows}))]
     if from_step is not None and from_step not in names:
         raise RequestRefused(404, f"Job {job_id} has no such step among its latest steps.")
     data = {
@@ -60,11 +62,11 @@ async def page(answers: SharedAnswers, job_id: int, params: Mapping[str, str]) -
         "from_step": from_step,
         "new_keys": new_keys,
         "may_skip_reversed": row["reason"] == "handled" and from_step in names[1:],
-        "repeats": await repeats(answers, job_id, from_step, from_start=from_step is None, new_keys=new_keys),
+        "repeats": await repeated_steps(answers, job_id, from_step, from_start=from_step is None, new_keys=new_keys),
     }
     command = RetryJobs(from_step, from_step is None, new_keys=new_keys)
-    shown = await answers.read(lambda schema: consequences.preview(schema, command, [job_id]))
-    asks = shown.has_choice or any(
-        consequence.first != job_id or consequence.effect in _NOT_ON_THE_PAGE for consequence in shown.found
+    preview = await answers.read(lambda schema: consequences.preview(schema, command, [job_id]))
+    needs_confirmation = preview.has_choice or any(
+        consequence.first != job_id or consequence.effect in _UNLISTED_EFFECTS for consequence in preview.found
     )
-    return Page("retry.html", f"Retry job {job_id}", data, {"asks": asks})
+    return Page("retry.html", f"Retry job {job_id}", data, {"needs_confirmation": needs_confirmation})

@@ -9,13 +9,13 @@ from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.render import Page
 
 
-def ask(job_id: int, fields: Mapping[str, str]) -> Page:
+def confirmation_page(job_id: int, fields: Mapping[str, str]) -> Page:
     """The page for a form of a job's page. Raises RequestRefused if the value is not JSON."""
     command = fields.get("order", "")
     if command not in ("signal", "send"):
         raise RequestRefused(400, "Only a signal or a message can be sent with the fields signal and topic.")
-    field, what = ("signal", "signal") if command == "signal" else ("topic", "message")
+    field, noun = ("signal", "signal") if command == "signal" else ("topic", "message")
     text = fields.get("value", "").strip()
     data = {"id": job_id, "order": command, "name": unquote(fields.get(field, "")), "value": json_value(text or "null")}
-    hints = {"field": field, "what": what, "text": text, "kept_s": KEPT_S, "document": None}
-    return Page("sending.html", f"Send this {what}?", data, hints)
+    hints = {"field": field, "noun": noun, "text": text, "kept_s": KEPT_S, "document": None}
+    return Page("sending.html", f"Send this {noun}?", data, hints)

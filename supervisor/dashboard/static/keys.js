@@ -5,15 +5,15 @@
 //
 // No key sends a command by itself: a button of a form always needs Enter too.
 const SETTING = "pg-supervisor-keys";
-const used = document.getElementById("use-keys");
+const enabledBox = document.getElementById("use-keys");
 const help = document.getElementById("help");
 let prefix = "";
 
 function moveBy(step) {
   const target = (row) => row.querySelector("a, button, summary");
   const rows = [...document.querySelectorAll("main tbody tr")].filter(target);
-  const here = rows.indexOf(document.activeElement.closest("tr"));
-  const row = rows[here < 0 ? 0 : here + step];
+  const currentIndex = rows.indexOf(document.activeElement.closest("tr"));
+  const row = rows[currentIndex < 0 ? 0 : currentIndex + step];
   if (row) target(row).focus();
   return row;
 }
@@ -31,9 +31,9 @@ function press(key) {
 
 document.addEventListener("keydown", (event) => {
   // Many keyboards need AltGr or Option for signs such as [ and #.
-  const sign = /^[^a-z0-9]$/i.test(event.key);
-  if (event.metaKey || (event.altKey ? !sign : event.ctrlKey)) return;
-  if (!used.checked || document.querySelector("dialog[open]")) return;
+  const isSymbol = /^[^a-z0-9]$/i.test(event.key);
+  if (event.metaKey || (event.altKey ? !isSymbol : event.ctrlKey)) return;
+  if (!enabledBox.checked || document.querySelector("dialog[open]")) return;
   if (event.target.matches("input:not([type=checkbox]), select, textarea")) {
     if (event.key === "Escape") event.target.blur();
     return;
@@ -52,5 +52,5 @@ document.addEventListener("change", (event) => {
 
 help.hidden = false;
 help.addEventListener("click", () => document.getElementById("keys").showModal());
-used.addEventListener("change", () => localStorage.setItem(SETTING, used.checked ? "on" : "off"));
-used.checked = localStorage.getItem(SETTING) !== "off";
+enabledBox.addEventListener("change", () => localStorage.setItem(SETTING, enabledBox.checked ? "on" : "off"));
+enabledBox.checked = localStorage.getItem(SETTING) !== "off";

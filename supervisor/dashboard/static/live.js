@@ -8,11 +8,11 @@
 // in a live element. It also waits while the pointer moves over a table, so that no row slips away under a click.
 import { Idiomorph } from "./idiomorph.js";
 
-const seconds = Number(document.body.dataset.refresh);
+const refreshSeconds = Number(document.body.dataset.refresh);
 const notice = document.getElementById("stale");
 const indicator = document.getElementById("live");
-const ANSWER_MS = 15_000;
-const POINTING_MS = 1_000;
+const RESPONSE_TIMEOUT_MS = 15_000;
+const POINTER_IDLE_MS = 1_000;
 let failures = 0;
 let frozen = false;
 let pointedAt = -Infinity;
@@ -20,46 +20,46 @@ let pointedAt = -Infinity;
 // The user decides whether a <details> is open, not the new page.
 const callbacks = { beforeAttributeUpdated: (name, node) => !(name === "open" && node.matches("details")) };
 
-function busy() {
+function isPaused() {
   const active = document.activeElement;
   const typing = active && active.closest("[data-live]") && active.matches("input:not([type=checkbox]), select, textarea");
-  const marked = document.getSelection();
-  const reading = marked && !marked.isCollapsed && marked.anchorNode?.parentElement?.closest("[data-live]");
-  const chosen = document.querySelector("[data-live] input[type=checkbox]:checked");
+  const selection = document.getSelection();
+  const reading = selection && !selection.isCollapsed && selection.anchorNode?.parentElement?.closest("[data-live]");
+  const checkedBox = document.querySelector("[data-live] input[type=checkbox]:checked");
   const fields = document.querySelectorAll("[data-live] input:not([type=checkbox], [type=hidden]), [data-live] textarea");
   const filled = [...fields].some((field) => field.value !== field.defaultValue);
   const options = document.querySelectorAll("[data-live] select[name=from_step] option:checked");
-  const picked = [...options].some((option) => !option.defaultSelected);
-  return frozen || picked || document.hidden || typing || reading || chosen || filled;
+  const stepPicked = [...options].some((option) => !option.defaultSelected);
+  return frozen || stepPicked || document.hidden || typing || reading || checkedBox || filled;
 }
 
 async function refresh() {
-  const signal = AbortSignal.timeout(ANSWER_MS);
-  const answer = await fetch(location.href, { headers: { accept: "text/html" }, redirect: "manual", signal });
-  if (answer.type === "opaqueredirect") location.reload(); // the session has ended: show the login page
-  if (!answer.ok && answer.status !== 503) throw new Error(answer.status);
-  const page = new DOMParser().parseFromString(await answer.text(), "text/html");
-  while (performance.now() - pointedAt < POINTING_MS) await new Promise((wake) => setTimeout(wake, 200));
-  if (busy()) return;
+  const signal = AbortSignal.timeout(RESPONSE_TIMEOUT_MS);
+  const response = await fetch(location.href, { headers: { accept: "text/html" }, redirect: "manual", signal });
+  if (response.type === "opaqueredirect") location.reload(); // the session has ended: show the login page
+  if (!response.ok && response.status !== 503) throw new Error(response.status);
+  const page = new DOMParser().parseFromString(await response.text(), "text/html");
+  while (performance.now() - pointedAt < POINTER_IDLE_MS) await new Promise((resolve) => setTimeout(resolve, 200));
+  if (isPaused()) return;
   if (page.body.dataset.page !== document.body.dataset.page) {
     // The new page has another template: an error has begun or ended.
-    if (answer.ok) location.reload();
-    else throw new Error(answer.status);
+    if (response.ok) location.reload();
+    else throw new Error(response.status);
     return;
   }
   document.dispatchEvent(new CustomEvent("fetched", { detail: page }));
   const focused = document.activeElement;
   for (const part of document.querySelectorAll("[data-live]")) {
-    const fresh = page.getElementById(part.id);
-    if (fresh) Idiomorph.morph(part, fresh, { morphStyle: "outerHTML", ignoreActiveValue: true, callbacks });
+    const newPart = page.getElementById(part.id);
+    if (newPart) Idiomorph.morph(part, newPart, { morphStyle: "outerHTML", ignoreActiveValue: true, callbacks });
   }
   // Some browsers drop the focus of a row that has moved.
   if (focused.isConnected && focused !== document.activeElement) focused.focus({ preventScroll: true });
   document.dispatchEvent(new Event("refreshed"));
 }
 
-async function again() {
-  if (!busy()) {
+async function refreshLoop() {
+  if (!isPaused()) {
     try {
       await refresh();
       failures = 0;
@@ -70,18 +70,18 @@ async function again() {
     }
   }
   showState();
-  setTimeout(again, seconds * 1000 * Math.min(8, 2 ** failures));
+  setTimeout(refreshLoop, refreshSeconds * 1000 * Math.min(8, 2 ** failures));
 }
 
 function showState() {
   if (!indicator) return;
-  const state = frozen ? "frozen" : !notice.hidden ? "stale" : busy() ? "held" : "live";
+  const state = frozen ? "frozen" : !notice.hidden ? "stale" : isPaused() ? "held" : "live";
   if (indicator.dataset.state !== state) indicator.dataset.state = indicator.textContent = state;
   indicator.hidden = false;
 }
 
-if (seconds > 0) {
-  setTimeout(again, seconds * 1000);
+if (refreshSeconds > 0) {
+  setTimeout(refreshLoop, refreshSeconds * 1000);
   showState();
   indicator?.addEventListener("click", () => (frozen = !frozen));
   for (const name of ["click", "input", "focusin", "visibilitychange"]) document.addEventListener(name, showState);
@@ -91,8 +91,8 @@ if (seconds > 0) {
 }
 
 // A long command goes on in parts. The pause lets the browser draw how far it is.
-const unfinished = document.querySelector("form[data-go-on]");
-if (unfinished && performance.getEntriesByType("navigation")[0].type !== "back_forward") {
-  const timer = setTimeout(() => unfinished.submit(), 200);
+const continueForm = document.querySelector("form[data-go-on]");
+if (continueForm && performance.getEntriesByType("navigation")[0].type !== "back_forward") {
+  const timer = setTimeout(() => continueForm.submit(), 200);
   addEventListener("beforeunload", () => clearTimeout(timer));
 }

@@ -11,57 +11,57 @@ const MONTHS = "Jan Feb Mar Apr May Jun Jul Aug Sep Oct Nov Dec".split(" ");
 const button = document.getElementById("zone");
 let local = false;
 
-const two = (number) => String(number).padStart(2, "0");
-const clock = (at) => `${two(at.getHours())}:${two(at.getMinutes())}`;
+const twoDigits = (number) => String(number).padStart(2, "0");
+const formatClock = (at) => `${twoDigits(at.getHours())}:${twoDigits(at.getMinutes())}`;
 
 function offset(at) {
-  const west = at.getTimezoneOffset();
-  return `${west > 0 ? "-" : "+"}${two(Math.floor(Math.abs(west) / 60))}:${two(Math.abs(west) % 60)}`;
+  const minutesWest = at.getTimezoneOffset();
+  return `${minutesWest > 0 ? "-" : "+"}${twoDigits(Math.floor(Math.abs(minutesWest) / 60))}:${twoDigits(Math.abs(minutesWest) % 60)}`;
 }
 
-function stamps(text) {
-  return text.replace(STAMP, (whole, day, time) => {
+function localizeStamps(text) {
+  return text.replace(STAMP, (match, day, time) => {
     const at = new Date(`${day}T${time}Z`);
-    if (Number.isNaN(at.getTime())) return whole;
-    return `${at.getFullYear()}-${two(at.getMonth() + 1)}-${two(at.getDate())} ${clock(at)}:${two(at.getSeconds())} ${offset(at)}`;
+    if (Number.isNaN(at.getTime())) return match;
+    return `${at.getFullYear()}-${twoDigits(at.getMonth() + 1)}-${twoDigits(at.getDate())} ${formatClock(at)}:${twoDigits(at.getSeconds())} ${offset(at)}`;
   });
 }
 
-function moment(text, seconds) {
+function localizeLabel(text, seconds) {
   const at = new Date(seconds * 1000);
-  return text.replace(/^(\w{3} \d\d )?\d\d:\d\d/, (_, day) => (day ? `${MONTHS[at.getMonth()]} ${two(at.getDate())} ` : "") + clock(at));
+  return text.replace(/^(\w{3} \d\d )?\d\d:\d\d/, (_, day) => (day ? `${MONTHS[at.getMonth()]} ${twoDigits(at.getDate())} ` : "") + formatClock(at));
 }
 
-function show(page) {
-  for (const one of page.querySelectorAll("time[title]")) {
-    const utc = (one.dataset.utcTitle ??= one.title);
-    one.title = local ? stamps(utc) : utc;
+function renderTimes(page) {
+  for (const element of page.querySelectorAll("time[title]")) {
+    const utc = (element.dataset.utcTitle ??= element.title);
+    element.title = local ? localizeStamps(utc) : utc;
   }
-  for (const one of page.querySelectorAll("[data-times], [data-at]")) {
-    const utc = (one.dataset.utc ??= one.textContent);
-    one.textContent = !local ? utc : one.dataset.at ? moment(utc, one.dataset.at) : stamps(utc);
+  for (const element of page.querySelectorAll("[data-times], [data-at]")) {
+    const utc = (element.dataset.utc ??= element.textContent);
+    element.textContent = !local ? utc : element.dataset.at ? localizeLabel(utc, element.dataset.at) : localizeStamps(utc);
   }
-  for (const one of page.querySelectorAll("[data-day]")) {
-    const later = local ? 60 * new Date(one.dataset.day * 1000).getTimezoneOffset() : 0;
-    const x = parseFloat((one.dataset.utc ??= one.getAttribute("x"))) + (100 * later) / one.dataset.seconds;
-    one.setAttribute("x", `${x}%`);
-    one.setAttribute("visibility", x < 0 || x > 96 ? "hidden" : "visible");
+  for (const element of page.querySelectorAll("[data-day]")) {
+    const shiftSeconds = local ? 60 * new Date(element.dataset.day * 1000).getTimezoneOffset() : 0;
+    const x = parseFloat((element.dataset.utc ??= element.getAttribute("x"))) + (100 * shiftSeconds) / element.dataset.seconds;
+    element.setAttribute("x", `${x}%`);
+    element.setAttribute("visibility", x < 0 || x > 96 ? "hidden" : "visible");
   }
 }
 
-function choose(wanted) {
-  local = wanted;
+function setZone(useLocal) {
+  local = useLocal;
   const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
   button.textContent = local ? "local" : "UTC";
   button.title = button.ariaLabel = local ? "Show times in UTC" : `Show times in your time zone (${zone})`;
   document.getElementById("zone-name").textContent = local ? zone : "UTC";
-  show(document);
+  renderTimes(document);
 }
 
-choose(localStorage.getItem(SETTING) === "local");
+setZone(localStorage.getItem(SETTING) === "local");
 button.hidden = false;
 button.addEventListener("click", () => {
-  choose(!local);
+  setZone(!local);
   localStorage.setItem(SETTING, local ? "local" : "utc");
 });
-document.addEventListener("fetched", (event) => show(event.detail));
+document.addEventListener("fetched", (event) => renderTimes(event.detail));
