@@ -34,9 +34,8 @@ def filter_options(statuses: tuple[str, ...]) -> Iterator[Parameter]:
             flags = [*flags, "-s"]
             text = f"{', '.join(status_words(statuses))}; repeatable."
         option = typer.Option(*flags, metavar=condition.metavar, help=text, show_default=False)
-        annotation = Annotated[
-            list[str] | None, option, condition
-        ]  # always a list, so that a repeated option is noticed
+        # Always a list, so that a repeated option is noticed.
+        annotation = Annotated[list[str] | None, option, condition]
         yield Parameter(name, Parameter.POSITIONAL_OR_KEYWORD, default=None, annotation=annotation)
 
 

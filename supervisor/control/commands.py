@@ -137,7 +137,7 @@ class JobCommand(ABC):
         start: paging.Place | None = None,
         watch: Callable[[Answer, int], object] | None = None,
     ) -> Operation[Answer]:
-        """Apply the command to *jobs*. After each batch, *watch* gets the answer so far and the size of the batch."""
+        """Apply the command to *jobs*. After each batch, *watch* gets the answer so far and the batch size."""
         answer = Answer()
         unprocessed = set[int]()
         parts: list[Selection] | list[list[int]]

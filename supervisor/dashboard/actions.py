@@ -7,6 +7,8 @@ Jobs: see control/job_commands.py. Queues: pause, limit. Cron entries: pause, ru
 Elsewhere: commands for all jobs that match a filter (pages/all_jobs.py); whether a form is ours (csrf.py).
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import astuple, dataclass, replace
 from datetime import UTC, datetime
@@ -92,7 +94,7 @@ class Done:
     recorded: int = 0
     orphans: int = 0
 
-    def __add__(self, other: "Done") -> "Done":
+    def __add__(self, other: Done) -> Done:
         return Done(self.command, *map(sum, zip(astuple(self)[1:], astuple(other)[1:], strict=True)))
 
     def query(self) -> dict[str, int | str]:
@@ -101,7 +103,7 @@ class Done:
         return {"said": self.command, **{name: number for name, number in numbers.items() if number}}
 
     @classmethod
-    def read(cls, params: QueryParams) -> "Done | None":
+    def read(cls, params: QueryParams) -> Done | None:
         """What `query` has written, or None."""
         job_actions = (*COMMANDS, *FAILURE_COMMANDS)
         queue_actions = (*QUEUE_COMMANDS, *_ALL_QUEUES_TEXTS, *_KIND_TEXTS)

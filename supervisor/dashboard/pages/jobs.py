@@ -3,6 +3,8 @@
 Parameters of the address: the conditions of the filter (control/selection.py), and before or after (a job's id).
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Mapping
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass
@@ -42,7 +44,7 @@ class Asked:
     after: int | None
 
     @classmethod
-    def read(cls, params: Mapping[str, str]) -> "Asked":
+    def read(cls, params: Mapping[str, str]) -> Asked:
         """Read and check the parameters. Raises RequestRefused for an invalid one."""
         if isinstance(params, QueryParams):  # each value of a repeated parameter counts, as on the command line
             repeatable = (parameter for parameter, name in FILTERS.items() if CONDITIONS[name].many)
