@@ -23,7 +23,7 @@ from types import ModuleType
 from typing import Any, Final
 
 VARIABLE: Final = "SUPERVISOR_PATCHES_OFF"
-_OF_ENGINE: Final = tuple(
+_ENGINE_PATCHES: Final = tuple(
     f"supervisor.durable.inferred.{name}"
     for name in (
         *("blocked_threads", "branch_states", "branch_tasks", "branch_threads", "code_digest"),
@@ -45,7 +45,7 @@ class Patch:
 
     def __init__(self, module: str) -> None:
         self.name: Final = module.rpartition(".")[2]
-        self.works: Probe = self._in_place
+        self.works: Probe = self._wrappers_are_installed
         self.broken = False
         """Whether it has failed in this process. A wrapper that stays installed must then only call the original."""
         self._replaced: list[tuple[object, str, object, object]] = []
@@ -70,7 +70,7 @@ class Patch:
 
     def turn_off(self) -> None:
         """Stop using a patch whose probe has failed. If a wrapper was only displaced, the others still work."""
-        self.broken = self.works != self._in_place
+        self.broken = self.works != self._wrappers_are_installed
 
     def wrap(self, owner: object, name: str, wrapper: Callable[..., Any]) -> None:
         """Replace a function of a module or a class. *wrapper* gets that function, and then all of its arguments."""
@@ -80,29 +80,29 @@ class Patch:
             self.unwrap()
         if self.broken:
             return
-        plain = getattr(owner, name)
+        original = getattr(owner, name)
 
-        @functools.wraps(plain)
+        @functools.wraps(original)
         def wrapped(*arguments: Any, **options: Any) -> Any:
-            return wrapper(plain, *arguments, **options)
+            return wrapper(original, *arguments, **options)
 
         if isinstance(owner, ModuleType):  # so pickle finds it
             wrapped.__module__, wrapped.__qualname__ = owner.__name__, name
         setattr(owner, name, wrapped)
-        self._replaced.append((owner, name, plain, wrapped))
+        self._replaced.append((owner, name, original, wrapped))
 
     def unwrap(self) -> None:
         """Put the functions back, except those that another library has wrapped meanwhile."""
         while self._replaced:
-            owner, name, plain, wrapped = self._replaced.pop()
+            owner, name, original, wrapped = self._replaced.pop()
             if getattr(owner, name) is wrapped:
-                setattr(owner, name, plain)
+                setattr(owner, name, original)
 
-    def _in_place(self) -> bool:
+    def _wrappers_are_installed(self) -> bool:
         """The usual probe: each of our functions is still there, perhaps inside the wrapper of another library."""
         return all(
-            inspect.unwrap(getattr(owner, name), stop=functools.partial(operator.is_, ours)) is ours
-            for owner, name, _, ours in self._replaced
+            inspect.unwrap(getattr(owner, name), stop=functools.partial(operator.is_, wrapped)) is wrapped
+            for owner, name, _, wrapped in self._replaced
         )
 
     def probe(self, works: Probe) -> Probe:
@@ -114,18 +114,18 @@ class Patch:
         """Try a patch that is taken back before a worker starts. Its probe will give this answer, or this error."""
         from concurrent.futures import Future
 
-        answer: Future[bool] = Future()
-        self.works = answer.result
+        result: Future[bool] = Future()
+        self.works = result.result
         try:
-            answer.set_result(works())
+            result.set_result(works())
         except Exception as error:
-            answer.set_exception(error)
+            result.set_exception(error)
 
 
 def declared() -> dict[str, str]:
     """The modules of all patches, by the names of the patches. None of them is imported."""
-    here = [module.name for module in pkgutil.iter_modules(__path__, f"{__name__}.")]
-    return dict(sorted((Patch(module).name, module) for module in (*here, *_OF_ENGINE)))
+    modules = [module.name for module in pkgutil.iter_modules(__path__, f"{__name__}.")]
+    return dict(sorted((Patch(module).name, module) for module in (*modules, *_ENGINE_PATCHES)))
 
 
 def switch_off(names: Iterable[str]) -> None:

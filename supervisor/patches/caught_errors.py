@@ -20,31 +20,31 @@ from typing import Any, Final
 
 from supervisor.patches import Patch
 
-_TOOL: Final = 4  # an id of sys.monitoring that is not set aside for debuggers, coverage or profilers
+_TOOL_ID: Final = 4  # an id of sys.monitoring that is not set aside for debuggers, coverage or profilers
 
 patch = Patch(__name__)
 
 
-def report_to(raised: Callable[[BaseException], None]) -> None:
-    """Call *raised* with every error that is raised in this process from now on."""
+def report_to(on_error: Callable[[BaseException], None]) -> None:
+    """Call *on_error* with every error that is raised in this process from now on."""
 
-    def traced(frame: FrameType, event: str, argument: Any) -> Any:
+    def trace(frame: FrameType, event: str, argument: Any) -> Any:
         frame.f_trace_lines = False
         if event == "exception":
-            raised(argument[1])
-        return traced
+            on_error(argument[1])
+        return trace
 
     if not patch.apply():
         return
     if (monitoring := getattr(sys, "monitoring", None)) is not None:
-        monitoring.use_tool_id(_TOOL, "pg-supervisor")
-        monitoring.register_callback(_TOOL, monitoring.events.RAISE, lambda _code, _at, error: raised(error))
-        monitoring.set_events(_TOOL, monitoring.events.RAISE)
-        patch.probe(lambda: monitoring.get_events(_TOOL) == monitoring.events.RAISE)
+        monitoring.use_tool_id(_TOOL_ID, "pg-supervisor")
+        monitoring.register_callback(_TOOL_ID, monitoring.events.RAISE, lambda _code, _at, error: on_error(error))
+        monitoring.set_events(_TOOL_ID, monitoring.events.RAISE)
+        patch.probe(lambda: monitoring.get_events(_TOOL_ID) == monitoring.events.RAISE)
     else:
-        threading.settrace(traced)
-        sys.settrace(traced)
-        patch.probe(lambda: sys.gettrace() is threading.gettrace() is traced)
+        threading.settrace(trace)
+        sys.settrace(trace)
+        patch.probe(lambda: sys.gettrace() is threading.gettrace() is trace)
 
 
 def importing() -> bool:

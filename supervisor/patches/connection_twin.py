@@ -26,27 +26,35 @@ class Twins:
     """Makes objects for *conn* that have the adapters and the handlers which it has now."""
 
     def __init__(self, conn: Any) -> None:
-        own = conn.adapters
-        self._adapters = adapters if _are_alike(own, adapters) else own  # what is registered globally later counts too
-        self._notice, self._notify = [*conn._notice_handlers], [*conn._notify_handlers]
+        conn_adapters = conn.adapters
+        self._adapters = (
+            adapters if _same_adapters(conn_adapters, adapters) else conn_adapters
+        )  # what is registered globally later counts too
+        self._notice = [*conn._notice_handlers]
+        self._notify = [*conn._notify_handlers]
 
     def of(self, conn: Any) -> Any:
         """A new object for *conn*."""
         conn._adapters = AdaptersMap(self._adapters)
-        conn._notice_handlers, conn._notify_handlers = [*self._notice], [*self._notify]
+        conn._notice_handlers = [*self._notice]
+        conn._notify_handlers = [*self._notify]
         twin = object.__new__(type(conn))
         twin.__dict__ = conn.__dict__
         return twin
 
     def changes(self, conn: Any) -> dict[str, Any]:
         """The attributes that `of` would set back, if a handler has changed one of them."""
-        now = {name: getattr(conn, name) for name in ("_adapters", "_notice_handlers", "_notify_handlers")}
-        own, *handlers = now.values()
-        return {} if _are_alike(own, self._adapters) and handlers == [self._notice, self._notify] else now
+        current = {name: getattr(conn, name) for name in ("_adapters", "_notice_handlers", "_notify_handlers")}
+        conn_adapters, *handlers = current.values()
+        return (
+            {}
+            if _same_adapters(conn_adapters, self._adapters) and handlers == [self._notice, self._notify]
+            else current
+        )
 
 
-def _are_alike(one: AdaptersMap, other: AdaptersMap) -> bool:
-    return (one._dumpers, one._loaders) == (other._dumpers, other._loaders)
+def _same_adapters(first: AdaptersMap, second: AdaptersMap) -> bool:
+    return (first._dumpers, first._loaders) == (second._dumpers, second._loaders)
 
 
 def open_blocks(conn: Any) -> int:

@@ -22,16 +22,16 @@ patch = Patch(__name__)
 @contextmanager
 def quitting_by(error: type[BaseException]) -> Iterator[None]:
     """Let the debugger raise *error* in this block."""
-    usual = bdb.BdbQuit
-    vars(bdb)["BdbQuit"] = error if patch.on else usual
+    original = bdb.BdbQuit
+    vars(bdb)["BdbQuit"] = error if patch.on else original
     try:
         yield
     finally:
-        vars(bdb)["BdbQuit"] = usual
+        vars(bdb)["BdbQuit"] = original
 
 
 @patch.probe
-def _raises_ours() -> bool:
+def _raises_the_replacement() -> bool:
     debugger = bdb.Bdb()
     debugger.reset()
     debugger.quitting = True

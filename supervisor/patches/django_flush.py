@@ -18,24 +18,26 @@ from supervisor.patches import Patch
 patch = Patch(__name__)
 
 
-def after_flush(empty: Callable[[str], None]) -> None:
-    """Call *empty* with the alias whenever Django has emptied its own tables; not if the user has declined."""
+def after_flush(empty_queue: Callable[[str], None]) -> None:
+    """Call *empty_queue* with the alias whenever Django has emptied its own tables; not if the user has declined."""
     from django.core.management.commands import flush
     from django.db import connections
 
-    def handle_all(handle: Callable[..., None], /, *arguments: Any, **options: Any) -> None:
+    def handle_with_queue(handle: Callable[..., None], /, *arguments: Any, **options: Any) -> None:
         operations: Any = connections[options["database"]].ops
-        of_django = operations.execute_sql_flush
+        flush_tables = operations.execute_sql_flush
 
-        def of_both(statements: list[str]) -> None:
-            of_django(statements)
-            empty(options["database"])
+        def flush_tables_and_queue(statements: list[str]) -> None:
+            flush_tables(statements)
+            empty_queue(options["database"])
 
-        operations.execute_sql_flush = of_both  # only in this command: programs call it for single tables too
+        operations.execute_sql_flush = (
+            flush_tables_and_queue  # only in this command: programs call it for single tables too
+        )
         try:
             handle(*arguments, **options)
         finally:
-            operations.execute_sql_flush = of_django
+            operations.execute_sql_flush = flush_tables
 
     if patch.apply():
-        patch.wrap(flush.Command, "handle", handle_all)
+        patch.wrap(flush.Command, "handle", handle_with_queue)

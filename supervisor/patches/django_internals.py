@@ -24,10 +24,14 @@ from supervisor.patches import Patch
 patch = Patch(__name__)
 
 
-def connections_beside(own: object) -> list[Any]:
-    """The other connections with the backend of *own*, in all threads."""
+def connections_beside(connection: object) -> list[Any]:
+    """The other connections with the backend of *connection*, in all threads."""
     return (
-        [candidate for candidate in gc.get_objects() if type(candidate) is type(own) and candidate is not own]
+        [
+            candidate
+            for candidate in gc.get_objects()
+            if type(candidate) is type(connection) and candidate is not connection
+        ]
         if patch.on
         else []
     )

@@ -22,9 +22,9 @@ from supervisor.patches import Patch
 
 patch = Patch(__name__)
 
-_DEFAULT: Final = "default"
-_CALL_HOOKS: Final = frozenset({"run_and_clear_commit_hooks", "on_commit", "captureOnCommitCallbacks"})
-_numbers: Final = itertools.count(1)
+_DEFAULT_ALIAS: Final = "default"
+_COMMIT_HOOK_CALLERS: Final = frozenset({"run_and_clear_commit_hooks", "on_commit", "captureOnCommitCallbacks"})
+_block_numbers: Final = itertools.count(1)
 
 
 class Nesting(NamedTuple):
@@ -47,13 +47,13 @@ class _NumberedBlocks(list[Any]):
         self.nestings: dict[int, Nesting] = {}  # by position: one decorator may be in the list twice
 
     def append(self, block: Any) -> None:
-        self.nestings[len(self)] = Nesting(len(committed_aliases()), next(_numbers))
+        self.nestings[len(self)] = Nesting(len(committed_aliases()), next(_block_numbers))
         super().append(block)
 
 
 def number_blocks(connection: Any, **_: Any) -> None:
     """Note the order of the blocks of *connection* from now on. A receiver of connection_created."""
-    if connection.alias != _DEFAULT and not connection.atomic_blocks and patch.on:
+    if connection.alias != _DEFAULT_ALIAS and not connection.atomic_blocks and patch.on:
         patch.apply()
         connection.atomic_blocks = _NumberedBlocks()
 
@@ -76,11 +76,13 @@ def committed_aliases() -> list[str]:
 
     Django itself keeps no note of them.
     """
-    found = []
+    aliases = []
     frame: FrameType | None = sys._getframe(1) if patch.on else None
     while frame is not None:
-        if frame.f_code.co_name in _CALL_HOOKS and frame.f_globals.get("__name__", "").startswith("django."):
-            names = frame.f_locals
-            found.append(str(names["self"].alias if "self" in names else names["using"] or _DEFAULT))
+        if frame.f_code.co_name in _COMMIT_HOOK_CALLERS and frame.f_globals.get("__name__", "").startswith("django."):
+            variables = frame.f_locals
+            aliases.append(
+                str(variables["self"].alias if "self" in variables else variables["using"] or _DEFAULT_ALIAS)
+            )
         frame = frame.f_back
-    return found
+    return aliases

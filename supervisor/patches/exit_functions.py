@@ -25,17 +25,17 @@ from typing import Any, Final
 from supervisor.patches import Patch
 from supervisor.runtime.log import get_logger
 
-_EACH_FURTHER_S: Final = 0.2
+_ALARM_INTERVAL_S: Final = 0.2
 
 patch = Patch(__name__)
 log = get_logger("worker")
 
 
-class _TooLong(BaseException):
+class _ExitTimeout(BaseException):
     """Interrupts a function."""
 
 
-_of_import: Final[dict[partial[Any], str]] = {}
+_registered_at_import: Final[dict[partial[Any], str]] = {}
 
 
 @contextlib.contextmanager
@@ -54,31 +54,32 @@ def noting_registered() -> Iterator[None]:
 
 
 def _register(register: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
-    function, caller = register(*arguments, **options), sys._getframe(2)
-    _of_import[partial(register, *arguments, **options)] = f"{caller.f_code.co_filename}:{caller.f_lineno}"
+    function = register(*arguments, **options)
+    caller = sys._getframe(2)
+    _registered_at_import[partial(register, *arguments, **options)] = f"{caller.f_code.co_filename}:{caller.f_lineno}"
     return function
 
 
 def _unregister(unregister: Callable[..., None], function: Callable[..., Any], /) -> None:
     unregister(function)
-    for call in [call for call in _of_import if call.args[0] == function]:
-        del _of_import[call]
+    for call in [call for call in _registered_at_import if call.args[0] == function]:
+        del _registered_at_import[call]
 
 
 def _notes_a_function() -> bool:
-    before, nothing = len(_of_import), partial(int)
-    atexit.register(nothing)
-    noted = len(_of_import)
-    atexit.unregister(nothing)
-    return noted > before
+    count_before, noop = len(_registered_at_import), partial(int)
+    atexit.register(noop)
+    count_after = len(_registered_at_import)
+    atexit.unregister(noop)
+    return count_after > count_before
 
 
 def places() -> list[str]:
     """The file and line of each call of `atexit.register` that was noted."""
-    return list(_of_import.values())
+    return list(_registered_at_import.values())
 
 
-def adopt(leaving_out: Collection[str] = ()) -> None:
+def adopt(excluded_locations: Collection[str] = ()) -> None:
     """Keep of all that this worker has inherited only the functions of the import, except those of some places."""
     if not patch.on:
         return
@@ -87,8 +88,8 @@ def adopt(leaving_out: Collection[str] = ()) -> None:
     for inherited in list(finalize._registry):
         inherited.atexit = False
     finalize._registered_with_atexit = False
-    for register_again, place in _of_import.items():
-        if place not in leaving_out:
+    for register_again, location in _registered_at_import.items():
+        if location not in excluded_locations:
             register_again()
 
 
@@ -99,24 +100,24 @@ def flush_logging() -> None:
             _call(handler.flush)
 
 
-def run(patience_s: float) -> None:
+def run(timeout_s: float) -> None:
     """Call them all, in the main thread."""
 
     def interrupt(*_: object) -> None:
         log.error(
             "exit.interrupted",
-            reason=f"the atexit functions and logging handlers took more than {patience_s:.1f} s",
+            reason=f"the atexit functions and logging handlers took more than {timeout_s:.1f} s",
             did="interrupted the one that was running",
             remedy="give it a timeout, or raise SUPERVISOR_DRAIN_TIMEOUT_S",
         )
-        raise _TooLong
+        raise _ExitTimeout
 
     if not patch.on:
         _call(logging.shutdown)
         return
     signal.signal(signal.SIGALRM, interrupt)
-    with contextlib.suppress(_TooLong):  # it has come between two calls
-        signal.setitimer(signal.ITIMER_REAL, patience_s, _EACH_FURTHER_S)
+    with contextlib.suppress(_ExitTimeout):  # it has come between two calls
+        signal.setitimer(signal.ITIMER_REAL, timeout_s, _ALARM_INTERVAL_S)
         try:
             flush_logging()
             for step in (atexit._run_exitfuncs, logging.shutdown, sys.stdout.flush):
@@ -128,7 +129,7 @@ def run(patience_s: float) -> None:
 def _call(function: Callable[[], object]) -> None:
     try:
         function()
-    except _TooLong:
+    except _ExitTimeout:
         pass  # it has been logged
     except Exception as error:
         log.error("exit.failed", function=getattr(function, "__qualname__", None), reason=repr(error), exc_info=error)

@@ -31,14 +31,14 @@ from supervisor.runtime.this_command import drains, is_command, starts_workers
 
 patch = Patch(__name__)
 
-_OF_PRODUCERS = {
+_PRODUCER_NAMES = {
     **dict.fromkeys(("enqueue", "enqueue_many", "Enqueued", "NewJob"), "supervisor.client.enqueueing"),
     **dict.fromkeys(("handler", "Handler", "Job"), "supervisor.handler"),
 }
 """The names that load only their own module. Any other one loads all."""
 
 
-class _Unloaded(ModuleType):
+class _LazyPackage(ModuleType):
     """The package until its public names are loaded."""
 
     def __getattr__(self, name: str) -> object:
@@ -47,8 +47,8 @@ class _Unloaded(ModuleType):
         # `from supervisor import xmlrpc` asks here before it imports that module of supervisord.
         if name != "handler" and PathFinder.find_spec(f"{self.__name__}.{name}", self.__path__):
             return import_module(f"{self.__name__}.{name}")
-        if name in _OF_PRODUCERS:
-            return vars(self).setdefault(name, getattr(_import(_OF_PRODUCERS[name]), name))
+        if name in _PRODUCER_NAMES:
+            return vars(self).setdefault(name, getattr(_import(_PRODUCER_NAMES[name]), name))
         _load(self)
         return getattr(self, name)
 
@@ -67,22 +67,24 @@ def complete(package: ModuleType) -> None:
     if is_complete(package):
         return
     obey_early()  # before the slow imports
-    places = [os.path.abspath(os.path.join(entry, "supervisor")) for entry in sys.path]
-    theirs = [place for place in places if os.path.isfile(os.path.join(place, "supervisord.py"))]
-    package.__path__ = list(dict.fromkeys([os.path.dirname(os.path.dirname(__file__)), *theirs[:1]]))
-    package.__class__ = _Unloaded
-    if not theirs:
+    directories = [os.path.abspath(os.path.join(entry, "supervisor")) for entry in sys.path]
+    supervisord_dirs = [
+        directory for directory in directories if os.path.isfile(os.path.join(directory, "supervisord.py"))
+    ]
+    package.__path__ = list(dict.fromkeys([os.path.dirname(os.path.dirname(__file__)), *supervisord_dirs[:1]]))
+    package.__class__ = _LazyPackage
+    if not supervisord_dirs:
         if not (is_command() and (starts_workers() or drains())):  # these have something to do first (cli/entry.py)
             _import("supervisor.client")
         if "pytest" in sys.modules or "unittest" in sys.modules:  # a mock of `sys.modules` would drop a later import
             _load(package)
     elif package.__spec__ is not None:  # supervisord finds its data files through this loader; we do not
-        package.__spec__.loader = SourceFileLoader(package.__name__, os.path.join(theirs[0], "__init__.py"))
+        package.__spec__.loader = SourceFileLoader(package.__name__, os.path.join(supervisord_dirs[0], "__init__.py"))
 
 
 def is_complete(package: ModuleType) -> bool:
     """Whether *package* gives our public names."""
-    return isinstance(package, _Unloaded) or "__all__" in vars(package)
+    return isinstance(package, _LazyPackage) or "__all__" in vars(package)
 
 
 @patch.probe

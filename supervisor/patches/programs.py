@@ -36,8 +36,12 @@ from supervisor.runtime.log import get_logger
 from supervisor.runtime.platform.marks import way
 
 _NEW_SESSION, _PROCESS_GROUP, _PREEXEC_FN = 15, 16, 21  # among the arguments of subprocess._fork_exec
-_POOLS: Final = ("concurrent.futures.process", "multiprocessing.pool", "loky.process_executor")
-_HELPERS: Final = ("multiprocessing.forkserver", "multiprocessing.resource_tracker", "loky.backend.resource_tracker")
+_POOL_MODULES: Final = ("concurrent.futures.process", "multiprocessing.pool", "loky.process_executor")
+_HELPER_MODULES: Final = (
+    "multiprocessing.forkserver",
+    "multiprocessing.resource_tracker",
+    "loky.backend.resource_tracker",
+)
 
 patch = Patch(__name__)
 logger = get_logger("worker")
@@ -48,8 +52,11 @@ class Marks:
 
     def __init__(self, own: int) -> None:
         self.own = own
+        """The mark of this process itself."""
         self.way = way()
+        """How this platform marks processes."""
         self.none = self.way.unmarked()
+        """The value that an unmarked process has."""
         self.in_fork = False
         self.turn = threading.RLock()
         """Held while this process has the mark of a program. No hook of a fork may wait for it."""
@@ -88,14 +95,14 @@ def wrap_starts() -> None:
     if not patch.apply():
         return
     # Not all of Popen: that then waits for a pipe, which the fork of another job may hold open.
-    patch.wrap(subprocess, "_fork_exec", partial(_start, _fork_exec_apart))
+    patch.wrap(subprocess, "_fork_exec", partial(_start, _fork_exec_in_new_session))
     patch.wrap(Popen, "wait", _wait)
-    patch.wrap(os, "posix_spawn", partial(_start, _spawn_apart))
+    patch.wrap(os, "posix_spawn", partial(_start, _spawn_in_new_session))
     patch.wrap(os, "system", _system)
     if way().inherited:
         patch.wrap(multiprocessing.util, "spawnv_passfds", partial(_start, operator.call))
     else:  # that function cannot begin a session, but the one that it calls can
-        patch.wrap(sys.modules["_posixsubprocess"], "fork_exec", partial(_start, _fork_exec_apart))
+        patch.wrap(sys.modules["_posixsubprocess"], "fork_exec", partial(_start, _fork_exec_in_new_session))
     os.register_at_fork(before=_before_fork, after_in_child=_in_fork)
 
 
@@ -119,16 +126,18 @@ def for_all_jobs() -> bool:
     modules = (str(frame.f_globals.get("__name__")) for frame, _ in traceback.walk_stack(sys._getframe()))
     # The worker itself was called by a fork server.
     inner = itertools.takewhile(lambda module: module != "supervisor.worker.starting.boot", modules)
-    return any(module.endswith(_POOLS + _HELPERS) for module in inner)
+    return any(module.endswith(_POOL_MODULES + _HELPER_MODULES) for module in inner)
 
 
-def _start(apart: Callable[..., int], start: Callable[..., int], /, *arguments: Any, **options: Any) -> int:
-    """Call *start*, which returns a pid. *apart* calls it so that the program leads a session, if that is possible."""
+def _start(
+    start_in_new_session: Callable[..., int], start: Callable[..., int], /, *arguments: Any, **options: Any
+) -> int:
+    """Call *start*, which returns a pid. *start_in_new_session* calls it in a new session, if that is possible."""
     if _marks is None:
         return start(*arguments, **options)
     mark = _marks.for_program()
     if not _marks.way.inherited and mark != _marks.none:
-        pid = apart(start, *arguments, **options)
+        pid = start_in_new_session(start, *arguments, **options)
         _marks.note(pid, mark)
         return pid
     with _marks.turn:
@@ -139,14 +148,14 @@ def _start(apart: Callable[..., int], start: Callable[..., int], /, *arguments: 
             _marks.way.take(_marks.own)
 
 
-def _fork_exec_apart(start: Callable[..., int], /, *arguments: Any) -> int:
+def _fork_exec_in_new_session(start: Callable[..., int], /, *arguments: Any) -> int:
     # A `preexec_fn` may begin a session or a group itself, which a leader cannot.
     if arguments[_PROCESS_GROUP] == -1 and arguments[_PREEXEC_FN] is None:
         arguments = (*arguments[:_NEW_SESSION], True, *arguments[_NEW_SESSION + 1 :])
     return start(*arguments)
 
 
-def _spawn_apart(start: Callable[..., int], /, *arguments: Any, **options: Any) -> int:
+def _spawn_in_new_session(start: Callable[..., int], /, *arguments: Any, **options: Any) -> int:
     if "setpgroup" not in options:
         with contextlib.suppress(NotImplementedError):  # this C library cannot
             return start(*arguments, **{**options, "setsid": True})
@@ -165,7 +174,7 @@ async def _start_on_loop(start: Callable[..., Awaitable[Any]], /, *arguments: An
 
 def _wait(wait: Callable[..., int], /, self: Popen[Any], *arguments: Any, **options: Any) -> int:
     """Raise if the program is ended during the wait, so that no handler goes on with half of the work."""
-    if _marks is None or (_marks.was_ended(self.pid) and not _communicating()):  # the handler is cleaning up
+    if _marks is None or (_marks.was_ended(self.pid) and not _is_in_communicate()):  # the handler is cleaning up
         return wait(self, *arguments, **options)
     code = wait(self, *arguments, **options)
     if code in (-signal.SIGTERM, 128 + signal.SIGTERM):  # the latter from a shell
@@ -175,7 +184,7 @@ def _wait(wait: Callable[..., int], /, self: Popen[Any], *arguments: Any, **opti
     return code
 
 
-def _communicating() -> bool:
+def _is_in_communicate() -> bool:
     """`communicate` waits for the pipes first, and calls `wait` only when the program has ended."""
     return any(frame.f_code.co_qualname == "Popen.communicate" for frame, _ in traceback.walk_stack(sys._getframe()))
 
@@ -184,7 +193,8 @@ def _system(system: Callable[[Any], int], /, command: Any) -> int:
     """Do what `os.system` does, but with a start that is apart from the wait."""
     if _marks is None:
         return system(command)
-    sys.audit("os.system", line := os.fsencode(command))
+    line = os.fsencode(command)
+    sys.audit("os.system", line)
     # With `cwd`, Popen passes on the environment of the process, which has what `os.putenv` has set.
     code = Popen(["sh", "-c", line], executable="/bin/sh", cwd=".", close_fds=False, restore_signals=False).wait()
     return code << 8 if code >= 0 else -code
@@ -197,6 +207,8 @@ def _before_fork() -> None:
 
 def _in_fork() -> None:
     if _marks is not None:
-        _marks.own, _marks.in_fork, _marks.turn = _forking.mark, True, threading.RLock()
+        _marks.own = _forking.mark
+        _marks.in_fork = True
+        _marks.turn = threading.RLock()
         _marks.way.take(_marks.own)
         _marks.note(os.getpid(), _marks.own)

@@ -45,8 +45,8 @@ def write_as(writer: str, directory: str) -> None:
         values.MmapedDict = MmapedDict  # type: ignore[attr-defined]
         _writer = _Writer(writer)
     if patch.apply():
-        ours = values.ValueClass = values.MultiProcessValue(lambda: _writer)  # type: ignore[no-untyped-call]
-        patch.probe(lambda: values.ValueClass is ours)
+        value_class = values.ValueClass = values.MultiProcessValue(lambda: _writer)  # type: ignore[no-untyped-call]
+        patch.probe(lambda: values.ValueClass is value_class)
         os.register_at_fork(after_in_child=_drop_values)
 
 
@@ -60,12 +60,14 @@ def observe_all(child: Histogram, bounds: tuple[float, ...], amounts: list[float
             child.observe(amount)
         return
     amounts.sort()
-    below, count, last = 0, len(amounts), len(bounds)
-    while below < count:
-        place = bisect_left(bounds, amounts[below])
-        upto = count if place == last else bisect_right(amounts, bounds[place], below + 1)
-        buckets[place].inc(upto - below)
-        below = upto
+    start = 0
+    count = len(amounts)
+    last_bucket = len(bounds)
+    while start < count:
+        bucket = bisect_left(bounds, amounts[start])
+        end = count if bucket == last_bucket else bisect_right(amounts, bounds[bucket], start + 1)
+        buckets[bucket].inc(end - start)
+        start = end
 
 
 def accumulated(metrics: dict[str, Metric]) -> Iterable[Metric]:
@@ -73,7 +75,7 @@ def accumulated(metrics: dict[str, Metric]) -> Iterable[Metric]:
     return MultiProcessCollector._accumulate_metrics(metrics, True) if metrics else ()  # type: ignore[no-untyped-call]
 
 
-class _Nowhere:
+class _InMemoryValues:
     """Replaces a mapped file in a process whose values are dropped."""
 
     def __init__(self, filename: str) -> None:
@@ -91,5 +93,5 @@ class _Nowhere:
 def _drop_values() -> None:
     """Drop the values of a forked process until it calls `write_as`, as a worker does at once."""
     global _writer
-    values.MmapedDict = _Nowhere  # type: ignore[attr-defined,assignment]
+    values.MmapedDict = _InMemoryValues  # type: ignore[attr-defined,assignment]
     _writer = _Writer(_writer)

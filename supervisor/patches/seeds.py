@@ -29,39 +29,39 @@ _unseeded_of_numpy: Final[list[Any]] = []
 @contextmanager
 def noting_unseeded() -> Iterator[None]:
     """Note the generators that take their seed from the system inside this block."""
-    drawn: set[int] = set()
-    noting = patch.apply()
+    system_seeds: set[int] = set()
+    is_recording = patch.apply()
 
-    def seeding(seed: Callable[..., None], /, self: random.Random, a: Any = None, version: int = 2) -> None:
+    def track_seed(seed: Callable[..., None], /, self: random.Random, a: Any = None, version: int = 2) -> None:
         seed(self, a, version)
         _unseeded.pop(id(self), None)
-        if a is None and noting:
+        if a is None and is_recording:
             _unseeded[id(self)] = self
 
-    def setting(setstate: Callable[..., None], /, self: random.Random, state: Any) -> None:
+    def track_setstate(setstate: Callable[..., None], /, self: random.Random, state: Any) -> None:
         setstate(self, state)
         _unseeded.pop(id(self), None)
 
-    def drawing(randbits: Callable[[int], int], k: int) -> int:  # numpy takes its seeds from here, and keeps it
+    def track_randbits(randbits: Callable[[int], int], k: int) -> int:  # numpy takes its seeds from here, and keeps it
         number = randbits(k)
-        if noting:
-            drawn.add(number)
+        if is_recording:
+            system_seeds.add(number)
         return number
 
-    if noting:
-        patch.wrap(random.Random, "seed", seeding)
-        patch.wrap(random.Random, "setstate", setting)
-        patch.wrap(secrets, "randbits", drawing)
+    if is_recording:
+        patch.wrap(random.Random, "seed", track_seed)
+        patch.wrap(random.Random, "setstate", track_setstate)
+        patch.wrap(secrets, "randbits", track_randbits)
     try:
         yield
-        if noting:
+        if is_recording:
             patch.probe_now(lambda: _unseeded.pop(id(random.Random()), None) is not None)
     finally:
-        noting = False
+        is_recording = False
         patch.unwrap()
-    if drawn and (numpy := sys.modules.get("numpy.random")):
-        made = [candidate for candidate in gc.get_objects() if issubclass(type(candidate), numpy.BitGenerator)]
-        _unseeded_of_numpy.extend(generator for generator in made if _begins_with(generator, drawn))
+    if system_seeds and (numpy := sys.modules.get("numpy.random")):
+        generators = [candidate for candidate in gc.get_objects() if issubclass(type(candidate), numpy.BitGenerator)]
+        _unseeded_of_numpy.extend(generator for generator in generators if _is_seeded_from(generator, system_seeds))
 
 
 def renew(*, even_if_given: bool = False) -> bool:
@@ -72,17 +72,17 @@ def renew(*, even_if_given: bool = False) -> bool:
     """
     for generator in _unseeded.values():
         generator.seed()
-    for bits in _unseeded_of_numpy:
-        type(bits).__init__(bits)
+    for bit_generator in _unseeded_of_numpy:
+        type(bit_generator).__init__(bit_generator)
     numpy = sys.modules.get("numpy.random")
     numpy_keeps = numpy and not even_if_given and _was_seeded(numpy)
     if numpy and not numpy_keeps:
         numpy.seed()
-    of_torch = getattr(sys.modules.get("torch"), "default_generator", None)
+    torch_generator = getattr(sys.modules.get("torch"), "default_generator", None)
     # The seeds that torch chooses are longer than those of people.
-    torch_keeps = of_torch is not None and not even_if_given and of_torch.initial_seed() < 2**32
-    if of_torch is not None and not torch_keeps:
-        of_torch.seed()
+    torch_keeps = torch_generator is not None and not even_if_given and torch_generator.initial_seed() < 2**32
+    if torch_generator is not None and not torch_keeps:
+        torch_generator.seed()
     return bool(numpy_keeps or torch_keeps)
 
 
@@ -94,16 +94,19 @@ def _was_seeded(numpy: Any) -> bool:
         return False
 
 
-def _begins_with(bits: Any, seeds: set[int]) -> bool:
+def _is_seeded_from(bit_generator: Any, seeds: set[int]) -> bool:
     """Whether a bit generator of numpy has its state from one of *seeds*."""
-    sequence = getattr(bits, "seed_seq", None)
+    sequence = getattr(bit_generator, "seed_seq", None)
     entropy = getattr(sequence, "entropy", None)
-    if not (isinstance(entropy, int) and entropy in seeds and type(bits).__module__.startswith("numpy.")):
+    if not (isinstance(entropy, int) and entropy in seeds and type(bit_generator).__module__.startswith("numpy.")):
         return False
     # `jumped` and `copy` make one without a seed, and then set its state. The increment of PCG stays while it is used.
-    now, new = bits.state["state"], type(bits)(sequence).state["state"]
-    return all(_listed(now[part]) == _listed(new[part]) for part in (["inc"] if "inc" in new else new))
+    current = bit_generator.state["state"]
+    initial = type(bit_generator)(sequence).state["state"]
+    return all(
+        _as_list(current[part]) == _as_list(initial[part]) for part in (["inc"] if "inc" in initial else initial)
+    )
 
 
-def _listed(value: Any) -> Any:
+def _as_list(value: Any) -> Any:
     return value.tolist() if hasattr(value, "tolist") else value

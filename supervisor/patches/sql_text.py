@@ -23,19 +23,19 @@ _QUOTED: Final = re.compile(
     r"""--[^\n]*|/\*|\be'(?:[^'\\]|\\.|'')*'|'[^']*'|"[^"]*"|`[^`]*`|(?<![\w$])(\$\w*\$).*?\1""", re.DOTALL
 )
 _COMMENT_MARK: Final = re.compile(r"/\*|\*/")
-_BODY: Final = re.compile(r"\bbegin\s+atomic\b(.*?;)??\s*end\b", re.DOTALL)
+_FUNCTION_BODY: Final = re.compile(r"\bbegin\s+atomic\b(.*?;)??\s*end\b", re.DOTALL)
 _MAY_END: Final = re.compile(r"commit|end|abort|rollback|prepare", re.IGNORECASE)
 _WORD: Final = re.compile(r"\w+")
-_LOCKS: Final = re.compile(r"\bfor\s+(no\s+key\s+)?update\b")
-_CHANGES: Final = frozenset({"into", "update", "delete"})
+_ROW_LOCK: Final = re.compile(r"\bfor\s+(no\s+key\s+)?update\b")
+_WRITE_KEYWORDS: Final = frozenset({"into", "update", "delete"})
 _QUERIES: Final = frozenset({"select", "with", "values", "table", "explain", "declare"})
-_HARMLESS: Final = frozenset(
+_HARMLESS_COMMANDS: Final = frozenset(
     {"show", "set", "reset", "pragma", "fetch", "close", "begin", "start", "savepoint", "release", "rollback", "commit"}
 )
 _DEFINITIONS: Final = frozenset(
     {"create", "alter", "drop", "grant", "revoke", "comment", "security", "reassign", "notify"}
 )
-_SETS: Final = re.compile(r"\bset_config\b|\bset\s+(local|session|\S+\.)", re.IGNORECASE)
+_MAY_SET: Final = re.compile(r"\bset_config\b|\bset\s+(local|session|\S+\.)", re.IGNORECASE)
 _CUSTOM_SETTING: Final = re.compile(
     r"""(?:\bset\s+(?:local\s+|session\s+)?|')([a-z_]\w*(?:\.[a-z_]\w*)+)['\s=]""", re.IGNORECASE
 )
@@ -57,9 +57,9 @@ def text_of(statement: Any, conn: Any) -> str:
 
 def writes(text: str) -> bool:
     """Whether one of the statements in *text* is not known to only read. What a function does cannot be seen."""
-    for first, *others in _statements(text):
-        is_query = first in _QUERIES or (first == "copy" and "stdout" in others)
-        if first not in _HARMLESS and not (is_query and _CHANGES.isdisjoint(others)):
+    for command, *other_words in _statements(text):
+        is_query = command in _QUERIES or (command == "copy" and "stdout" in other_words)
+        if command not in _HARMLESS_COMMANDS and not (is_query and _WRITE_KEYWORDS.isdisjoint(other_words)):
             return patch.on
     return False
 
@@ -80,23 +80,25 @@ def ends_transaction(text: str) -> bool:
 
 def custom_settings(text: str, parameters: object = None) -> set[str]:
     """The words in *text* and its *parameters* that may be custom settings which it changes."""
-    if _SETS.search(text) is None or not patch.on:
+    if _MAY_SET.search(text) is None or not patch.on:
         return set()
     return {name.lower() for name in _CUSTOM_SETTING.findall(f"{text} {parameters!r}".replace('"', ""))}
 
 
 def _statements(text: str) -> list[list[str]]:
     """The words of each statement, without comments, quoted texts, bodies of functions and row locks."""
-    kept, at, text = [], 0, text.lower()
-    while quoted := _QUOTED.search(text, at):
-        kept.append(text[at : quoted.start()])
-        at = quoted.end()
+    pieces = []
+    position = 0
+    text = text.lower()
+    while quoted := _QUOTED.search(text, position):
+        pieces.append(text[position : quoted.start()])
+        position = quoted.end()
         depth = int(quoted[0] == "/*")
-        while depth and (mark := _COMMENT_MARK.search(text, at)):  # comments nest
+        while depth and (mark := _COMMENT_MARK.search(text, position)):  # comments nest
             depth += 1 if mark[0] == "/*" else -1
-            at = mark.end()
-    bare = _LOCKS.sub(" ", _BODY.sub(" ", " ".join([*kept, text[at:]])))
-    return [words for statement in bare.split(";") if (words := _WORD.findall(statement))]
+            position = mark.end()
+    stripped = _ROW_LOCK.sub(" ", _FUNCTION_BODY.sub(" ", " ".join([*pieces, text[position:]])))
+    return [words for statement in stripped.split(";") if (words := _WORD.findall(statement))]
 
 
 @patch.probe

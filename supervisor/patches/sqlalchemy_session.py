@@ -25,12 +25,12 @@ patch = Patch(__name__)
 @contextmanager
 def choosing_by(session: Any, get_bind: Callable[..., Any]) -> Iterator[None]:
     """Let *get_bind* choose the connections of *session*."""
-    before = session.get_bind
-    session.get_bind = get_bind if patch.on else before
+    original = session.get_bind
+    session.get_bind = get_bind if patch.on else original
     try:
         yield
     finally:
-        session.get_bind = before
+        session.get_bind = original
 
 
 @contextmanager
@@ -40,17 +40,18 @@ def commits_told_to(session: Any, stand_in: object) -> Iterator[Any]:
         yield None
         return
     events = session.dispatch
-    listeners, events.after_commit = events.after_commit.for_modify(events), stand_in
+    listeners = events.after_commit.for_modify(events)
+    events.after_commit = stand_in
     try:
         yield listeners
     finally:
         events.after_commit = listeners
 
 
-def share_listeners(engine: Any, of: Any) -> None:
-    """Give *engine* the listeners *of* another one."""
+def share_listeners(engine: Any, source: Any) -> None:
+    """Give *engine* the listeners of the engine *source*."""
     if patch.on:
-        engine.dispatch, engine._has_events = of.dispatch, True
+        engine.dispatch, engine._has_events = source.dispatch, True
 
 
 def private(owner: object, name: str) -> Any:
@@ -63,11 +64,11 @@ def _knows_the_attributes() -> bool:
     from sqlalchemy import create_engine
     from sqlalchemy.orm import Session
 
-    told: list[object] = []
+    committed: list[object] = []
     engine = create_engine("postgresql+psycopg://", json_serializer=repr, isolation_level="SERIALIZABLE")
-    with Session() as session, commits_told_to(session, told.append):
+    with Session() as session, commits_told_to(session, committed.append):
         for event in ("after_transaction_create", "before_commit", "after_transaction_end"):
             setattr(session.dispatch, event, lambda *_: None)  # the application's listeners expect its own sessions
         session.commit()
-    given = private(engine.dialect, "json_serializer"), private(engine.dialect, "on_connect_isolation_level")
-    return told == [session] and given == (repr, "SERIALIZABLE") and private(session, "flushing") is False
+    options = private(engine.dialect, "json_serializer"), private(engine.dialect, "on_connect_isolation_level")
+    return committed == [session] and options == (repr, "SERIALIZABLE") and private(session, "flushing") is False

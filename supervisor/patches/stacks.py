@@ -34,15 +34,15 @@ from supervisor.runtime import log
 
 DUMP_SIGNAL: Final = 59
 """Nothing sends a real-time signal without having a handler for it. Libraries take the first and the last ones."""
-_PREFIX: Final = "job_with_mark_"
-_WAITING_FOR_THREADS: Final = ("concurrent.futures._base", "threading")
-_POOLS: Final = ("concurrent.futures.thread", "anyio._backends._asyncio")
+_MARK_PREFIX: Final = "job_with_mark_"
+_THREAD_WAIT_MODULES: Final = ("concurrent.futures._base", "threading")
+_POOL_MODULES: Final = ("concurrent.futures.thread", "anyio._backends._asyncio")
 _OUTER_FRAMES: Final = 6
 _KEPT_ALIVE: Final = "<values that pg-supervisor has read>"
-_READ_THEIR_VARIABLES: Final = frozenset({"locals", "vars", "dir", "eval", "exec", "f_locals"})
+_LOCALS_READERS: Final = frozenset({"locals", "vars", "dir", "eval", "exec", "f_locals"})
 
 patch = Patch(__name__)
-_no_collection: Final = threading.RLock()
+_gc_lock: Final = threading.RLock()
 
 
 class MarkedCopies(dict[int, Callable[..., Any]]):
@@ -52,14 +52,14 @@ class MarkedCopies(dict[int, Callable[..., Any]]):
         self._function = function
 
     def __missing__(self, mark: int) -> Callable[..., Any]:
-        code = self._function.__code__.replace(co_name=f"{_PREFIX}{mark}")
+        code = self._function.__code__.replace(co_name=f"{_MARK_PREFIX}{mark}")
         copy = self[mark] = FunctionType(code, self._function.__globals__)
         return copy
 
 
 def mark_of(function: str) -> int | None:
     """The mark after which *function* is named; None if it has none."""
-    number = function.removeprefix(_PREFIX)
+    number = function.removeprefix(_MARK_PREFIX)
     return int(number) if number != function and number.isdecimal() else None
 
 
@@ -67,22 +67,22 @@ class Thread:
     """A thread at one moment: its positions, and what shows whom it works for."""
 
     def __init__(self, ident: int, innermost: FrameType) -> None:
-        walked = stack_of(innermost)
-        self.positions = [_position(frame, line) for frame, line in walked]
+        stack = stack_of(innermost)
+        self.positions = [_position(frame, line) for frame, line in stack]
         self.ident = ident
         self.mark = next((mark for *_, name in self.positions if (mark := mark_of(name)) is not None), None)
         self.owner = 0
         """The id of the run whose context it was given."""
         self.work = 0
         """The id of the future that a pool completes with its result."""
-        self.awaits = {awaited for frame, _ in walked[-_OUTER_FRAMES:] for awaited in _waited_for_in(frame)}
-        for frame, _ in walked[:_OUTER_FRAMES]:
-            if frame.f_globals.get("__name__") in _POOLS and frame.f_code.co_name == "run":
-                local = variables_of(frame)
-                item = local.get("self")
+        self.awaits = {awaited for frame, _ in stack[-_OUTER_FRAMES:] for awaited in _ids_awaited_in(frame)}
+        for frame, _ in stack[:_OUTER_FRAMES]:
+            if frame.f_globals.get("__name__") in _POOL_MODULES and frame.f_code.co_name == "run":
+                variables = variables_of(frame)
+                item = variables.get("self")
                 function = getattr(item, "fn", None) or getattr(item, "task", (None,))[0]  # `task` since Python 3.14
                 function = function.func if isinstance(function, partial) else function
-                context = local.get("context", getattr(function, "__self__", None))
+                context = variables.get("context", getattr(function, "__self__", None))
                 if isinstance(context, Context):
                     self.owner = id(log.owner_in(context))
                 if isinstance(work := getattr(item, "future", None), Future):
@@ -115,39 +115,40 @@ def _position(frame: FrameType, line: int | None) -> tuple[str, int, str]:
     return frame.f_code.co_filename, line or frame.f_code.co_firstlineno, frame.f_code.co_name
 
 
-def of_task(task: asyncio.Task[Any], driven: object) -> list[tuple[str, int, str]]:
+def of_task(task: asyncio.Task[Any], driven_coroutine: object) -> list[tuple[str, int, str]]:
     """A task that runs at this moment has its frames in its thread, and a suspended one in its coroutines."""
     frames = coroutine_frames(task.get_coro())
     if getattr(task.get_coro(), "cr_running", False):
         for innermost in current_frames().values():
-            walked = stack_of(innermost)
-            if (start := next((at for at, (frame, _) in enumerate(walked) if frame in frames[:1]), None)) is not None:
-                return [_position(*position) for position in walked[start:]]
-    frames += [
-        frame for frame in coroutine_frames(driven) if frame not in frames
-    ]  # by hand, so nothing names it as awaited
+            stack = stack_of(innermost)
+            if (
+                start := next((index for index, (frame, _) in enumerate(stack) if frame in frames[:1]), None)
+            ) is not None:
+                return [_position(*position) for position in stack[start:]]
+    # This coroutine is driven by hand, so nothing names it as awaited.
+    frames += [frame for frame in coroutine_frames(driven_coroutine) if frame not in frames]
     return [_position(frame, frame.f_lineno) for frame in frames]
 
 
 def work_awaited_by(task: asyncio.Task[Any]) -> Iterator[int]:
     """The ids of the futures of pools whose end *task* waits for."""
-    return _work_behind(getattr(task, "_fut_waiter", None))
+    return _pool_futures_behind(getattr(task, "_fut_waiter", None))
 
 
-def _work_behind(future: Any) -> Iterator[int]:
+def _pool_futures_behind(future: Any) -> Iterator[int]:
     for child in getattr(future, "_children", ()):
-        yield from _work_behind(child)
+        yield from _pool_futures_behind(child)
     for callback, _ in getattr(future, "_callbacks", None) or ():
         name = getattr(callback, "__qualname__", "")
         if name.startswith("shield.") and (inner := inspect.getclosurevars(callback).nonlocals.get("inner")):
-            yield from _work_behind(inner) if inner is not future else ()
+            yield from _pool_futures_behind(inner) if inner is not future else ()
         elif name.startswith("_chain_future.") and (work := inspect.getclosurevars(callback).nonlocals.get("source")):
             yield id(work)
 
 
-def _waited_for_in(frame: FrameType) -> Iterator[int]:
+def _ids_awaited_in(frame: FrameType) -> Iterator[int]:
     """The ids of the futures, and the numbers of the threads, for which *frame* waits."""
-    if frame.f_globals.get("__name__") not in _WAITING_FOR_THREADS:
+    if frame.f_globals.get("__name__") not in _THREAD_WAIT_MODULES:
         return
     name = frame.f_code.co_name
     if name == "join":
@@ -166,13 +167,13 @@ def _collector_off() -> Iterator[None]:
     Python 3.11 may collect garbage in the middle of such a look, and a finalizer may let the other thread run. If that
     starts or ends, both wait for ever. If it returns from a function, the look reads freed memory.
     """
-    with _no_collection:
-        collects = gc.isenabled()
+    with _gc_lock:
+        was_enabled = gc.isenabled()
         gc.disable()
         try:
             yield
         finally:
-            if collects:
+            if was_enabled:
                 gc.enable()
 
 
@@ -200,13 +201,13 @@ def variables_of(frame: FrameType) -> dict[str, Any]:
     if sys.version_info >= (3, 13) or code.co_flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR):
         with _collector_off():
             return frame.f_locals
-    if not code.co_flags & inspect.CO_OPTIMIZED or not _READ_THEIR_VARIABLES.isdisjoint(code.co_names):
+    if not code.co_flags & inspect.CO_OPTIMIZED or not _LOCALS_READERS.isdisjoint(code.co_names):
         return {}
     with _collector_off():
-        of_frame = frame.f_locals
-        previous = of_frame.pop(_KEPT_ALIVE, None)
-        variables = dict(of_frame)
-        of_frame[_KEPT_ALIVE] = tuple(variables.values())
+        frame_locals = frame.f_locals
+        previous = frame_locals.pop(_KEPT_ALIVE, None)
+        variables = dict(frame_locals)
+        frame_locals[_KEPT_ALIVE] = tuple(variables.values())
     del previous  # finalizers may run now
     return variables
 

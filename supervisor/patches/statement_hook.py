@@ -38,11 +38,11 @@ def show(watchers: list[Watcher], sending: Sending, *, reads: bool = True) -> Se
         parameters = arguments.get("params")
     for watcher in tuple(watchers):
         if (first := watcher(statement, parameters)) is not None:
-            sending = _after(first, sending)
+            sending = _chain(first, sending)
     return sending
 
 
-def _after(first: Sending, then: Sending) -> Sending:
+def _chain(first: Sending, then: Sending) -> Sending:
     yield from first
     return (yield from then)
 
@@ -54,22 +54,24 @@ def watched(conn: Any, watcher: Watcher) -> Iterator[None]:
     A connection that has the attribute `watchers` calls `show` by itself.
     """
     if not hasattr(conn, "watchers") and patch.on:
-        conn.wait = _ShowingWait(conn)
+        conn.wait = _WatchedWait(conn)
     watchers = getattr(conn, "watchers", [])
     watchers.append(watcher)
     try:
         yield
     finally:
         watchers.remove(watcher)
-        if not watchers and isinstance(wait := vars(conn).get("wait"), _ShowingWait):
+        if not watchers and isinstance(wait := vars(conn).get("wait"), _WatchedWait):
             wait.remove()
 
 
-class _ShowingWait:
+class _WatchedWait:
     """Stands in for `wait` of one connection, which may be another stand-in."""
 
     def __init__(self, conn: Any) -> None:
-        self._conn, self._wait, self._before = conn, conn.wait, vars(conn).get("wait")
+        self._conn = conn
+        self._wait = conn.wait
+        self._previous_wait = vars(conn).get("wait")
         self._watchers: list[Watcher] = []
         conn.watchers = self._watchers
 
@@ -78,8 +80,8 @@ class _ShowingWait:
 
     def remove(self) -> None:
         del self._conn.wait, self._conn.watchers
-        if self._before is not None:
-            self._conn.wait = self._before
+        if self._previous_wait is not None:
+            self._conn.wait = self._previous_wait
 
 
 @patch.probe

@@ -27,14 +27,14 @@ def surrounded(function: Callable[..., Any], around: Callable[..., Any]) -> Call
     if type(function).__name__ != "SyncToAsync" or not hasattr(function, "func") or not patch.on:
         return None
     patch.apply()
-    like: Any = copy(function)
-    like.func = partial(around, like.func)
-    return cast("Callable[..., Any]", like)
+    wrapper: Any = copy(function)
+    wrapper.func = partial(around, wrapper.func)
+    return cast("Callable[..., Any]", wrapper)
 
 
 @patch.probe
-async def _calls_ours() -> bool:
+async def _calls_the_wrapper() -> bool:
     from asgiref.sync import sync_to_async
 
-    like = surrounded(sync_to_async(object, thread_sensitive=False), repr)
-    return like is not None and await like() == repr(object)
+    wrapper = surrounded(sync_to_async(object, thread_sensitive=False), repr)
+    return wrapper is not None and await wrapper() == repr(object)

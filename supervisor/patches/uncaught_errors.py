@@ -28,9 +28,9 @@ def install() -> None:
     """Set the hooks that are still Python's own."""
     if patch.apply():
         if threading.excepthook is threading.__excepthook__:
-            threading.excepthook = _in_thread
+            threading.excepthook = _log_thread_error
         if sys.unraisablehook is sys.__unraisablehook__:
-            sys.unraisablehook = _unraisable
+            sys.unraisablehook = _log_unraisable
         if getattr(warnings.showwarning, "__module__", None) in ("warnings", "_py_warnings"):
             logging.captureWarnings(True)
 
@@ -41,10 +41,10 @@ def _has_hooks() -> bool:
     return threading.excepthook is not threading.__excepthook__ and sys.unraisablehook is not sys.__unraisablehook__
 
 
-def _in_thread(args: threading.ExceptHookArgs) -> None:
+def _log_thread_error(args: threading.ExceptHookArgs) -> None:
     if args.exc_type is not SystemExit:
         log.error("thread.failed", thread=args.thread.name if args.thread else None, exc_info=args.exc_value)
 
 
-def _unraisable(args: sys.UnraisableHookArgs) -> None:
+def _log_unraisable(args: sys.UnraisableHookArgs) -> None:
     log.error("error.unraisable", where=args.err_msg or repr(args.object), exc_info=args.exc_value)
