@@ -23,8 +23,8 @@ from supervisor.model.steps import UNDONE_HEADER, inside_workflow
 if TYPE_CHECKING:
     from supervisor.durable.host import Host, HostedRun
 
-_making: Final = threading.Lock()
-_NOBODY: Final = 0  # no thread has this id
+_steps_lock: Final = threading.Lock()
+_NO_THREAD: Final = 0  # no thread has this id
 
 
 class Root:
@@ -60,13 +60,13 @@ class Root:
         """Hook: the handler has returned, and may have left branches running."""
 
     @property
-    def _reads_first(self) -> bool:
+    def _must_load_first(self) -> bool:
         """Whether the recorded steps must be loaded before the handler starts: for `job.version`, or a new key."""
         job, handler = self._run.job, self._run.handler
         return UNDONE_HEADER in job.headers or (job.token > 1 and handler is not None and (handler.version or 1) > 1)
 
     @property
-    def _is_unread(self) -> bool:
+    def _ended_without_loading(self) -> bool:
         """Whether a workflow has ended before its first call, although earlier runs may have recorded steps."""
         run = self._run
         if self._steps is not None or run.job.token == 1 or run.stop_reason is not None:
@@ -87,10 +87,10 @@ class Root:
     @property
     def steps(self) -> WorkerSteps:
         """The run's step API, created on first use. This is thread-safe."""
-        return self._steps or self._first_steps()
+        return self._steps or self._create_steps_once()
 
-    def _first_steps(self) -> WorkerSteps:
-        with _making:
+    def _create_steps_once(self) -> WorkerSteps:
+        with _steps_lock:
             steps = self._steps = self._steps or self._make_steps()
         return steps
 
@@ -113,40 +113,40 @@ class Root:
         task = tree.root_key = root.task = asyncio.current_task(loop)
         assert task is not None
         root.coroutine, running[task] = coroutine, root
-        outside = None if self.mistakes is None else inside_workflow.set(self.mistakes)
+        context_token = None if self.mistakes is None else inside_workflow.set(self.mistakes)
         try:
             try:
-                if self._reads_first:
+                if self._must_load_first:
                     await self.steps.conductor.load()
                 value = await follow(root, coroutine)
                 if self._may_leave_tasks:
                     await asyncio.sleep(0)
                     self._expect_steps()
-                if self._is_unread:
+                if self._ended_without_loading:
                     await self._report_skipped()
                     return value
             except BaseException as error:
-                if isinstance(error, Exception) and self._is_unread:
+                if isinstance(error, Exception) and self._ended_without_loading:
                     await self.steps.conductor.load()
                 if self._steps is None or isinstance(error, GeneratorExit):
                     raise
-                if (ends := await self._end(self._steps, error, task)) is error:
+                if (final_error := await self._end(self._steps, error, task)) is error:
                     raise
             else:
                 if self._steps is None or ending.is_over(self._steps):
                     return value
-                if (ends := await self._end(self._steps, None, task)) is None:
+                if (final_error := await self._end(self._steps, None, task)) is None:
                     return value
-            assert ends is not None
-            raise ends
+            assert final_error is not None
+            raise final_error
         finally:
             tree.over, tree.loop_thread, root.coroutine, root.task = True, None, None, None
-            ends = None  # its traceback refers to this frame
+            final_error = None  # its traceback refers to this frame
             del running[task]
-            if outside is not None:
+            if context_token is not None:
                 inside_workflow.set(None)  # `reset` would fail if the garbage collector closes this coroutine
-            if (reading := self._reading()) is not None:
-                await reading
+            if (pending_query := self._reading()) is not None:
+                await pending_query
 
     async def _end(self, steps: WorkerSteps, error: BaseException | None, task: asyncio.Task[Any]) -> Any:
         for _ in range(steps.conductor.unwinding.root_cancels):
@@ -158,45 +158,47 @@ class Root:
         tree, root = self._tree, self._tree.root
         self._begin()
         key = tree.root_key = root.thread = threading.get_ident()
-        outer, running[key] = running.get(key), root
-        goes_on, outside = False, None
+        outer_branch, running[key] = running.get(key), root
+        is_awaitable, context_token = False, None
         if self.mistakes is not None:
             self._host.watch_statements()
-            outside = inside_workflow.set(self.mistakes)
+            context_token = inside_workflow.set(self.mistakes)
         try:
             try:
-                if self._reads_first:
+                if self._must_load_first:
                     self._wait_in_thread(self._load)
                 value = call()
             except BaseException as error:
-                if isinstance(error, Exception) and self._is_unread:
+                if isinstance(error, Exception) and self._ended_without_loading:
                     self._wait_in_thread(self._load)
                 if self._steps is None or isinstance(error, KeyboardInterrupt):
                     raise
-                if (ends := self._steps.conductor.finish(ending.end(self._steps, error, self.mistakes))) is error:
+                if (
+                    final_error := self._steps.conductor.finish(ending.end(self._steps, error, self.mistakes))
+                ) is error:
                     raise
             else:
-                if goes_on := inspect.isawaitable(value):
+                if is_awaitable := inspect.isawaitable(value):
                     return self.awaited(value if inspect.iscoroutine(value) else _awaiting(value))
                 if tree.others and self._steps is None:
                     self._expect_steps()
-                if self._is_unread:
+                if self._ended_without_loading:
                     self._wait_in_thread(self._report_skipped)
                     return value
                 if self._steps is None or ending.is_over(self._steps):
                     return value
-                if (ends := self._steps.conductor.finish(ending.end(self._steps, None, self.mistakes))) is None:
+                if (final_error := self._steps.conductor.finish(ending.end(self._steps, None, self.mistakes))) is None:
                     return value
-            assert ends is not None
-            raise ends
+            assert final_error is not None
+            raise final_error
         finally:
-            tree.over, ends = not goes_on, None
-            if outside is not None:
-                inside_workflow.reset(outside)
-            if outer is None:
+            tree.over, final_error = not is_awaitable, None
+            if context_token is not None:
+                inside_workflow.reset(context_token)
+            if outer_branch is None:
                 del running[key]
             else:
-                running[key] = outer
+                running[key] = outer_branch
 
     async def _load(self) -> None:
         await self.steps.conductor.load()
@@ -216,7 +218,7 @@ class Root:
             self._steps.forget_values()
         if self._tree.others or not (self._steps is None or self._steps.conductor.let_go()):
             return False
-        self._tree.root_key, self.mistakes = _NOBODY, None
+        self._tree.root_key, self.mistakes = _NO_THREAD, None
         return True
 
 

@@ -29,7 +29,7 @@ from supervisor.features.follow_ups import model as follow_up_rules
 from supervisor.features.follow_ups import queries as follow_ups_sql
 from supervisor.inline import own_loop
 from supervisor.inline.job_services import OnConnection, on_connection
-from supervisor.inline.perform import Performance
+from supervisor.inline.perform import InlineRun
 from supervisor.inline.ran import Ran
 from supervisor.model.backoff import Backoff
 from supervisor.model.claims import SettledJob
@@ -59,7 +59,7 @@ T = TypeVar("T")
 
 
 @runtime_checkable
-class Performs(Protocol):
+class Action(Protocol):
     """Work that is done between the statements, such as the run of a handler."""
 
     def perform(self) -> Any:
@@ -71,7 +71,7 @@ class Performs(Protocol):
         ...
 
 
-class CallOfTest:
+class CallbackAction:
     """Call a function of the test, and await its answer if it is awaitable."""
 
     def __init__(self, function: Callable[[], Any]) -> None:
@@ -89,7 +89,7 @@ class CallOfTest:
 
 
 #: Yields what to do next: an operation on the connection, or work between operations. It is sent the result.
-Actions: TypeAlias = "Generator[Operation[Any] | Performs, Any, T]"
+Actions: TypeAlias = "Generator[Operation[Any] | Action, Any, T]"
 
 
 @sync_or_async
@@ -146,43 +146,44 @@ def drain(
         AssertionError: More jobs are still due after `limit` runs. The jobs may be enqueuing each other in an endless
             loop.
     """
-    where, adapter = queue_schema(schema), adapters.of(conn)
+    schema_name = queue_schema(schema)
+    adapter = adapters.of(conn)
     if queue is not None:
         check_name("queue", queue)
     seconds = check_seconds("ahead", ahead, MAX_DELAY_S, zero=True)
     check_int("limit", limit, 1, 1_000_000)
-    ran = carry_out(adapter, _draining(Runs(conn, adapter, where, queue), seconds, limit))
-    if isinstance(ran, list) and (other := adapter.diverted_to()) is not None:
-        ran += drain(other, queue=queue, ahead=ahead, limit=limit, schema=schema)
+    ran = carry_out(adapter, _drain_actions(Runs(conn, adapter, schema_name, queue), seconds, limit))
+    if isinstance(ran, list) and (other_conn := adapter.diverted_to()) is not None:
+        ran += drain(other_conn, queue=queue, ahead=ahead, limit=limit, schema=schema)
     return ran
 
 
 def carry_out(adapter: SyncAdapter | AsyncAdapter, actions: Actions[T]) -> T | Coroutine[Any, Any, T]:
     """Do what *actions* yields, and return its result: at once, or as a coroutine if the connection is async."""
     if isinstance(adapter, SyncAdapter):
-        return drive(actions, lambda action: action.perform() if isinstance(action, Performs) else adapter.run(action))
+        return drive(actions, lambda action: action.perform() if isinstance(action, Action) else adapter.run(action))
     return drive_async(
-        actions, lambda action: action.perform_async() if isinstance(action, Performs) else adapter.run(action)
+        actions, lambda action: action.perform_async() if isinstance(action, Action) else adapter.run(action)
     )
 
 
-def _draining(runs: Runs, ahead_s: float, limit: int) -> Actions[list[Ran]]:
+def _drain_actions(runs: Runs, ahead_s: float, limit: int) -> Actions[list[Ran]]:
     ran: list[Ran] = []
     yield from runs.start()
     yield from runs.declare_follow_ups()
     if ahead_s:
         yield testing_sql.bring_forward(runs.schema, ahead_s, runs.queue)
     while len(ran) < limit:
-        one = yield from runs.next()
-        if one is None and ahead_s:
-            passed: float = yield testing_sql.pass_time(runs.schema, ahead_s, runs.queue)
-            if passed:
-                ahead_s -= passed
+        result = yield from runs.next()
+        if result is None and ahead_s:
+            passed_s: float = yield testing_sql.pass_time(runs.schema, ahead_s, runs.queue)
+            if passed_s:
+                ahead_s -= passed_s
                 continue
-            one = yield from runs.next()  # a wait may have ended by itself since the last claim
-        if one is None:
+            result = yield from runs.next()  # a wait may have ended by itself since the last claim
+        if result is None:
             break
-        ran.append(one)
+        ran.append(result)
     yield from runs.end()
     if len(ran) == limit:
         yield from runs.check_none_left(ran)
@@ -226,11 +227,11 @@ class Runs:
             self._steps = OnConnection(self.adapter, self.conn, self.schema, self.session)
         return on_connection(self._steps, lambda: self.session)
 
-    def performance(self, job: ClaimedJob) -> Performance:
+    def inline_run(self, job: ClaimedJob) -> InlineRun:
         """The next run of *job*."""
-        return Performance(job, self.shared_services(job), drained=True)
+        return InlineRun(job, self.shared_services(job), drained=True)
 
-    def ended(self, performance: Performance) -> None:
+    def ended(self, inline_run: InlineRun) -> None:
         """A handler has ended, and its end is not stored yet."""
 
     def next(self) -> Actions[Ran | None]:
@@ -241,52 +242,52 @@ class Runs:
     def run(self, job: ClaimedJob) -> Actions[Ran]:
         """Run *job*, which this session has claimed, and store how the run ended."""
         schema, session = self.schema, self.session
-        guarded: bool = yield testing_sql.guard(self.adapter)
-        performance = self.performance(job)
+        has_savepoint: bool = yield testing_sql.guard(self.adapter)
+        inline_run = self.inline_run(job)
         with (
-            self.adapter.kept_open() if guarded else nullcontext(),
+            self.adapter.kept_open() if has_savepoint else nullcontext(),
             self.adapter.running_job(),
             compatibility.expecting(self.release),
         ):
-            yield performance
-        self.ended(performance)
-        kept: bool = True
-        if guarded:
-            kept = yield testing_sql.unguard(self.adapter)
-        run = performance.run
+            yield inline_run
+        self.ended(inline_run)
+        writes_kept: bool = True
+        if has_savepoint:
+            writes_kept = yield testing_sql.unguard(self.adapter)
+        run = inline_run.run
         done = run.finished or (run.outcome is not None and run.outcome.event == JobEvent.DONE)
         settled: SettledJob | None = None
-        if kept and (refusal := run.revoked_success) is not None:
+        if writes_kept and (refusal := run.revoked_success) is not None:
             outcome, settled = refusal, SettledJob(job.id, "dead", None)
             yield ask(schema, "bury_finished", **burial(job, refusal.error, testing_sql.KEEP_ALL))
-        elif done and kept:
+        elif done and writes_kept:
             outcome = Outcome.done()
             stored = run.finished and not run.still_owes
             if stored or (yield testing_sql.finish(schema, session, run.ack(), *run.kept())):
                 settled = SettledJob(job.id, "done", None)
         else:
             run.outcome = _ABORTED if done else run.outcome
-            item = settlement_of(run, Backoff())
-            outcome = item.outcome
-            settled = yield testing_sql.settle(schema, session, item)
+            settlement = settlement_of(run, Backoff())
+            outcome = settlement.outcome
+            settled = yield testing_sql.settle(schema, session, settlement)
         if settled is None:
             raise AssertionError(
                 f"job {job.id} of {job.kind!r} was changed in the database while the drain ran it: by its handler?"
             )
-        return _ran(performance, outcome, settled)
+        return _result_of_run(inline_run, outcome, settled)
 
     def check_none_left(self, ran: list[Ran]) -> Actions[None]:
         """Raise AssertionError if more jobs are due than the allowed runs in *ran*."""
-        left = yield testing_sql.lanes(self.schema, self.queue)
-        if left:
+        due_lanes = yield testing_sql.lanes(self.schema, self.queue)
+        if due_lanes:
             raise AssertionError(
-                f"drain made {len(ran)} runs and more jobs are due in queue {left[0].queue!r}: do jobs enqueue "
+                f"drain made {len(ran)} runs and more jobs are due in queue {due_lanes[0].queue!r}: do jobs enqueue "
                 f"each other? The last were {', '.join(repr(run.kind) for run in ran[-3:])}; limit=... allows more"
             )
 
 
-def _ran(performance: Performance, outcome: Outcome, settled: SettledJob) -> Ran:
-    job = performance.run.job
+def _result_of_run(inline_run: InlineRun, outcome: Outcome, settled: SettledJob) -> Ran:
+    job = inline_run.run.job
     reason = outcome.reason
     if settled.status == "done":
         reason = None
@@ -296,7 +297,7 @@ def _ran(performance: Performance, outcome: Outcome, settled: SettledJob) -> Ran
         reason = "deadline"
     elif settled.status == "dead" and outcome.event == JobEvent.FAILED:
         reason = "attempts"
-    due = settled.due_in_s
+    due_in_s = settled.due_in_s
     return Ran(
         id=job.id,
         kind=job.kind,
@@ -305,7 +306,7 @@ def _ran(performance: Performance, outcome: Outcome, settled: SettledJob) -> Ran
         status=settled.status,
         reason=reason,
         error=outcome.error,
-        due_in_s=due,
-        due_between_s=None if due is None else (due, due),
-        exception=performance.exception,
+        due_in_s=due_in_s,
+        due_between_s=None if due_in_s is None else (due_in_s, due_in_s),
+        exception=inline_run.exception,
     )

@@ -30,8 +30,8 @@ from supervisor.db.queries import streams as streams_sql
 from supervisor.db.queries import testing as testing_sql
 from supervisor.inline import stalls
 from supervisor.inline.due_jobs import Actions, Runs, carry_out
-from supervisor.inline.perform import Performance, Services
-from supervisor.inline.savepoints import refusing_ends
+from supervisor.inline.perform import InlineRun, Services
+from supervisor.inline.savepoints import refusing_transaction_end
 from supervisor.model.hooks import Hooks, hooks
 from supervisor.model.new_job import NewJob
 from supervisor.model.streams import Chunk
@@ -47,8 +47,8 @@ if TYPE_CHECKING:
     from supervisor.worker.run import Run
     from supervisor.worker.shared_services import SharedServices
 
-_UNDECLARED: Final = "supervisor try"
-LONGEST_WAIT_S: Final = 10.0
+_UNDECLARED_KIND: Final = "supervisor try"
+MAX_REAL_WAIT_S: Final = 10.0
 MOST_RUNS: Final = 100
 """Of one job. A job that polls or restarts may never end."""
 
@@ -71,7 +71,7 @@ class _RealServices(Services):
     stands_in = False
 
 
-class _Watched(Performance):
+class _ForegroundRun(InlineRun):
     """A run with all hooks of a worker, and without a time limit."""
 
     services = _RealServices
@@ -133,8 +133,8 @@ class Foreground(Runs):
         self._messages = messages
         self._skip_waits = skip_waits
         self._commit = commit
-        self._tell = tell
-        self.current: Performance | None = None
+        self._report = tell
+        self.current: InlineRun | None = None
 
     def current_run(self) -> Run | None:
         """The run of `current`."""
@@ -144,20 +144,20 @@ class Foreground(Runs):
         """The surroundings of the next run of *job*."""
         return replace(super().shared_services(job), undone=not self._commit)
 
-    def performance(self, job: ClaimedJob) -> Performance:
+    def inline_run(self, job: ClaimedJob) -> InlineRun:
         """The next run of *job*. What its handler logs names the job."""
-        self.current = _Watched(job, self.shared_services(job))
+        self.current = _ForegroundRun(job, self.shared_services(job))
         log.bind(self.current.run.log_fields)
         return self.current
 
-    def ended(self, performance: Performance) -> None:
+    def ended(self, inline_run: InlineRun) -> None:
         """Stop after Ctrl-C or the debugger's `quit`. Mention a run that a worker would have stopped."""
-        run = performance.run
+        run = inline_run.run
         log.bind(dict)
-        if run.stop_reason == "cancel" or quits_debugger(performance.exception):
+        if run.stop_reason == "cancel" or quits_debugger(inline_run.exception):
             raise KeyboardInterrupt
         if line := stalls.overdue(run, run.ended):
-            self._tell(line)
+            self._report(line)
 
     def try_job(self, handler: Handler[...], payload: str) -> Tried:
         """Add a job of *handler* and run it. The connection is a sync one. Raises TransactionEnded."""
@@ -168,8 +168,8 @@ class Foreground(Runs):
         adapter.run(foreground_sql.mark())
         driver = adapter.driver
         try:
-            with refusing_ends(driver), stalls.reported(driver, self.schema, self.current_run, self._tell):
-                tried = cast("Tried", carry_out(adapter, self._trying(handler, payload)))
+            with refusing_transaction_end(driver), stalls.reported(driver, self.schema, self.current_run, self._report):
+                tried = cast("Tried", carry_out(adapter, self._enqueue_and_run(handler, payload)))
         except Exception as error:
             adapter.take_rollback_mark()
             if not driver.closed and not adapter.run(foreground_sql.back_to_mark()):
@@ -178,15 +178,15 @@ class Foreground(Runs):
         adapter.run(commits_sql.allow_commit())
         return tried
 
-    def _trying(self, handler: Handler[...], payload: str) -> Actions[Tried]:
+    def _enqueue_and_run(self, handler: Handler[...], payload: str) -> Actions[Tried]:
         yield from self.start()
         # Under its own kind it would get the keys that running services declare, and compete with real jobs for them.
         options: dict[str, Any] = dict(handler.settled)
-        [added] = yield adding(self.adapter, self.schema, [NewJob(_UNDECLARED, payload, **options)])
+        [added] = yield adding(self.adapter, self.schema, [NewJob(_UNDECLARED_KIND, payload, **options)])
         yield foreground_sql.set_kind(self.schema, added.id, handler.kind)
         for topic, value in self._messages:
             yield messages_sql.send(self.schema, added.id, topic, value)
-        tried = yield from self._follow(added.id)
+        tried = yield from self._run_through_waits(added.id)
         yield from self._show_streams(added.id)
         yield from self.end()
         if tried.ran.status == "done" and (problem := (yield commits_sql.commit_problem())):
@@ -196,16 +196,17 @@ class Foreground(Runs):
     def _show_streams(self, job_id: int) -> Actions[None]:
         """Tell what a reader of each stream would end with."""
         for name in (yield streams_sql.names_of(self.schema, job_id)):
-            reader, values = streams_sql.StreamReader(self.schema, job_id, name, 0), []
+            reader = streams_sql.StreamReader(self.schema, job_id, name, 0)
+            values = []
             while not reader.ended:
                 yield streams_sql.fill(self.adapter, reader, 0)
                 if not (events := reader.take()):
                     break
                 values += [event.value for event in events if isinstance(event, Chunk)]
-            shown = "".join(value if isinstance(value, str) else json.dumps(value) + "\n" for value in values)
-            self._tell(f"stream {name}: {shown}")
+            text = "".join(value if isinstance(value, str) else json.dumps(value) + "\n" for value in values)
+            self._report(f"stream {name}: {text}")
 
-    def _follow(self, job_id: int) -> Actions[Tried]:
+    def _run_through_waits(self, job_id: int) -> Actions[Tried]:
         """Run the job again after each wait that can end here."""
         runs = 0
         while True:
@@ -214,16 +215,16 @@ class Foreground(Runs):
             runs += 1
             waits: list[StepWait] = yield foreground_sql.waits(self.schema, job_id)
             tried = Tried(ran, self.current.value, waits, runs)
-            pauses = ran.event == "snoozed" and any(wait.error for wait in waits)
-            if not (ran.event == "waiting" or pauses) or runs == MOST_RUNS:
+            is_backing_off = ran.event == "snoozed" and any(wait.error for wait in waits)
+            if not (ran.event == "waiting" or is_backing_off) or runs == MOST_RUNS:
                 return tried
             members: list[int] = yield foreground_sql.own_members(self.schema, job_id)
             for member in members:
-                of_member = yield from self._follow(member)
-                if of_member.ran.status == "queued":
-                    return of_member
-                error = f": {of_member.ran.error.splitlines()[0]}" if of_member.ran.error else ""
-                self._tell(f"the child job {member} ({of_member.ran.kind}) is {of_member.ran.status}{error}")
+                child_run = yield from self._run_through_waits(member)
+                if child_run.ran.status == "queued":
+                    return child_run
+                error = f": {child_run.ran.error.splitlines()[0]}" if child_run.ran.error else ""
+                self._report(f"the child job {member} ({child_run.ran.kind}) is {child_run.ran.status}{error}")
             if waits and not members and not (yield from self._end_a_wait(job_id, waits)):
                 return tried
 
@@ -235,15 +236,15 @@ class Foreground(Runs):
                 yield foreground_sql.hand_signal(self.schema, job_id, name, self._signals[name])
             ):
                 return True
-        timed = [(max(0.0, wait.left_s), wait) for wait in waits if wait.left_s is not None]
-        if not timed:
+        timed_waits = [(max(0.0, wait.left_s), wait) for wait in waits if wait.left_s is not None]
+        if not timed_waits:
             return False
-        left_s, first = min(timed, key=lambda pair: pair[0])
-        if left_s > LONGEST_WAIT_S and not self._skip_waits:
+        left_s, first = min(timed_waits, key=lambda pair: pair[0])
+        if left_s > MAX_REAL_WAIT_S and not self._skip_waits:
             return False
         if first.error:
-            self._tell(f"step {first.name} has failed, and is tried again: {first.error.splitlines()[0]}")
-        self._tell(f"{'skipping' if self._skip_waits else 'waiting'} {length(left_s)} in step {first.name}")
+            self._report(f"step {first.name} has failed, and is tried again: {first.error.splitlines()[0]}")
+        self._report(f"{'skipping' if self._skip_waits else 'waiting'} {length(left_s)} in step {first.name}")
         if not self._skip_waits:
             time.sleep(left_s)
         yield foreground_sql.skip(self.schema, job_id, left_s if self._skip_waits else 0.0)

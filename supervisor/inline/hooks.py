@@ -35,38 +35,44 @@ def provide(hook: StartHook[T], value: T) -> Iterator[T]:
         with provide(http, FakeClient()):
             run(fetch, url="https://example.org")
     """
-    before = provided.copy()
+    previous = provided.copy()
     provided[hook] = value
     try:
         yield value
     finally:
         provided.clear()
-        provided.update(before)
+        provided.update(previous)
 
 
-def concerning(handler: Handler[...]) -> Hooks:
+def hooks_needed_for(handler: Handler[...]) -> Hooks:
     """Return the hooks that a run of *handler* needs."""
-    every = hooks()
-    wanted = _with_needed([*handler.signature.provided.values(), *_taken(every.around), *_taken(every.errors)])
-    life = [
+    all_hooks = hooks()
+    wanted = _with_dependencies(
+        [
+            *handler.signature.provided.values(),
+            *_start_hooks_used_by(all_hooks.around),
+            *_start_hooks_used_by(all_hooks.errors),
+        ]
+    )
+    lifecycle_hooks = [
         hook
-        for hook in every.life
+        for hook in all_hooks.life
         if hook in wanted or (not isinstance(hook, StartHook) and hook.takes and wanted >= {*hook.takes.values()})
     ]
-    return Hooks(life, every.around, every.errors)
+    return Hooks(lifecycle_hooks, all_hooks.around, all_hooks.errors)
 
 
-def _taken(those: Iterable[Hook]) -> list[StartHook[Any]]:
-    return [start for hook in those for start in hook.takes.values()]
+def _start_hooks_used_by(consumers: Iterable[Hook]) -> list[StartHook[Any]]:
+    return [start for hook in consumers for start in hook.takes.values()]
 
 
-def _with_needed(starts: Iterable[StartHook[Any]]) -> set[Hook]:
+def _with_dependencies(starts: Iterable[StartHook[Any]]) -> set[Hook]:
     """Return *starts* and the start hooks that they take values from."""
-    found: set[Hook] = set()
-    left = list(starts)
-    while left:
-        hook = left.pop()
-        if hook not in found and hook not in provided:
-            found.add(hook)
-            left += hook.takes.values()
-    return found
+    needed: set[Hook] = set()
+    stack = list(starts)
+    while stack:
+        hook = stack.pop()
+        if hook not in needed and hook not in provided:
+            needed.add(hook)
+            stack += hook.takes.values()
+    return needed

@@ -1,6 +1,6 @@
 """What a handler gets from a test instead of from a worker: where its steps are stored, and its transactions.
 
-    OneRun         `run`: steps are kept until the run ends, and what a job waits for never comes
+    InMemoryStore  `run`: steps are kept until the run ends, and what a job waits for never comes
     OnConnection   `drain`: steps are rows, written on the caller's connection by the service's functions
 
 Always true: durable/ decides what a run does with its steps, in both cases. On the caller's connection, a step
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_LOOK_S: Final = 0.0005
+_POLL_S: Final = 0.0005
 _NO_DATABASE: Final = (
     "a transaction of the job needs a database, and this run has none: enqueue the job and use drain(conn)"
 )
@@ -58,23 +58,23 @@ class NeedsPsycopg(RuntimeError):
     """The connection of the test cannot be lent to a handler."""
 
 
-def without_database(steps: OneRun) -> SharedServices:
+def without_database(steps: InMemoryStore) -> SharedServices:
     """The surroundings of one run without a database."""
-    return SharedServices(Transactions(steps, "", 0, lambda: 0), _unreported, steps, registry())
+    return SharedServices(Transactions(steps, "", 0, lambda: 0), _ignore_progress, steps, registry())
 
 
 def on_connection(steps: OnConnection, session: Callable[[], int]) -> SharedServices:
     """The surroundings of a run whose steps and transactions are on the caller's connection."""
     return SharedServices(
-        Transactions(steps, steps.schema, testing_sql.KEEP_ALL, session), _unreported, steps, registry()
+        Transactions(steps, steps.schema, testing_sql.KEEP_ALL, session), _ignore_progress, steps, registry()
     )
 
 
-def _unreported(run: HostedRun, share: float, note: str | None) -> None:
+def _ignore_progress(run: HostedRun, share: float, note: str | None) -> None:
     """Do nothing: progress is not shown in tests."""
 
 
-class InTest:
+class InlineStore:
     """What the stores of tests share. They never drain, and have no lease to lose."""
 
     streams_live = False
@@ -82,11 +82,11 @@ class InTest:
 
     def __init__(self, loop: asyncio.AbstractEventLoop | None = None) -> None:
         self.loop = loop
-        self._side = own_loop.SideLoop()
+        self._side_loop = own_loop.SideLoop()
 
     def finish(self, work: Awaitable[T]) -> T:
         """Await *work* for a plain handler: on the caller's event loop, or on one beside it."""
-        return self._side.finish(work) if self.loop is None else finish_on(self.loop, work)
+        return self._side_loop.finish(work) if self.loop is None else finish_on(self.loop, work)
 
     def await_for_thread(self, work: Awaitable[T]) -> T:
         """Await the user's *work* for a plain handler: on the caller's event loop, or in one of its own."""
@@ -94,7 +94,7 @@ class InTest:
 
     def run_ended(self) -> None:
         """Free what the run has used."""
-        self._side.close()
+        self._side_loop.close()
 
     def draining(self) -> bool:
         """Never."""
@@ -105,7 +105,7 @@ class InTest:
         return True
 
 
-class OneRun(InTest):
+class InMemoryStore(InlineStore):
     """The steps of a run without a database. The run itself remembers them; there is no later one.
 
     Attributes:
@@ -115,8 +115,8 @@ class OneRun(InTest):
     def __init__(self) -> None:
         super().__init__()
         self.due_in_s: float | None = None
-        self._ends: dict[tuple[str, int], float] = {}
-        self._without_jobs: set[tuple[str, int]] = set()
+        self._wait_deadlines: dict[tuple[str, int], float] = {}
+        self._empty_gathers: set[tuple[str, int]] = set()
 
     async def store(self, run: HostedRun, notes: Sequence[StepNote]) -> None:
         """Do nothing."""
@@ -131,17 +131,17 @@ class OneRun(InTest):
     async def wait(self, run: HostedRun, waits: Sequence[Wait]) -> list[WaitAnswer]:
         """Let the run wait, unless the time has come."""
         answers = [self._answer(wait) for wait in waits]
-        left = min((answer.left_s for answer in answers if answer.left_s is not None), default=None)
-        self.due_in_s = None if left is None else math.ceil(left * 10) / 10
+        left_s = min((answer.left_s for answer in answers if answer.left_s is not None), default=None)
+        self.due_in_s = None if left_s is None else math.ceil(left_s * 10) / 10
         return answers
 
     def _answer(self, wait: Wait) -> WaitAnswer:
         now = time.monotonic()
         seconds = wait.for_s if wait.until is None else (wait.until - datetime.now(UTC)).total_seconds()
-        left = self._ends.setdefault(wait[:2], math.inf if seconds is None else now + seconds) - now
-        if left <= 0 or wait[:2] in self._without_jobs:
-            return WaitAnswer("done" if wait.kind in ("sleep", "jobs") else "failed", None, max(0.0, -left), None)
-        return WaitAnswer(None, None, None, None if left == math.inf else round(left, 6))
+        left_s = self._wait_deadlines.setdefault(wait[:2], math.inf if seconds is None else now + seconds) - now
+        if left_s <= 0 or wait[:2] in self._empty_gathers:
+            return WaitAnswer("done" if wait.kind in ("sleep", "jobs") else "failed", None, max(0.0, -left_s), None)
+        return WaitAnswer(None, None, None, None if left_s == math.inf else round(left_s, 6))
 
     async def start_afresh(self, run: HostedRun, payload: str, headers: Mapping[str, object]) -> None:
         """Note that the job is due at once."""
@@ -150,7 +150,7 @@ class OneRun(InTest):
     async def gather(self, run: HostedRun, name: str, number: int, jobs: Sequence[NewJob]) -> None:
         """Nothing runs *jobs*, so the wait is over only if there are none."""
         if not jobs:
-            self._without_jobs.add((name, number))
+            self._empty_gathers.add((name, number))
 
     async def gathered(
         self, run: HostedRun, name: str, number: int, ids: Sequence[int] | None = None
@@ -167,7 +167,7 @@ class OneRun(InTest):
         raise RuntimeError(_NO_DATABASE)
 
 
-class OnConnection(InTest):
+class OnConnection(InlineStore):
     """Steps and transactions of handlers on the connection of a drain. Make it in the event loop of the drain, if any.
 
     Always true: one branch uses the connection at a time. Others wait for the end of a transaction, so a rollback
@@ -188,42 +188,42 @@ class OnConnection(InTest):
     async def store(self, run: HostedRun, notes: Sequence[StepNote]) -> None:
         """Store *notes*. Raises LeaseLost."""
         if any(note.error for note in notes):
-            await self._use(lambda: self._adapter.run(testing_sql.undo_if_marked(self._adapter)))
-        if not await self._kept(testing_sql.store_steps(self.schema, self._session, notes)):
+            await self._use_connection(lambda: self._adapter.run(testing_sql.undo_if_marked(self._adapter)))
+        if not await self._run_and_keep(testing_sql.store_steps(self.schema, self._session, notes)):
             raise LeaseLost(run.job.id)
 
     async def load(self, run: HostedRun) -> list[StoredStep]:
         """The steps that the job has begun."""
-        return await self._kept(steps_sql.journal_of(self.schema, run.job.id))
+        return await self._run_and_keep(steps_sql.journal_of(self.schema, run.job.id))
 
     async def wait(self, run: HostedRun, waits: Sequence[Wait]) -> list[WaitAnswer]:
         """Let *run* wait in just these steps, and learn which are over. Raises LeaseLost."""
-        answers = await self._kept(steps_sql.await_steps(self.schema, self._session, *run.key, waits))
+        answers = await self._run_and_keep(steps_sql.await_steps(self.schema, self._session, *run.key, waits))
         if answers is None:
             raise LeaseLost(run.job.id)
         return answers
 
     async def start_afresh(self, run: HostedRun, payload: str, headers: Mapping[str, object]) -> None:
         """Forget the steps of the job, and give it *payload* and further *headers*. Raises LeaseLost."""
-        if not await self._kept(steps_sql.start_afresh(self.schema, self._session, *run.key, payload, headers)):
+        if not await self._run_and_keep(steps_sql.start_afresh(self.schema, self._session, *run.key, payload, headers)):
             raise LeaseLost(run.job.id)
 
     async def gather(self, run: HostedRun, name: str, number: int, jobs: Sequence[NewJob]) -> None:
         """Enqueue *jobs* for a stored step, unless that has happened. Raises InvalidStep, LeaseLost."""
         operation = child_job_store.enqueue(self._adapter, self.schema, self._session, run, name, number, jobs)
-        if not await self._kept(operation):
+        if not await self._run_and_keep(operation):
             raise LeaseLost(run.job.id)
 
     async def gathered(
         self, run: HostedRun, name: str, number: int, ids: Sequence[int] | None = None
     ) -> list[GatheredJob]:
         """How the jobs of a step have ended, in their order."""
-        return await self._kept(child_job_store.ends(self.schema, run, name, number, ids))
+        return await self._run_and_keep(child_job_store.child_outcomes(self.schema, run, name, number, ids))
 
     async def write_streams(self, run: HostedRun, changes: Sequence[StreamChange]) -> None:
         """Store what *run* has written to streams. Raises LeaseLost."""
-        await self._use(lambda: self._adapter.run(testing_sql.undo_if_marked(self._adapter)))
-        if not await self._kept(streams_sql.write_streams(self.schema, self._session, *run.key, changes)):
+        await self._use_connection(lambda: self._adapter.run(testing_sql.undo_if_marked(self._adapter)))
+        if not await self._run_and_keep(streams_sql.write_streams(self.schema, self._session, *run.key, changes)):
             raise LeaseLost(run.job.id)
 
     # ---- transactions
@@ -235,23 +235,26 @@ class OnConnection(InTest):
         async with self._turn():
             with psycopg.lent(await self._driver(), is_async=True) as conn, _cancelled_once(conn):
                 async with nullcontext() if nested else self.savepoints.async_block(conn):
-                    with self.savepoints.for_handler(conn, is_async=True) as own, _cancelled_once(own):
-                        yield own
+                    with (
+                        self.savepoints.for_handler(conn, is_async=True) as handler_conn,
+                        _cancelled_once(handler_conn),
+                    ):
+                        yield handler_conn
             _has_turn.set(True)  # the transaction of a step may have begun in another task
-            await self._kept(_nothing())
+            await self._run_and_keep(_noop())
 
     @contextmanager
     def sync_connection(self, deadline: float, lent: Callable[[Any], None]) -> Iterator[Any]:
         """Lend the caller's connection to a plain handler."""
         nested = _has_turn.get()
-        with self._using(nested=nested or self.finish(self._take_turn())):
+        with self._holding_turn(nested=nested or self.finish(self._take_turn())):
             with (
                 psycopg.lent(self.finish(self._driver()), is_async=False) as conn,
                 nullcontext() if nested else self.savepoints.block(conn),
-                self.savepoints.for_handler(conn, is_async=False) as own,
+                self.savepoints.for_handler(conn, is_async=False) as handler_conn,
             ):
-                yield own
-            self.finish(self._kept(_nothing()))
+                yield handler_conn
+            self.finish(self._run_and_keep(_noop()))
 
     async def _driver(self) -> Any:
         if self.loop is not None:
@@ -269,40 +272,40 @@ class OnConnection(InTest):
 
     # ---- the connection
 
-    async def _kept(self, operation: Operation[T]) -> T:
+    async def _run_and_keep(self, operation: Operation[T]) -> T:
         """Run *operation*. What was written up to its end stays, also if the handler fails later."""
 
-        def kept() -> Operation[T]:
+        def run_and_keep() -> Operation[T]:
             answer = yield from operation
             yield from testing_sql.guard_again(self._adapter)
             return answer
 
-        answer: T = await self._use(lambda: self._adapter.run(kept()))
+        answer: T = await self._use_connection(lambda: self._adapter.run(run_and_keep()))
         return answer
 
-    async def _use(self, work: Callable[[], Any]) -> Any:
-        def unnoticed() -> Any:
+    async def _use_connection(self, work: Callable[[], Any]) -> Any:
+        def work_as_engine() -> Any:
             with _as_engine():
                 return work()
 
         async with self._turn():
             with _as_engine():
-                return await (own_loop.outside(unnoticed) if self.loop is None else work())
+                return await (own_loop.outside(work_as_engine) if self.loop is None else work())
 
     @asynccontextmanager
     async def _turn(self) -> AsyncIterator[None]:
         """Use the connection, once no other branch does."""
-        with self._using(nested=_has_turn.get() or await self._take_turn()):
+        with self._holding_turn(nested=_has_turn.get() or await self._take_turn()):
             yield
 
     async def _take_turn(self) -> bool:
-        """Wait until no other branch uses the connection. Returns False, for `_using`."""
+        """Wait until no other branch uses the connection. Returns False, for `_holding_turn`."""
         while not self._in_use.acquire(blocking=False):  # noqa: ASYNC110 - the other one may be in a thread
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
         return False
 
     @contextmanager
-    def _using(self, *, nested: bool) -> Iterator[None]:
+    def _holding_turn(self, *, nested: bool) -> Iterator[None]:
         """The caller has its turn. Unless that is *nested* in a longer one, it ends with the block."""
         _has_turn.set(True)
         try:
@@ -319,14 +322,14 @@ _has_turn: Final[ContextVar[bool]] = ContextVar("has_turn", default=False)
 @contextmanager
 def _as_engine() -> Iterator[None]:
     """Keep the engine's statements on the connection of an ORM from being taken for those of the workflow."""
-    outer = inside_workflow.set(None)
+    context_token = inside_workflow.set(None)
     try:
         yield
     finally:
-        inside_workflow.reset(outer)
+        inside_workflow.reset(context_token)
 
 
-def _nothing() -> Operation[None]:
+def _noop() -> Operation[None]:
     yield from ()
 
 
@@ -337,7 +340,7 @@ def _cancelled_once(conn: Any) -> Iterator[None]:
     A second one would interrupt psycopg while it cancels the statement, and close the connection. A worker would take
     another one from its pool, but a test has only this one.
     """
-    before, wait = vars(conn).get("wait"), conn.wait
+    previous_wait, wait = vars(conn).get("wait"), conn.wait
 
     async def shielded(*args: Any, **options: Any) -> Any:
         statement = asyncio.Task(wait(*args, **options))  # past the task factory: it is no branch
@@ -355,5 +358,5 @@ def _cancelled_once(conn: Any) -> Iterator[None]:
         yield
     finally:
         del conn.wait
-        if before is not None:
-            conn.wait = before
+        if previous_wait is not None:
+            conn.wait = previous_wait

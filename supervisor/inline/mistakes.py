@@ -19,10 +19,10 @@ from supervisor.model.handler import Handler
 from supervisor.model.sources import JOB_TYPES, name_of, named_by, sources_of
 from supervisor.model.steps import AGENT_NOT_STRICT, USE_RUN_AGENT
 
-_STEPS: Final = ("step", "step_transaction")
-_FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
+_STEP_METHODS: Final = ("step", "step_transaction")
+_FUNCTION_NODES: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
 _CLOCKS: Final = ("datetime.now", "datetime.utcnow", "datetime.today", "date.today")
-_OF_DJANGO: Final = tuple(f"django.utils.timezone.{name}" for name in ("now", "localtime", "localdate"))
+_DJANGO_CLOCKS: Final = tuple(f"django.utils.timezone.{name}" for name in ("now", "localtime", "localdate"))
 _RANDOM: Final = (uuid.uuid1, uuid.uuid4, random.random, random.randint, random.uniform, random.choice, random.shuffle)
 
 
@@ -32,27 +32,31 @@ def mistakes_in(handler: Handler[...]) -> list[str]:
     sources = [_Source(*source) for source in sources_of(handler.written)] if handler.is_workflow else []
     if not sources:
         return []
-    read = {source.module for source in sources}
-    names = {name for source in sources for name in source.step_names(read)}
+    parsed_modules = {source.module for source in sources}
+    names = {name for source in sources for name in source.step_names(parsed_modules)}
     keys = [("job.step_key", name) for source in sources for name in source.key_names()]
-    known = f"The steps are: {', '.join(sorted(names))}. " if names else ""
-    found = [
-        f"`{user}` names {name!r}, but no step or step_transaction has that name. {known}"
+    steps_hint = f"The steps are: {', '.join(sorted(names))}. " if names else ""
+    unknown_names = [
+        f"`{option}` names {name!r}, but no step or step_transaction has that name. {steps_hint}"
         "In a loop, keep the name fixed and pass `item=`"
-        for user, name in (*(("compensate", name) for name in handler.compensations), *keys)
+        for option, name in (*(("compensate", name) for name in handler.compensations), *keys)
         if not any(fnmatchcase(name, pattern) for pattern in names)
     ]
     compensations = [compensation.function for compensation in handler.compensations.values()]
-    places = [(sources[0], sources[0].outside_of_steps())]
-    places += [(source, chain(source.in_loops(), source.in_calls(compensations))) for source in sources]
-    return found + [f"{source.path}:{line}: {advice}" for source, each in places for line, advice in each]
+    findings_by_source = [(sources[0], sources[0].outside_of_steps())]
+    findings_by_source += [(source, chain(source.in_loops(), source.in_calls(compensations))) for source in sources]
+    return unknown_names + [
+        f"{source.path}:{line}: {advice}" for source, findings in findings_by_source for line, advice in findings
+    ]
 
 
 @cache
 def cautions_in(handler: Handler[...]) -> list[tuple[str, int, str]]:
     """The file, line and advice of each mistake that only gets a warning, because earlier releases accepted it."""
-    own = islice(sources_of(handler.written), 1) if handler.is_workflow else ()
-    return [(source.path, *found) for source in starmap(_Source, own) for found in source.clocks_of_django()]
+    own_source = islice(sources_of(handler.written), 1) if handler.is_workflow else ()
+    return [
+        (source.path, *finding) for source in starmap(_Source, own_source) for finding in source.django_clock_calls()
+    ]
 
 
 class _Source:
@@ -62,51 +66,61 @@ class _Source:
         self.path, self.module = function.__code__.co_filename, function.__module__
         self._function, self._nodes = function, list(ast.walk(tree))
         self._calls = [node for node in self._nodes if isinstance(node, ast.Call)]
-        typed = [node for node in self._nodes if isinstance(node, ast.arg) and name_of(node.annotation) in JOB_TYPES]
-        self._jobs = {"job", *(parameter.arg for parameter in typed)}
+        job_parameters = [
+            node for node in self._nodes if isinstance(node, ast.arg) and name_of(node.annotation) in JOB_TYPES
+        ]
+        self._job_names = {"job", *(parameter.arg for parameter in job_parameters)}
 
     def _has_job(self, nodes: Iterable[ast.AST]) -> bool:
-        return any(name_of(child) in self._jobs for node in nodes for child in ast.walk(node))
+        return any(name_of(child) in self._job_names for node in nodes for child in ast.walk(node))
 
-    def _global(self, node: ast.AST) -> object:
+    def _resolve_global(self, node: ast.AST) -> object:
         return named_by(node, self._function)
 
-    def step_names(self, read: set[str]) -> Iterator[str]:
-        """The present and former names of its steps, as patterns. *read* are the modules whose steps are known."""
-        local = {node.name for node in self._nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)}
+    def step_names(self, parsed_modules: set[str]) -> Iterator[str]:
+        """The present and former names of its steps, as patterns. The steps of *parsed_modules* are known."""
+        local_functions = {
+            node.name for node in self._nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
+        }
         for call in self._calls:
-            callee, args, given = call.func, call.args, {keyword.arg: keyword.value for keyword in call.keywords}
+            callee = call.func
+            args = call.args
+            keywords = {keyword.arg: keyword.value for keyword in call.keywords}
             if name_of(callee) == "spawn" and len(args) > 1:
                 callee, args = args[1], args[2:]
-            if name_of(callee) in _STEPS or (name_of(callee) == "gather" and self._has_job([callee])):
-                formers = getattr(given["formerly"], "elts", [given["formerly"]]) if "formerly" in given else []
-                yield from map(self._pattern, (args[0] if args else given.get("name"), *formers))
-            elif getattr(callee, "id", None) not in local and not _is_known(self._global(callee), read):
+            if name_of(callee) in _STEP_METHODS or (name_of(callee) == "gather" and self._has_job([callee])):
+                former_names = (
+                    getattr(keywords["formerly"], "elts", [keywords["formerly"]]) if "formerly" in keywords else []
+                )
+                yield from map(self._pattern, (args[0] if args else keywords.get("name"), *former_names))
+            elif getattr(callee, "id", None) not in local_functions and not _has_known_steps(
+                self._resolve_global(callee), parsed_modules
+            ):
                 # A library's function, or the method of an object, may have any steps if it gets the Job.
-                yield from ("*" for argument in (*args, *given.values()) if name_of(argument) in self._jobs)
+                yield from ("*" for argument in (*args, *keywords.values()) if name_of(argument) in self._job_names)
 
     def _pattern(self, node: ast.AST | None) -> str:
         if isinstance(node, ast.JoinedStr):
             return "".join(map(self._pattern, node.values))
-        text = node.value if isinstance(node, ast.Constant) else node and self._global(node)
+        text = node.value if isinstance(node, ast.Constant) else node and self._resolve_global(node)
         return escape(text) if isinstance(text, str) else "*"
 
     def key_names(self) -> list[str]:
         """The names that it gives to `step_key`."""
-        given = (argument for call in self._calls if name_of(call.func) == "step_key" for argument in call.args)
-        return [str(argument.value) for argument in given if isinstance(argument, ast.Constant) and argument.value]
+        arguments = (argument for call in self._calls if name_of(call.func) == "step_key" for argument in call.args)
+        return [str(argument.value) for argument in arguments if isinstance(argument, ast.Constant) and argument.value]
 
     def _own_calls(self) -> list[ast.Call]:
         """The calls that are not in a nested function, which may be a step."""
-        functions = [node for node in self._nodes if isinstance(node, _FUNCTIONS)]
+        functions = [node for node in self._nodes if isinstance(node, _FUNCTION_NODES)]
         inner = {node for function in functions[1:] for node in ast.walk(function)}
         return [call for call in self._calls if call not in inner]
 
-    def clocks_of_django(self) -> Iterator[tuple[int, str]]:
+    def django_clock_calls(self) -> Iterator[tuple[int, str]]:
         """Where the workflow's own function asks Django for the current time."""
         for call in self._own_calls():
-            called = self._global(call.func)
-            is_clock = isinstance(called, FunctionType) and f"{called.__module__}.{called.__name__}" in _OF_DJANGO
+            callee = self._resolve_global(call.func)
+            is_clock = isinstance(callee, FunctionType) and f"{callee.__module__}.{callee.__name__}" in _DJANGO_CLOCKS
             if is_clock and not call.args and all(keyword.arg != "value" for keyword in call.keywords):
                 remedy = "use job.now(), or timezone.localtime(job.now()) for the local time"
                 yield call.lineno, f"{ast.unparse(call.func)}() differs in each replay: {remedy}"
@@ -115,17 +129,18 @@ class _Source:
         """What the workflow's own function does that a replay would repeat."""
         awaited = {node.value for node in self._nodes if isinstance(node, ast.Await)}
         for call in self._own_calls():
-            text, called = ast.unparse(call.func), self._global(call.func)
+            text = ast.unparse(call.func)
+            callee = self._resolve_global(call.func)
             is_global = text.partition(".")[0] in self._function.__globals__ and not text.startswith("asyncio.")
-            if text.endswith(_CLOCKS) or called in _RANDOM:
+            if text.endswith(_CLOCKS) or callee in _RANDOM:
                 yield call.lineno, f"{text}() differs in each replay: use job.now(), job.uuid() or job.random()"
-            elif call in awaited and is_global and not self._has_job([call]) and not _mentions_job(called):
-                owner = self._global(call.func.value) if isinstance(call.func, ast.Attribute) else None
+            elif call in awaited and is_global and not self._has_job([call]) and not _mentions_job(callee):
+                owner = self._resolve_global(call.func.value) if isinstance(call.func, ast.Attribute) else None
                 is_agent = type(owner).__module__ == "pydantic_ai.agent"
-                repeated = (
-                    f"each replay would call {text} again: {USE_RUN_AGENT if is_agent else _as_step(text, called)}"
+                advice = (
+                    f"each replay would call {text} again: {USE_RUN_AGENT if is_agent else _step_advice(text, callee)}"
                 )
-                yield call.lineno, AGENT_NOT_STRICT if self._is_in_steps_of(call) else repeated
+                yield call.lineno, AGENT_NOT_STRICT if self._is_in_steps_of(call) else advice
 
     def _is_in_steps_of(self, call: ast.Call) -> bool:
         """Whether *call* is in a `with steps_of(job)` block. One step for a whole agent would repeat its calls."""
@@ -139,22 +154,28 @@ class _Source:
         """The waits that would get the same signal in each turn of a loop. A timeout or an item may be the reason."""
         for loop in (node for node in self._nodes if isinstance(node, ast.For | ast.While | ast.ListComp)):
             parts = list(ast.walk(loop))
-            changing = {part.id for part in parts if isinstance(part, ast.Name) and isinstance(part.ctx, ast.Store)}
+            loop_variables = {
+                part.id for part in parts if isinstance(part, ast.Name) and isinstance(part.ctx, ast.Store)
+            }
             for call in (call for call in self._calls if call in parts and name_of(call.func) == "wait_for"):
-                named = [child for arg in call.args for child in ast.walk(arg)]
-                varies = any(isinstance(node, ast.Call) or name_of(node) in changing for node in named)
+                argument_nodes = [child for arg in call.args for child in ast.walk(arg)]
+                varies = any(isinstance(node, ast.Call) or name_of(node) in loop_variables for node in argument_nodes)
                 if self._has_job([call.func]) and len(call.args) == 1 and not call.keywords and not varies:
                     yield call.lineno, "only the first signal of a name counts: use a new name, or job.receive"
 
     def in_calls(self, compensations: Sequence[object]) -> Iterator[tuple[int, str]]:
         """What is wrong with the functions that it gives to `step` and `spawn`."""
-        tries = [node for node in self._nodes if isinstance(node, ast.Try)]
-        on_error = {child for node in tries for part in (*node.handlers, *node.finalbody) for child in ast.walk(part)}
+        try_blocks = [node for node in self._nodes if isinstance(node, ast.Try)]
+        on_error = {
+            child for node in try_blocks for part in (*node.handlers, *node.finalbody) for child in ast.walk(part)
+        }
         for call in self._calls:
-            function = self._global(call.args[1]) if len(call.args) > 1 and self._has_job([call.func]) else None
+            function = self._resolve_global(call.args[1]) if len(call.args) > 1 and self._has_job([call.func]) else None
             if not isinstance(function, FunctionType):
                 continue
-            name, args, parameters = function.__name__, call.args[2:], list(inspected(function).parameters)
+            name = function.__name__
+            args = call.args[2:]
+            parameters = list(inspected(function).parameters)
             if name_of(call.func) == "spawn" and not self._has_job(args) and not _mentions_job(function):
                 yield call.lineno, f"each replay would call {name} again: spawn a function that calls it in job.step"
             if name_of(call.func) != "step":
@@ -164,31 +185,35 @@ class _Source:
             for option in sorted({str(keyword.arg) for keyword in call.keywords} & {*parameters[len(args) :]}):
                 advice = f"To pass it to your function, write `functools.partial({name}, {option}=...)`"
                 yield call.lineno, f"`{option}=` is for the step itself, so {name}() does not receive it. {advice}"
-            used = {name_of(node) for node in self._nodes if getattr(node, "lineno", 0) > (call.end_lineno or 0)}
-            own = {node.id for node in self._nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)}
+            used_later = {name_of(node) for node in self._nodes if getattr(node, "lineno", 0) > (call.end_lineno or 0)}
+            assigned = {
+                node.id for node in self._nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)
+            }
             for arg, parameter in zip(args, parameters, strict=False):
-                if getattr(arg, "id", None) in used & own and parameter in _changed_by(function):
+                if getattr(arg, "id", None) in used_later & assigned and parameter in _variables_mutated_by(function):
                     yield call.lineno, f"a replay would miss how {name} changes {parameter!r}: return the new value"
 
 
-def _as_step(text: str, function: object) -> str:
+def _step_advice(text: str, function: object) -> str:
     """How to make a call a step. A method or a library's function may return what cannot be stored, such as a row."""
     if callable(function) and any(sources_of(function)):
         return f'write `await job.step("name", {text}, ...)`'
     return 'call it in a function that returns plain data, and write `await job.step("name", function, ...)`'
 
 
-def _is_known(function: object, read: set[str]) -> bool:
+def _has_known_steps(function: object, parsed_modules: set[str]) -> bool:
     module = str(getattr(function, "__module__", None))
-    return module in read or module.partition(".")[0] in ("supervisor", "functools")
+    return module in parsed_modules or module.partition(".")[0] in ("supervisor", "functools")
 
 
 def _mentions_job(function: object) -> bool:
     trees = [tree for _, tree in sources_of(function)] if callable(function) else []
-    return any(name_of(node) in ("job", *_STEPS, "wait_for", "receive") for tree in trees for node in ast.walk(tree))
+    return any(
+        name_of(node) in ("job", *_STEP_METHODS, "wait_for", "receive") for tree in trees for node in ast.walk(tree)
+    )
 
 
-def _changed_by(function: FunctionType) -> set[str]:
+def _variables_mutated_by(function: FunctionType) -> set[str]:
     """The variables whose attributes or items *function* assigns, or to which it appends."""
     parts = [node for _, tree in list(sources_of(function))[:1] for node in ast.walk(tree)]
     return {

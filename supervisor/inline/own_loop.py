@@ -31,7 +31,7 @@ class _Call(NamedTuple):
     call: Callable[[], Any]
     answer: asyncio.Future[Any]
 
-    def tell(self, value: Any = None, error: Exception | None = None) -> None:
+    def resolve(self, value: Any = None, error: Exception | None = None) -> None:
         """Give the answer, unless the task that has asked was cancelled meanwhile."""
         if self.answer.done():
             return
@@ -48,18 +48,18 @@ def run(work: Awaitable[T]) -> T:
     """Await *work* in a new event loop: in this thread, or in another one if this thread already runs a loop."""
     if not _has_loop():
         return _run(work) if "django.db" not in sys.modules else _run_by_django(work)
-    over: Future[T] = Future()
+    future: Future[T] = Future()
 
-    def run_it() -> None:
+    def run_in_thread() -> None:
         try:
-            over.set_result(_run(work))
+            future.set_result(_run(work))
         except BaseException as error:
-            over.set_exception(error)
+            future.set_exception(error)
 
-    thread = threading.Thread(target=run_it, name="handler")
+    thread = threading.Thread(target=run_in_thread, name="handler")
     thread.start()
     thread.join()
-    return over.result()
+    return future.result()
 
 
 def _has_loop() -> bool:
@@ -93,7 +93,7 @@ class SideLoop:
         self._owner = threading.get_ident()
         self._changed = threading.Condition()
         self._calls: deque[_Call] = deque()
-        self._waiting: set[int] = set()
+        self._waiting_threads: set[int] = set()
         self._running: tuple[asyncio.AbstractEventLoop, threading.Thread] | None = None
 
     def finish(self, work: Awaitable[T]) -> T:
@@ -103,31 +103,31 @@ class SideLoop:
             _calls.set(self)
             return await work
 
-        me = threading.get_ident()
+        thread_id = threading.get_ident()
         with self._changed:
             if self._running is None:
                 loop = loops.new_loop()
                 self._running = (loop, threading.Thread(target=loop.run_forever, name="steps", daemon=True))
                 self._running[1].start()
             loop = self._running[0]
-            self._waiting.add(me)
-        over = asyncio.run_coroutine_threadsafe(body(), loop)
-        over.add_done_callback(lambda _: self._notify())
-        while (wanted := self._next(me, over)) is not None:
+            self._waiting_threads.add(thread_id)
+        future = asyncio.run_coroutine_threadsafe(body(), loop)
+        future.add_done_callback(lambda _: self._notify())
+        while (request := self._next_call(thread_id, future)) is not None:
             try:
-                loop.call_soon_threadsafe(wanted.tell, wanted.call())
+                loop.call_soon_threadsafe(request.resolve, request.call())
             except Exception as error:
-                loop.call_soon_threadsafe(wanted.tell, None, error)
-        return over.result()
+                loop.call_soon_threadsafe(request.resolve, None, error)
+        return future.result()
 
-    def _next(self, me: int, over: Future[Any]) -> _Call | None:
-        """The next call for this thread; None once its own work is *over*."""
+    def _next_call(self, thread_id: int, future: Future[Any]) -> _Call | None:
+        """The next call for this thread; None once the *future* of its own work is done."""
         with self._changed:
-            while not over.done():
-                if self._calls and (me == self._owner or self._owner not in self._waiting):
+            while not future.done():
+                if self._calls and (thread_id == self._owner or self._owner not in self._waiting_threads):
                     return self._calls.popleft()
                 self._changed.wait()
-            self._waiting.discard(me)
+            self._waiting_threads.discard(thread_id)
             self._changed.notify_all()
             return None
 
@@ -167,27 +167,27 @@ def _run(work: Awaitable[T]) -> T:
         _calls.set(calls)  # the tasks that *work* creates inherit it
         return await work
 
-    async def go_on() -> _Call | None:
+    async def run_until_request() -> _Call | None:
         """Run the loop until *work* is over, or wants a call."""
-        wanted = asyncio.ensure_future(calls.get())
-        await asyncio.wait({task, wanted}, return_when=asyncio.FIRST_COMPLETED)
-        if wanted.done():
-            return wanted.result()
-        wanted.cancel()
+        request = asyncio.ensure_future(calls.get())
+        await asyncio.wait({task, request}, return_when=asyncio.FIRST_COMPLETED)
+        if request.done():
+            return request.result()
+        request.cancel()
         return None
 
     left_running: asyncio.AbstractEventLoop | None = None
     with loops.runner() as runner:
         task = runner.get_loop().create_task(body())
-        while (wanted := runner.run(go_on())) is not None:
+        while (request := runner.run(run_until_request())) is not None:
             # Playwright's synchronous API leaves its loop running between calls, which would keep ours from going on.
             asyncio._set_running_loop(left_running)
             try:
-                value = wanted.call()
+                value = request.call()
             except Exception as error:
-                wanted.tell(error=error)
+                request.resolve(error=error)
             else:
-                wanted.tell(value)
+                request.resolve(value)
             finally:
                 left_running = asyncio._get_running_loop()
                 asyncio._set_running_loop(None)

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, cast
 from supervisor.client.inheriting import hidden_from_hooks, parent_headers
 from supervisor.errors import InvalidHandler, UnknownKind, WorkflowWarning
 from supervisor.inline import own_loop
-from supervisor.inline.hooks import concerning, provided
+from supervisor.inline.hooks import hooks_needed_for, provided
 from supervisor.inline.mistakes import cautions_in, mistakes_in
 from supervisor.model.batch import outcomes
 from supervisor.model.finders import find
@@ -35,12 +35,12 @@ from supervisor.worker.run import Run
 from supervisor.worker.running.invoke import check_begun, failure_of, job_of, judge
 
 if TYPE_CHECKING:
-    from supervisor.inline.job_services import InTest
+    from supervisor.inline.job_services import InlineStore
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.hooks import Hooks
     from supervisor.worker.shared_services import SharedServices
 
-_warned: Final[dict[Any, Any]] = {}  # the registry in which `warnings` notes what it has shown
+_warning_registry: Final[dict[Any, Any]] = {}  # the registry in which `warnings` notes what it has shown
 
 
 class Services(WorkerRunServices):
@@ -67,7 +67,7 @@ class Services(WorkerRunServices):
         return super().cancelled()
 
 
-class Performance:
+class InlineRun:
     """One run of a handler. After it, `run.outcome` says how it ended. `run.handler` is None if the kind is unknown.
 
     Args:
@@ -103,7 +103,7 @@ class Performance:
                 own_loop.run(self._call_within_hooks(handler, own_loop.outside))
             else:
                 self._call(handler)
-        self._report(handler)
+        self._report_mistakes(handler)
 
     async def perform_async(self) -> None:
         """Run the handler in the current event loop. A plain handler runs in a thread."""
@@ -118,26 +118,26 @@ class Performance:
                     await self._call_within_hooks(handler, in_thread)
             else:
                 await asyncio.to_thread(self._call, handler)
-        self._report(handler)
+        self._report_mistakes(handler)
 
-    def _report(self, handler: Handler[...]) -> None:
+    def _report_mistakes(self, handler: Handler[...]) -> None:
         """Warn about the mistakes of a workflow. This waits for the end of the run, where no handler can catch it."""
         if self._shared.rehearsal or self.run.root is None or (mistakes := self.run.root.mistakes) is None:
             return
         if mistakes.refusal is not None:
             raise mistakes.refusal
         for file, line, text in (*cautions_in(handler), *mistakes.found.values()):
-            warnings.warn_explicit(text, WorkflowWarning, file, line, handler.module, _warned)
+            warnings.warn_explicit(text, WorkflowWarning, file, line, handler.module, _warning_registry)
 
     @contextmanager
     def _as_parent(self, handler: Handler[...]) -> Iterator[None]:
         """Let the jobs that are added in the block inherit from this one."""
-        outer = parent_headers.set(handed_on_by_all([self.run.job.headers], handler.batch_by))
+        context_token = parent_headers.set(handed_on_by_all([self.run.job.headers], handler.batch_by))
         try:
             with hidden_from_hooks() if self._drained else nullcontext():
                 yield
         finally:
-            parent_headers.reset(outer)
+            parent_headers.reset(context_token)
 
     def timeouts_of(self, handler: Handler[...]) -> tuple[float | None, float | None]:
         """The seconds that the run may take: in all, and without progress."""
@@ -147,7 +147,7 @@ class Performance:
 
     def hooks_for(self, handler: Handler[...]) -> Hooks:
         """The hooks that are called around the run."""
-        return concerning(handler)
+        return hooks_needed_for(handler)
 
     def _prepare(self) -> Handler[...] | None:
         run, job = self.run, self.run.job
@@ -155,14 +155,14 @@ class Performance:
         run.started = time.monotonic()
         if handler is None:
             error = UnknownKind(job.kind)
-            self._ended(judge(run, error), error)
+            self._record_outcome(judge(run, error), error)
             return None
         if not self._shared.rehearsal and (mistakes := mistakes_in(handler)):
             raise InvalidHandler(handler.kind, "\n".join(mistakes))
         run.handler = handler
         run.together = None if handler.batch is None else [run]
         if job.timeout_s == 0:
-            self._ended(Outcome.expired())
+            self._record_outcome(Outcome.expired())
             return None
         self._services = self.services(run, self._shared)
         return handler
@@ -178,16 +178,16 @@ class Performance:
     def _call(self, handler: Handler[...]) -> None:
         self._begin(handler)
         try:
-            self.value = self._value(handler)
+            self.value = self._call_sync_handler(handler)
             outcome = self.run.returned(self.value)
         except BaseException as error:
-            self._raised(error)
+            self._record_error(error)
             if isinstance(error, KeyboardInterrupt):  # the user wants to stop the tests
                 raise
         else:
-            self._ended(outcome)
+            self._record_outcome(outcome)
 
-    def _value(self, handler: Handler[...]) -> Any:
+    def _call_sync_handler(self, handler: Handler[...]) -> Any:
         """Call a plain handler, and return what it returns."""
         arguments = handler.bind(self.run.job.payload, self.run.context, self._shared.hooks.made)
         if self._cancel:
@@ -198,13 +198,15 @@ class Performance:
             if self._shared.late_hooks.running is not None:
                 self._shared.steps.finish(self._shared.late_hooks.stop())
         check_begun(handler, value)
-        return _of_one(handler, self._shared.steps.await_for_thread(value) if inspect.isawaitable(value) else value)
+        return _single_result(
+            handler, self._shared.steps.await_for_thread(value) if inspect.isawaitable(value) else value
+        )
 
-    def _raised(self, error: BaseException) -> Outcome:
+    def _record_error(self, error: BaseException) -> Outcome:
         if self.run.context is not None and self.run.handler is not None and not self.run.handler.is_async:
             _ = self.run.context.cancelled  # the timeout may have passed
         outcome = judge(self.run, error)
-        self._ended(outcome, error)
+        self._record_outcome(outcome, error)
         return outcome
 
     # ---- hooks
@@ -231,9 +233,9 @@ class Performance:
         call = in_one_context(in_thread)
         async with self._hooks_of(handler, call) as hooks:
             self._begin(handler)
-            await self._within(hooks, lambda: call(lambda: self._value(handler)))
+            await self._call_in_middleware(hooks, lambda: call(lambda: self._call_sync_handler(handler)))
 
-    async def _within(self, hooks: RunningHooks, call: Callable[[], Awaitable[Any]]) -> None:
+    async def _call_in_middleware(self, hooks: RunningHooks, call: Callable[[], Awaitable[Any]]) -> None:
         """Call a handler inside of the middleware, and tell the error hooks of its failure."""
         job = self.run.context
         assert job is not None  # `_begin` has made it
@@ -241,11 +243,11 @@ class Performance:
             self.value = await hooks.wrap(job, call)
             outcome = self.run.returned(self.value)
         except BaseException as error:
-            failure = failure_of(self.run, self._raised(error), error)
+            failure = failure_of(self.run, self._record_error(error), error)
             if failure is not None:
                 await hooks.report(job, failure)
         else:
-            self._ended(outcome)
+            self._record_outcome(outcome)
 
     async def _await(self, handler: Handler[...]) -> None:
         loop = asyncio.get_running_loop()
@@ -253,19 +255,19 @@ class Performance:
 
         async def call() -> Any:
             arguments = handler.bind(run.job.payload, run.context, self._shared.hooks.made)
-            return _of_one(handler, await run.call(handler, arguments))
+            return _single_result(handler, await run.call(handler, arguments))
 
         async def timed(hooks: RunningHooks) -> None:
             self._begin(handler)
             if run.deadline < math.inf:
                 run.at_deadline(loop, run.stop, "timeout")
-            await self._within(hooks, call)
+            await self._call_in_middleware(hooks, call)
 
         with _one_thread() as self._shared.hooks.in_handler_thread:
             async with self._hooks_of(handler, directly) as hooks:
-                await self._follow(loop.create_task(timed(hooks)))
+                await self._wait_for_task(loop.create_task(timed(hooks)))
 
-    async def _follow(self, task: asyncio.Task[None]) -> None:
+    async def _wait_for_task(self, task: asyncio.Task[None]) -> None:
         """Wait for the *task* of an `async def` handler."""
         loop, run = asyncio.get_running_loop(), self.run
         run.task = task
@@ -278,9 +280,9 @@ class Performance:
             if run.timer is not None:
                 run.timer.cancel()
 
-    def _ended(self, outcome: Outcome, error: BaseException | None = None) -> None:
+    def _record_outcome(self, outcome: Outcome, error: BaseException | None = None) -> None:
         self.run.ended = time.monotonic()
-        cast("InTest", self._shared.steps).run_ended()
+        cast("InlineStore", self._shared.steps).run_ended()
         self.run.outcome = outcome
         self.exception = None if outcome is self.run.leaves else error
 
@@ -295,11 +297,11 @@ def _one_thread() -> Iterator[CallPlain]:
         pool.shutdown(wait=False)
 
 
-def _of_one(handler: Handler[...], value: Any) -> Any:
+def _single_result(handler: Handler[...], value: Any) -> Any:
     """What *handler* has returned for the only job of its call."""
     if handler.batch is None:
         return value
-    [answer] = outcomes(value, 1)
-    if isinstance(answer, BaseException):
-        raise answer
-    return answer
+    [result] = outcomes(value, 1)
+    if isinstance(result, BaseException):
+        raise result
+    return result

@@ -45,46 +45,50 @@ class Savepoints:
 
     def __init__(self) -> None:
         self.refused: Exception | None = None
-        self._of_functions: set[str] | None = None
+        self._function_settings: set[str] | None = None
         self._settings: dict[str, str] | None = None  # of the open block
 
     @contextmanager
     def block(self, conn: Any) -> Iterator[None]:
         """Surround a transaction on the sync psycopg connection *conn*."""
-        adapter, real, before = PsycopgAdapter(conn), is_idle(conn), None
+        adapter = PsycopgAdapter(conn)
+        is_top_level = is_idle(conn)
+        snapshot = None
         try:
             with conn.transaction():
-                before = adapter.run(self._begin())
-                if not real:
-                    with self._open(conn, before):
+                snapshot = adapter.run(self._begin())
+                if not is_top_level:
+                    with self._open(conn, snapshot):
                         yield
-                    adapter.run(self._end(before))
-            if real:
-                with self._open(conn, before):
+                    adapter.run(self._end(snapshot))
+            if is_top_level:
+                with self._open(conn, snapshot):
                     yield
         finally:
-            if before is not None and takes_statements(conn):
+            if snapshot is not None and takes_statements(conn):
                 with conn.transaction():
-                    adapter.run(self._reset(before, own_session(conn) if real else None))
+                    adapter.run(self._reset(snapshot, own_session(conn) if is_top_level else None))
 
     @asynccontextmanager
     async def async_block(self, conn: Any) -> AsyncIterator[None]:
         """Do what `block` does, on an async connection."""
-        adapter, real, before = PsycopgAsyncAdapter(conn), is_idle(conn), None
+        adapter = PsycopgAsyncAdapter(conn)
+        is_top_level = is_idle(conn)
+        snapshot = None
         try:
             async with async_transaction(conn):
-                before = await adapter.run(self._begin())
-                if not real:
-                    with self._open(conn, before):
+                snapshot = await adapter.run(self._begin())
+                if not is_top_level:
+                    with self._open(conn, snapshot):
                         yield
-                    await adapter.run(self._end(before))
-            if real:
-                with self._open(conn, before):
+                    await adapter.run(self._end(snapshot))
+            if is_top_level:
+                with self._open(conn, snapshot):
                     yield
         finally:
-            if before is not None and takes_statements(conn):
+            if snapshot is not None and takes_statements(conn):
                 async with async_transaction(conn):
-                    await adapter.run(self._reset(before, own_session(conn) if real else None))
+                    await adapter.run(self._reset(snapshot, own_session(conn) if is_top_level else None))
 
     @contextmanager
     def for_handler(self, conn: Any, *, is_async: bool) -> Iterator[Any]:
@@ -97,38 +101,38 @@ class Savepoints:
         if session.pipeline_status or lasts_for_run():  # only the object that has begun a pipeline can use it
             yield conn
             return
-        notified = session.notify_handler
+        notify_handler = session.notify_handler
         with (
-            lent(conn, is_async=not is_async) as between,  # only a change of the class makes a new object
-            lent(between, is_async=is_async) as own,
-            nullcontext() if self._settings is None else refusing_ends(own, self._settings),
+            lent(conn, is_async=not is_async) as intermediate,  # only a change of the class makes a new object
+            lent(intermediate, is_async=is_async) as handler_conn,
+            nullcontext() if self._settings is None else refusing_transaction_end(handler_conn, self._settings),
         ):
-            session.notify_handler = notified  # the caller may be listening
-            yield own
+            session.notify_handler = notify_handler  # the caller may be listening
+            yield handler_conn
 
     @contextmanager
-    def _open(self, conn: Any, before: BeforeBlock) -> Iterator[None]:
-        self._settings = before.settings
+    def _open(self, conn: Any, snapshot: BeforeBlock) -> Iterator[None]:
+        self._settings = snapshot.settings
         try:
-            with refusing_ends(conn, before.settings, is_own=is_idle(conn)):
+            with refusing_transaction_end(conn, snapshot.settings, is_own=is_idle(conn)):
                 yield
         finally:
             self._settings = None
 
-    def _reset(self, before: BeforeBlock, if_real: Statement | None) -> Operation[None]:
-        if if_real is not None:
-            yield from commits_sql.after_commit(before, if_real)
-        yield from commits_sql.unlock(before)
+    def _reset(self, snapshot: BeforeBlock, session_statement: Statement | None) -> Operation[None]:
+        if session_statement is not None:
+            yield from commits_sql.after_commit(snapshot, session_statement)
+        yield from commits_sql.unlock(snapshot)
 
     def _begin(self) -> Operation[BeforeBlock]:
-        if self._of_functions is None:
+        if self._function_settings is None:
             sources = yield from commits_sql.setters()
-            self._of_functions = {name for source in sources for name in _settings_in(source)}
-        return (yield from commits_sql.note(self._of_functions))
+            self._function_settings = {name for source in sources for name in _settings_in(source)}
+        return (yield from commits_sql.note(self._function_settings))
 
-    def _end(self, before: BeforeBlock) -> Operation[None]:
+    def _end(self, snapshot: BeforeBlock) -> Operation[None]:
         try:
-            yield from commits_sql.as_at_commit(before)
+            yield from commits_sql.as_at_commit(snapshot)
         except Exception as error:
             self.refused = error
             raise
@@ -141,7 +145,9 @@ def _settings_in(source: str) -> tuple[str, ...]:
 
 
 @contextmanager
-def refusing_ends(conn: Any, settings: dict[str, str] | None = None, *, is_own: bool = False) -> Iterator[None]:
+def refusing_transaction_end(
+    conn: Any, settings: dict[str, str] | None = None, *, is_own: bool = False
+) -> Iterator[None]:
     """Let the cursors of the psycopg connection *conn* refuse COMMIT and ROLLBACK.
 
     Args:

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from supervisor.db.queries.foreground import LockWait
     from supervisor.worker.run import Run
 
-_LOOK_S: Final = 1.0
+_POLL_S: Final = 1.0
 
 
 def overdue(run: Run, until: float) -> str | None:
@@ -40,48 +40,48 @@ def overdue(run: Run, until: float) -> str | None:
 
 @contextmanager
 def reported(
-    driver: Any, schema: str, current: Callable[[], Run | None], tell: Callable[[str], None]
+    driver: Any, schema: str, current_run: Callable[[], Run | None], report: Callable[[str], None]
 ) -> Iterator[None]:
-    """Watch the transaction of the psycopg connection *driver*, and the *current* run. Each stall is told once."""
+    """Watch the transaction of the psycopg connection *driver*, and the *current_run*. Each stall is told once."""
     address = address_of(driver)
     pid = PsycopgAdapter(driver).run(foreground_sql.backend())
-    over = threading.Event()
+    finished = threading.Event()
 
-    def look(adapter: PsycopgAdapter) -> None:
-        told: set[object] = set()
-        earlier: list[LockWait] = []
-        while not over.is_set():
-            run = current()
-            late = run and run.handler and run.outcome is None and overdue(run, time.monotonic())
-            if run and late and run.key not in told and not in_debugger():
-                told.add(run.key)
-                tell(late)
+    def poll(adapter: PsycopgAdapter) -> None:
+        already_reported: set[object] = set()
+        previous_waits: list[LockWait] = []
+        while not finished.is_set():
+            run = current_run()
+            overdue_message = run and run.handler and run.outcome is None and overdue(run, time.monotonic())
+            if run and overdue_message and run.key not in already_reported and not in_debugger():
+                already_reported.add(run.key)
+                report(overdue_message)
             waits = adapter.run(foreground_sql.lock_waits(pid))
             for wait in waits:
-                if wait in earlier and wait not in told:
-                    told.add(wait)
-                    tell(_words(wait, pid))
-            earlier = waits
-            over.wait(_LOOK_S)
+                if wait in previous_waits and wait not in already_reported:
+                    already_reported.add(wait)
+                    report(_describe_lock_wait(wait, pid))
+            previous_waits = waits
+            finished.wait(_POLL_S)
 
     def watch() -> None:
-        if over.wait(_LOOK_S):
+        if finished.wait(_POLL_S):
             return
         try:
             with operator_sql.connect(address, schema, statement_timeout_s=10.0, connect_timeout_s=10.0) as conn:
-                look(PsycopgAdapter(conn))
+                poll(PsycopgAdapter(conn))
         except SupervisorError as error:
-            if not over.is_set():
-                tell(f"waits for locks are not reported: {error}")
+            if not finished.is_set():
+                report(f"waits for locks are not reported: {error}")
 
     threading.Thread(target=watch, name="stalls", daemon=True).start()
     try:
         yield
     finally:
-        over.set()
+        finished.set()
 
 
-def _words(wait: LockWait, pid: int) -> str:
+def _describe_lock_wait(wait: LockWait, pid: int) -> str:
     statement = first_line(" ".join(wait.statement.split()), 200)
     if wait.waiter == pid:
         return f"the job waits for a lock of another connection (server process {wait.holder}): {statement}"

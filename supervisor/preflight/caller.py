@@ -30,9 +30,9 @@ from supervisor.runtime.platform.windows import refuse_on_windows
 if TYPE_CHECKING:
     from supervisor.settings import Settings
 
-_JOBS_FOR_A_PROCESS: Final = 5000
-_MOST_PROCESSES: Final = 4
-_LEAST_IMPORT_S: Final = 60.0
+_JOBS_PER_PROCESS: Final = 5000
+_MAX_PROCESSES: Final = 4
+_MIN_IMPORT_S: Final = 60.0
 
 
 class CheckFailed(SupervisorError):
@@ -67,21 +67,22 @@ def check(
         HandlersFailed, SchemaMissing, DatabaseUnavailable, PlatformUnsupported: As their names say.
     """
     refuse_on_windows("a check of a release")
-    until, schema = time.monotonic() + limit_s, settings.schema_
-    patience = {"statement_timeout_s": settings.statement_timeout_s}
+    deadline = time.monotonic() + limit_s
+    schema = settings.schema_
+    timeouts = {"statement_timeout_s": settings.statement_timeout_s}
     with operator_sql.connect(
-        url, schema, connect_timeout_s=settings.connect_timeout_s, name=settings.database_name, **patience
+        url, schema, connect_timeout_s=settings.connect_timeout_s, name=settings.database_name, **timeouts
     ) as conn:
         jobs, last_id = preflight_sql.extent(conn, schema, wanted)
         blocking = blocking_objects(conn, schema)
         if import_network is None:
             import_network = not expected_release.skipped_0_6(conn, schema)
     # An import may wait forever for the network. Leave time for a second one, but do not give up on a slow import.
-    import_until = time.monotonic() + max(limit_s / 2, _LEAST_IMPORT_S) if import_network else until
-    count = max(1, min(_MOST_PROCESSES, usable_cpus(), jobs // _JOBS_FOR_A_PROCESS))
+    import_deadline = time.monotonic() + max(limit_s / 2, _MIN_IMPORT_S) if import_network else deadline
+    count = max(1, min(_MAX_PROCESSES, usable_cpus(), jobs // _JOBS_PER_PROCESS))
     keys = None if settings.payload_keys is None else settings.payload_keys.get_secret_value()
-    asked = {"url": url, "schema": schema, "handlers": list(settings.modules), "keys": keys, **patience}
-    asked["replay"] = settings.replay
+    request = {"url": url, "schema": schema, "handlers": list(settings.modules), "keys": keys, **timeouts}
+    request["replay"] = settings.replay
 
     def in_processes(count: int, *, network: bool) -> Findings:
         findings, causes = Findings(), []
@@ -89,12 +90,13 @@ def check(
             findings.add("database objects", "", Misfit("migration", f"{dependent} depends on {schema}.{function}"), [])
         with ExitStack() as stack:
             shares = [preflight_sql.Share(number, count, last_id, *wanted) for number in range(count)]
-            for process, answers in [
-                _start(stack, {**asked, "share": share, "network": network}, settings.database_name) for share in shares
+            for process, output in [
+                _start(stack, {**request, "share": share, "network": network}, settings.database_name)
+                for share in shares
             ]:
                 if not network:
-                    _wait_for_import(process, answers, import_until, until)
-                if (cause := _collect(process, answers, until, findings)) is not None:
+                    _wait_for_import(process, output, import_deadline, deadline)
+                if (cause := _collect(process, output, deadline, findings)) is not None:
                     causes.append(cause)
         if causes:
             findings.add("jobs", "", Misfit("unchecked", causes[0]), [], max(1, jobs - findings.jobs))
@@ -120,45 +122,47 @@ def check(
     return attempt(network=True)
 
 
-def _start(stack: ExitStack, asked: dict[str, Any], name: str | None) -> tuple[subprocess.Popen[bytes], IO[bytes]]:
+def _start(stack: ExitStack, request: dict[str, Any], name: str | None) -> tuple[subprocess.Popen[bytes], IO[bytes]]:
     scratch = stack.enter_context(tempfile.TemporaryDirectory(prefix="check-", ignore_cleanup_errors=True))
-    answers = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 - the stack closes it
+    output = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 - the stack closes it
     command = [interpreter(), "-m", "pg_supervisor.preflight.process"]
     environment = None if name is None else {**os.environ, "SUPERVISOR_DATABASE_NAME": name}  # as a worker has it
-    process = stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=answers, env=environment))
+    process = stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=output, env=environment))
     stack.callback(process.kill)
     assert process.stdin is not None
-    process.stdin.write(json.dumps({**asked, "scratch": scratch}).encode())
+    process.stdin.write(json.dumps({**request, "scratch": scratch}).encode())
     process.stdin.close()
-    return process, answers
+    return process, output
 
 
-def _wait_for_import(process: subprocess.Popen[bytes], answers: IO[bytes], import_until: float, until: float) -> None:
-    """Raise _NotImported if *process* exits or reaches *import_until* without an answer, before *until*."""
+def _wait_for_import(
+    process: subprocess.Popen[bytes], output: IO[bytes], import_deadline: float, deadline: float
+) -> None:
+    """Raise _NotImported if *process* exits or reaches *import_deadline* without an answer, before *deadline*."""
     with suppress(subprocess.TimeoutExpired):
-        process.wait(max(0.0, min(import_until, until) - time.monotonic()))
-    if os.fstat(answers.fileno()).st_size == 0 and time.monotonic() < until:
+        process.wait(max(0.0, min(import_deadline, deadline) - time.monotonic()))
+    if os.fstat(output.fileno()).st_size == 0 and time.monotonic() < deadline:
         raise _NotImported
 
 
-def _collect(process: subprocess.Popen[bytes], answers: IO[bytes], until: float, findings: Findings) -> str | None:
+def _collect(process: subprocess.Popen[bytes], output: IO[bytes], deadline: float, findings: Findings) -> str | None:
     """Add what *process* finds to *findings*. Return why it has not checked all of its share, if so."""
     try:
-        code = process.wait(max(0.0, until - time.monotonic()))
+        code = process.wait(max(0.0, deadline - time.monotonic()))
         cause = f"the check's process exited with {f'signal {-code}' if code < 0 else f'code {code}'}"
     except subprocess.TimeoutExpired:
         process.kill()
         process.wait()
         cause = "the check timed out"
-    answers.seek(0)
-    for line in answers:
-        answer = json.loads(line) if line.endswith(b"\n") else {}
-        if "problem" in answer:
-            raise CheckFailed(answer["problem"])
-        if "import" in answer:
-            raise HandlersFailed(*answer["import"])
-        if "done" in answer:
+    output.seek(0)
+    for line in output:
+        message = json.loads(line) if line.endswith(b"\n") else {}
+        if "problem" in message:
+            raise CheckFailed(message["problem"])
+        if "import" in message:
+            raise HandlersFailed(*message["import"])
+        if "done" in message:
             return None
-        if answer:
-            findings.include(answer)
+        if message:
+            findings.include(message)
     return cause

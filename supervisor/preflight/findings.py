@@ -8,15 +8,15 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 LEVELS: Final = ("problem", "warning", "note")
-_EXAMPLES: Final = 5
-_MOST_GROUPS: Final = 200
-_OTHERS: Final = "other findings of this sort"
-_OTHER_PARAMETERS: Final = re.compile(r"\((missing|extra_forbidden|unexpected_)")
+_MAX_EXAMPLES: Final = 5
+_MAX_GROUPS: Final = 200
+_OVERFLOW_DETAIL: Final = "other findings of this sort"
+_PARAMETER_MISMATCH: Final = re.compile(r"\((missing|extra_forbidden|unexpected_)")
 # What distinguishes jobs in a step's or signal's name: the rest of a quoted name after a colon, and words with digits.
-_OF_ONE_JOB: Final = re.compile(r"(?<=\S:)[^\s']+(?=')|[\w.@-]*\d[\w.@-]*")
+_JOB_SPECIFIC_TEXT: Final = re.compile(r"(?<=\S:)[^\s']+(?=')|[\w.@-]*\d[\w.@-]*")
 _ABOUT_AGENT: Final = re.compile(r"^the agent calls |: this call of the agent |If you changed the agent")
 _KEEP_AGENT: Final = "branch on job.version so that older jobs follow the old code, with the old agent and its tools"
-_OF_REPLAYS: Final = ("step", "order", "error", "unknown", "skipped")
+_REPLAY_RULES: Final = ("step", "order", "error", "unknown", "skipped")
 _SET_DRAIN_TIMEOUT: Final = (
     "set it above the duration of your longest task, and your platform's grace period above that"
 )
@@ -136,6 +136,7 @@ class Group:
     """The jobs, or the schedules, of one kind that have the same finding."""
 
     of: str
+    """What is counted, in the plural: "jobs", "schedules", "handlers" and so on."""
     kind: str
     rule: str
     detail: str
@@ -162,14 +163,16 @@ class Group:
         """The finding as a sentence."""
         if self.is_unmoved_application:
             return f"Celery would keep using another broker for {self.detail}"
-        whose = f" of {self.kind!r}" if self.kind else ""
-        said = f"{self.count:,} {self.of if self.count > 1 else self.of[:-1]}{whose} {RULES[self.rule].outcome}"
-        return f"{said}: {self.detail}" if self.detail else said
+        kind_suffix = f" of {self.kind!r}" if self.kind else ""
+        summary = (
+            f"{self.count:,} {self.of if self.count > 1 else self.of[:-1]}{kind_suffix} {RULES[self.rule].outcome}"
+        )
+        return f"{summary}: {self.detail}" if self.detail else summary
 
     @property
     def remedy(self) -> str:
         """What to do about the finding."""
-        if self.rule == "payload" and self.detail != _OTHERS and not _OTHER_PARAMETERS.search(self.detail):
+        if self.rule == "payload" and self.detail != _OVERFLOW_DETAIL and not _PARAMETER_MISMATCH.search(self.detail):
             return _WRONG_VALUE
         if self.rule in ("step", "order") and _ABOUT_AGENT.search(self.detail):
             return _KEEP_AGENT
@@ -194,14 +197,20 @@ class Findings:
     schedules: int = 0
     _groups: dict[tuple[str, str, str, str], Group] = field(default_factory=dict)
 
-    def add(self, of: str, kind: str, found: Misfit, examples: Iterable[int | str], count: int = 1) -> None:
-        """Count *found* for *count* jobs or schedules. Replays that differ only in ids are one finding."""
-        key = (of, kind, found.rule, _OF_ONE_JOB.sub("#", found.detail) if found.rule in _OF_REPLAYS else found.detail)
-        if key not in self._groups and len(self._groups) >= _MOST_GROUPS:  # errors may quote the values of each job
-            key, found = (of, kind, found.rule, _OTHERS), Misfit(found.rule, _OTHERS)
-        group = self._groups.setdefault(key, Group(of, kind, *found))
+    def add(self, of: str, kind: str, misfit: Misfit, examples: Iterable[int | str], count: int = 1) -> None:
+        """Count *misfit* for *count* jobs or schedules. Replays that differ only in ids are one finding."""
+        key = (
+            of,
+            kind,
+            misfit.rule,
+            _JOB_SPECIFIC_TEXT.sub("#", misfit.detail) if misfit.rule in _REPLAY_RULES else misfit.detail,
+        )
+        if key not in self._groups and len(self._groups) >= _MAX_GROUPS:  # errors may quote the values of each job
+            key = (of, kind, misfit.rule, _OVERFLOW_DETAIL)
+            misfit = Misfit(misfit.rule, _OVERFLOW_DETAIL)
+        group = self._groups.setdefault(key, Group(of, kind, *misfit))
         group.count += count
-        group.examples = sorted([*group.examples, *examples])[:_EXAMPLES]
+        group.examples = sorted([*group.examples, *examples])[:_MAX_EXAMPLES]
 
     @property
     def groups(self) -> list[Group]:

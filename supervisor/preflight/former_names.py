@@ -17,29 +17,35 @@ from typing import Any, Final
 from supervisor.model.sources import sources_of
 from supervisor.preflight.findings import Misfit
 
-_NAMING: Final = frozenset(("step", "step_transaction", "sleep", "sleep_until", "gather", "wait_for", "receive"))
+_NAMED_STEP_METHODS: Final = frozenset(
+    ("step", "step_transaction", "sleep", "sleep_until", "gather", "wait_for", "receive")
+)
 
 
 @cache
 def shared_name(function: Callable[..., Any]) -> Misfit | None:
     """The finding for a handler in which two such steps would share what is stored under one name."""
-    users: defaultdict[str, set[str]] = defaultdict(set)
+    steps_by_stored_name: defaultdict[str, set[str]] = defaultdict(set)
     oldest: dict[str, str] = {}
     for call in (node for _, tree in sources_of(function) for node in ast.walk(tree)):
-        if isinstance(call, ast.Call) and isinstance(call.func, ast.Attribute) and call.func.attr in _NAMING:
-            given = {keyword.arg: keyword.value for keyword in call.keywords}
-            for name in _texts(call.args[0] if call.args else given.get("name")):
-                formers = _texts(given.get("formerly"))
-                if formers:
-                    oldest.setdefault(name, formers[0])
-                for stored in (name, *formers):
-                    users[stored].add(name)
-    for stored, names in users.items():
+        if (
+            isinstance(call, ast.Call)
+            and isinstance(call.func, ast.Attribute)
+            and call.func.attr in _NAMED_STEP_METHODS
+        ):
+            keywords = {keyword.arg: keyword.value for keyword in call.keywords}
+            for name in _string_literals(call.args[0] if call.args else keywords.get("name")):
+                former_names = _string_literals(keywords.get("formerly"))
+                if former_names:
+                    oldest.setdefault(name, former_names[0])
+                for stored_name in (name, *former_names):
+                    steps_by_stored_name[stored_name].add(name)
+    for stored_name, names in steps_by_stored_name.items():
         if len({oldest.get(name, name) for name in names}) > 1:
-            return Misfit("shared", f"{' and '.join(map(repr, sorted(names)))} are both stored as {stored!r}")
+            return Misfit("shared", f"{' and '.join(map(repr, sorted(names)))} are both stored as {stored_name!r}")
     return None
 
 
-def _texts(node: ast.expr | None) -> list[str]:
+def _string_literals(node: ast.expr | None) -> list[str]:
     items = node.elts if isinstance(node, ast.List | ast.Tuple) else [node]
     return [item.value for item in items if isinstance(item, ast.Constant) and isinstance(item.value, str)]

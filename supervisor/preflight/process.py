@@ -36,7 +36,7 @@ from supervisor.model.replay import use as use_replay
 from supervisor.preflight.disconnecting import disconnect, kill_subprocesses
 from supervisor.preflight.findings import Findings, Misfit
 from supervisor.preflight.former_names import shared_name
-from supervisor.preflight.replay import MOST_S, Replay
+from supervisor.preflight.replay import MAX_REPLAY_S, Replay
 from supervisor.preflight.strictness import why_not_strict
 from supervisor.rehearsal.file_changes import refuse_file_changes
 from supervisor.rehearsal.outside_calls import CannotRefuse, refuse_outside_calls
@@ -50,22 +50,22 @@ from supervisor.worker.starting.sharing import Sharing, has_celery
 if TYPE_CHECKING:
     from supervisor.db.queries.preflight import StoredJob
 
-_AT_ONCE: Final = 50
+_CONCURRENT_REPLAYS: Final = 50
 
 
 def main() -> None:
     """Read from stdin what to check, and write lines of JSON to stdout."""
-    answers = os.fdopen(os.dup(1), "w", buffering=1)
-    asked = json.load(sys.stdin)
+    output = os.fdopen(os.dup(1), "w", buffering=1)
+    request = json.load(sys.stdin)
     os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # each job would print what it has printed before
     try:
-        _check(asked, answers)
+        _check(request, output)
     except HandlersFailed as error:
-        _say(answers, {"import": [error.module, error.traceback_text]})
+        _write_message(output, {"import": [error.module, error.traceback_text]})
     except SupervisorError as error:
-        _say(answers, {"problem": str(error)})
+        _write_message(output, {"problem": str(error)})
     finally:
-        answers.flush()
+        output.flush()
     _exit()
 
 
@@ -75,48 +75,51 @@ def _exit() -> NoReturn:
     os._exit(0)  # threads of handlers that hang must not hold it up
 
 
-def _check(asked: dict[str, Any], answers: IO[str]) -> None:
-    schema, share = asked["schema"], preflight_sql.Share(*asked["share"])
-    encryption.use(asked["keys"])
-    use_replay(asked["replay"])
+def _check(request: dict[str, Any], output: IO[str]) -> None:
+    schema = request["schema"]
+    share = preflight_sql.Share(*request["share"])
+    encryption.use(request["keys"])
+    use_replay(request["replay"])
     with operator_sql.connect(
-        asked["url"], schema, statement_timeout_s=asked["statement_timeout_s"], connect_timeout_s=10.0
+        request["url"], schema, statement_timeout_s=request["statement_timeout_s"], connect_timeout_s=10.0
     ) as conn:
         compatibility.expect(expected_release.read(conn, schema))
-        threads = ThreadPoolExecutor(10 * _AT_ONCE)  # before the import, in which gevent may replace its queue
+        threads = ThreadPoolExecutor(
+            10 * _CONCURRENT_REPLAYS
+        )  # before the import, in which gevent may replace its queue
         cannot_replay = None
-        if asked["network"]:
+        if request["network"]:
             uses_django = bool(os.environ.get("DJANGO_SETTINGS_MODULE"))
-            unshared = _import(asked["handlers"], can_reconnect=True)
-            used, _ = read_only(conn, with_django=uses_django)
+            fork_obstacles = _import(request["handlers"], can_reconnect=True)
+            job_conn, _ = read_only(conn, with_django=uses_django)
             try:
-                disconnect(keep=[conn.fileno(), adapters.of(used).driver.fileno()])
+                disconnect(keep=[conn.fileno(), adapters.of(job_conn).driver.fileno()])
             except CannotRefuse as error:  # settings and payloads can be checked on any system
                 cannot_replay = error
         else:
-            used, _ = read_only(conn)
+            job_conn, _ = read_only(conn)
             try:
                 refuse_outside_calls()
             except CannotRefuse:
                 return  # without an answer, so the caller tries again with the network
-            unshared = _import(asked["handlers"], can_reconnect=False)
-        _say(answers, {})  # the import has succeeded
-        refuse_file_changes(asked["scratch"])
+            fork_obstacles = _import(request["handlers"], can_reconnect=False)
+        _write_message(output, {})  # the import has succeeded
+        refuse_file_changes(request["scratch"])
         log.configure("json", "error")
         logging.disable()
         gc.freeze()  # what is imported would be walked again for each page
         if share.number == 0:
-            _say(answers, _of_handlers(unshared).document())
-            _say(answers, _of_schedules(preflight_sql.added_schedules(conn, schema, share)).document())
+            _write_message(output, _check_handlers(fork_obstacles).document())
+            _write_message(output, _check_schedules(preflight_sql.added_schedules(conn, schema, share)).document())
         # Django gives each thread a connection of its own, so its handlers run one at a time, in this thread.
-        with loops.runner() if used is conn else nullcontext() as runner:
+        with loops.runner() if job_conn is conn else nullcontext() as runner:
             if runner is not None:
                 runner.get_loop().set_default_executor(threads)
             for page in preflight_sql.pages(conn, schema, share):
                 if cannot_replay is not None and any(steps for _, steps in page):
                     raise cannot_replay
-                _say(answers, _of_jobs(page, runner).document())
-            _say(answers, {"done": True})
+                _write_message(output, _check_jobs(page, runner).document())
+            _write_message(output, {"done": True})
             _exit()
 
 
@@ -130,7 +133,7 @@ def _import(modules: Sequence[str], *, can_reconnect: bool) -> list[str]:
     return described(sharing.obstacles()) if has_celery() and has_proc() else []
 
 
-def _of_handlers(unshared: list[str]) -> Findings:
+def _check_handlers(fork_obstacles: list[str]) -> Findings:
     findings = Findings()
     for handler in dict.fromkeys(registry().values()):
         for reason in why_not_strict(handler) if handler.is_strict else ():
@@ -142,20 +145,20 @@ def _of_handlers(unshared: list[str]) -> Findings:
         for file, line, advice in cautions_in(handler):
             findings.add("handlers", handler.kind, Misfit("clock", f"{file}:{line}: {advice}"), [])
     for adviser in advisers:
-        for remark in adviser(unshared):
+        for remark in adviser(fork_obstacles):
             findings.add("modules" if remark[0] == "module" else "settings", "", Misfit(*remark), [])
     return findings
 
 
-def _of_schedules(schedules: Sequence[tuple[str, str, str]]) -> Findings:
+def _check_schedules(schedules: Sequence[tuple[str, str, str]]) -> Findings:
     findings = Findings(schedules=len(schedules))
     for name, kind, payload in schedules:
-        if (found := _misfit(kind, payload)) is not None:
-            findings.add("schedules", kind, found, [name])
+        if (misfit := _check_payload(kind, payload)) is not None:
+            findings.add("schedules", kind, misfit, [name])
     return findings
 
 
-def _misfit(kind: str, payload: str) -> Misfit | None:
+def _check_payload(kind: str, payload: str) -> Misfit | None:
     """Why no handler could be called with *payload*, if that is so."""
     if (handler := registry().get(kind) or find(kind)) is None:
         return Misfit("kind", "")
@@ -168,28 +171,32 @@ def _misfit(kind: str, payload: str) -> Misfit | None:
     return None
 
 
-def _of_jobs(page: Sequence[StoredJob], runner: asyncio.Runner | None) -> Findings:
+def _check_jobs(page: Sequence[StoredJob], runner: asyncio.Runner | None) -> Findings:
     findings, replays = Findings(jobs=len(page)), []
     for job, steps in page:
-        found = _misfit(job.kind, job.payload)
-        if found is None and (handler := registry().get(job.kind)) and (shared := shared_name(handler.fn)):
+        misfit = _check_payload(job.kind, job.payload)
+        if misfit is None and (handler := registry().get(job.kind)) and (shared := shared_name(handler.fn)):
             findings.add("jobs", job.kind, shared, [job.id])
-        if found is None and steps:
+        if misfit is None and steps:
             try:
                 replays.append(Replay(job, [read_step(step) for step in steps]))
             except CannotDecrypt as error:
-                found = Misfit("key", str(error))
-        if found is not None:
-            findings.add("jobs", job.kind, found, [job.id])
+                misfit = Misfit("key", str(error))
+        if misfit is not None:
+            findings.add("jobs", job.kind, misfit, [job.id])
     findings.replayed = len(replays)
-    ends = [_alone(replay) for replay in replays] if runner is None else runner.run(_side_by_side(replays))
-    for replay, found in zip(replays, ends, strict=True):
-        if found is not None:
-            findings.add("jobs", replay.run.job.kind, found, [replay.run.job.id])
+    misfits = (
+        [_replay_in_this_thread(replay) for replay in replays]
+        if runner is None
+        else runner.run(_replay_concurrently(replays))
+    )
+    for replay, misfit in zip(replays, misfits, strict=True):
+        if misfit is not None:
+            findings.add("jobs", replay.run.job.kind, misfit, [replay.run.job.id])
     return findings
 
 
-def _alone(replay: Replay) -> Misfit | None:
+def _replay_in_this_thread(replay: Replay) -> Misfit | None:
     try:
         replay.perform()
     except Exception as error:  # of a start hook
@@ -197,22 +204,22 @@ def _alone(replay: Replay) -> Misfit | None:
     return replay.found()
 
 
-async def _side_by_side(replays: Sequence[Replay]) -> list[Misfit | None]:
-    ends: list[Misfit | None] = []
-    for start in range(0, len(replays), _AT_ONCE):
-        some = replays[start : start + _AT_ONCE]
-        for pending in some:
+async def _replay_concurrently(replays: Sequence[Replay]) -> list[Misfit | None]:
+    misfits: list[Misfit | None] = []
+    for start in range(0, len(replays), _CONCURRENT_REPLAYS):
+        batch = replays[start : start + _CONCURRENT_REPLAYS]
+        for pending in batch:
             pending.store.loop = asyncio.get_running_loop()
-        tasks = [asyncio.create_task(pending.perform_async()) for pending in some]
-        await asyncio.wait(tasks, timeout=MOST_S + 1)  # a thread cannot be stopped
-        for replay, task in zip(some, tasks, strict=True):
+        tasks = [asyncio.create_task(pending.perform_async()) for pending in batch]
+        await asyncio.wait(tasks, timeout=MAX_REPLAY_S + 1)  # a thread cannot be stopped
+        for replay, task in zip(batch, tasks, strict=True):
             error = task.exception() if task.done() else None
-            ends.append(replay.found() if error is None else replay.failure(error))
-    return ends
+            misfits.append(replay.found() if error is None else replay.failure(error))
+    return misfits
 
 
-def _say(answers: IO[str], fields: dict[str, Any]) -> None:
-    answers.write(json.dumps(fields) + "\n")
+def _write_message(output: IO[str], fields: dict[str, Any]) -> None:
+    output.write(json.dumps(fields) + "\n")
 
 
 if __name__ == "__main__":

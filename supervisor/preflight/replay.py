@@ -18,13 +18,13 @@ from supervisor.durable.journal.call import CANCELLED, TIMER, Call
 from supervisor.durable.journal.origin import FORGOTTEN, OUT_OF_TURN, Origin
 from supervisor.durable.journal.versions import version_of
 from supervisor.errors import CannotDecrypt, InvalidStep
-from supervisor.inline.job_services import OneRun, without_database
-from supervisor.inline.perform import Performance
+from supervisor.inline.job_services import InMemoryStore, without_database
+from supervisor.inline.perform import InlineRun
 from supervisor.model.hooks import Hooks
 from supervisor.model.steps import Waiting, is_wait
-from supervisor.preflight.disconnecting import speaks_of_disconnect
+from supervisor.preflight.disconnecting import is_disconnect_error
 from supervisor.preflight.findings import Misfit
-from supervisor.rehearsal.outside_calls import speaks_of_refusal
+from supervisor.rehearsal.outside_calls import is_blocked_network_error
 from supervisor.runtime.causes import with_causes
 
 if TYPE_CHECKING:
@@ -36,11 +36,11 @@ if TYPE_CHECKING:
     from supervisor.model.handler import Handler
     from supervisor.model.new_job import NewJob
 
-MOST_S: Final = 30.0
-_MOST_CHARS: Final = 400
+MAX_REPLAY_S: Final = 30.0
+_MAX_DETAIL_CHARS: Final = 400
 
 
-class _StoredSteps(OneRun):
+class _StoredSteps(InMemoryStore):
     """The steps of one job, as the database has them. *on_new* is called whenever something might begin."""
 
     def __init__(self, steps: Sequence[StoredStep], on_new: Callable[[], None]) -> None:
@@ -86,18 +86,18 @@ class _StoredSteps(OneRun):
         raise Waiting
 
 
-class Replay(Performance):
+class Replay(InlineRun):
     """One run of a job with stored *steps*. Ask for `found` afterwards."""
 
     def __init__(self, job: ClaimedJob, steps: Sequence[StoredStep]) -> None:
-        self.store = _StoredSteps(steps, self._look)
+        self.store = _StoredSteps(steps, self._check_new_calls)
         self._steps = steps
-        self._instead: Misfit | None = None
+        self._order_misfit: Misfit | None = None
         super().__init__(job, replace(without_database(self.store), rehearsal=True, undone=True))
 
     def timeouts_of(self, handler: Handler[...]) -> tuple[float, None]:
         """The same for all."""
-        return MOST_S, None
+        return MAX_REPLAY_S, None
 
     def hooks_for(self, handler: Handler[...]) -> Hooks:
         """Those of a test, but no error hooks."""
@@ -109,45 +109,49 @@ class Replay(Performance):
         root = self.run.root
         return root.steps.conductor if root is not None and root.is_durable else None
 
-    def _left_out(self) -> list[StoredStep]:
+    def _unreached_steps(self) -> list[StoredStep]:
         """The stored steps that have happened, may have, or wait, and that this run has not come to."""
         conductor = self._conductor
-        taken = conductor.journal.taken if conductor is not None and conductor.loaded else ()
-        return [step for step in self._steps if _counts(step) and (step.name, step.number) not in taken]
+        matched = conductor.journal.taken if conductor is not None and conductor.loaded else ()
+        return [step for step in self._steps if _must_be_replayed(step) and (step.name, step.number) not in matched]
 
-    def _look(self) -> None:
+    def _check_new_calls(self) -> None:
         """Note a call that is about to begin as a new step, although its branch has not caught up."""
         conductor = self._conductor
         assert conductor is not None
-        new = [call for call in conductor.pending.loose if call.is_action and call.step is None]
-        for call in new if self._instead is None else ():
-            if (stored := next((step for step in self._left_out() if _comes_after(step, call)), None)) is not None:
+        new_calls = [call for call in conductor.pending.loose if call.is_action and call.step is None]
+        for call in new_calls if self._order_misfit is None else ():
+            if (
+                stored := next((step for step in self._unreached_steps() if _comes_after(step, call)), None)
+            ) is not None:
                 caller = "the agent" if call.of_agent else "the code"
-                self._instead = Misfit("order", f"{caller} calls {call.name!r}, but {stored.name!r} was recorded")
+                self._order_misfit = Misfit("order", f"{caller} calls {call.name!r}, but {stored.name!r} was recorded")
                 if call.in_series and stored.origin is None:  # the first step of an agent's run is newer than 0.2.0
-                    self._instead = Misfit("agent", "")
+                    self._order_misfit = Misfit("agent", "")
                 return
 
     def found(self) -> Misfit | None:
         """What a deploy would do wrong with the job, if anything."""
         error = self.exception
-        own = (self.run.handler and self.run.handler.version) or 1
-        if (needed := version_of(self._steps) or own) > own:
-            return Misfit("version", f"started under version {needed}, and this code has version {own}")
-        if self._instead is not None:
-            return self._instead
+        handler_version = (self.run.handler and self.run.handler.version) or 1
+        if (recorded_version := version_of(self._steps) or handler_version) > handler_version:
+            return Misfit(
+                "version", f"started under version {recorded_version}, and this code has version {handler_version}"
+            )
+        if self._order_misfit is not None:
+            return self._order_misfit
         if self.store.needs_results:
             return Misfit("unknown", "the results of a gather are too large to be read here")
         if isinstance(error, InvalidStep):
             # The job has not failed yet, so leave out the last sentence if it says how to retry it.
             reason = re.sub(r"\. [^.]*: supervisor jobs retry \d+$", "", error.reason)
-            return Misfit("step", self._general(f"step {_without_number(error.step)!r}: {reason}"))
+            return Misfit("step", self._generalize(f"step {_without_number(error.step)!r}: {reason}"))
         if isinstance(error, CannotDecrypt):
-            return Misfit("key", self._general(str(error)))
-        if not (left_out := self._left_out()):
+            return Misfit("key", self._generalize(str(error)))
+        if not (left_out := self._unreached_steps()):
             return self._former_name()
         if self.run.outcome is None or self.run.stop_reason is not None:
-            return Misfit("unknown", f"the code between its steps took more than {MOST_S:g} s")
+            return Misfit("unknown", f"the code between its steps took more than {MAX_REPLAY_S:g} s")
         conductor = self._conductor
         if error is not None and not is_wait(error):
             if conductor is not None and any(call.name == TIMER and call.handled for call in conductor.failed):
@@ -166,27 +170,27 @@ class Replay(Performance):
 
     def failure(self, error: BaseException) -> Misfit:
         """The finding for an *error* of the application's code."""
-        text = self._general(f"{type(error).__name__}: {error}")
-        refused = any(
+        text = self._generalize(f"{type(error).__name__}: {error}")
+        was_blocked = any(
             isinstance(link, OSError)
-            or speaks_of_refusal(str(link))
-            or speaks_of_disconnect(str(link))
+            or is_blocked_network_error(str(link))
+            or is_disconnect_error(str(link))
             or "read-only transaction" in str(link)
             for link in with_causes(error, lambda link: link.__cause__ or link.__context__, members=True)
         )
         return (
             Misfit("unknown", f"the check blocks network calls and writes ({text})")
-            if refused
+            if was_blocked
             else Misfit("error", text)
         )
 
-    def _general(self, text: str) -> str:
+    def _generalize(self, text: str) -> str:
         """*text* as it is the same for other jobs."""
         line = re.sub(rf"(?<=retry |nswer ){self.run.job.id}\b", "ID", text.partition("\n")[0])
-        return line if len(line) <= _MOST_CHARS else line[: _MOST_CHARS - 1].rsplit(" ", 1)[0] + "…"
+        return line if len(line) <= _MAX_DETAIL_CHARS else line[: _MAX_DETAIL_CHARS - 1].rsplit(" ", 1)[0] + "…"
 
 
-def _counts(step: StoredStep) -> bool:
+def _must_be_replayed(step: StoredStep) -> bool:
     if step.kind == "branch" or step.name == TIMER or step.origin == FORGOTTEN:
         return False
     if Origin.of(step).code.endswith(OUT_OF_TURN):  # the compensated steps before it run again first
@@ -195,8 +199,8 @@ def _counts(step: StoredStep) -> bool:
         return not (step.state == "failed" and step.value is None and step.again == "next")
     if step.seen == CANCELLED:
         return False
-    to_try_again = step.again in ("next", "retry") or (step.state == "begun" and step.failures > 0)
-    return not to_try_again
+    will_retry = step.again in ("next", "retry") or (step.state == "begun" and step.failures > 0)
+    return not will_retry
 
 
 def _comes_after(stored: StoredStep, call: Call) -> bool:

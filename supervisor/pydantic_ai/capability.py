@@ -54,10 +54,10 @@ from supervisor.pydantic_ai.workflow import WorkflowRecorder
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.suggestions import preview_retry
 
-_QUOTED_CHARS: Final = 300
+_MAX_QUOTED_CHARS: Final = 300
 _CHUNK_CHARS: Final = MAX_CHUNK_BYTES // 8
 """A character takes up to six bytes in JSON."""
-_FROM_ANSWERS: Final = (UnexpectedModelBehavior, UsageLimitExceeded, FallbackExceptionGroup)
+_RESPONSE_ERRORS: Final = (UnexpectedModelBehavior, UsageLimitExceeded, FallbackExceptionGroup)
 """What Pydantic AI raises when it gives up on the answers of a model."""
 _PRIVATE_SPEC: Final[dict[str, Any]] = {
     field.name: True for field in fields(DurabilityEngineSpec) if field.name == "_suspends_by_ending_run"
@@ -67,11 +67,11 @@ _PRIVATE_SPEC: Final[dict[str, Any]] = {
 log = get_logger("worker")
 
 
-def _current() -> Recorder[AgentRun]:
+def _current_recorder() -> Recorder[AgentRun]:
     """The job of the running agent. Pydantic AI asks for steps and waits only where `in_durable_context` is true."""
-    running = recorder.get()
-    assert running is not None
-    return running
+    active_recorder = recorder.get()
+    assert active_recorder is not None
+    return active_recorder
 
 
 class _Codec:
@@ -84,19 +84,21 @@ class _Codec:
         try:
             return JSON_CODEC.load(tp, payload)
         except ValidationError as error:
-            raise _invalid(error) from error
+            raise _unstorable_error(error) from error
 
 
-def _invalid(error: Exception) -> InvalidStep:
-    return InvalidStep(_current().job.kind, "of an agent", f"its result cannot be stored or read back: {error}")
+def _unstorable_error(error: Exception) -> InvalidStep:
+    return InvalidStep(
+        _current_recorder().job.kind, "of an agent", f"its result cannot be stored or read back: {error}"
+    )
 
 
 class _Steps(JournalCallableOperationBackend[None]):
     """Runs each operation of an agent as a step of the job."""
 
     def __init__(self, agent: str, default_model_id: str | None) -> None:
-        nothing = RoleBasedOperationConfig[None](model=None, event=None, capability=None, tool=None)
-        super().__init__(agent_name=agent, default_model_id=default_model_id, config=nothing)
+        empty_config = RoleBasedOperationConfig[None](model=None, event=None, capability=None, tool=None)
+        super().__init__(agent_name=agent, default_model_id=default_model_id, config=empty_config)
         self._agent = agent
 
     async def execute(
@@ -109,8 +111,8 @@ class _Steps(JournalCallableOperationBackend[None]):
         config: None,
     ) -> object:
         ctx = next((part for part in cache_key if isinstance(part, RunContext)), None)
-        run = agent_run.get(None) if ctx is None else await _current().run_of(self._agent, ctx)
-        run = run or _current().without_run(self._agent)
+        run = agent_run.get(None) if ctx is None else await _current_recorder().run_of(self._agent, ctx)
+        run = run or _current_recorder().without_run(self._agent)
         executed = False
 
         async def noted() -> object:
@@ -147,8 +149,8 @@ class _Signals(ExternalEventWaiter):
         return answer
 
 
-async def _written(events: AsyncIterable[AgentStreamEvent], out: StreamWriter) -> AsyncIterator[AgentStreamEvent]:
-    """Pass *events* on, and write their text to *out*."""
+async def _tee_text(events: AsyncIterable[AgentStreamEvent], writer: StreamWriter) -> AsyncIterator[AgentStreamEvent]:
+    """Pass *events* on, and write their text to *writer*."""
     async for event in events:
         text = ""
         if isinstance(event, PartStartEvent) and isinstance(event.part, TextPart):
@@ -156,7 +158,7 @@ async def _written(events: AsyncIterable[AgentStreamEvent], out: StreamWriter) -
         elif isinstance(event, PartDeltaEvent) and isinstance(event.delta, TextPartDelta):
             text = event.delta.content_delta
         for start in range(0, len(text), _CHUNK_CHARS):
-            out.write(text[start : start + _CHUNK_CHARS])
+            writer.write(text[start : start + _CHUNK_CHARS])
         yield event
 
 
@@ -171,12 +173,12 @@ def _warn_of_nesting(agent: str, step: str | None) -> None:
     )
 
 
-def _advice(job: Job, error: Exception, answer: StepName) -> str:
+def _retry_advice(job: Job, error: Exception, answer: StepName) -> str:
     """What a person can do after *error*."""
-    what = f"{type(error).__name__}: {str(error).partition(chr(10))[0][:_QUOTED_CHARS].rstrip('.')}"
+    summary = f"{type(error).__name__}: {str(error).partition(chr(10))[0][:_MAX_QUOTED_CHARS].rstrip('.')}"
     return (
-        f"{what}. A retry would replay the model's recorded responses and fail again. Asking the model again repeats "
-        "that step and all later ones, so it may call its tools again. Preview that with: "
+        f"{summary}. A retry would replay the model's recorded responses and fail again. Asking the model again "
+        "repeats that step and all later ones, so it may call its tools again. Preview that with: "
         f"{preview_retry(job.id, answer.label)}"
     )
 
@@ -194,7 +196,7 @@ class JobDurability(BaseDurabilityCapability[AgentDepsT]):
         durable_unit_noun="step",
         durable_container_noun="job",
         codec=_Codec(),
-        serialization_failure=_invalid,
+        serialization_failure=_unstorable_error,
         # The first step that needs an MCP server connects to it, so a run that only reads its steps does not.
         toolset_lifecycles={"function": "enter-always", "mcp": "enter-in-durable-unit", "dynamic": "enter-never"},
         unsupported_runtime_toolset_kinds=frozenset({"function", "mcp", "dynamic"}),
@@ -219,19 +221,21 @@ class JobDurability(BaseDurabilityCapability[AgentDepsT]):
             if recorder.get() is not None:
                 _warn_of_nesting(self.name, current_step())
             return await super().wrap_run(ctx, handler=handler)
-        running = _current()
-        run = await running.run_of(self.name, ctx)
+        active_recorder = _current_recorder()
+        run = await active_recorder.run_of(self.name, ctx)
         with run.in_progress(ctx):
-            outer = agent_run.set(run)
+            context_token = agent_run.set(run)
             try:
                 return await super().wrap_run(ctx, handler=handler)
-            except _FROM_ANSWERS as error:
+            except _RESPONSE_ERRORS as error:
                 if run.answer is not None:
-                    running.steps.verdicts += ((error, Cancel(_advice(running.job, error, run.answer))),)
+                    active_recorder.steps.verdicts += (
+                        (error, Cancel(_retry_advice(active_recorder.job, error, run.answer))),
+                    )
                 raise
             finally:
-                agent_run.reset(outer)
-                running.runs.pop(ctx.run_id, None)
+                agent_run.reset(context_token)
+                active_recorder.runs.pop(ctx.run_id, None)
 
     async def wrap_model_request(
         self,
@@ -242,17 +246,17 @@ class JobDurability(BaseDurabilityCapability[AgentDepsT]):
     ) -> ModelResponse:
         """Tell the request's span whether it was replayed. The step of a streamed request is in another task."""
         run = agent_run.get(None) if self.in_durable_context else None
-        before = run and run.requests_sent
+        sent_before = run and run.requests_sent
         try:
             return await super().wrap_model_request(ctx, request_context=request_context, handler=handler)
         finally:
             if run is not None:
-                record_durable_unit(executed=run.requests_sent != before)
+                record_durable_unit(executed=run.requests_sent != sent_before)
 
     def get_wrapper_toolset(self, toolset: AbstractToolset[AgentDepsT]) -> AbstractToolset[AgentDepsT] | None:
         """Make the calls of the agent's tools steps."""
-        if self.in_durable_context and isinstance(running := recorder.get(), WorkflowRecorder):
-            toolset.apply(running.check_toolset)
+        if self.in_durable_context and isinstance(active_recorder := recorder.get(), WorkflowRecorder):
+            toolset.apply(active_recorder.check_toolset)
         return super().get_wrapper_toolset(toolset)
 
     async def prepare_tools(self, ctx: RunContext[AgentDepsT], tool_defs: list[ToolDefinition]) -> list[ToolDefinition]:
@@ -264,38 +268,41 @@ class JobDurability(BaseDurabilityCapability[AgentDepsT]):
     @property
     def _registered_models(self) -> dict[str, Model]:
         """Also the model of the current run, as in a test. `register_model` would keep it for all later runs."""
-        running = recorder.get()
-        return super()._registered_models | (running.models if isinstance(running, WorkflowRecorder) else {})
+        active_recorder = recorder.get()
+        return super()._registered_models | (
+            active_recorder.models if isinstance(active_recorder, WorkflowRecorder) else {}
+        )
 
     @property
     def has_wrap_run_event_stream(self) -> bool:
         """Whether the model is asked for a stream, also by `agent.run`."""
-        return super().has_wrap_run_event_stream or (self.in_durable_context and _current().stream is not None)
+        return super().has_wrap_run_event_stream or (self.in_durable_context and _current_recorder().stream is not None)
 
     async def wrap_run_event_stream(
         self, ctx: RunContext[AgentDepsT], *, stream: AsyncIterable[AgentStreamEvent]
     ) -> AsyncIterable[AgentStreamEvent]:
         """Take back the text of an answer that is rejected, by a validator or for a fallback: another one follows."""
-        streams = self.in_durable_context and _current().stream is not None
+        is_streaming = self.in_durable_context and _current_recorder().stream is not None
         events: Any = super().wrap_run_event_stream(ctx, stream=stream)
         async with aclosing(events):
             async for event in events:
-                if streams and isinstance(event, ModelResponseRejectedEvent):
-                    run = await _current().run_of(self.name, ctx)
+                if is_streaming and isinstance(event, ModelResponseRejectedEvent):
+                    run = await _current_recorder().run_of(self.name, ctx)
                     if answers := run.streamed.get(event.run_step):
-                        await _current().steps.take_back(answers.pop(0))
+                        await _current_recorder().steps.take_back(answers.pop(0))
                 yield event
 
     def _model_stream_event_handler(self) -> EventStreamHandler[AgentDepsT] | None:
         """What gets the events of a model while it answers, in its step. The public hook would add a step per event."""
-        own, running = super()._model_stream_event_handler(), recorder.get()
-        if running is None or (name := running.stream) is None:
-            return own
+        inherited_handler = super()._model_stream_event_handler()
+        active_recorder = recorder.get()
+        if active_recorder is None or (name := active_recorder.stream) is None:
+            return inherited_handler
 
         async def write(ctx: RunContext[AgentDepsT], events: AsyncIterable[AgentStreamEvent]) -> None:
-            written = _written(events, running.job.stream(name))
-            if own is not None:
-                await own(ctx, written)
+            written = _tee_text(events, active_recorder.job.stream(name))
+            if inherited_handler is not None:
+                await inherited_handler(ctx, written)
             async for _ in written:
                 pass
 
@@ -313,8 +320,8 @@ class JobDurability(BaseDurabilityCapability[AgentDepsT]):
         """An id that is the same in each run of the job. The public hook can neither take a step nor see the prompt."""
         if not self.in_durable_context:
             return None
-        run = await _current().begin(self.name, get_inputs(), for_parent=False)
-        _current().runs[run.id] = run
+        run = await _current_recorder().begin(self.name, get_inputs(), for_parent=False)
+        _current_recorder().runs[run.id] = run
         return run.id
 
     def get_default_conversation_id(self, run_id: str) -> str | None:

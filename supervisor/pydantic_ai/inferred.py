@@ -41,7 +41,7 @@ from supervisor.pydantic_ai.recording import AgentRun, Ask, Operation, Recorder,
 
 _IN_PLACE_S: Final = 30.0
 """A job stays in its worker for waits up to this length: a new run would read all its steps again."""
-_LEFT_OUT: Final = (
+_CALL_NOT_REPLAYED: Final = (
     "this tool call has finished, but the replay left it out, so the model would not learn of its result. Restore the "
     "agent's tools, model and `stream=` for jobs that are in progress, and retry the job"
 )
@@ -63,11 +63,12 @@ class _AgentRun(AgentRun):
         return Agent.parallel_tool_call_execution_mode("sequential")
 
     async def record(self, operation: Operation) -> tuple[StepName, Any]:
-        ctx, asks_model = operation.ctx, isinstance(operation.id, ModelRequestId)
-        where = () if ctx is None else (ctx.run_step, ctx.tool_call_id)
+        ctx = operation.ctx
+        asks_model = isinstance(operation.id, ModelRequestId)
+        position = () if ctx is None else (ctx.run_step, ctx.tool_call_id)
         exact = asks_model or isinstance(operation.id, ToolsetCallToolId)
         try:
-            return await self.step(operation.name, operation.body, *where, only_asks=asks_model, exact=exact)
+            return await self.step(operation.name, operation.body, *position, only_asks=asks_model, exact=exact)
         except ModelAPIError as error:
             if FROM_TEXT in vars(type(error)):
                 raise _with_fields(error) from error
@@ -87,17 +88,19 @@ class _AgentRun(AgentRun):
             await asyncio.sleep(seconds)
 
     def _check_tool_calls(self) -> None:
-        self.series.refuse_left_out(lambda name: name.startswith(f"{self.agent}__") and ".call_tool" in name, _LEFT_OUT)
+        self.series.refuse_left_out(
+            lambda name: name.startswith(f"{self.agent}__") and ".call_tool" in name, _CALL_NOT_REPLAYED
+        )
 
     async def step(
         self,
         name: str,
         body: Callable[[], Awaitable[object]],
-        *where: object,
+        *position: object,
         only_asks: bool = False,
         exact: bool = False,
     ) -> tuple[StepName, Any]:
-        """Run *body* as a step, whose value is plain JSON. *where* tells it from the other steps of this run."""
+        """Run *body* as a step, whose value is plain JSON. *position* tells it from the other steps of this run."""
 
         def note() -> None:
             self._check_tool_calls()
@@ -109,12 +112,12 @@ class _AgentRun(AgentRun):
             return await body()
 
         self.called = False
-        recorded = await self.series.step(name, call, (self.id, *where), only_asks=only_asks, exact=exact)
+        recorded = await self.series.step(name, call, (self.id, *position), only_asks=only_asks, exact=exact)
         self._check_tool_calls()
         return recorded
 
 
-class _Running(Recorder[_AgentRun]):
+class _InferredRecorder(Recorder[_AgentRun]):
     """One `steps_of` block."""
 
     def series(self, *, for_parent: bool) -> Series:
@@ -135,7 +138,9 @@ class _Running(Recorder[_AgentRun]):
         async def new_id(_prompt: object, _history: object, _bound: object = bound) -> str:
             return f"{job}:{agent}:{number()}"
 
-        _, run_id = await series.step(f"{agent}__run", new_id, (inputs["prompt"], _said(inputs["messages"])))
+        _, run_id = await series.step(
+            f"{agent}__run", new_id, (inputs["prompt"], _message_contents(inputs["messages"]))
+        )
         return _AgentRun(series, agent=agent, id=run_id)
 
     def without_run(self, agent: str) -> _AgentRun:
@@ -143,7 +148,7 @@ class _Running(Recorder[_AgentRun]):
         return _AgentRun(self.series(for_parent=True), agent=agent, id="")
 
 
-def _said(messages: Sequence[ModelMessage]) -> list[object]:
+def _message_contents(messages: Sequence[ModelMessage]) -> list[object]:
     """What the user and the model have said. The rest of a message has times that differ between runs of the job."""
     return [
         part.content for message in messages for part in message.parts if isinstance(part, UserPromptPart | TextPart)
@@ -152,12 +157,12 @@ def _said(messages: Sequence[ModelMessage]) -> list[object]:
 
 def _with_fields(error: ModelAPIError) -> ModelAPIError:
     """An error like one of which release 0.2.0 has stored only class and message. Retries and fallbacks read more."""
-    kind, message = error.__class__, str(error)
-    said = re.match(r"status_code: (\d+), model_name: (.*?), body: ", message)
-    plain = ModelHTTPError(int(said[1]), said[2]) if said else ModelAPIError("", message)
-    made = kind.__new__(kind, message)
-    vars(made).update(vars(plain), message=message)
-    return made
+    error_class, message = error.__class__, str(error)
+    match = re.match(r"status_code: (\d+), model_name: (.*?), body: ", message)
+    template = ModelHTTPError(int(match[1]), match[2]) if match else ModelAPIError("", message)
+    rebuilt = error_class.__new__(error_class, message)
+    vars(rebuilt).update(vars(template), message=message)
+    return rebuilt
 
 
 @contextmanager
@@ -202,7 +207,7 @@ def steps_of(job: Job, *, stream: str | None = None) -> Iterator[None]:
         raise RuntimeError(
             f"steps_of needs an `async def` handler, but the handler of {job.kind} is synchronous"
         ) from None
-    token = recorder.set(_Running(job, stream))
+    token = recorder.set(_InferredRecorder(job, stream))
     try:
         with replay_scope():
             yield

@@ -42,15 +42,15 @@ from supervisor.runtime.causes import leaves
 T = TypeVar("T")
 
 _NAME: Final = "run_agent"
-_LONGEST_RETRY_AFTER_S: Final = 86_400.0
-_LONGEST_CALL_ID: Final = 200
+_MAX_RETRY_AFTER_S: Final = 86_400.0
+_MAX_CALL_ID_LENGTH: Final = 200
 _UNANSWERED: Final = (
     "the answer to the agent's request for approval left out some tool calls. One answer must approve or deny all of "
     "them, because only the first signal with a name counts. The calls that it approved have run"
 )
 _DEFERRED: Final = "A deferred tool call was present"
 _CANNOT_WAIT: Final = "was called from inside a durable unit"
-_NOBODY_TO_ASK: Final = (
+_APPROVAL_INSIDE_STEP: Final = (
     "an agent inside a tool's step needs an approval, but a step cannot wait for one. Declare the tool that runs it "
     "with @agent.tool(durable=False), and give the inner agent JobDurability and HandleDeferredToolCalls"
 )
@@ -131,11 +131,11 @@ class WorkflowRecorder(Recorder["_Run"]):
             with replay_scope(), with_clock(self._now):
                 return await run
         except Exception as error:
-            waits = [model_error_retry_after(leaf, maximum=_LONGEST_RETRY_AFTER_S) for leaf in leaves(error)]
-            if seconds := min(filter(None, waits), default=None):
+            retry_delays = [model_error_retry_after(leaf, maximum=_MAX_RETRY_AFTER_S) for leaf in leaves(error)]
+            if seconds := min(filter(None, retry_delays), default=None):
                 self.steps.verdicts += ((error, Retry(seconds, f"{type(error).__name__}: {error}")),)
             elif any(cause in self.unanswerable for cause in leaves(error)):
-                self.steps.final_verdicts += ((error, InvalidStep(self.job.kind, _NAME, _NOBODY_TO_ASK)),)
+                self.steps.final_verdicts += ((error, InvalidStep(self.job.kind, _NAME, _APPROVAL_INSIDE_STEP)),)
             elif isinstance(error, UserError):
                 is_partial = self.has_asked and str(error).startswith(_DEFERRED)
                 reason = _UNANSWERED if is_partial else str(error)
@@ -144,8 +144,12 @@ class WorkflowRecorder(Recorder["_Run"]):
 
     def _now(self) -> datetime:
         """The time for new messages. Outside of steps it is a recorded one, so that each replay has the same."""
-        at = self.bridge.recorded_time
-        return datetime.now(UTC) if at is None or current_step() is not None else datetime.fromtimestamp(at, UTC)
+        timestamp = self.bridge.recorded_time
+        return (
+            datetime.now(UTC)
+            if timestamp is None or current_step() is not None
+            else datetime.fromtimestamp(timestamp, UTC)
+        )
 
     async def begin(self, agent: str, inputs: Mapping[str, Any], *, for_parent: bool) -> _Run:
         """Take the first step of a run."""
@@ -173,32 +177,32 @@ class WorkflowRecorder(Recorder["_Run"]):
 
 @dataclass(eq=False)
 class _Run(AgentRun):
-    of: WorkflowRecorder
+    owner: WorkflowRecorder
     round: int = 0
     response_digest: str = ""
     answered_at: str = ""
 
     @contextmanager
     def in_progress(self, ctx: RunContext[Any]) -> Iterator[None]:
-        of, outer = self.of, agent_run.get(None)
-        if of.innermost is not outer:
-            of.bridge.refuse(CONCURRENT)
+        owner, outer = self.owner, agent_run.get(None)
+        if owner.innermost is not outer:
+            owner.bridge.refuse(CONCURRENT)
         if ctx.deadline is not None:
-            of.bridge.refuse(CANCELLED)
-        of.innermost = self
+            owner.bridge.refuse(CANCELLED)
+        owner.innermost = self
         if isinstance(ctx.model, Model) and ctx.model_id is None:
-            of.models[self.id] = ctx.model
+            owner.models[self.id] = ctx.model
         try:
             yield
         finally:
-            of.innermost = outer
+            owner.innermost = outer
 
     async def record(self, operation: Operation) -> tuple[StepName, Any]:
         ctx, body = operation.ctx, operation.body
         if ctx is not None:
             self.round = ctx.run_step
         if isinstance(operation.id, ModelRequestId):
-            step, value = await self.of.bridge.step(f"{self.agent}.model", body, only_asks=True)
+            step, value = await self.owner.bridge.step(f"{self.agent}.model", body, only_asks=True)
             response = value.get("response", value)  # only a streamed response may be wrapped
             self.response_digest = _digest(json.dumps(response["parts"], sort_keys=True))
             self.answered_at = response["timestamp"]
@@ -208,37 +212,37 @@ class _Run(AgentRun):
             name = f"tool.{operation.inputs[0]}"
             body = partial(_or_unstorable, body)
             if not getattr(operation.inputs[-1], "is_async", True):
-                body = partial(_to_its_end, body)
+                body = partial(_await_despite_cancellation, body)
         try:
-            return await self.of.bridge.step(f"{self.agent}.{name}", body, self._item(operation))
+            return await self.owner.bridge.step(f"{self.agent}.{name}", body, self._item(operation))
         except UserError as error:  # Pydantic AI has no narrower class for these
             if _DEFERRED in str(error) or _CANNOT_WAIT in str(error):
-                self.of.unanswerable.append(error)
+                self.owner.unanswerable.append(error)
             raise
 
     def _item(self, operation: Operation) -> str:
         subject = operation.ctx or next(iter(operation.inputs), None)  # an event handler gets only the event
         call_id = getattr(subject, "tool_call_id", None) or ""
-        if len(call_id) > _LONGEST_CALL_ID:  # some gateways put a signature into it
+        if len(call_id) > _MAX_CALL_ID_LENGTH:  # some gateways put a signature into it
             call_id = _digest(call_id)
         return f"{_digest(self.id + self.response_digest)[:12]}:{self.round}:{call_id}"
 
     async def wait(self, name: str, ask: Ask, timeout: timedelta | None) -> Any:
-        job = self.of.job
+        job = self.owner.job
 
         async def ask_once() -> object:
             # A repeated step keeps its key, but an approval must not count for another response of the model.
             token = f"{name}:{_digest(job.step_key() + self.response_digest + self.answered_at)}"
             return {"token": token, "answer": await ask(token)}
 
-        _, asked = await self.of.bridge.step(f"{self.agent}.ask", ask_once)
-        self.of.has_asked = True
-        if asked["answer"] is not None:
-            return asked["answer"]
-        return await self.of.bridge.call(partial(self.of.steps.wait_for, asked["token"], timeout))
+        _, request = await self.owner.bridge.step(f"{self.agent}.ask", ask_once)
+        self.owner.has_asked = True
+        if request["answer"] is not None:
+            return request["answer"]
+        return await self.owner.bridge.call(partial(self.owner.steps.wait_for, request["token"], timeout))
 
     async def sleep(self, seconds: float) -> None:
-        await self.of.bridge.call(partial(self.of.steps.sleep, f"{self.agent}.sleep", seconds))
+        await self.owner.bridge.call(partial(self.owner.steps.sleep, f"{self.agent}.sleep", seconds))
 
 
 def _digest(text: str) -> str:
@@ -259,7 +263,7 @@ class ToolResult:
     """Stands for a result without a JSON form."""
 
 
-async def _to_its_end(body: Body) -> object:
+async def _await_despite_cancellation(body: Body) -> object:
     """Await a synchronous tool even if its step is cancelled. Its thread cannot be stopped, so its result counts."""
     task = asyncio.ensure_future(body())
     while not task.done():

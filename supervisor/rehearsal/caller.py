@@ -27,7 +27,7 @@ from supervisor.runtime.exit_codes import FAILED
 from supervisor.runtime.package import interpreter
 from supervisor.runtime.platform.windows import refuse_on_windows
 
-_START_S: Final = 120.0
+_START_TIMEOUT_S: Final = 120.0
 _UNGUARDED: Final = "This kernel has no Landlock, so their C libraries and subprocesses may have changed files"
 
 ENDS: Final = {
@@ -102,10 +102,12 @@ class Rehearsed:
     @property
     def why(self) -> str:
         """The first line of the error, or the operations that the dry run blocked."""
-        partly = self.calls + self.files or self.refusals
-        refused = {"outside": self.calls, "files": self.files, "partly": partly, "unknown": self.programs}.get(self.end)
-        if refused:
-            return ", ".join(refused)
+        all_blocked = self.calls + self.files or self.refusals
+        blocked = {"outside": self.calls, "files": self.files, "partly": all_blocked, "unknown": self.programs}.get(
+            self.end
+        )
+        if blocked:
+            return ", ".join(blocked)
         return (self.error or "").partition("\n")[0][:200]
 
 
@@ -141,9 +143,8 @@ def grouped(found: Iterable[Rehearsed]) -> list[Alike]:
     counts: Counter[tuple[str, str]] = Counter()
     examples: dict[tuple[str, str], Rehearsed] = {}
     for rehearsal in found:
-        failure = (
-            None if rehearsal.end == "lacks" else rehearsal.failure
-        )  # such a run leaves the job's earlier failure in place
+        # A run that lacks a dependency leaves the job's earlier failure in place.
+        failure = None if rehearsal.end == "lacks" else rehearsal.failure
         key = (
             rehearsal.end,
             (failure or rehearsal.why) if rehearsal.end not in (*GOOD, "files", "partly", "unknown") else "",
@@ -160,18 +161,18 @@ def grouped(found: Iterable[Rehearsed]) -> list[Alike]:
 def traces(found: Sequence[Rehearsed]) -> str:
     """Describe the side effects that the dry runs in *found* had, or may have had."""
     written = sorted({path for rehearsal in found for path in rehearsal.written})
-    doubts = {
+    blind_spots = {
         "their subprocesses": any(rehearsal.programs for rehearsal in found),
         "their C libraries": not all(rehearsal.files_guarded for rehearsal in found),
         "handlers with rehearse=True": any(rehearsal.may_call for rehearsal in found),
         "runs that did not finish": any(rehearsal.end in ("killed", "stuck") for rehearsal in found),
     }
-    said = [f"they wrote to files that were already open: {', '.join(written[:5])}"] if written else []
+    effects = [f"they wrote to files that were already open: {', '.join(written[:5])}"] if written else []
     if changed := sorted({path for rehearsal in found for path in rehearsal.changed}):
-        said.append(f"files were changed: {', '.join(changed[:5])}")
-    if unknown := [who for who, applies in doubts.items() if applies]:
-        said.append(f"it is unknown what {' and '.join(unknown)} have changed")
-    return "; ".join(["their transactions were rolled back", *said]) if said else "nothing was changed"
+        effects.append(f"files were changed: {', '.join(changed[:5])}")
+    if unknown := [source for source, applies in blind_spots.items() if applies]:
+        effects.append(f"it is unknown what {' and '.join(unknown)} have changed")
+    return "; ".join(["their transactions were rolled back", *effects]) if effects else "nothing was changed"
 
 
 def sample(ids: Sequence[int], count: int) -> list[int]:
@@ -203,61 +204,63 @@ def rehearse(
         PlatformUnsupported: Dry runs are not supported on Windows.
     """
     refuse_on_windows("a dry run (--rehearse)")
-    found: dict[int, Rehearsed] = {}
-    asked = {"url": url, "schema": schema, "handlers": list(handlers), "statement_timeout_s": statement_timeout_s}
+    results: dict[int, Rehearsed] = {}
+    request = {"url": url, "schema": schema, "handlers": list(handlers), "statement_timeout_s": statement_timeout_s}
     kinds = dict(jobs)
     for may_call in (False, True):
-        left = [(job_id, kind) for job_id, kind in jobs if job_id not in found]
-        allowed: set[int] = set()
-        while left:
-            for answer in _answers({**asked, "jobs": left, "may_call": may_call}):
-                if answer["end"] == "may call":
-                    allowed.add(answer["id"])
+        remaining = [(job_id, kind) for job_id, kind in jobs if job_id not in results]
+        need_network: set[int] = set()
+        while remaining:
+            for report in _run_in_process({**request, "jobs": remaining, "may_call": may_call}):
+                if report["end"] == "may call":
+                    need_network.add(report["id"])
                 else:
-                    found[answer["id"]] = Rehearsed(**{"kind": kinds[answer["id"]], **answer})
+                    results[report["id"]] = Rehearsed(**{"kind": kinds[report["id"]], **report})
                     after_job()
-            left = [(job_id, kind) for job_id, kind in left if job_id not in found and job_id not in allowed]
-    return [found[job_id] for job_id, _ in jobs]
+            remaining = [
+                (job_id, kind) for job_id, kind in remaining if job_id not in results and job_id not in need_network
+            ]
+    return [results[job_id] for job_id, _ in jobs]
 
 
-def _answers(asked: dict[str, Any]) -> Iterator[dict[str, Any]]:
-    """Start a process for the jobs of *asked*, and yield its reports. It may end before the last job."""
+def _run_in_process(request: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    """Start a process for the jobs of *request*, and yield its reports. It may end before the last job."""
     scratch = tempfile.TemporaryDirectory(prefix="rehearsal-", ignore_cleanup_errors=True)
     process = subprocess.Popen(
         [interpreter(), "-m", "pg_supervisor.rehearsal.process"], stdin=subprocess.PIPE, stdout=subprocess.PIPE
     )
     assert process.stdin is not None
     assert process.stdout is not None
-    lines = _Lines(process.stdout.fileno())
-    running: int | None = None
-    patience_s = _START_S
-    begun = False
+    lines = _LineReader(process.stdout.fileno())
+    running_id: int | None = None
+    timeout_s = _START_TIMEOUT_S
+    has_reported = False
     try:
-        process.stdin.write(json.dumps({**asked, "scratch": scratch.name}).encode())
+        process.stdin.write(json.dumps({**request, "scratch": scratch.name}).encode())
         process.stdin.close()
-        while line := lines.next(patience_s):
-            answer = json.loads(line)
-            if "problem" in answer and running is None:
-                raise RehearsalFailed(answer["problem"])
-            if "problem" in answer:
-                yield {"id": running, "end": "refused", "error": answer["problem"]}
+        while line := lines.next(timeout_s):
+            report = json.loads(line)
+            if "problem" in report and running_id is None:
+                raise RehearsalFailed(report["problem"])
+            if "problem" in report:
+                yield {"id": running_id, "end": "refused", "error": report["problem"]}
                 return
-            begun = True
-            if "limit_s" in answer:
-                running, patience_s = answer["id"], answer["limit_s"]
+            has_reported = True
+            if "limit_s" in report:
+                running_id, timeout_s = report["id"], report["limit_s"]
             else:
-                running = None
-                yield answer
+                running_id = None
+                yield report
         code = process.wait()
-        if running is not None:
-            how = f"signal {-code}" if code < 0 else f"exit code {code}"
-            yield {"id": running, "end": "killed", "error": f"its process ended with {how}"}
-        elif not begun:
+        if running_id is not None:
+            exit_status = f"signal {-code}" if code < 0 else f"exit code {code}"
+            yield {"id": running_id, "end": "killed", "error": f"its process ended with {exit_status}"}
+        elif not has_reported:
             raise RehearsalFailed(f"its process ended with code {code} before the first job")
     except TimeoutError:
-        if running is None:
-            raise RehearsalFailed(f"the handlers were not imported within {_START_S:g} s") from None
-        yield {"id": running, "end": "stuck", "error": f"still running after {patience_s:g} s"}
+        if running_id is None:
+            raise RehearsalFailed(f"the handlers were not imported within {_START_TIMEOUT_S:g} s") from None
+        yield {"id": running_id, "end": "stuck", "error": f"still running after {timeout_s:g} s"}
     finally:
         process.kill()
         process.wait()
@@ -265,22 +268,22 @@ def _answers(asked: dict[str, Any]) -> Iterator[dict[str, Any]]:
         scratch.cleanup()
 
 
-class _Lines:
+class _LineReader:
     """The lines that come from a pipe."""
 
     def __init__(self, pipe: int) -> None:
         self._pipe = pipe
         self._data = b""
 
-    def next(self, patience_s: float) -> bytes:
+    def next(self, timeout_s: float) -> bytes:
         """The next line, or b"" at the end. Raises TimeoutError."""
-        until = time.monotonic() + patience_s
+        deadline = time.monotonic() + timeout_s
         while b"\n" not in self._data:
-            if not select.select([self._pipe], [], [], max(0.0, until - time.monotonic()))[0]:
+            if not select.select([self._pipe], [], [], max(0.0, deadline - time.monotonic()))[0]:
                 raise TimeoutError
-            more = os.read(self._pipe, 65536)
-            if not more:
+            chunk = os.read(self._pipe, 65536)
+            if not chunk:
                 return b""
-            self._data += more
+            self._data += chunk
         line, _, self._data = self._data.partition(b"\n")
         return line

@@ -34,7 +34,7 @@ _EVENTS: Final[dict[str, tuple[tuple[int, int | None], ...]]] = {
 _REFUSAL_TEXTS: Final = re.compile(
     f"{os.strerror(errno.EACCES)}|{os.strerror(errno.EXDEV)}|unable to open database|readonly database", re.IGNORECASE
 )
-_WRITING: Final = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
+_WRITE_FLAGS: Final = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 
 
 def refuse_file_changes(scratch: str) -> bool:
@@ -58,20 +58,20 @@ def _watch(scratch: str, on_change: Callable[[Path], None]) -> None:
     sys.addaudithook(partial(_audit, Path(scratch).resolve(), on_change))
 
 
-def speaks_of_file_refusal(error: str) -> bool:
+def is_blocked_file_error(error: str) -> bool:
     """Whether *error* is what a library says if it may not change a file."""
     return _REFUSAL_TEXTS.search(error) is not None
 
 
 def _audit(scratch: Path, on_change: Callable[[Path], None], event: str, arguments: tuple[Any, ...]) -> None:
-    if event not in _EVENTS or (event == "open" and not arguments[2] & _WRITING):
+    if event not in _EVENTS or (event == "open" and not arguments[2] & _WRITE_FLAGS):
         return
-    for place, start in _EVENTS[event]:
-        if isinstance(arguments[place], int):  # a file that is open already
+    for path_index, dir_fd_index in _EVENTS[event]:
+        if isinstance(arguments[path_index], int):  # a file that is open already
             continue
-        directory = -1 if start is None else arguments[start]
+        directory = -1 if dir_fd_index is None else arguments[dir_fd_index]
         base = this_process.path_of(directory) if directory >= 0 else ""
-        path = Path(base or "", os.fsdecode(arguments[place]))
+        path = Path(base or "", os.fsdecode(arguments[path_index]))
         if base is None and not path.is_absolute():  # it may be anywhere
             on_change(path)
             continue

@@ -36,15 +36,15 @@ def refuse_outside_calls(remedy: str = "Use --rehearse on Linux, or retry with -
     """Let every attempt of this process to open a connection fail. Raises CannotRefuse, with *remedy*."""
     if (obstacle := sandbox.refuse_connections()) is not None:
         raise CannotRefuse(obstacle, remedy)
-    sys.addaudithook(_note)
+    sys.addaudithook(_record_address)
 
 
-def speaks_of_refusal(error: str) -> bool:
+def is_blocked_network_error(error: str) -> bool:
     """Whether *error* is what a library says if it cannot connect."""
     return _REFUSAL_TEXTS.search(error) is not None
 
 
-def _note(event: str, arguments: tuple[Any, ...]) -> None:
+def _record_address(event: str, arguments: tuple[Any, ...]) -> None:
     """Remember where Python code wants to connect to."""
     if event == "socket.getaddrinfo":
         host, port = arguments[:2]

@@ -33,17 +33,17 @@ from supervisor.db.queries import testing as testing_sql
 from supervisor.db.schema import expected_release
 from supervisor.errors import HandlersFailed, SupervisorError
 from supervisor.inline.due_jobs import Actions, Runs, carry_out
-from supervisor.inline.savepoints import refusing_ends
+from supervisor.inline.savepoints import refusing_transaction_end
 from supervisor.model.handler import registry
 from supervisor.model.transitions import JobEvent
 from supervisor.patches import caught_errors
 from supervisor.rehearsal.file_changes import (
     file_changes,
+    is_blocked_file_error,
     note_file_changes,
     refuse_file_changes,
-    speaks_of_file_refusal,
 )
-from supervisor.rehearsal.outside_calls import outside_calls, refuse_outside_calls, speaks_of_refusal
+from supervisor.rehearsal.outside_calls import is_blocked_network_error, outside_calls, refuse_outside_calls
 from supervisor.rehearsal.unseen import Watch
 from supervisor.worker.handler_import import import_handlers
 from supervisor.worker.starting.patch_probes import probe
@@ -54,9 +54,9 @@ if TYPE_CHECKING:
     from supervisor.model.handler import Handler
     from supervisor.worker.shared_services import SharedServices
 
-_FILES: Final = "rehearsal_files"
-_USUAL_S: Final = 60.0
-_MOST_S: Final = 600.0
+_FILES_COMPATIBILITY: Final = "rehearsal_files"
+_DEFAULT_TIMEOUT_S: Final = 60.0
+_MAX_TIMEOUT_S: Final = 600.0
 
 
 class _Rehearsals(Runs):
@@ -73,7 +73,7 @@ class _Rehearsals(Runs):
         job: ClaimedJob | None = yield testing_sql.claim_dead(self.schema, self.session, job_id)
         if job is None:
             return {"end": "gone"}
-        with refusing_ends(self.adapter.driver):
+        with refusing_transaction_end(self.adapter.driver):
             ran = yield from self.run(job)
         # Django's ORM also writes outside of the job's transactions.
         problem: str | None = yield commits_sql.commit_problem()
@@ -82,13 +82,13 @@ class _Rehearsals(Runs):
         if problem is not None:
             return {"end": "fails", "kind": ran.kind, "error": f"at its commit, {problem}"}
         failure: str | None = yield testing_sql.failure_of(self.schema, job_id)
-        paused: str | None = None
+        step_error: str | None = None
         if ran.event in (JobEvent.SNOOZED, JobEvent.WAITING):
-            paused = yield testing_sql.error_of_paused_step(self.schema, job_id)
+            step_error = yield testing_sql.error_of_paused_step(self.schema, job_id)
             failure = None  # such a run leaves the job's earlier failure in place
-        error = ran.error or paused
+        error = ran.error or step_error
         return {
-            "end": _end(ran, error or "", watch, paused=paused is not None, may_call=may_call),
+            "end": _classify_outcome(ran, error or "", watch, paused=step_error is not None, may_call=may_call),
             "kind": ran.kind,
             "status": ran.status,
             "error": error,
@@ -96,13 +96,15 @@ class _Rehearsals(Runs):
         }
 
 
-def _end(ran: Ran, error: str, watch: Watch, *, paused: bool, may_call: bool) -> str:
+def _classify_outcome(ran: Ran, error: str, watch: Watch, *, paused: bool, may_call: bool) -> str:
     """The word of ENDS for a run. *paused* says whether it has left a step that failed and is to be tried again."""
     if ran.status == "done" or (ran.event == JobEvent.WAITING and not paused):
         if outside_calls or file_changes or watch.refusals:
             return "partly"
-        return "unknown" if watch.programs() else "done" if ran.status == "done" else "waits"
-    if not may_call and (outside_calls or speaks_of_refusal(error)):
+        if watch.programs():
+            return "unknown"
+        return "done" if ran.status == "done" else "waits"
+    if not may_call and (outside_calls or is_blocked_network_error(error)):
         return "outside"
     if file_changes:
         return "files"
@@ -113,69 +115,71 @@ def _end(ran: Ran, error: str, watch: Watch, *, paused: bool, may_call: bool) ->
 
 def main() -> None:
     """Read from stdin what to rehearse, and write a line of JSON to stdout for each job, before and after its run."""
-    answers = os.fdopen(os.dup(1), "w", buffering=1)
+    output = os.fdopen(os.dup(1), "w", buffering=1)
     os.dup2(2, 1)  # what handlers print is not an answer
-    asked = json.load(sys.stdin)
+    request = json.load(sys.stdin)
     try:
-        _rehearse(asked, answers)
+        _rehearse(request, output)
     except HandlersFailed as error:
-        _say(answers, problem=f"{error}\n{error.__cause__!r}")
+        _write_report(output, problem=f"{error}\n{error.__cause__!r}")
     except SupervisorError as error:
-        _say(answers, problem=str(error))
+        _write_report(output, problem=str(error))
     finally:
-        answers.flush()
+        output.flush()
         os._exit(0)  # threads of the handlers' libraries must not hold it up
 
 
-def _rehearse(asked: dict[str, Any], answers: IO[str]) -> None:
-    schema, may_call = asked["schema"], asked["may_call"]
+def _rehearse(request: dict[str, Any], output: IO[str]) -> None:
+    schema, may_call = request["schema"], request["may_call"]
     with operator_sql.connect(
-        asked["url"], schema, statement_timeout_s=asked["statement_timeout_s"], connect_timeout_s=10.0
+        request["url"], schema, statement_timeout_s=request["statement_timeout_s"], connect_timeout_s=10.0
     ) as conn:
         compatibility.expect(expected_release.read(conn, schema))
-        used, undone = read_only(conn)
+        job_conn, rolled_back = read_only(conn)
         if not may_call:
             refuse_outside_calls()
         sys.path.insert(0, os.getcwd())
-        import_handlers(asked["handlers"])
+        import_handlers(request["handlers"])
         changed: list[str] = []
-        if may_write := compatibility.is_kept(_FILES):
-            note_file_changes(asked["scratch"], changed)
-        guarded = not may_write and refuse_file_changes(asked["scratch"])
-        watch = Watch(lambda text: speaks_of_file_refusal(text) or (not may_call and speaks_of_refusal(text)))
-        adapter = adapters.of(used)
-        for job_id, kind in asked["jobs"]:
+        if may_write := compatibility.is_kept(_FILES_COMPATIBILITY):
+            note_file_changes(request["scratch"], changed)
+        files_guarded = not may_write and refuse_file_changes(request["scratch"])
+        watch = Watch(lambda text: is_blocked_file_error(text) or (not may_call and is_blocked_network_error(text)))
+        adapter = adapters.of(job_conn)
+        for job_id, kind in request["jobs"]:
             handler = registry().get(kind)
             if handler is not None and handler.rehearse and not may_call:
-                _say(answers, id=job_id, end="may call")
+                _write_report(output, id=job_id, end="may call")
                 continue
-            _say(answers, id=job_id, limit_s=_limit(handler))
+            _write_report(output, id=job_id, limit_s=_kill_after_s(handler))
             outside_calls.clear()
             file_changes.clear()
             changed.clear()
             watch.begin()
             began = time.monotonic()
-            found: Any
+            outcome: Any
             try:
-                with undone():
-                    run = _Rehearsals(used, adapter, schema).rehearse(job_id, watch, may_call=may_call)
-                    found = carry_out(adapter, run)
+                with rolled_back():
+                    run = _Rehearsals(job_conn, adapter, schema).rehearse(job_id, watch, may_call=may_call)
+                    outcome = carry_out(adapter, run)
             except Exception as error:  # from our own statements: a unique key may be taken
                 if adapter.driver.closed:
                     raise
-                found = {"end": "refused", "error": f"{type(error).__name__}: {error}"}
-            took = time.monotonic() - began
+                outcome = {"end": "refused", "error": f"{type(error).__name__}: {error}"}
+            took_s = time.monotonic() - began
             probe(caught_errors.patch)  # a start hook or the handler may have set a tracer
-            tried = {
+            attempted = {
                 "calls": outside_calls[:5],
                 "files": file_changes[:5],
-                "files_guarded": guarded,
+                "files_guarded": files_guarded,
                 "may_write": may_write,
             }
-            if changed and compatibility.keeps(_FILES, kind):
-                tried["changed"] = sorted(set(changed))[:5]
-            signs = {"refusals": watch.refusals, "programs": watch.programs()[:5], "written": watch.written()[:5]}
-            _say(answers, id=job_id, took_s=round(took, 3), may_call=may_call, **tried, **signs, **found)
+            if changed and compatibility.keeps(_FILES_COMPATIBILITY, kind):
+                attempted["changed"] = sorted(set(changed))[:5]
+            observed = {"refusals": watch.refusals, "programs": watch.programs()[:5], "written": watch.written()[:5]}
+            _write_report(
+                output, id=job_id, took_s=round(took_s, 3), may_call=may_call, **attempted, **observed, **outcome
+            )
 
 
 def read_only(conn: Any, *, with_django: bool = True) -> tuple[Any, Callable[[], AbstractContextManager[object]]]:
@@ -183,7 +187,7 @@ def read_only(conn: Any, *, with_django: bool = True) -> tuple[Any, Callable[[],
 
     In a Django project it is Django's own one, so that the ORM in handlers is in the same transaction.
     """
-    begin: Callable[[], AbstractContextManager[object]] = partial(_undone, conn)
+    begin: Callable[[], AbstractContextManager[object]] = partial(_rolled_back, conn)
     if with_django and os.environ.get("DJANGO_SETTINGS_MODULE"):
         from supervisor.adapters import django
 
@@ -195,7 +199,7 @@ def read_only(conn: Any, *, with_django: bool = True) -> tuple[Any, Callable[[],
 
 
 @contextmanager
-def _undone(conn: Any) -> Iterator[None]:
+def _rolled_back(conn: Any) -> Iterator[None]:
     conn.autocommit = False  # if a handler ends the transaction, the driver begins a read-only one
     try:
         with conn.transaction(force_rollback=True):
@@ -206,15 +210,15 @@ def _undone(conn: Any) -> Iterator[None]:
             conn.autocommit = True
 
 
-def _limit(handler: Handler[...] | None) -> float:
+def _kill_after_s(handler: Handler[...] | None) -> float:
     """The seconds after which this process is killed if the job has not ended."""
     if handler is None or handler.timeout is None:
-        return _USUAL_S
-    return min(handler.timeout, _MOST_S) + handler.kill_after
+        return _DEFAULT_TIMEOUT_S
+    return min(handler.timeout, _MAX_TIMEOUT_S) + handler.kill_after
 
 
-def _say(answers: IO[str], **fields: Any) -> None:
-    answers.write(json.dumps(fields) + "\n")
+def _write_report(output: IO[str], **fields: Any) -> None:
+    output.write(json.dumps(fields) + "\n")
 
 
 if __name__ == "__main__":

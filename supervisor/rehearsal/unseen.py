@@ -23,8 +23,8 @@ from typing import Any, Final
 from supervisor.patches import caught_errors
 from supervisor.runtime.platform import this_process
 
-_STARTS: Final = ("subprocess.Popen", "os.system", "os.posix_spawn")
-_FORKS: Final = ("os.fork", "os.forkpty")
+_START_EVENTS: Final = ("subprocess.Popen", "os.system", "os.posix_spawn")
+_FORK_EVENTS: Final = ("os.fork", "os.forkpty")
 _UNNAMED: Final = "another process"
 
 
@@ -34,15 +34,15 @@ class Watch:
     def __init__(self, is_refusal: Callable[[str], bool]) -> None:
         self._is_refusal = is_refusal
         self.begin()
-        sys.addaudithook(self._audited)
-        caught_errors.report_to(self._raised)
+        sys.addaudithook(self._on_audit_event)
+        caught_errors.report_to(self._on_error)
 
     def begin(self) -> None:
         """Forget the earlier runs."""
         self.refusals: list[str] = []
         self._programs: list[str] = []
         self._children = _children()
-        self._open = _open_files()
+        self._files_before = _open_files()
 
     def programs(self) -> list[str]:
         """The programs that the run has started."""
@@ -50,15 +50,15 @@ class Watch:
 
     def written(self) -> list[str]:
         """The files that were open for writing before the run, and have changed."""
-        return [path for path, state in _open_files().items() if self._open.get(path, state) != state]
+        return [path for path, state in _open_files().items() if self._files_before.get(path, state) != state]
 
-    def _audited(self, event: str, arguments: tuple[Any, ...]) -> None:
-        if event in _STARTS:  # only the name: arguments may hold secrets
+    def _on_audit_event(self, event: str, arguments: tuple[Any, ...]) -> None:
+        if event in _START_EVENTS:  # only the name: arguments may hold secrets
             self._programs.append("a shell" if event == "os.system" else Path(os.fsdecode(arguments[0])).name)
-        elif event in _FORKS:
+        elif event in _FORK_EVENTS:
             self._programs.append(_UNNAMED)
 
-    def _raised(self, error: BaseException) -> None:
+    def _on_error(self, error: BaseException) -> None:
         if self.refusals or isinstance(error, GeneratorExit | StopIteration | LookupError | AttributeError):
             return
         # Not str(error): that may run the user's code.
@@ -74,11 +74,11 @@ def _children() -> tuple[int, set[int]]:
 
 def _open_files() -> dict[str, tuple[int, int]]:
     """The time and size of each file that is open for writing, except for the process's own output."""
-    found = {}
+    files = {}
     output = os.fstat(2)
     for fd, file in this_process.descriptors().items():
         with suppress(OSError):  # it was closed meanwhile
             writable = stat.S_ISREG(file.st_mode) and file.st_nlink and this_process.flags_of(fd) & os.O_ACCMODE
             if writable and not os.path.samestat(file, output):
-                found[this_process.path_of(fd) or f"descriptor {fd}"] = file.st_mtime_ns, file.st_size
-    return found
+                files[this_process.path_of(fd) or f"descriptor {fd}"] = file.st_mtime_ns, file.st_size
+    return files

@@ -24,7 +24,7 @@ from supervisor.testing.targets import Target, target_of
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation, Row
 
-_MOST_SHOWN: Final = 10
+_MAX_SHOWN: Final = 10
 _ANY: Final = "<unittest.mock.ANY>"
 
 
@@ -97,24 +97,24 @@ def assert_enqueued(
     for name, value in texts.items():
         if not isinstance(value, str | None):
             raise TypeError(f"{name} must be a string, not {type(value).__name__}")
-    wanted = _Wanted(
+    expectation = _Expectation(
         target_of(kind),
         [] if payload is None else _as_stored(dict(payload)),
         count,
         queue,
         unique_key,
     )
-    where = queue_schema(schema)
+    schema_name = queue_schema(schema)
 
     def operation() -> Operation[list[EnqueuedJob]]:
         __tracebackhide__ = True
-        return wanted.judge((yield from testing_sql.listed(where)))
+        return expectation.check((yield from testing_sql.listed(schema_name)))
 
     return adapters.of(conn).run(operation())
 
 
 @dataclass(frozen=True, slots=True)
-class _Wanted:
+class _Expectation:
     target: Target
     payloads: list[dict[str, Any]]
     count: int | None
@@ -125,14 +125,14 @@ class _Wanted:
     def payload(self) -> dict[str, Any] | None:
         return next(iter(self.payloads), None)
 
-    def judge(self, rows: Sequence[Row]) -> list[EnqueuedJob]:
+    def check(self, rows: Sequence[Row]) -> list[EnqueuedJob]:
         __tracebackhide__ = True
-        jobs = [_job(*row) for row in rows]
-        found = [job for job in jobs if self._fits(job)]
-        if len(found) == self.count or (self.count is None and found):
+        jobs = [_job_from_row(*row) for row in rows]
+        matches = [job for job in jobs if self._matches(job)]
+        if len(matches) == self.count or (self.count is None and matches):
             self._check_names(jobs)
-            return found
-        raise AssertionError(self._failure_message(jobs, found))
+            return matches
+        raise AssertionError(self._failure_message(jobs, matches))
 
     def _check_names(self, jobs: list[EnqueuedJob]) -> None:
         kind, _, names = self.target
@@ -140,31 +140,32 @@ class _Wanted:
         if names is not None and (unknown := sorted({*(self.payload or ())} - names - stored)):
             raise TypeError(f"{unknown[0]!r} is not a parameter of {kind!r}. Use one of: {', '.join(sorted(names))}")
 
-    def _fits(self, job: EnqueuedJob) -> bool:
+    def _matches(self, job: EnqueuedJob) -> bool:
         return (
             job.kind == self.target.kind
             and (
-                not self.payloads or any(_holds(self.target.by_name(job.payload), payload) for payload in self.payloads)
+                not self.payloads
+                or any(_contains(self.target.by_name(job.payload), payload) for payload in self.payloads)
             )
             and self.queue in (None, job.queue)
             and self.unique_key in (None, job.unique_key)
         )
 
-    def _failure_message(self, jobs: list[EnqueuedJob], found: list[EnqueuedJob]) -> str:
-        wanted = f"{self.target.kind!r}"
+    def _failure_message(self, jobs: list[EnqueuedJob], matches: list[EnqueuedJob]) -> str:
+        description = f"{self.target.kind!r}"
         for name in ("payload", "queue", "unique_key"):
             value = getattr(self, name)
             if value is not None:
-                wanted += f", {name} {value!r}"
+                description += f", {name} {value!r}"
         number = "at least 1 job" if self.count is None else f"{self.count} job{'' if self.count == 1 else 's'}"
-        lines = [f"expected {number} of {wanted}; found {len(found)}"]
-        same = [job for job in jobs if job.kind == self.target.kind]
-        lines += [f"  {job}" for job in same[:_MOST_SHOWN]]
-        if len(same) > _MOST_SHOWN:
-            lines.append(f"  and {len(same) - _MOST_SHOWN} more of this kind")
-        others = Counter(job.kind for job in jobs if job.kind != self.target.kind)
-        if others:
-            lines.append("  other kinds: " + ", ".join(f"{kind!r} ({n})" for kind, n in sorted(others.items())))
+        lines = [f"expected {number} of {description}; found {len(matches)}"]
+        same_kind = [job for job in jobs if job.kind == self.target.kind]
+        lines += [f"  {job}" for job in same_kind[:_MAX_SHOWN]]
+        if len(same_kind) > _MAX_SHOWN:
+            lines.append(f"  and {len(same_kind) - _MAX_SHOWN} more of this kind")
+        other_kinds = Counter(job.kind for job in jobs if job.kind != self.target.kind)
+        if other_kinds:
+            lines.append("  other kinds: " + ", ".join(f"{kind!r} ({n})" for kind, n in sorted(other_kinds.items())))
         if not jobs:
             lines.append("  this connection sees no queued or running jobs")
         return "\n".join(lines)
@@ -184,7 +185,7 @@ def _wildcard(value: object) -> Any:
     return _ANY if mock is not None and value is mock.ANY else to_jsonable_python(value)
 
 
-def _job(
+def _job_from_row(
     job_id: int, kind: str, queue: str, priority: int, payload: str, headers: str, unique_key: str | None, run_at: str,
     *gates: str | None,
 ) -> EnqueuedJob:  # fmt: skip
@@ -194,20 +195,22 @@ def _job(
     )
 
 
-def _holds(value: Any, part: Any) -> bool:
+def _contains(value: Any, part: Any) -> bool:
     """Whether *value* contains *part*. Lists must have equal lengths, and each element must contain its counterpart."""
     if part == _ANY:
         return True
     if isinstance(part, dict):
-        return isinstance(value, dict) and all(key in value and _holds(value[key], part[key]) for key in part)
+        return isinstance(value, dict) and all(key in value and _contains(value[key], part[key]) for key in part)
     if isinstance(part, list):
         return (
             isinstance(value, list)
             and len(value) == len(part)
-            and all(_holds(member, other) for member, other in zip(value, part, strict=True))
+            and all(_contains(member, other) for member, other in zip(value, part, strict=True))
         )
-    return bool(type(value) is type(part) and value == part) or (_number(value) and _number(part) and value == part)
+    return bool(type(value) is type(part) and value == part) or (
+        _is_number(value) and _is_number(part) and value == part
+    )
 
 
-def _number(value: Any) -> bool:
+def _is_number(value: Any) -> bool:
     return isinstance(value, int | float) and not isinstance(value, bool)

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from supervisor.db.queries.streams import StreamChange
     from supervisor.durable.host import HostedRun
     from supervisor.durable.queries.steps import StepNote, StoredStep, Wait, WaitAnswer
-    from supervisor.inline.perform import Performance
+    from supervisor.inline.perform import InlineRun
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.new_job import NewJob
     from supervisor.worker.shared_services import SharedServices
@@ -63,32 +63,32 @@ class DeathPlan:
 
 
 class Process:
-    """The process of one run. *where* ends the names of its points."""
+    """The process of one run. *suffix* ends the names of its points."""
 
-    def __init__(self, plan: DeathPlan, where: str = "") -> None:
+    def __init__(self, plan: DeathPlan, suffix: str = "") -> None:
         self._plan = plan
-        self._where = where
+        self._suffix = suffix
         self.dead = False
 
-    def lives(self) -> None:
+    def check_alive(self) -> None:
         """Raise Died if the process is dead."""
         if self.dead:
             raise Died
 
-    def begins(self, wait: Wait) -> bool:
+    def is_new_start(self, wait: Wait) -> bool:
         """Whether *wait* is new. A run may ask about it any number of times."""
-        new = (self._where, *wait[:2]) not in self._plan.waits
-        self._plan.waits.add((self._where, *wait[:2]))
-        return new
+        is_new = (self._suffix, *wait[:2]) not in self._plan.waits
+        self._plan.waits.add((self._suffix, *wait[:2]))
+        return is_new
 
-    def afresh(self) -> None:
+    def forget_waits(self) -> None:
         """The job has forgotten its steps."""
         self._plan.waits.clear()
 
     def at(self, point: str) -> None:
         """The process has come to *point*. Raise Died if it dies there, or is dead."""
-        self.lives()
-        self._plan.points.append(point + self._where)
+        self.check_alive()
+        self._plan.points.append(point + self._suffix)
         if len(self._plan.points) == self._plan.dies_at:
             self.dead = True
             raise Died
@@ -107,27 +107,27 @@ class MortalRuns(Runs):
         self._plan = plan
         self._process = Process(plan)
 
-    def is_mortal(self, job_id: int, headers: str) -> bool:
+    def may_crash(self, job_id: int, headers: str) -> bool:
         """Whether this is the job or its failure handler. *headers* is JSON text."""
         return self.job_id in (job_id, json.loads(headers).get(FOLLOWS_HEADER))
 
     def shared_services(self, job: ClaimedJob) -> SharedServices:
         """The surroundings of the next run of *job*."""
-        if not self.is_mortal(job.id, job.headers):
+        if not self.may_crash(job.id, job.headers):
             return super().shared_services(job)
         process = self._process = Process(self._plan, "" if job.id == self.job_id else ", in its failure handler")
 
         def session() -> int:
             # A transaction asks for the session right before its last statement and the commit.
-            process.at(f"before the commit of {_transaction()}")
+            process.at(f"before the commit of {_transaction_label()}")
             return self.session
 
-        return on_connection(_Mortal(self.adapter, self.conn, self.schema, self.session, process), session)
+        return on_connection(_CrashingStore(self.adapter, self.conn, self.schema, self.session, process), session)
 
-    def ended(self, performance: Performance) -> None:
+    def ended(self, inline_run: InlineRun) -> None:
         """A handler has ended. If its process is dead, the job goes back as after a deploy."""
-        run = performance.run
-        if not self.is_mortal(run.job.id, run.job.headers):
+        run = inline_run.run
+        if not self.may_crash(run.job.id, run.job.headers):
             return
         process, outcome = self._process, run.outcome
         if not process.dead and not run.finished and outcome is not None and outcome.event != JobEvent.WAITING:
@@ -137,7 +137,7 @@ class MortalRuns(Runs):
             run.outcome = Outcome(JobEvent.INTERRUPTED)
 
 
-class _Mortal(OnConnection):
+class _CrashingStore(OnConnection):
     """The steps and transactions of one run, whose process can die before and after each write."""
 
     def __init__(self, adapter: Adapter, conn: object, schema: str, session: int, process: Process) -> None:
@@ -145,77 +145,77 @@ class _Mortal(OnConnection):
         self._process = process
 
     async def store(self, run: HostedRun, notes: Sequence[StepNote]) -> None:
-        self._process.lives()
+        self._process.check_alive()
         for note in notes:
             if note.step.kind == "step" and note.ran_s is not None:
-                self._process.at(f"after the call of {_name(note.step)}, before that is stored")
+                self._process.at(f"after the call of {_step_label(note.step)}, before that is stored")
             elif note.step.kind == "jobs" and note.ran_s is not None:
-                self._process.at(f"after the end of the wait {_name(note.step)}")
+                self._process.at(f"after the end of the wait {_step_label(note.step)}")
         await super().store(run, notes)
         for note in notes:
-            if (point := _stored(note)) is not None:
+            if (point := _point_after_storing(note)) is not None:
                 self._process.at(point)
 
     async def wait(self, run: HostedRun, waits: Sequence[Wait]) -> list[WaitAnswer]:
-        self._process.lives()
+        self._process.check_alive()
         answers = await super().wait(run, waits)
         for wait, answer in zip(waits, answers, strict=True):
-            if answer.ends is None and self._process.begins(wait):
-                self._process.at(f"after the start of the wait {_name(wait)}")
+            if answer.ends is None and self._process.is_new_start(wait):
+                self._process.at(f"after the start of the wait {_step_label(wait)}")
         return answers
 
     async def start_afresh(self, run: HostedRun, payload: str, headers: Mapping[str, object]) -> None:
         self._process.at("before the job starts afresh")
         await super().start_afresh(run, payload, headers)
-        self._process.afresh()
+        self._process.forget_waits()
         self._process.at("after the job has started afresh")
 
     async def write_streams(self, run: HostedRun, changes: Sequence[StreamChange]) -> None:
-        self._process.lives()
+        self._process.check_alive()
         await super().write_streams(run, changes)
 
     async def gather(self, run: HostedRun, name: str, number: int, jobs: Sequence[NewJob]) -> None:
-        self._process.lives()
+        self._process.check_alive()
         await super().gather(run, name, number, jobs)
 
     @asynccontextmanager
     async def connection(self) -> AsyncIterator[Any]:
-        self._process.lives()
+        self._process.check_alive()
         async with super().connection() as conn:
             yield conn
         self._committed()
 
     @contextmanager
     def sync_connection(self, deadline: float, lent: Callable[[Any], None]) -> Iterator[Any]:
-        self._process.lives()
+        self._process.check_alive()
         with super().sync_connection(deadline, lent) as conn:
             yield conn
         self._committed()
 
     def _committed(self) -> None:
         if current_step() is not None:  # else the job has ended, and does not run again
-            self._process.at(f"after the commit of {_transaction()}")
+            self._process.at(f"after the commit of {_transaction_label()}")
 
 
-def _stored(note: StepNote) -> str | None:
+def _point_after_storing(note: StepNote) -> str | None:
     """The point after *note* is stored. None if its number would depend on chance, or another point is the same."""
     step = note.step
     if step.kind == "branch" or step.seen == CANCELLED:
         return None
     if note.ran_s is None:
-        begins = step.kind == "step" and step.state == "begun" and note.pause_s is None
-        return f"after the start of {_name(step)} is stored" if begins else None
+        is_new_start = step.kind == "step" and step.state == "begun" and note.pause_s is None
+        return f"after the start of {_step_label(step)} is stored" if is_new_start else None
     return (
-        f"after the end of the wait {_name(step)}"
+        f"after the end of the wait {_step_label(step)}"
         if step.kind in ("sleep", "signal", "message")
-        else f"after {_name(step)} is stored"
+        else f"after {_step_label(step)} is stored"
     )
 
 
-def _transaction() -> str:
+def _transaction_label() -> str:
     name = current_step()
     return "the job's transaction" if name is None else f"the transaction {name!r}"
 
 
-def _name(step: StoredStep | Wait) -> str:
+def _step_label(step: StoredStep | Wait) -> str:
     return repr(step.name if step.number == 1 else f"{step.name}#{step.number}")

@@ -36,29 +36,29 @@ def supervisor_server() -> Iterator[str]:
     This is `SUPERVISOR_TEST_DATABASE_URL` if that is set. Otherwise an embedded server is started once per test
     session, in a temporary directory that is deleted afterwards.
     """
-    given = os.environ.get("SUPERVISOR_TEST_DATABASE_URL")
-    if given:
-        yield given
+    url = os.environ.get("SUPERVISOR_TEST_DATABASE_URL")
+    if url:
+        yield url
         return
     refuse_on_windows("the embedded PostgreSQL", "set SUPERVISOR_TEST_DATABASE_URL to a server for the tests")
     # Not below pytest's own directories: if root runs the tests, PostgreSQL runs as another account, which cannot
     # read them.
-    home = Path(tempfile.gettempdir()) / f"pg-supervisor-test-{os.getpid()}"
+    directory = Path(tempfile.gettempdir()) / f"pg-supervisor-test-{os.getpid()}"
     try:
         with EmbeddedPostgres() as embedded:
-            address = embedded.start(home)
+            address = embedded.start(directory)
             careless(address)
             yield address
     finally:
-        shutil.rmtree(home, ignore_errors=True)
+        shutil.rmtree(directory, ignore_errors=True)
 
 
 @pytest.fixture(scope="session")
 def supervisor_scratch(supervisor_server: str) -> Iterator[Scratch]:
     """The helper that the other fixtures use to create and drop the test session's databases."""
-    found = Scratch(supervisor_server, queue_schema(None))
-    yield found
-    found.close()
+    scratch = Scratch(supervisor_server, queue_schema(None))
+    yield scratch
+    scratch.close()
 
 
 @pytest.fixture
@@ -83,9 +83,9 @@ def supervisor_conn(supervisor_shared_db: str) -> Iterator[SyncConn]:
     """
     with rolled_back(supervisor_shared_db) as conn:
         yield conn
-    left = forget_jobs(supervisor_shared_db, queue_schema(None))
-    if left:
+    committed = forget_jobs(supervisor_shared_db, queue_schema(None))
+    if committed:
         pytest.fail(
-            f"{left} jobs were committed on supervisor_conn, where other tests would see them. They have been deleted. "
-            "A test that commits needs supervisor_db"
+            f"{committed} jobs were committed on supervisor_conn, where other tests would see them. They have been "
+            "deleted. A test that commits needs supervisor_db"
         )

@@ -8,8 +8,8 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Final, ParamSpec
 
-from supervisor.inline.job_services import OneRun, without_database
-from supervisor.inline.perform import Performance
+from supervisor.inline.job_services import InMemoryStore, without_database
+from supervisor.inline.perform import InlineRun
 from supervisor.inline.ran import Ran
 from supervisor.model.backoff import Backoff, jitter_range
 from supervisor.model.claims import ClaimedJob
@@ -25,9 +25,9 @@ if TYPE_CHECKING:
 
 P = ParamSpec("P")
 
-_MOST_ATTEMPTS: Final = 32_767
+_MAX_ATTEMPTS: Final = 32_767
 #: A job of an unknown kind goes back to the queue and first waits for this long, times 0.5 to 1.5.
-_UNKNOWN_S: Final = 1.0
+_UNKNOWN_KIND_DELAY_S: Final = 1.0
 
 
 def run(handler: BoundHandler[P], /, *args: P.args, **kwargs: P.kwargs) -> Ran:
@@ -66,22 +66,22 @@ def run_job(job: NewJob, *, attempt: int = 1, cancel: bool = False) -> Ran:
         cancel: Cancel the job as soon as the handler starts, as an operator would. An async handler is cancelled at the
             first `await` that suspends it. A synchronous handler sees `job.cancelled`.
     """
-    steps = OneRun()
-    performance = _performance(job, attempt, cancel, steps)
-    performance.perform()
-    return _predicted(performance, cancel, steps)
+    steps = InMemoryStore()
+    inline_run = _inline_run(job, attempt, cancel, steps)
+    inline_run.perform()
+    return _predict_outcome(inline_run, cancel, steps)
 
 
 async def run_job_async(job: NewJob, *, attempt: int = 1, cancel: bool = False) -> Ran:
     """Run a `NewJob` once in the current event loop. Otherwise the same as `run_job`."""
-    steps = OneRun()
-    performance = _performance(job, attempt, cancel, steps)
-    await performance.perform_async()
-    return _predicted(performance, cancel, steps)
+    steps = InMemoryStore()
+    inline_run = _inline_run(job, attempt, cancel, steps)
+    await inline_run.perform_async()
+    return _predict_outcome(inline_run, cancel, steps)
 
 
-def _performance(job: NewJob, attempt: int, cancel: bool, steps: OneRun) -> Performance:
-    check_int("attempt", attempt, 1, _MOST_ATTEMPTS)
+def _inline_run(job: NewJob, attempt: int, cancel: bool, steps: InMemoryStore) -> InlineRun:
+    check_int("attempt", attempt, 1, _MAX_ATTEMPTS)
     now = time.time()
     if "progress_timeout" in job.more:  # as the database stores it
         job = job.with_header(PROGRESS_HEADER, job.more["progress_timeout"])
@@ -101,15 +101,15 @@ def _performance(job: NewJob, attempt: int, cancel: bool, steps: OneRun) -> Perf
         created_at=now,
         run_at=now,
     )
-    return Performance(claimed, without_database(steps), cancel=cancel)
+    return InlineRun(claimed, without_database(steps), cancel=cancel)
 
 
-def _predicted(performance: Performance, cancel: bool, steps: OneRun) -> Ran:
-    run = performance.run
-    item = settlement_of(run, Backoff())
-    outcome: Outcome = item.outcome
+def _predict_outcome(inline_run: InlineRun, cancel: bool, steps: InMemoryStore) -> Ran:
+    run = inline_run.run
+    settlement = settlement_of(run, Backoff())
+    outcome: Outcome = settlement.outcome
     event, reason = outcome.event, outcome.reason
-    wait: tuple[float, float] | None = None
+    delay_range: tuple[float, float] | None = None
     if cancel and event is not JobEvent.DONE:
         event, reason = JobEvent.CANCEL, "operator"
     elif reason == REJECTED:
@@ -118,9 +118,9 @@ def _predicted(performance: Performance, cancel: bool, steps: OneRun) -> Ran:
         event, reason = JobEvent.EXHAUSTED, "attempts"
     status = apply(Status.RUNNING, event).to
     if event is JobEvent.WAITING:
-        wait = None if steps.due_in_s is None else (steps.due_in_s, steps.due_in_s)
+        delay_range = None if steps.due_in_s is None else (steps.due_in_s, steps.due_in_s)
     elif status is Status.QUEUED and event is not JobEvent.UNAVAILABLE:
-        wait = _wait(outcome, run.job.attempt, Backoff(item.base_s, item.cap_s))
+        delay_range = _delay_range(outcome, run.job.attempt, Backoff(settlement.base_s, settlement.cap_s))
     return Ran(
         id=run.job.id,
         kind=run.job.kind,
@@ -129,15 +129,15 @@ def _predicted(performance: Performance, cancel: bool, steps: OneRun) -> Ran:
         status=status.value,
         reason=None if status is Status.DONE else reason,
         error=outcome.error,
-        due_in_s=None if wait is None else sum(wait) / 2,
-        due_between_s=wait,
-        exception=performance.exception,
+        due_in_s=None if delay_range is None else sum(delay_range) / 2,
+        due_between_s=delay_range,
+        exception=inline_run.exception,
     )
 
 
-def _wait(outcome: Outcome, attempt: int, backoff: Backoff) -> tuple[float, float]:
+def _delay_range(outcome: Outcome, attempt: int, backoff: Backoff) -> tuple[float, float]:
     if outcome.delay is not None:
         return outcome.delay, outcome.delay
     if outcome.event == JobEvent.INTERRUPTED:
         return 0.0, 0.0
-    return jitter_range(_UNKNOWN_S if outcome.event == JobEvent.UNKNOWN else backoff.upper(attempt))
+    return jitter_range(_UNKNOWN_KIND_DELAY_S if outcome.event == JobEvent.UNKNOWN else backoff.upper(attempt))

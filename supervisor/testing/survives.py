@@ -24,7 +24,7 @@ from supervisor.client.signals import signal
 from supervisor.db.queries import testing as testing_sql
 from supervisor.db.statements import queue_schema
 from supervisor.durable.queries import steps as steps_sql
-from supervisor.inline.due_jobs import CallOfTest, carry_out
+from supervisor.inline.due_jobs import CallbackAction, carry_out
 from supervisor.inline.job_services import NeedsPsycopg
 from supervisor.model.bound_handler import BoundHandler
 from supervisor.model.job_options import MAX_DELAY_S
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from supervisor.model.connections import AsyncUserConn, UserConn
     from supervisor.model.new_job import NewJob
 
-_MOST_RUNS: Final = 10_000
+_MAX_RUNS: Final = 10_000
 
 
 @runtime_checkable
@@ -125,16 +125,17 @@ def survives(
         )
     if any(isinstance(message, str) for message in cast("Sequence[object]", messages)):
         raise TypeError("messages must be a list of pairs: messages=[(topic, value)]")
-    where, adapter = queue_schema(schema), adapters.of(conn)
-    trials = _Trials(conn, adapter, where, job, state or _nothing, reset or _nothing, dict(signals or {}), messages)
+    schema_name = queue_schema(schema)
+    adapter = adapters.of(conn)
+    trials = _Trials(conn, adapter, schema_name, job, state or _noop, reset or _noop, dict(signals or {}), messages)
     return carry_out(adapter, trials.all())
 
 
-def _nothing() -> None: ...
+def _noop() -> None: ...
 
 
 @dataclass(frozen=True, slots=True)
-class _End:
+class _TrialOutcome:
     """How a job has ended, and what it has left behind."""
 
     status: str | None
@@ -145,7 +146,7 @@ class _End:
     state: object
     error: str | None
 
-    def differences(self, other: _End, label: str) -> list[str]:
+    def differences(self, other: _TrialOutcome, label: str) -> list[str]:
         """A line for each field that differs, except the error. *label* introduces the value of *other*."""
         return [
             f"  {field.name}: {getattr(self, field.name)!r}, {label}: {getattr(other, field.name)!r}"
@@ -167,7 +168,8 @@ class _Trials:
 
     def all(self) -> Actions[list[str]]:
         """Run the job without a death, and then with each death."""
-        first = yield from self._trial(plan := DeathPlan())
+        plan = DeathPlan()
+        first = yield from self._trial(plan)
         if first.status != "done" and (first.reason == "step" or set(plan.points) <= {AT_THE_END}):
             raise AssertionError(f"{self.job.kind} fails even without a crash: {first.status}, {first.error}")
         plan = DeathPlan()
@@ -180,78 +182,84 @@ class _Trials:
             )
         deaths = []
         for number in range(1, len(plan.points) + 1):
-            deadly = DeathPlan(number)
-            end = yield from self._trial(deadly)
-            if deadly.death is None:
+            crash_plan = DeathPlan(number)
+            end = yield from self._trial(crash_plan)
+            if crash_plan.death is None:
                 raise AssertionError(
                     f"{self.job.kind} is not deterministic: it did not reach the point "
                     f"{plan.points[number - 1]!r} again"
                 )
             if differences := end.differences(first, "without the crash"):
-                lines = [f"{self.job.kind} ends differently if its process dies {deadly.death}", *differences]
+                lines = [f"{self.job.kind} ends differently if its process dies {crash_plan.death}", *differences]
                 raise AssertionError("\n".join([*lines, *([end.error] if end.error else [])]))
-            deaths.append(deadly.death)
+            deaths.append(crash_plan.death)
         return deaths
 
-    def _trial(self, plan: DeathPlan) -> Actions[_End]:
+    def _trial(self, plan: DeathPlan) -> Actions[_TrialOutcome]:
         """Let the job run to its end, and undo what it did in the database."""
-        undone: bool = yield testing_sql.begin_trial(self.adapter)
+        must_roll_back: bool = yield testing_sql.begin_trial(self.adapter)
         try:
             end = yield from self._run(MortalRuns(self.conn, self.adapter, self.schema, plan))
         except Exception as error:
             if plan.death is not None:
                 error.add_note(f"this followed a simulated crash of {self.job.kind} {plan.death}")
-            if undone:
+            if must_roll_back:
                 yield testing_sql.undo_trial()
             raise
-        if undone:
+        if must_roll_back:
             yield testing_sql.undo_trial()
         return end
 
-    def _run(self, runs: MortalRuns) -> Actions[_End]:
-        yield CallOfTest(self.reset)
+    def _run(self, runs: MortalRuns) -> Actions[_TrialOutcome]:
+        yield CallbackAction(self.reset)
         yield testing_sql.forget_signals(self.schema, self.signals)
-        [(job_id, _)] = yield CallOfTest(lambda: enqueue_many(self.conn, [self.job], schema=self.schema))
-        runs.job_id = awaited = job_id
+        [(job_id, _)] = yield CallbackAction(lambda: enqueue_many(self.conn, [self.job], schema=self.schema))
+        runs.job_id = awaited_id = job_id
         kinds: dict[int, str] = {}
         yield from runs.start()
         yield from runs.declare_follow_ups()
-        unsent, messages = dict(self.signals), list(self.messages)
-        for _ in range(_MOST_RUNS):
+        unsent_signals = dict(self.signals)
+        messages = list(self.messages)
+        for _ in range(_MAX_RUNS):
             ran: Ran | None = yield from runs.next()
             if ran is not None:
                 kinds[ran.id] = ran.kind
                 if isinstance(ran.exception, NeedsPsycopg) or (ran.id == job_id and ran.event == "unknown"):
                     raise AssertionError(str(ran.exception))
-                if ran.id != awaited or ran.status == "queued":
+                if ran.id != awaited_id or ran.status == "queued":
                     continue
-            left = [row[0] for row in (yield testing_sql.listed(self.schema)) if runs.is_mortal(row[0], row[5])]
-            if not left:
+            unfinished_ids = [
+                row[0] for row in (yield testing_sql.listed(self.schema)) if runs.may_crash(row[0], row[5])
+            ]
+            if not unfinished_ids:
                 break
-            if awaited not in left:
-                awaited = left[0]
-            elif unsent:
-                for name, value in unsent.items():
-                    yield CallOfTest(partial(signal, self.conn, name, value, schema=self.schema))
-                unsent = {}
-            elif messages and awaited == job_id:
-                yield CallOfTest(partial(send, self.conn, job_id, *messages.pop(0), schema=self.schema))
-            elif not (yield from self._time_passes()):
-                yield from self._stuck(awaited)
+            if awaited_id not in unfinished_ids:
+                awaited_id = unfinished_ids[0]
+            elif unsent_signals:
+                for name, value in unsent_signals.items():
+                    yield CallbackAction(partial(signal, self.conn, name, value, schema=self.schema))
+                unsent_signals = {}
+            elif messages and awaited_id == job_id:
+                yield CallbackAction(partial(send, self.conn, job_id, *messages.pop(0), schema=self.schema))
+            elif not (yield from self._advance_time()):
+                yield from self._raise_stuck(awaited_id)
         else:
-            raise AssertionError(f"{self.job.kind} has not ended after {_MOST_RUNS} runs")
+            raise AssertionError(f"{self.job.kind} has not ended after {_MAX_RUNS} runs")
         yield from runs.end()
         kinds |= {row[0]: row[1] for row in (yield testing_sql.listed(self.schema))}
-        one, last = yield testing_sql.gathered(self.schema, [job_id, awaited])
-        state = copy.deepcopy((yield CallOfTest(self.state)))  # it may be an object that the next run changes
+        job_end, last_end = yield testing_sql.gathered(self.schema, [job_id, awaited_id])
+        state = copy.deepcopy((yield CallbackAction(self.state)))  # it may be an object that the next run changes
         jobs = dict(Counter(kind for id_, kind in kinds.items() if id_ > job_id))
-        follow_up, error = None if awaited == job_id else last.status, last.error or one.error
-        return _End(one.status, one.reason, json.loads(one.value or "null"), follow_up, jobs, state, error)
+        follow_up = None if awaited_id == job_id else last_end.status
+        error = last_end.error or job_end.error
+        return _TrialOutcome(
+            job_end.status, job_end.reason, json.loads(job_end.value or "null"), follow_up, jobs, state, error
+        )
 
-    def _time_passes(self) -> Actions[bool]:
+    def _advance_time(self) -> Actions[bool]:
         """Let time pass until a job is due. False if none will ever be."""
-        until: float | None = yield testing_sql.next_wait(self.schema, None)
-        yield testing_sql.bring_forward(self.schema, MAX_DELAY_S if until is None else until, None)
+        next_wait_s: float | None = yield testing_sql.next_wait(self.schema, None)
+        yield testing_sql.bring_forward(self.schema, MAX_DELAY_S if next_wait_s is None else next_wait_s, None)
         if (yield from self._any_due()) or (yield testing_sql.pass_time(self.schema, MAX_DELAY_S, None)):
             return True
         return (yield from self._any_due())  # a wait may have ended by itself meanwhile
@@ -260,7 +268,7 @@ class _Trials:
         yield testing_sql.let_in(self.schema)
         return bool((yield testing_sql.lanes(self.schema, None)))
 
-    def _stuck(self, job_id: int) -> Actions[None]:
+    def _raise_stuck(self, job_id: int) -> Actions[None]:
         steps = yield steps_sql.journal_of(self.schema, job_id)
         waits = ", ".join(repr(step.name) for step in steps if step.state == "waiting")
         raise AssertionError(

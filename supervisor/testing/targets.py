@@ -23,7 +23,8 @@ class Target(NamedTuple):
 
     def by_name(self, payload: Mapping[str, Any]) -> dict[str, Any]:
         """Return *payload* and, if it is that of a task, also its `args` and `kwargs` under their parameters' names."""
-        args, kwargs = payload.get("args", []), payload.get("kwargs", {})
+        args = payload.get("args", [])
+        kwargs = payload.get("kwargs", {})
         is_of_handler = any("position" not in argument for argument in self.arguments.values())
         if is_of_handler or not (isinstance(args, list) and isinstance(kwargs, dict)):
             return dict(payload)
@@ -31,22 +32,22 @@ class Target(NamedTuple):
         return {**dict(zip(names, args, strict=False)), **kwargs, **payload}
 
 
-def target_of(given: Any) -> Target:
-    """Return the kind of job that *given* names. Raises TypeError."""
-    if isinstance(given, str):
-        handler = registry().get(given) or find(given)
-        return Target(given, {} if handler is None else handler.arguments)
-    if isinstance(given, BoundHandler):
-        owner = given._owner
+def target_of(target: Any) -> Target:
+    """Return the kind of job that *target* names. Raises TypeError."""
+    if isinstance(target, str):
+        handler = registry().get(target) or find(target)
+        return Target(target, {} if handler is None else handler.arguments)
+    if isinstance(target, BoundHandler):
+        owner = target._owner
         return Target(owner.kind, owner.arguments, frozenset({*owner.signature.fields, *owner.arguments}) or None)
-    if isinstance(getattr(given, "module_path", None), str):
-        return _of_task(given.module_path, given.func, given.takes_context)
-    if hasattr(given, "apply_async") and hasattr(given, "run") and isinstance(given.name, str):
-        return _of_task(given.name, given.run, 0)
-    raise TypeError(f"expected a job's kind, a handler, or a task of Django or Celery, not {type(given).__name__}")
+    if isinstance(getattr(target, "module_path", None), str):
+        return _target_of_task(target.module_path, target.func, target.takes_context)
+    if hasattr(target, "apply_async") and hasattr(target, "run") and isinstance(target.name, str):
+        return _target_of_task(target.name, target.run, 0)
+    raise TypeError(f"expected a job's kind, a handler, or a task of Django or Celery, not {type(target).__name__}")
 
 
-def _of_task(kind: str, function: Any, skipped: int) -> Target:
-    arguments = arguments_of_call(function, skipped)
+def _target_of_task(kind: str, function: Any, skipped_parameters: int) -> Target:
+    arguments = arguments_of_call(function, skipped_parameters)
     takes_any = any(parameter.kind is parameter.VAR_KEYWORD for parameter in inspected(function).parameters.values())
     return Target(kind, arguments, None if takes_any else frozenset({"args", "kwargs", *arguments}))

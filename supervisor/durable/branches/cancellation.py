@@ -28,7 +28,7 @@ class Unwinding:
     def __init__(self, run: HostedRun, tree: Tree) -> None:
         self._run = run
         self._tree = tree
-        self._late: list[Branch] = []
+        self._late: list[Branch] = []  # branches that have made a call since the last `cancel_all`
         self.begun = False
         self.root_cancels = 0
         """How many times the handler's own task has been cancelled by this object."""
@@ -43,12 +43,12 @@ class Unwinding:
         """Whether `cancel_all` has anything to do."""
         return not self.begun or bool(self._late)
 
-    def cancel_all(self, why: BaseException) -> None:
-        """Terminate the branches. *why* is the exception that ends the run."""
-        tree, first = self._tree, not self.begun
-        chosen = (
+    def cancel_all(self, error: BaseException) -> None:
+        """Terminate the branches. *error* is the exception that ends the run."""
+        tree, is_first = self._tree, not self.begun
+        branches = (
             [tree.root, *list(tree.others)]
-            if first
+            if is_first
             else [ancestor for late in self._late for ancestor in upwards(late)]
         )
         self.begun, self._late = True, []
@@ -56,24 +56,24 @@ class Unwinding:
         # A stopped run's task is already cancelled. Cancelling it again would interrupt its cleanup.
         spared = {
             branch
-            for branch in chosen
-            if first and stopped and branch.task and branch.task.cancelling() and not branch.call
+            for branch in branches
+            if is_first and stopped and branch.task and branch.task.cancelling() and not branch.call
         }
-        self.let_pass(branch for branch in chosen if not branch.belongs)
+        self.release_ordering_waits(branch for branch in branches if not branch.belongs)
         self.free_threads()  # first, so that none of them sees the end of another one
-        for branch in dict.fromkeys(chosen):
+        for branch in dict.fromkeys(branches):
             if branch.ended or branch in spared or not (branch.belongs or branch is tree.root):
                 continue
             future = None if branch.call is None else branch.call.future
-            waits = future is not None and not future.done()
-            alone = branch is tree.root and tree.alone
-            if future is not None and waits and (branch.task is None or (alone and not stopped)):
+            is_waiting = future is not None and not future.done()
+            is_alone = branch is tree.root and tree.alone
+            if future is not None and is_waiting and (branch.task is None or (is_alone and not stopped)):
                 branch.call = None
-                future.set_exception(_raised(why, alone=alone, first=first or tree.over))
+                future.set_exception(_exception_for_call(error, is_alone=is_alone, is_first=is_first or tree.over))
             elif branch.task is not None:
                 self.root_cancels += branch.task.cancel() and branch is tree.root
 
-    def let_pass(self, branches: Iterable[Branch]) -> None:
+    def release_ordering_waits(self, branches: Iterable[Branch]) -> None:
         """Release those *branches* that are only waiting for their turn to finish or to acquire a lock."""
         for branch in list(branches):
             call = branch.call
@@ -89,6 +89,6 @@ class Unwinding:
         """Terminate threads that are blocked on other threads outside a call. A strict run tracks none."""
 
 
-def _raised(why: BaseException, *, alone: bool, first: bool) -> BaseException:
-    """Choose the exception for a call. Only an unbranched handler gets *why* itself, and only if it is a step error."""
-    return why if alone and first and isinstance(why, InvalidStep | InDoubt) else Waiting()
+def _exception_for_call(error: BaseException, *, is_alone: bool, is_first: bool) -> BaseException:
+    """Choose what a call raises. Only an unbranched handler gets *error* itself, and only if it is a step error."""
+    return error if is_alone and is_first and isinstance(error, InvalidStep | InDoubt) else Waiting()

@@ -53,9 +53,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_FOR_OTHERS: Final = Outcome(JobEvent.SNOOZED, None, 30.0)
-_IDLE_S: Final = (0.001, 0.05)
-_AFTER_THE_END: Final = (
+_LEAVE_TO_NEWER_WORKER: Final = Outcome(JobEvent.SNOOZED, None, 30.0)
+_IDLE_POLL_RANGE_S: Final = (0.001, 0.05)
+_STEP_AFTER_FINISH: Final = (
     "it did not run, because job.transaction(), job_session or job_atomic had already finished the job. Move that "
     'block into a function, and call it as a step: job.step("name", function, job). This job cannot be retried, '
     "because its transaction is committed. Perform its remaining steps manually, or enqueue it again if the block "
@@ -76,16 +76,16 @@ class Conductor:
     """The exception that halted the run. Once this is set, nothing new starts."""
     closing = False
     """Whether the handler has returned. Its other branches continue until they are idle."""
-    cut = False
+    cancels_steps = False
     """Whether halting the run also cancels running steps."""
     task: asyncio.Task[None] | None = None
     was_poked = False
     """Whether `poke` was called again after it had started that task."""
-    _poked: asyncio.Future[None] | None = None
+    _wakeup: asyncio.Future[None] | None = None
     latest: StoredStep | None = None
     """The most recently delivered step, until `job.now()` has used its timestamp."""
     _keys_class: type[Keys] = Keys
-    _warned_at = 0
+    _warned_at_size = 0
     _clock = 0  # the `seen` of the latest delivery
 
     def __init__(self, run: HostedRun, tree: Tree, store: Store) -> None:
@@ -135,12 +135,18 @@ class Conductor:
         self.loaded = True
         self.calls.replayed = bool(steps)
         assert self.run.handler is not None
-        own = self.run.handler.version or 1
-        if steps and (begun := version_of(steps) or own) != own:
-            self.begun_by = begun
-            if begun > own:
-                log.warning("job.newer_version", version=begun, handler_version=own, did="leaves it to a newer worker")
-                self.leave(_FOR_OTHERS)
+        handler_version = self.run.handler.version or 1
+        recorded_version = (version_of(steps) or handler_version) if steps else handler_version
+        if recorded_version != handler_version:
+            self.begun_by = recorded_version
+            if recorded_version > handler_version:
+                log.warning(
+                    "job.newer_version",
+                    version=recorded_version,
+                    handler_version=handler_version,
+                    did="leaves it to a newer worker",
+                )
+                self.leave(_LEAVE_TO_NEWER_WORKER)
 
     def _journal_of(self, steps: Sequence[StoredStep]) -> Journal:
         assert self.run.handler is not None
@@ -246,10 +252,10 @@ class Conductor:
         self.waits.pause(call, seconds)
         await self.turn(call)
 
-    async def stop_at(self, call: Call, why: BaseException, *, note: bool = False) -> None:
+    async def stop_at(self, call: Call, cause: BaseException, *, note: bool = False) -> None:
         """Halt the run because of *call* and, if *note* is set, store the call's state. This never returns."""
         self.running.discard(call)
-        self.halt(why)
+        self.halt(cause)
         if note:
             self.notes.add(call)
         call.cancelled_at = self._clock  # nothing more is stored about it
@@ -303,11 +309,11 @@ class Conductor:
                 self.notes.add(call)
         self.poke()
 
-    def halt(self, why: BaseException, leaves: Outcome | None = None) -> None:
-        """Stop starting new work. The run ends with *why* or, if that is `Waiting`, with the outcome *leaves*."""
+    def halt(self, cause: BaseException, outcome: Outcome | None = None) -> None:
+        """Stop starting new work. The run ends with *cause* or, if that is `Waiting`, with *outcome*."""
         if self.halted is None:
-            self.halted = why.for_job(self.run.job) if isinstance(why, Unsure) else why
-            self.run.leaves = leaves
+            self.halted = cause.for_job(self.run.job) if isinstance(cause, Unsure) else cause
+            self.run.leaves = outcome
 
     def leave(self, outcome: Outcome) -> bool:
         """Make the job release its worker. Always returns True, which tells the caller that progress was made."""
@@ -326,25 +332,25 @@ class Conductor:
         self.was_poked = self.task is not None
         if self.task is None:
             self.task = asyncio.Task(self._conduct())  # bypass the task factory: this is not a branch
-        elif self._poked is not None and not self._poked.done():
-            self._poked.set_result(None)
+        elif self._wakeup is not None and not self._wakeup.done():
+            self._wakeup.set_result(None)
 
     # ---- the task
 
     async def _conduct(self) -> None:
         try:
-            if await self._guarded(sequential.conduct(self), on_error=False):
+            if await self._halt_on_error(sequential.conduct(self), on_error=False):
                 return
             while self.has_work():
                 await self.rest.settle(replays=self.loaded and self.journal.wanted is not None)
-                if await self._guarded(self._act(), on_error=True):
+                if await self._halt_on_error(self._act(), on_error=True):
                     self.rest.moved()
                 elif self.has_work():
                     await self._idle()
         finally:
             self.task = None
 
-    async def _guarded(self, action: Awaitable[bool], *, on_error: bool) -> bool:
+    async def _halt_on_error(self, action: Awaitable[bool], *, on_error: bool) -> bool:
         """Return the result of *action*. If it raises, halt the run and return *on_error*."""
         try:
             return await action
@@ -364,28 +370,28 @@ class Conductor:
         return self.loaded and bool(self.waits or self.journal.has_due)
 
     async def _idle(self) -> None:
-        least, most = _IDLE_S
-        seconds = min(most, max(least, self.rest.quiet_s / 4))
+        min_s, max_s = _IDLE_POLL_RANGE_S
+        seconds = min(max_s, max(min_s, self.rest.quiet_s / 4))
         if self.halted is None and self.loaded and self.journal.wanted is None:
-            seconds = min(seconds, max(least, self.waits.next_at - time.monotonic()))
-        self._poked = asyncio.get_running_loop().create_future()
-        await asyncio.wait([self._poked], timeout=seconds)
+            seconds = min(seconds, max(min_s, self.waits.next_at - time.monotonic()))
+        self._wakeup = asyncio.get_running_loop().create_future()
+        await asyncio.wait([self._wakeup], timeout=seconds)
 
     async def _act(self) -> bool:
         """Perform the next action. Return False if there is nothing to do right now."""
         pending = self.pending
-        pending.tidy()
+        pending.remove_cancelled()
         if self.halted is None and self.must_stop():
             if not self.run.finished:
                 self.halt(asyncio.CancelledError(f"job {self.run.job.id} must stop"))
-            elif not self._after_the_end():
+            elif not self._handle_calls_after_finish():
                 return False
         if self.halted is not None:
             return await self._wind_down(self.halted)
         if not self.loaded:
             self.open(await self.store.load(self.run))
             return True
-        if self._look_up() or await self._release():
+        if self._match_new_calls() or await self._release():
             return True
         if (call := self.journal.next_due() or next(iter(pending.fresh), None)) is not None:
             if self.rest.is_too_soon(call):
@@ -400,56 +406,56 @@ class Conductor:
         """Deliver *first*, whose outcome an earlier run recorded."""
         return await self.hand(first)
 
-    def _after_the_end(self) -> bool:
+    def _handle_calls_after_finish(self) -> bool:
         """Handle calls after `job.transaction()` has finished the job. Return whether the run is now halted."""
-        asked, self.pending.asked = self.pending.asked, []
-        for call in asked:
+        new_calls, self.pending.asked = self.pending.asked, []
+        for call in new_calls:
             if call.is_action or (isinstance(call, Hold) and call.ready_at == math.inf):
-                self.halt(InvalidStep(self.run.job.kind, call.name, _AFTER_THE_END))
+                self.halt(InvalidStep(self.run.job.kind, call.name, _STEP_AFTER_FINISH))
             else:
                 self.deliver(call)
-        self.unwinding.let_pass(branch for branch in self.tree.others if not branch.is_spawned)
+        self.unwinding.release_ordering_waits(branch for branch in self.tree.others if not branch.is_spawned)
         if self.closing:
             self.halt(Closed())
         elif self.loaded and self.waits.open and self.rest.all_rest():  # the handler waits for such a branch
             name = next(iter(self.waits.open)).name
-            self.halt(InvalidStep(self.run.job.kind, name, _AFTER_THE_END))
+            self.halt(InvalidStep(self.run.job.kind, name, _STEP_AFTER_FINISH))
         return self.halted is not None
 
-    async def _wind_down(self, why: BaseException) -> bool:
+    async def _wind_down(self, cause: BaseException) -> bool:
         pending = self.pending
-        late = [call for call in pending.ended if call.step is not None]
-        for call in late:
+        late_calls = [call for call in pending.ended if call.step is not None]
+        for call in late_calls:
             self.notes.add(call)
-        self.unseen += [*late, *pending.fresh]
+        self.unseen += [*late_calls, *pending.fresh]
         pending.ended = []
         pending.fresh.clear()
-        if self.notes or not (self.notes.empty or isinstance(why, Closed)):
+        if self.notes or not (self.notes.empty or isinstance(cause, Closed)):
             await self.notes.flush()
             return True
-        if self.unwinding.is_needed and (not self.running or self.cut or self.run.stop_reason is not None):
-            self.unwinding.cancel_all(why)
+        if self.unwinding.is_needed and (not self.running or self.cancels_steps or self.run.stop_reason is not None):
+            self.unwinding.cancel_all(cause)
         elif self.unwinding.begun:
             self.unwinding.free_threads()
         return False
 
-    def _look_up(self) -> bool:
+    def _match_new_calls(self) -> bool:
         """Match newly submitted calls to recorded steps. Return True if that alone let a branch continue."""
-        pending, timers, goes_on = self.pending, self.tree.timers, False
-        asked, pending.asked = [*timers, *pending.asked], []
+        pending, timers, has_resumed = self.pending, self.tree.timers, False
+        new_calls, pending.asked = [*timers, *pending.asked], []
         timers.clear()
-        for call in asked:
+        for call in new_calls:
             if call.cancelled_at is not None:
                 continue
             if isinstance(call, Hold):
-                goes_on = self._hold(call) or goes_on
+                has_resumed = self._hold(call) or has_resumed
             elif call.step is not None or self.journal.claim(call):
                 pending.sort(call, self.journal)
             elif isinstance(call, Timer):
                 self.waits.add(call)
             else:
                 (pending.loose if call.is_action else pending.ended).append(call)
-        return goes_on
+        return has_resumed
 
     def _hold(self, call: Hold) -> bool:
         """Pause the branch of *call*. Return True if it continues immediately."""
@@ -494,7 +500,7 @@ class Conductor:
             return True
         self.deliver(call)
         if call.waits or isinstance(call, Hold):
-            await self.rest.thread_reacts(call)
+            await self.rest.wait_for_thread(call)
         return True
 
     async def order(self, ended: list[Call], starting: Sequence[Call] = ()) -> bool:
@@ -527,8 +533,8 @@ class Conductor:
                     call.name,
                     f"the job has reached the limit of {size} steps. To stay below it, {remedy}",
                 )
-            if size // WARN_STEPS != self._warned_at // WARN_STEPS:
-                self._warned_at = size
+            if size // WARN_STEPS != self._warned_at_size // WARN_STEPS:
+                self._warned_at_size = size
                 log.warning(
                     "job.many_steps", steps=size, limit=MAX_STEPS, reason="every replay reads all steps", remedy=remedy
                 )

@@ -35,8 +35,8 @@ if TYPE_CHECKING:
     from supervisor.durable.calls.mistakes import Mistakes
     from supervisor.durable.calls.steps import WorkerSteps
 
-_LOOK_S: Final = 0.002
-_OTHERS_S: Final = 1.0
+_MIN_POLL_S: Final = 0.002
+_CANCELLED_BRANCH_GRACE_S: Final = 1.0
 """How long to wait for a cancelled branch that has never called a step."""
 
 log = get_logger("worker")
@@ -65,37 +65,41 @@ async def end(steps: WorkerSteps, error: BaseException | None, mistakes: Mistake
     restarts = steps.restarts_with is not None and (error is None or is_wait(error))
     if error is None or restarts:
         conductor.closing = True
-        if (missing := steps.unawaited.error()) is not None:
-            conductor.halt(missing)
+        if (missing_await := steps.unawaited.error()) is not None:
+            conductor.halt(missing_await)
     else:
-        conductor.cut = not isinstance(error, Exception) and conductor.halted is None
+        conductor.cancels_steps = not isinstance(error, Exception) and conductor.halted is None
         conductor.halt(error)
-    await _until_still(conductor)
-    ends = conductor.halted
-    if mistakes is not None and not (conductor.loaded or conductor.cut or run.stop_reason or run.finished):
+    await _wait_until_quiescent(conductor)
+    final_error = conductor.halted
+    if mistakes is not None and not (conductor.loaded or conductor.cancels_steps or run.stop_reason or run.finished):
         await conductor.load()  # it has ended before its first step, but earlier runs may have recorded some
-    if isinstance(ends, Closed) and (unread := steps.unread_error()) is not None and not is_wait(unread):
-        ends = error = conductor.halted = unread
-    if run.stop_reason is not None and not isinstance(ends, Closed):
+    if (
+        isinstance(final_error, Closed)
+        and (unread_error := steps.unread_error()) is not None
+        and not is_wait(unread_error)
+    ):
+        final_error = error = conductor.halted = unread_error
+    if run.stop_reason is not None and not isinstance(final_error, Closed):
         run.leaves = None
-        ends = error if error is not None and not is_wait(error) else asyncio.CancelledError()
-    elif isinstance(ends, Closed):
-        ends = steps.unawaited.error(at_the_end=True)
-        if ends is None and restarts:
-            ends = await _restart(steps)
-    elif ends is not None and not is_wait(ends):
-        run.diverged = _has_diverged(conductor, ends)
-        await _mark(steps, ends, by_handler=ends is error)
-        ends = steps.explained(ends, by_handler=ends is error)
-    is_decided = ends is None or (isinstance(decisive(ends), Cancel) and not _has_worked(conductor))
+        final_error = error if error is not None and not is_wait(error) else asyncio.CancelledError()
+    elif isinstance(final_error, Closed):
+        final_error = steps.unawaited.error(at_the_end=True)
+        if final_error is None and restarts:
+            final_error = await _restart(steps)
+    elif final_error is not None and not is_wait(final_error):
+        run.diverged = _has_diverged(conductor, final_error)
+        await _mark_steps_for_retry(steps, final_error, by_handler=final_error is error)
+        final_error = steps.explained(final_error, by_handler=final_error is error)
+    is_decided = final_error is None or (isinstance(decisive(final_error), Cancel) and not _did_new_work(conductor))
     if mistakes is not None and is_decided and conductor.loaded and (skipped := conductor.journal.skipped()):
         await mistakes.skipped(skipped)
     steps.unawaited.close()
-    if ends is None:  # middleware may have steps of its own
+    if final_error is None:  # middleware may have steps of its own
         conductor.halted, conductor.closing = None, False
         del conductor.unwinding
     tree.root.ended = False
-    return ends
+    return final_error
 
 
 def _has_diverged(conductor: Conductor, error: BaseException) -> bool:
@@ -105,17 +109,17 @@ def _has_diverged(conductor: Conductor, error: BaseException) -> bool:
     """
     if isinstance(decisive(error), InvalidStep):
         return True
-    if _has_worked(conductor) or not conductor.journal.skipped(with_retries=True):
+    if _did_new_work(conductor) or not conductor.journal.skipped(with_retries=True):
         return False
     return not any(follows_from(error, call.error) for call in conductor.failed)
 
 
-def _has_worked(conductor: Conductor) -> bool:
+def _did_new_work(conductor: Conductor) -> bool:
     """Return whether the run may have done more than to replay recorded outcomes."""
-    return not conductor.loaded or conductor.journal.count > conductor.journal.read_upto
+    return not conductor.loaded or conductor.journal.count > conductor.journal.last_recorded_event
 
 
-async def _until_still(conductor: Conductor) -> None:
+async def _wait_until_quiescent(conductor: Conductor) -> None:
     """Wait until nothing in the run is still executing."""
     tree, since = conductor.tree, time.monotonic()
     if conductor.task is not None or tree.others or conductor.has_work():
@@ -125,25 +129,29 @@ async def _until_still(conductor: Conductor) -> None:
     while True:
         if not conductor.unwinding.begun:
             since = time.monotonic()
-        hurry = time.monotonic() - since > _OTHERS_S
-        left = any(
-            branch.durable or (branch.pool and not branch.background) or (branch.belongs and not hurry)
+        is_grace_over = time.monotonic() - since > _CANCELLED_BRANCH_GRACE_S
+        has_live_branches = any(
+            branch.durable or (branch.pool and not branch.background) or (branch.belongs and not is_grace_over)
             for branch in list(tree.others)
         )
-        if conductor.task is None and not (left or conductor.running or conductor.outliving or tree.has_cut_threads):
+        if conductor.task is None and not (
+            has_live_branches or conductor.running or conductor.outliving or tree.has_cut_threads
+        ):
             return
         try:
             if conductor.task is not None:
                 await asyncio.wait([conductor.task])
             else:
-                await asyncio.sleep(min(0.05, max(_LOOK_S, (time.monotonic() - since) / 10)) if _slow(conductor) else 0)
+                await asyncio.sleep(
+                    min(0.05, max(_MIN_POLL_S, (time.monotonic() - since) / 10)) if _needs_polling(conductor) else 0
+                )
         except asyncio.CancelledError as cancelled:
-            conductor.cut = True
+            conductor.cancels_steps = True
             conductor.halt(cancelled)
             conductor.poke()
 
 
-def _slow(conductor: Conductor) -> bool:
+def _needs_polling(conductor: Conductor) -> bool:
     """Return whether the remaining work needs more than one iteration of the event loop."""
     return not any(
         branch.task and (branch.awaits is None or branch.awaits.done()) for branch in list(conductor.tree.others)
@@ -165,55 +173,59 @@ async def _restart(steps: WorkerSteps) -> BaseException:
     return Afresh()
 
 
-async def _mark(steps: WorkerSteps, error: BaseException, *, by_handler: bool) -> None:
+async def _mark_steps_for_retry(steps: WorkerSteps, error: BaseException, *, by_handler: bool) -> None:
     """Mark the steps that the next attempt must retry, after this attempt failed with *error*."""
     conductor = steps.conductor
-    again = [call for call in conductor.unseen if call.stored.state == "failed" and not call.waits]
-    for call in again:
+    unseen_failures = [call for call in conductor.unseen if call.stored.state == "failed" and not call.waits]
+    for call in unseen_failures:
         call.step = call.stored._replace(seen=None)
-    marks = dict.fromkeys(again, "next")
+    marks = dict.fromkeys(unseen_failures, "next")
     if by_handler and conductor.loaded:
-        marks |= _unhandled(conductor, error)
+        marks |= _retry_marks(conductor, error)
     for call, mark in marks.items():
         call.step = call.stored._replace(again=mark)
         conductor.notes.add(call)
-    for call in steps.made_anew(list(marks)):
+    for call in steps.calls_to_forget(list(marks)):
         call.step = call.stored._replace(origin=FORGOTTEN, again=None)
         conductor.notes.add(call)
     try:
         await conductor.notes.flush()
-    except Exception as refused:
+    except Exception as flush_error:
         log.warning(
             "steps.unmarked",
-            reason=repr(refused),
+            reason=repr(flush_error),
             did="the next attempt replays the recorded errors instead of retrying the steps",
         )
 
 
-def _unhandled(conductor: Conductor, error: BaseException) -> dict[Call, str]:
+def _retry_marks(conductor: Conductor, error: BaseException) -> dict[Call, str]:
     """Return the retry marks for calls that the handler has not acted on. Makes the job dead if a retry cannot help."""
     chain = list(with_causes(error, _context_or_cause, members=True))
     failed = [call for call in conductor.failed if call.cancelled_at is None]
-    raised = [call for call in failed if any(link is call.error for link in chain)]
+    fatal_calls = [call for call in failed if any(link is call.error for link in chain)]
     timers = [call for call in failed if isinstance(call, Timer)]
-    if timers and any(type(link) is TimeoutError and all(link is not call.error for call in raised) for link in chain):
-        raised.append(timers[-1])
+    if timers and any(
+        type(link) is TimeoutError and all(link is not call.error for call in fatal_calls) for link in chain
+    ):
+        fatal_calls.append(timers[-1])
     # If the handler raised an error of its own, any step error that it received may be the cause.
-    joins = {join for call in raised for branch in upwards(call.receiver) for join in branch.joins}
-    causes = [call for call in failed if not raised or call in raised or not _is_caught(call, joins)]
+    joins = {join for call in fatal_calls for branch in upwards(call.receiver) for join in branch.joins}
+    causes = [call for call in failed if not fatal_calls or call in fatal_calls or not _is_caught(call, joins)]
     marks = {
-        call: "retry" if _has_waited(conductor, call) else "next"
+        call: "retry" if _ended_a_wait(conductor, call) else "next"
         for call in causes
-        if not acted_on(call, by_parents=call not in raised)
+        if not acted_on(call, by_parents=call not in fatal_calls)
         or (not call.waits and call.is_action and conductor.replay.may_go_another_way())
     }
-    if raised and not any(call in marks for call in raised):
-        conductor.run.handled = raised[0].label
-    first = min((call.stored.seen or 0 for call, mark in marks.items() if mark == "next"), default=None)
+    if fatal_calls and not any(call in marks for call in fatal_calls):
+        conductor.run.handled = fatal_calls[0].label
+    first_retried_seen = min((call.stored.seen or 0 for call, mark in marks.items() if mark == "next"), default=None)
     for call in conductor.cancelled:
-        at = call.cancelled_at or 0
-        last = call.is_action and conductor.journal.last_place <= max(at, call.stored.place)
-        if call.stored.again is None and (last or (first is not None and at >= first)):
+        cancelled_at = call.cancelled_at or 0
+        is_last_step = call.is_action and conductor.journal.last_place <= max(cancelled_at, call.stored.place)
+        if call.stored.again is None and (
+            is_last_step or (first_retried_seen is not None and cancelled_at >= first_retried_seen)
+        ):
             marks[call] = "next"
     return marks
 
@@ -247,22 +259,26 @@ def _context_or_cause(error: BaseException) -> BaseException | None:
 
 def acted_on(call: Call, *, by_parents: bool) -> bool:
     """Return whether the branch that received the error of *call*, or an ancestor, has called a step since."""
-    branch, seen = call.branch if call.in_series else call.receiver, call.stored.seen or call.stored.place
+    branch = call.branch if call.in_series else call.receiver
+    seen = call.stored.seen or call.stored.place
     while branch is not None and not call.handled:
         if branch.last_place > seen:
             return True
         branch = branch.parent if by_parents and branch.ended else None
-    return call.handled or _was_answered(call.receiver, call.error)
+    return call.handled or _was_handled_by_waiter(call.receiver, call.error)
 
 
-def _was_answered(branch: Branch | None, error: BaseException | None) -> bool:
+def _was_handled_by_waiter(branch: Branch | None, error: BaseException | None) -> bool:
     """Return whether *error* ended the spawned *branch*, and a branch that awaited it has called a step since."""
     if branch is None or branch.error is None or not follows_from(branch.error, error):
         return False
-    return any(waiter.last_place > before or _was_answered(waiter, error) for waiter, before in branch.told)
+    return any(
+        waiter.last_place > place_at_error or _was_handled_by_waiter(waiter, error)
+        for waiter, place_at_error in branch.error_receivers
+    )
 
 
-def _has_waited(conductor: Conductor, call: Call) -> bool:
+def _ended_a_wait(conductor: Conductor, call: Call) -> bool:
     """Return whether *call* ended a wait. Retrying it automatically would loop forever, as waits reset the attempts."""
     if not isinstance(call, Timer):
         return call.waits

@@ -62,8 +62,9 @@ class Interruptions:
 
     def add(self, branch: Branch) -> Interruption:
         """Interrupt *branch* as soon as it is in a call."""
-        self._open.append(added := Interruption(branch, self.tick()))
-        return added
+        interruption = Interruption(branch, self.tick())
+        self._open.append(interruption)
+        return interruption
 
     def remove(self, interruption: Interruption) -> None:
         """Forget *interruption*: its block or its branch has ended."""
@@ -78,25 +79,25 @@ class Interruptions:
 
     def land(self, cancel: Callable[[Call], None]) -> bool:
         """Interrupt every call that allows it now, and return whether there was one. *cancel* is the conductor's."""
-        acted = False
+        has_interrupted = False
         for interruption in self.waiting():
             branch, call = interruption.branch, interruption.branch.call
-            if call is None or not _can_end(call, interruption):
+            if call is None or not _can_interrupt(call, interruption):
                 continue
             interruption.tried.append(call)
-            acted = call.interrupted = True
+            has_interrupted = call.interrupted = True
             if branch.task is not None:
                 branch.task.cancel()
                 continue
             assert call.future is not None
-            for each in call.rivals or [call]:
-                cancel(each)
+            for rival in call.rivals or [call]:
+                cancel(rival)
             branch.call = None
             call.future.set_exception(Interrupted())
-        return acted
+        return has_interrupted
 
 
-def _can_end(call: Call, interruption: Interruption) -> bool:
+def _can_interrupt(call: Call, interruption: Interruption) -> bool:
     if call.interrupted or call.delivered:
         return False
     if isinstance(call, Hold):

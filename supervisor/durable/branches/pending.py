@@ -38,7 +38,7 @@ class Pending:
         """Waiting for branches to finish."""
         self.interruptions = Interruptions()
         self.stale = False
-        """Whether any call has been cancelled since the last `tidy`."""
+        """Whether any call has been cancelled since the last `remove_cancelled`."""
 
     def __bool__(self) -> bool:
         calls = (self.asked, self.loose, self.ready, self.tentative, self.dropped, self.ended, self.fresh, self.held)
@@ -54,7 +54,12 @@ class Pending:
         """Put *call* into the queue that matches the state of its recorded step."""
         step = call.stored
         if step.again == "next":
-            (self.tentative if step.seen else self.ended if step.state == "done" else self.ready).append(call)
+            if step.seen:
+                self.tentative.append(call)
+            elif step.state == "done":
+                self.ended.append(call)
+            else:
+                self.ready.append(call)
         elif step.seen == CANCELLED:
             self.dropped.append(call)
         elif step.state not in ("done", "failed"):
@@ -74,13 +79,13 @@ class Pending:
             else:
                 self.loose.append(call)
 
-    def revive(self) -> None:
+    def resume_dropped(self) -> None:
         """Resume the dropped calls, because the cancellation did not recur in this replay."""
         for call in self.dropped:
             (self.ended if call.stored.state == "done" else self.ready).append(call)
         self.dropped = []
 
-    def tidy(self) -> None:
+    def remove_cancelled(self) -> None:
         """Forget the calls that were cancelled."""
         if self.stale:
             self.stale = False

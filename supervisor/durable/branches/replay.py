@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import unquote
 
 from supervisor.durable.branches.tree import lineages_of
-from supervisor.durable.journal.call import CANCELLED, CHANGED_VERDICT, Call, Unsure
+from supervisor.durable.journal.call import CANCELLED, VALIDATOR_HINT, Call, Unsure
 from supervisor.durable.journal.origin import Origin
 
 if TYPE_CHECKING:
@@ -35,35 +35,39 @@ class CatchUp:
 
     def __init__(self, conductor: Conductor) -> None:
         self._of = conductor
+        """The run's conductor."""
 
     async def act(self) -> bool:
         """Perform the next action. Return False if the branches need more time. Raises Unsure."""
-        of, wanted = self._of, self._of.journal.wanted
+        conductor, wanted = self._of, self._of.journal.wanted
         assert wanted is not None
-        if not of.rest.all_rest() and of.rest.quiet_s < BUSY_S:
+        if not conductor.rest.all_rest() and conductor.rest.quiet_s < BUSY_S:
             return False
         if await self._end_branches("" if wanted.had_effect else wanted.origin.branch):
             return True
         if not wanted.had_effect:
-            of.journal.pass_over()
+            conductor.journal.pass_over()
             return True
         if (acted := await self._explain(wanted)) is not None:
             return acted
-        call = next(iter(of.pending.loose), None)
-        asks_again = call is not None and call.of_agent and call.only_asks
-        verdict = CHANGED_VERDICT if asks_again != wanted.is_model_call else ""
+        call = next(iter(conductor.pending.loose), None)
+        is_model_request = call is not None and call.of_agent and call.only_asks
+        validator_hint = VALIDATOR_HINT if is_model_request != wanted.is_model_call else ""
         if call is not None and call.of_agent:
             raise Unsure(
                 wanted.step,
                 f"{self._missed()}. If you changed the agent, its tools or the workflow, use `job.version` to keep the "
-                f"old code for older jobs. Otherwise the workflow or a hook of the agent is not deterministic{verdict}",
+                f"old code for older jobs. Otherwise the workflow or a hook of the agent is not deterministic"
+                f"{validator_hint}",
             )
-        renamed = ", or pass `formerly=` to a renamed step" if call is not None and call.family != wanted.name else ""
+        rename_hint = (
+            ", or pass `formerly=` to a renamed step" if call is not None and call.family != wanted.name else ""
+        )
         raise Unsure(
             wanted.step,
             f"{self._missed()}. If you changed the code, raise its `version` and put new steps, items and branches "
-            f"under `if job.version >= 2:`{renamed}. Otherwise the code is not "
-            f"deterministic: put I/O in steps, and get the time and random values from `job`{verdict}",
+            f"under `if job.version >= 2:`{rename_hint}. Otherwise the code is not "
+            f"deterministic: put I/O in steps, and get the time and random values from `job`{validator_hint}",
         )
 
     def may_go_another_way(self) -> bool:
@@ -71,50 +75,56 @@ class CatchUp:
         return False
 
     def _missed(self) -> str:
-        wanted, call = self._of.journal.wanted, next(iter(self._of.pending.loose), None)
+        wanted = self._of.journal.wanted
+        call = next(iter(self._of.pending.loose), None)
         assert wanted is not None
-        instead = "the replay did not reach it" if call is None else f"the code now calls {call.name!r}"
+        divergence = "the replay did not reach it" if call is None else f"the code now calls {call.name!r}"
         if call is not None and call.family == wanted.name:  # items may be encrypted, so errors must not show them
             if wanted.item is not None:
-                instead += " for another item"
+                divergence += " for another item"
             elif call.lineage.name != wanted.origin.branch:
-                instead += f" in {_shown(call.lineage.name)} instead of {_shown(wanted.origin.branch)}"
-        return f"the job recorded this step next, but {instead}"
+                divergence += (
+                    f" in {_format_branch(call.lineage.name)} instead of {_format_branch(wanted.origin.branch)}"
+                )
+        return f"the job recorded this step next, but {divergence}"
 
     async def _end_branches(self, under: str) -> bool:
         """Let the branches below the name *under* finish, if their end is unsequenced or sequenced later."""
-        of = self._of
+        conductor = self._of
 
-        def leads_there(call: Call) -> bool:
+        def is_branch_event_below(call: Call) -> bool:
             return not call.is_action and under in lineages_of(call.branch.lineage.name)
 
-        if chosen := list(filter(leads_there, of.pending.ended)):
-            of.pending.ended = [call for call in of.pending.ended if not leads_there(call)]
-            return await of.order(chosen)
-        call = next(filter(leads_there, of.journal.due_ends()), None)
-        return call is not None and await of.hand(call)
+        if branch_ends := list(filter(is_branch_event_below, conductor.pending.ended)):
+            conductor.pending.ended = [call for call in conductor.pending.ended if not is_branch_event_below(call)]
+            return await conductor.order(branch_ends)
+        call = next(filter(is_branch_event_below, conductor.journal.due_ends()), None)
+        return call is not None and await conductor.hand(call)
 
     async def _explain(self, wanted: Entry) -> bool | None:
         """Try each action that may lead the handler to *wanted*. Return None if nothing is left to try."""
-        of = self._of
-        pending = of.pending
+        conductor = self._of
+        pending = conductor.pending
         if (failed := self._acted_on(wanted)) is not None:
             if self.may_go_another_way():
-                return await of.progress.act(new=False)
+                return await conductor.progress.act(new=False)
             pending.tentative.remove(failed)
-            failed.handled, failed.step = True, failed.stored._replace(again=None)
-            of.notes.add(failed)
-            return await of.hand(failed)
+            failed.handled = True
+            failed.step = failed.stored._replace(again=None)
+            conductor.notes.add(failed)
+            return await conductor.hand(failed)
         ended, pending.ended = pending.ended, []
-        if await of.order(ended):
+        if await conductor.order(ended):
             return True
-        older = [*pending.ready, *of.running, *of.waits.paused]
-        if any(not call.waits and call.stored.place < wanted.step.place for call in older):
-            return await of.progress.act(new=False)
+        unfinished = [*pending.ready, *conductor.running, *conductor.waits.paused]
+        if any(not call.waits and call.stored.place < wanted.step.place for call in unfinished):
+            return await conductor.progress.act(new=False)
         if wanted.step.seen == CANCELLED:
-            of.journal.pass_over()
+            conductor.journal.pass_over()
             return True
-        return await self._go_around(wanted) if wanted.item is not None or wanted.is_out_of_turn else None
+        return (
+            await self._advance_independent_calls(wanted) if wanted.item is not None or wanted.is_out_of_turn else None
+        )
 
     def _acted_on(self, wanted: Entry) -> Call | None:
         """Return the first call due for a retry whose error the handler may have answered by calling *wanted*."""
@@ -125,30 +135,38 @@ class CatchUp:
             failed = [call for call in failed if not _is_other_item_of_loop(call, wanted)]
         return min(failed, key=lambda call: call.stored.seen or 0, default=None)
 
-    async def _go_around(self, wanted: Entry) -> bool | None:
+    async def _advance_independent_calls(self, wanted: Entry) -> bool | None:
         """Advance the calls that need not wait for *wanted*. Return None if there are none."""
-        of = self._of
-        pending, journal = of.pending, of.journal
+        conductor = self._of
+        pending, journal = conductor.pending, conductor.journal
         if (due := journal.next_due(any_=True)) is not None:
-            return await of.hand(due)
+            return await conductor.hand(due)
         if journal.match_any(pending.loose):
             pending.sort_loose(journal)
             return True
         if wanted.is_out_of_turn:
-            return await of.progress.act()
+            return await conductor.progress.act()
         loose = pending.loose if self._may_lack_items(wanted) else []
-        for call in [entry for entry in loose if entry.item is not None and not journal.lacks_steps_of(entry.item)]:
-            of.number(call)
+        for call in [
+            entry for entry in loose if entry.item is not None and not journal.has_uncalled_steps_for(entry.item)
+        ]:
+            conductor.number(call)
             pending.loose.remove(call)
             pending.ready.append(call)
-        under_way = [*pending.ready, *pending.tentative, *of.running, *of.waits.paused, *of.waits.open]
-        return await of.progress.act(new=False) if any(call.item is not None for call in under_way) else None
+        in_progress = [
+            *pending.ready,
+            *pending.tentative,
+            *conductor.running,
+            *conductor.waits.paused,
+            *conductor.waits.open,
+        ]
+        return await conductor.progress.act(new=False) if any(call.item is not None for call in in_progress) else None
 
     def _may_lack_items(self, wanted: Entry) -> bool:
         """Return whether earlier runs may have stopped inside the loop of *wanted*: no itemless step follows it."""
-        above = set(lineages_of(wanted.origin.branch))
-        later = (entry for entry in self._of.journal.to_come() if entry.had_effect and not entry.is_out_of_turn)
-        return not any(entry.item is None and entry.origin.branch in above for entry in later)
+        ancestors = set(lineages_of(wanted.origin.branch))
+        later_entries = (entry for entry in self._of.journal.to_come() if entry.had_effect and not entry.is_out_of_turn)
+        return not any(entry.item is None and entry.origin.branch in ancestors for entry in later_entries)
 
 
 def _is_other_item_of_loop(call: Call, entry: Entry) -> bool:
@@ -162,6 +180,6 @@ def _is_other_item_of_loop(call: Call, entry: Entry) -> bool:
     return branch == entry.origin.branch
 
 
-def _shown(branch: str) -> str:
+def _format_branch(branch: str) -> str:
     """Format the name of *branch* for a message, without the digests of items."""
     return f"branch {unquote(re.sub('~[0-9a-f]+', '', branch[1:]))!r}" if branch else "the handler"

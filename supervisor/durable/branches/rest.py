@@ -19,10 +19,10 @@ from supervisor.runtime.log import get_logger
 
 THREAD_S: Final = 0.25
 """How long a run waits for a thread to reach its next blocking point."""
-_WARN_S: Final = 10.0
-_TURNS: Final = 4
+_BUSY_WARNING_S: Final = 10.0
+_QUIET_ITERATIONS: Final = 4
 """The event loop iterations between the end of a task and the return of three nested gathers."""
-_MOST_TURNS: Final = 1000
+_MAX_ITERATIONS: Final = 1000
 
 log = get_logger("worker")
 
@@ -51,21 +51,21 @@ class Rest:
         An unbranched handler has settled once it waits in a call. But a run that *replays* may be expecting a step from
         a task that it does not know about yet.
         """
-        tree, quiet = self._tree, 0
-        for _ in range(_MOST_TURNS):
+        tree, quiet_iterations = self._tree, 0
+        for _ in range(_MAX_ITERATIONS):
             moves = tree.moves
             await asyncio.sleep(0)
-            if not (replays or tree.has_branched or tree.others) and _waits(tree.root.call):
+            if not (replays or tree.has_branched or tree.others) and _is_waiting(tree.root.call):
                 return
-            quiet = quiet + 1 if tree.moves == moves else 0
-            if quiet >= (_TURNS if tree.others or tree.root.task else 1):
+            quiet_iterations = quiet_iterations + 1 if tree.moves == moves else 0
+            if quiet_iterations >= (_QUIET_ITERATIONS if tree.others or tree.root.task else 1):
                 return
 
-    async def thread_reacts(self, call: Call) -> None:
+    async def wait_for_thread(self, call: Call) -> None:
         """Let the thread that received *call* settle, so that the branch whose wait finished first wins a race."""
-        branch, until = call.receiver, time.monotonic() + THREAD_S
+        branch, deadline = call.receiver, time.monotonic() + THREAD_S
         if branch is not None and branch.task is None and any(branch.is_spawned for branch in list(self._tree.others)):
-            while branch.call is None and not branch.ended and time.monotonic() < until:  # noqa: ASYNC110
+            while branch.call is None and not branch.ended and time.monotonic() < deadline:  # noqa: ASYNC110
                 await asyncio.sleep(0.001)
 
     def all_rest(self, *, sleeps: bool = True, timers: bool = True) -> bool:
@@ -73,7 +73,7 @@ class Rest:
         for branch in (self._tree.root, *list(self._tree.others)):
             future = None if branch.call is None else branch.call.future
             if not branch.ended and (branch.call is None or (future is not None and future.cancelled())):
-                if self.quiet_s > _WARN_S:
+                if self.quiet_s > _BUSY_WARNING_S:
                     self._warn(branch.lineage.name or "the handler")
                 return False
         return True
@@ -91,17 +91,17 @@ class Rest:
         """The maximum delay before a job that releases its worker now must run again."""
         return math.inf
 
-    def _warn(self, where: str) -> None:
+    def _warn(self, branch_name: str) -> None:
         if not self._warned:
             self._warned = True
             log.warning(
                 "job.branch_busy",
-                at=where,
+                at=branch_name,
                 for_s=round(self.quiet_s),
                 reason="this branch is busy outside a step, so the job can neither continue nor release its worker",
                 remedy="do long work in a step, sleep with job.sleep, and cancel any heartbeat before the job waits",
             )
 
 
-def _waits(call: Call | None) -> bool:
+def _is_waiting(call: Call | None) -> bool:
     return call is not None and call.future is not None and not call.future.done()

@@ -27,125 +27,130 @@ if TYPE_CHECKING:
     from supervisor.durable.journal.journal import Journal
 
 
-def at_once(of: Conductor, call: Call) -> Awaitable[object] | None:
+def at_once(conductor: Conductor, call: Call) -> Awaitable[object] | None:
     """Deliver or start *call* if that needs no query. Otherwise return what to await. A thread may call this."""
-    root = of.tree.root
-    if not of.quiet or call.receiver is not root or of.must_stop() or of.running:
-        return of.ask(call)
-    journal = of.journal
+    root = conductor.tree.root
+    if not conductor.quiet or call.receiver is not root or conductor.must_stop() or conductor.running:
+        return conductor.ask(call)
+    journal = conductor.journal
     try:
         if journal.has_steps and (journal.claim(call) or (journal.wanted is not None and journal.match_any([call]))):
             step = call.stored
             if step.state == "done" and (step.seen or (step.seen is None and step.origin is None)):
-                of.deliver(call)
+                conductor.deliver(call)
                 return None
-            return of.ask(call)
-        if call.waits or journal.wanted is not None or of.store.draining() or not of.store.holds():
-            return of.ask(call)
-        if of.announces(call) or not of.notes.empty:
-            return announce(of, call)
-        of.number(call)
+            return conductor.ask(call)
+        if call.waits or journal.wanted is not None or conductor.store.draining() or not conductor.store.holds():
+            return conductor.ask(call)
+        if conductor.announces(call) or not conductor.notes.empty:
+            return announce(conductor, call)
+        conductor.number(call)
     except (Unsure, InvalidStep) as error:
-        of.halt(error)
-        return of.ask(call)
+        conductor.halt(error)
+        return conductor.ask(call)
     call.taken_up, root.call = True, call
-    of.running.add(call)
+    conductor.running.add(call)
     return None
 
 
-async def announce(of: Conductor, call: Call) -> None:
+async def announce(conductor: Conductor, call: Call) -> None:
     """Start the new step *call* after storing the buffered updates, which include its own if it is announced."""
-    if of.task is not None or not is_sequential(of, call):
-        await of.ask(call)
+    if conductor.task is not None or not is_sequential(conductor, call):
+        await conductor.ask(call)
         return
     try:
-        _admit(of, call)
+        _admit(conductor, call)
         call.branch.call = call
-        of.running.add(call)
-        await of.notes.flush()
+        conductor.running.add(call)
+        await conductor.notes.flush()
     except asyncio.CancelledError:
-        of.cancel(call)
+        conductor.cancel(call)
         raise
     except GeneratorExit:
         raise
     except BaseException as error:
-        of.halt(error)
-    if of.halted is not None or of.must_stop():
-        of.running.discard(call)
-        of.pending.ready.append(call)  # keeps the conductor going until it halts and ends this branch
-        await of.turn(call)
+        conductor.halt(error)
+    if conductor.halted is not None or conductor.must_stop():
+        conductor.running.discard(call)
+        conductor.pending.ready.append(call)  # keeps the conductor going until it halts and ends this branch
+        await conductor.turn(call)
 
 
-def _admit(of: Conductor, call: Call) -> None:
+def _admit(conductor: Conductor, call: Call) -> None:
     """Add the new step *call* to the journal, and to the buffered updates if it is announced."""
-    call.announced = of.announces(call)
-    of.number(call)
+    call.announced = conductor.announces(call)
+    conductor.number(call)
     call.taken_up = True
     if call.announced:
-        of.notes.add(call)
+        conductor.notes.add(call)
 
 
-def is_sequential(of: Conductor, call: Call) -> bool:
+def is_sequential(conductor: Conductor, call: Call) -> bool:
     """Return whether *call* is all that the run is doing, in a handler that has never started a branch."""
-    tree = of.tree
+    tree = conductor.tree
     if tree.has_branched or tree.others or tree.timers or tree.root_key is None:
         return False
-    if of.halted is not None or of.running or of.closing or of.must_stop():
+    if conductor.halted is not None or conductor.running or conductor.closing or conductor.must_stop():
         return False
     return call.is_action and call.branch is call.receiver is tree.root
 
 
-async def conduct(of: Conductor) -> bool:
+async def conduct(conductor: Conductor) -> bool:
     """Handle the call that has started the conductor's task. Return False if its loop has to continue."""
-    asked = of.pending.asked
-    if len(asked) != 1 or not _is_undisturbed(of, call := asked[0]):
+    new_calls = conductor.pending.asked
+    if len(new_calls) != 1 or not _is_undisturbed(conductor, call := new_calls[0]):
         return False
-    if not of.loaded:
-        of.open(await of.store.load(of.run))
-        if not _is_undisturbed(of, call):
+    if not conductor.loaded:
+        conductor.open(await conductor.store.load(conductor.run))
+        if not _is_undisturbed(conductor, call):
             return False
-    journal = of.journal
+    journal = conductor.journal
     if call.step is None and journal.has_steps:
         journal.claim(call)
-    if _is_next(journal, call):
-        of.deliver(asked.pop())
+    if _is_next_to_deliver(journal, call):
+        conductor.deliver(new_calls.pop())
         return True
     # `supervisor check` looks for new calls in the loop's queues. Its store is always draining.
-    if journal.wanted is not None or of.store.draining():
+    if journal.wanted is not None or conductor.store.draining():
         return False
     if _is_open_wait(call):
-        return await _wait(of, asked.pop())
-    if call.step is not None or not of.store.holds():
+        return await _wait(conductor, new_calls.pop())
+    if call.step is not None or not conductor.store.holds():
         return False
-    _admit(of, asked.pop())
-    await of.order([], [call])
-    return call in of.running and not of.was_poked
+    _admit(conductor, new_calls.pop())
+    await conductor.order([], [call])
+    return call in conductor.running and not conductor.was_poked
 
 
-async def _wait(of: Conductor, call: Call) -> bool:
+async def _wait(conductor: Conductor, call: Call) -> bool:
     if call.step is None:
-        of.number(call)
-    waits = of.waits
+        conductor.number(call)
+    waits = conductor.waits
     waits.add(call)
-    if over := await waits.over([]):
-        await of.order(over)
-        if not _is_undisturbed(of, call):
+    if finished_waits := await waits.over([]):
+        await conductor.order(finished_waits)
+        if not _is_undisturbed(conductor, call):
             return False
-        of.deliver(of.pending.fresh.popleft())
+        conductor.deliver(conductor.pending.fresh.popleft())
         return True
-    if _is_undisturbed(of, call) and not of.tree.alarms:
-        of.leave(waits.outcome())
-        if of.halted is not None and of.notes.empty:
-            of.unwinding.cancel_all(of.halted)
+    if _is_undisturbed(conductor, call) and not conductor.tree.alarms:
+        conductor.leave(waits.outcome())
+        if conductor.halted is not None and conductor.notes.empty:
+            conductor.unwinding.cancel_all(conductor.halted)
     return False
 
 
-def _is_undisturbed(of: Conductor, call: Call) -> bool:
+def _is_undisturbed(conductor: Conductor, call: Call) -> bool:
     """Return whether the handler still waits for *call*, and nothing else has needed the conductor's task."""
-    return not of.was_poked and call.future is not None and not call.future.done() and is_sequential(of, call)
+    return (
+        not conductor.was_poked
+        and call.future is not None
+        and not call.future.done()
+        and is_sequential(conductor, call)
+    )
 
 
-def _is_next(journal: Journal, call: Call) -> bool:
+def _is_next_to_deliver(journal: Journal, call: Call) -> bool:
     """Return whether *call* has a recorded result, which the handler received before it made any other call."""
     step, wanted = call.step, journal.wanted
     if step is None or step.state != "done" or not step.seen or step.again == "next":

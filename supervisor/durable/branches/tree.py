@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_LONGEST_NAME: Final = 120
+_MAX_NAME_LENGTH: Final = 120
 
 running: Final[dict[asyncio.Task[Any] | int, Branch]] = {}
 """The branches of all runs in this process, by their task or the id of their thread."""
@@ -95,7 +95,7 @@ class Branch:
     """The exception that the branch's function raised."""
     joins: frozenset[object] = frozenset()
     """The waits that received this error. The branches of one `wait_all` or task group share the same wait."""
-    told: tuple[tuple[Branch, int], ...] = ()
+    error_receivers: tuple[tuple[Branch, int], ...] = ()
     """The branches that received this error through `job`, each with its `last_place` at that moment."""
     background = False
     """Whether the branch has been busy for so long that the run no longer waits for it to become idle."""
@@ -210,7 +210,7 @@ class Tree:
         """
         ordinal = ordinal or parent.lineage.use(f" {label}{mark}")
         name = f"{parent.lineage.name}{label}{mark}#{ordinal}"
-        if len(name) > _LONGEST_NAME:
+        if len(name) > _MAX_NAME_LENGTH:
             name = "/" + blake2b(name.encode(), digest_size=8).hexdigest()
         lineage = self.spare.pop(name) if name in self.spare else Lineage(name)
         branch = self.branch_class(self, parent, lineage, own=own)
@@ -265,13 +265,13 @@ class Tree:
 def follow(branch: Branch, coro: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]:
     """Await *coro* for *branch*, tracking each time that it resumes and the future that it then awaits."""
     tree = branch.tree
-    go_on: Callable[[Any], Any] = coro.send
+    resume: Callable[[Any], Any] = coro.send
     sent: Any = None
     while True:
         tree.moves += 1
         awaits = branch.awaits = None
         try:
-            awaits = branch.awaits = go_on(sent)
+            awaits = branch.awaits = resume(sent)
         except StopIteration as end:
             value: T = end.value
             return value
@@ -280,9 +280,9 @@ def follow(branch: Branch, coro: Coroutine[Any, Any, T]) -> Generator[Any, Any, 
         if not tree.strayed and branch.call is None and awaits is not None:
             tree.suspends(awaits)
         try:
-            go_on, sent = coro.send, (yield awaits)
+            resume, sent = coro.send, (yield awaits)
         except GeneratorExit:
             coro.close()
             raise
         except BaseException as error:
-            go_on, sent = coro.throw, error
+            resume, sent = coro.throw, error

@@ -33,8 +33,8 @@ IN_PLACE_S: Final = 5.0
 
 _SINCE_EARLIER_RUN_S: Final = 3600.0
 """The assumed duration of a wait that started in an earlier run: long enough for all branches to be idle."""
-_LOOK_S: Final = 0.2
-_PASSED: Final = "TimeoutError: the timeout expired"
+_POLL_S: Final = 0.2
+_TIMEOUT_ERROR_TEXT: Final = "TimeoutError: the timeout expired"
 
 
 class Waits:
@@ -48,10 +48,10 @@ class Waits:
         self.open: dict[Call, None] = {}
         self.timers: dict[Timer, None] = {}
         self.paused: dict[Call, None] = {}
-        self._known: list[tuple[Call, WaitAnswer]] = []  # already finished when the journal was loaded
-        self._unlinked: list[Call] = []
-        self._look_at = math.inf
-        self._told: set[Call] = set()  # the database wakes the job for these
+        self._known_answers: list[tuple[Call, WaitAnswer]] = []  # already finished when the journal was loaded
+        self._unlinked_gathers: list[Call] = []
+        self._next_poll_at = math.inf
+        self._registered: set[Call] = set()  # the database wakes the job for these
 
     def __bool__(self) -> bool:
         return bool(self.open or self.timers or self.paused)
@@ -64,7 +64,8 @@ class Waits:
         if step is not None and step.state in ("waiting", "woken"):
             call.took_s = _SINCE_EARLIER_RUN_S
         if step is not None and step.state == "failed" and call.kind == "message" and call.until is not None:
-            call.until, step = None, step._replace(identity={**(step.identity or {}), "retried": True})
+            call.until = None
+            step = step._replace(identity={**(step.identity or {}), "retried": True})
         if step is not None:
             call.step = step._replace(state="waiting", seen=None, again=None, ends=None)
         if isinstance(call, Timer):
@@ -72,14 +73,14 @@ class Waits:
             return
         self.open[call] = None
         if step is not None and step.ends is not None and call.jobs is None:  # `gather` may put jobs back
-            self._known.append((call, WaitAnswer(step.ends, step.value, step.ago_s, None)))
+            self._known_answers.append((call, WaitAnswer(step.ends, step.value, step.ago_s, None)))
             return
         if call.jobs is not None:
-            self._unlinked.append(call)
+            self._unlinked_gathers.append(call)
             if not call.has_row:
                 call.step = step
                 self._notes.add(call)
-        self._look_at = 0.0
+        self._next_poll_at = 0.0
 
     def pause(self, call: Call, seconds: float) -> None:
         """Make the step *call* back off before its next attempt."""
@@ -95,14 +96,16 @@ class Waits:
     @property
     def next_at(self) -> float:
         """The earliest time at which a wait may finish (monotonic)."""
-        return min([self._look_at if self.open else math.inf, *(call.due for call in (*self.timers, *self.paused))])
+        return min(
+            [self._next_poll_at if self.open else math.inf, *(call.due for call in (*self.timers, *self.paused))]
+        )
 
-    def pauses_over(self) -> list[Call]:
+    def pop_elapsed_backoffs(self) -> list[Call]:
         """Remove and return the steps whose backoff has elapsed."""
-        over = [call for call in self.paused if call.due <= time.monotonic()]
-        for call in over:
+        elapsed = [call for call in self.paused if call.due <= time.monotonic()]
+        for call in elapsed:
             del self.paused[call]
-        return over
+        return elapsed
 
     def expired(self) -> list[Timer]:
         """Return the timeouts that have expired."""
@@ -111,80 +114,87 @@ class Waits:
 
     async def over(self, expired: list[Timer], *, timers_only: bool = False) -> list[Call]:
         """Remove and return the finished waits, each with its outcome in `step`. *expired* lists the timeouts."""
-        found: list[tuple[Call, WaitAnswer]] = []
+        answers: list[tuple[Call, WaitAnswer]] = []
         now = time.monotonic()
         if self.open and not timers_only:
-            found, self._known = self._known, []
-            if expired or (found and any(call.kind == "message" for call in self.open)):
-                found, self._look_at = [], 0.0  # another wait may have been first, and messages need a query
-            if self._look_at <= now and not found:
-                found = await self._look([*self.open, *(call for call in self.timers if call in self._told)])
-        if not (found or expired):
+            answers, self._known_answers = self._known_answers, []
+            if expired or (answers and any(call.kind == "message" for call in self.open)):
+                answers, self._next_poll_at = [], 0.0  # another wait may have been first, and messages need a query
+            if self._next_poll_at <= now and not answers:
+                answers = await self._poll([*self.open, *(call for call in self.timers if call in self._registered)])
+        if not (answers or expired):
             return []
-        found += [(timer, WaitAnswer("failed", None, now - timer.due, None)) for timer in expired]
-        over: list[Call] = []
-        by_arrival, least = any(_rank(*wait) for wait in found), math.inf
-        for call, answer in sorted(found, key=lambda wait: -_ago_s(*wait, by_arrival=by_arrival)):
-            if (rank := _rank(call, answer)) > least:  # the handler's next wait may have ended before it too
-                self._look_at = 0.0
+        answers += [(timer, WaitAnswer("failed", None, now - timer.due, None)) for timer in expired]
+        finished: list[Call] = []
+        by_arrival = any(_rank(*wait) for wait in answers)
+        min_rank = math.inf
+        for call, answer in sorted(answers, key=lambda wait: -_ago_s(*wait, by_arrival=by_arrival)):
+            if (rank := _rank(call, answer)) > min_rank:  # the handler's next wait may have ended before it too
+                self._next_poll_at = 0.0
                 break
-            least = rank
-            if call.kind == "message" and over and call.branch.is_spawned:  # it may have lost a race against those
-                self._look_at = 0.0
+            min_rank = rank
+            if call.kind == "message" and finished and call.branch.is_spawned:  # it may have lost a race against those
+                self._next_poll_at = 0.0
                 break
             state, value = answer.ends or "", answer.value
             if call.jobs is not None and call in self.open:
-                ended = await self._store.gathered(self._run, call.stored.name, call.stored.number)
-                state, value = gather.outcome(self._run, call.name, call.jobs, ended)
+                children = await self._store.gathered(self._run, call.stored.name, call.stored.number)
+                state, value = gather.outcome(self._run, call.name, call.jobs, children)
             if call in self.open or call in self.timers:  # it may have been cancelled meanwhile
                 self.discard(call)
                 if call.step is None:
                     self._journal.begin(call)
                 ran_s = call.took_s + time.monotonic() - call.asked_at
-                call.ends(state, value, ran_s, _PASSED if isinstance(call, Timer) else None)
-                over.append(call)
+                call.ends(state, value, ran_s, _TIMEOUT_ERROR_TEXT if isinstance(call, Timer) else None)
+                finished.append(call)
             if call.kind == "message":
-                self._look_at = 0.0  # check again for the remaining waits, including others on this topic
+                self._next_poll_at = 0.0  # check again for the remaining waits, including others on this topic
                 break
-        return over
+        return finished
 
-    async def _look(self, calls: list[Call]) -> list[tuple[Call, WaitAnswer]]:
+    async def _poll(self, calls: list[Call]) -> list[tuple[Call, WaitAnswer]]:
         await self._notes.flush()  # child jobs are linked to their step's row, which must exist
-        while self._unlinked:
-            call = self._unlinked.pop(0)
+        while self._unlinked_gathers:
+            call = self._unlinked_gathers.pop(0)
             if call in self.open:
                 await self._store.gather(self._run, call.stored.name, call.stored.number, call.jobs or ())
         calls = [call for call in calls if call.cancelled_at is None]
         for call in calls:
             call.has_row = True
-        answers = await self._store.wait(self._run, [_wait(call) for call in calls])
-        self._told = set(calls)
+        answers = await self._store.wait(self._run, [_wait_of_call(call) for call in calls])
+        self._registered = set(calls)
         now = time.monotonic()
-        self._look_at = math.inf
-        both = [(call, answer) for call, answer in zip(calls, answers, strict=True) if not isinstance(call, Timer)]
-        for call, answer in both:
+        self._next_poll_at = math.inf
+        answered = [(call, answer) for call, answer in zip(calls, answers, strict=True) if not isinstance(call, Timer)]
+        for call, answer in answered:
             if answer.ends is None:
                 left_s = math.inf if answer.left_s is None else answer.left_s
-                self._look_at = min(self._look_at, now + (left_s if call.kind == "sleep" else min(left_s, _LOOK_S)))
-        return [(call, answer) for call, answer in both if answer.ends is not None]
+                self._next_poll_at = min(
+                    self._next_poll_at, now + (left_s if call.kind == "sleep" else min(left_s, _POLL_S))
+                )
+        return [(call, answer) for call, answer in answered if answer.ends is not None]
 
     @property
     def are_long(self) -> bool:
         """Whether the waits are long enough to justify releasing the worker."""
-        soon = time.monotonic() + IN_PLACE_S
-        return bool(self.open or self.paused) and not self.expired() and all(call.due > soon for call in self.paused)
+        in_place_until = time.monotonic() + IN_PLACE_S
+        return (
+            bool(self.open or self.paused)
+            and not self.expired()
+            and all(call.due > in_place_until for call in self.paused)
+        )
 
     async def hand_over(self) -> bool:
         """Ensure that the database will wake the job for these waits. Return False if they had to be sent first."""
         timers = [call for call in self.timers if call.outlasts_run]
         calls = [*self.open, *timers]
-        if self._told.issuperset(calls):
+        if self._registered.issuperset(calls):
             return True
         for call in timers:
             if call.step is None:
                 self._journal.begin(call)
             call.for_s = max(0.0, call.due - time.monotonic())
-        self._known = await self._look(calls)
+        self._known_answers = await self._poll(calls)
         return False
 
     def outcome(self, back_in_s: float = math.inf) -> Outcome:
@@ -207,6 +217,6 @@ def _ago_s(call: Call, answer: WaitAnswer, *, by_arrival: bool) -> float:
     return answer.ago_s or 0.0
 
 
-def _wait(call: Call) -> Wait:
+def _wait_of_call(call: Call) -> Wait:
     step = call.stored
     return Wait(*step[:4], step.origin, call.signal, call.until, call.for_s, step.identity)

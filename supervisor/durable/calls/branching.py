@@ -37,9 +37,9 @@ class Branching(StepCaller):
         self._checked(str(name)[:100], check_key, "its name", name, MAX_STEP_NAME_BYTES)
         if not callable(function):
             self.refuse(name, "pass the function and its arguments, without calling it: spawn(name, function, *args)")
-        most = math.inf if limit is None else self._checked(name, check_int, "limit", limit, 1, MAX_STEPS)
-        mark = "" if item is None else "~" + hash_of(f"{self.run.job.id} {self._item(name, item)}")
-        return self.spawns.spawn(name, partial(function, *args), item, mark, most)
+        max_running = math.inf if limit is None else self._checked(name, check_int, "limit", limit, 1, MAX_STEPS)
+        item_digest = "" if item is None else "~" + hash_of(f"{self.run.job.id} {self._item(name, item)}")
+        return self.spawns.spawn(name, partial(function, *args), item, item_digest, max_running)
 
     def wait_all(self, branches: Iterable[object], *, return_exceptions: bool) -> Any:
         """Wait until all *branches* have finished, and return their results."""
@@ -52,8 +52,8 @@ class Branching(StepCaller):
     def timeout(self, duration: Seconds, item: Item | None) -> LimitedBlock:
         """A block that is interrupted after *duration*."""
         seconds = self._checked("timeout", check_timeout, "duration", duration, MAX_DELAY_S)
-        plain = self._item("timeout", item)
-        return LimitedBlock(self.spawns, seconds, plain, self._count(TIMER, plain))
+        checked_item = self._item("timeout", item)
+        return LimitedBlock(self.spawns, seconds, checked_item, self._count(TIMER, checked_item))
 
     def _stranger(self, name: str, key: object) -> Branch:
         if self._spawns is not None and any(spawned.name == name for spawned in self._spawns.all):
@@ -80,8 +80,8 @@ class Branching(StepCaller):
 
     def _check_branches_ended(self) -> None:
         """Raise if a spawned branch is still running or has an unread error, so the job cannot finish yet."""
-        if (unread := self.unread_error()) is not None:
-            raise unread
+        if (unread_error := self.unread_error()) is not None:
+            raise unread_error
         for spawned in () if self._spawns is None else self._spawns.all:
             if spawned.ended_at == math.inf and not spawned.is_cancelled:
                 self.refuse(

@@ -43,12 +43,12 @@ _NO_COMPENSATION: Final = (
     "`compensate` cannot name a step of an agent. Let the agent return its decision and perform it in a job.step, "
     "or clean up in a `when_dead` handler"
 )
-_LEFT_OUT: Final = (
+_CALL_NOT_REPLAYED: Final = (
     "this call of the agent has finished, but the replay left it out, so the model would not learn of its result. "
     "Was the tool renamed or removed, or does it now need other arguments or an approval? Restore it for jobs that "
     "are in progress, and retry the job"
 )
-_BRANCH: Final = "agent.call"
+_BRANCH_NAME: Final = "agent.call"
 
 
 @dataclass(eq=False)
@@ -66,7 +66,7 @@ class _Request:
             self.outcome.set_exception(error)
 
 
-class _AllOrMore(AllWithErrors):
+class _AllOrNewRequest(AllWithErrors):
     """A wait for branches that ends early if the library makes another request with an item."""
 
     requests: list[_Request]
@@ -86,11 +86,11 @@ class Bridge:
         self._branch = steps.branch_for(name)
         self._context = copy_context()
         self._requests: list[_Request] = []
-        self._began_at = 0  # the place of the first step
+        self._first_place = 0  # the place of the first step
         self.recorded_time: float | None = None
         """When the library got the result of its latest step without an item. It is the same in each replay."""
-        self._woken = asyncio.Event()
-        self._has_ordered_request = self._has_abandoned = self._is_closed = self._joins = False
+        self._wakeup = asyncio.Event()
+        self._has_ordered_request = self._has_abandoned = self._is_closed = self._is_joining = False
 
     def refuse(self, reason: str) -> NoReturn:
         """Halt the run, and raise InvalidStep."""
@@ -106,9 +106,10 @@ class Bridge:
             if self._has_abandoned or self._has_ordered_request:
                 self.refuse(CANCELLED if self._has_abandoned else CONCURRENT)
             self._has_ordered_request = True
-        self._requests.append(request := _Request(work, item))
-        self._woken.set()
-        if self._joins:
+        request = _Request(work, item)
+        self._requests.append(request)
+        self._wakeup.set()
+        if self._is_joining:
             self.steps.conductor.poke()
         try:
             value: T = await request.outcome
@@ -126,11 +127,13 @@ class Bridge:
         assert handler is not None
         if name in handler.compensations:
             steps.refuse(name, _NO_COMPENSATION)
-        changed = [(var, value) for var, value in copy_context().items() if self._context.get(var, self) is not value]
+        changed_vars = [
+            (var, value) for var, value in copy_context().items() if self._context.get(var, self) is not value
+        ]
 
         async def function() -> object:
             with ExitStack() as restore:
-                for var, value in changed:
+                for var, value in changed_vars:
                     restore.callback(var.reset, var.set(value))
                 return await body()
 
@@ -139,7 +142,8 @@ class Bridge:
             call.max_bytes, call.only_asks, call.of_agent = MAX_SERIES_STEP_BYTES, only_asks, True
             call.announced = handler.when_dead is not None
             value = await StepFunction(steps, call, ANYTHING, function, (), None, 1, None).carry_out()
-            steps.untyped, self._began_at = None, self._began_at or call.stored.place
+            steps.untyped = None
+            self._first_place = self._first_place or call.stored.place
             if item is None:
                 self.recorded_time = (call.stored.identity or {}).get("at", self.recorded_time)
             return StepName(call.stored.name, call.label, call.stored.number, steps.key_of(call)), value
@@ -151,7 +155,7 @@ class Bridge:
     async def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run *coroutine* in a helper task, and serve its requests until it ends."""
         task = asyncio.Task(coroutine)  # bypass the task factory: this is not a branch
-        task.add_done_callback(lambda _: self._woken.set())
+        task.add_done_callback(lambda _: self._wakeup.set())
         try:
             while not task.done():
                 if any(request.item for request in self._requests):
@@ -160,8 +164,8 @@ class Bridge:
                     self._check_nothing_is_left_out()
                     await self._serve(self._requests.pop())
                 else:
-                    self._woken.clear()
-                    await self._woken.wait()
+                    self._wakeup.clear()
+                    await self._wakeup.wait()
         finally:
             self._is_closed = True
             task.cancel()
@@ -176,15 +180,15 @@ class Bridge:
 
     def _check_nothing_is_left_out(self) -> None:
         """The engine alone would go on for a while, because the items of a loop may come in any order."""
-        conductor, own = self.steps.conductor, self._branch.lineage.name
-        for entry in conductor.journal.to_come() if self._began_at else ():
+        conductor, branch_name = self.steps.conductor, self._branch.lineage.name
+        for entry in conductor.journal.to_come() if self._first_place else ():
             step, branch = entry.step, entry.origin.branch
-            if step.place < self._began_at or not entry.had_effect or entry.is_out_of_turn:
+            if step.place < self._first_place or not entry.had_effect or entry.is_out_of_turn:
                 continue
-            if branch == own:
+            if branch == branch_name:
                 return
-            if step.state == "done" and step.seen and branch.startswith(f"{own}/{_BRANCH}~"):
-                self.steps.refuse(label_of(step), _LEFT_OUT)
+            if step.state == "done" and step.seen and branch.startswith(f"{branch_name}/{_BRANCH_NAME}~"):
+                self.steps.refuse(label_of(step), _CALL_NOT_REPLAYED)
 
     async def _serve(self, request: _Request) -> None:
         try:
@@ -199,24 +203,24 @@ class Bridge:
 
     async def _serve_concurrently(self) -> None:
         started: dict[_Request, SpawnedBranch] = {}
-        self._joins = True
+        self._is_joining = True
         try:
-            while new := [request for request in self._requests if request.item]:
-                for request in new:
+            while item_requests := [request for request in self._requests if request.item]:
+                for request in item_requests:
                     self._requests.remove(request)
-                    started[request] = self.steps.spawn(_BRANCH, request.work, (), request.item, None)
-                join = _AllOrMore(self._branch, list(started.values()))
+                    started[request] = self.steps.spawn(_BRANCH_NAME, request.work, (), request.item, None)
+                join = _AllOrNewRequest(self._branch, list(started.values()))
                 join.name, join.requests = self._name, self._requests
                 await self.steps.carry_out(join, self._wait(join))
             join.outcome()
             for request, spawned in started.items():
                 if spawned.branch.error is not None:
-                    spawned.branch.told += ((self._branch, self._branch.last_place),)
+                    spawned.branch.error_receivers += ((self._branch, self._branch.last_place),)
                 request.settle(spawned.value, spawned.branch.error)
         finally:
-            self._joins = False
+            self._is_joining = False
             for request in started:
                 request.outcome.cancel()
 
-    def _wait(self, join: _AllOrMore) -> Procedure:
+    def _wait(self, join: _AllOrNewRequest) -> Procedure:
         yield self.steps.conductor.ask(join)

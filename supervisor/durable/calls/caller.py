@@ -43,17 +43,17 @@ from supervisor.runtime.log import get_logger
 if TYPE_CHECKING:
     from supervisor.durable.host import Host
 
-_COUNTING: Final = threading.Lock()
+_COUNTER_LOCK: Final = threading.Lock()
 _JSON_TYPE: Final = re.compile(r"'(dict|list|str)'|not (dict|list|str)\b")
 T = TypeVar("T")
 
-_BREATH: Final = 200
+_CALLS_PER_YIELD: Final = 200
 
 log = get_logger("worker")
 
 
 @lru_cache(1024)
-def _is_usable(name: str) -> bool:
+def _is_valid_step_name(name: str) -> bool:
     """Return whether a step may have this *name*. Most jobs use the same few names."""
     try:
         return check_key("", name, MAX_STEP_NAME_BYTES) not in (TIMER, BRANCH_END)
@@ -64,7 +64,7 @@ def _is_usable(name: str) -> bool:
 class StepCaller:
     """The base class that creates and executes the calls of one run."""
 
-    _cut_off: str | None = None
+    _cancelled_by_asyncio: str | None = None
     _is_unexpected = False  # whether each call must go through `_expect_steps`
     untyped: tuple[str, str] | None = None
     """The latest step that returned a dict, list or str without a return annotation, and its function's name."""
@@ -85,35 +85,38 @@ class StepCaller:
         self._names: set[str] = set()  # the names that have been validated
         self._keys = conductor.keys
         self._uses: defaultdict[tuple[object, str | None], int] = defaultdict(int)
-        self._first_users: dict[str, str] = {}  # for each name of a renamed step, the first step that declared it
+        self._first_declarers: dict[str, str] = {}  # for each name of a renamed step, the first step that declared it
 
     # ---- names and keys
 
     def renamed(self, name: str, formerly: str | Sequence[str]) -> None:
         """Make calls of *name* match the steps that were recorded under the names in *formerly*."""
         self._checked(str(name)[:100], check_key, "its name", name, MAX_STEP_NAME_BYTES)
-        formers = self._keys.formers.setdefault(name, [])
+        former_names = self._keys.former_names.setdefault(name, [])
         for former in formerly if isinstance(formerly, list | tuple) else [cast("str", formerly)]:
             self._checked(name, check_key, "formerly", former, MAX_STEP_NAME_BYTES)
             if former in (name, TIMER, BRANCH_END):
                 self.refuse(
                     name, f"{former!r} cannot be in `formerly=`: it is the step's current name, or a reserved name"
                 )
-            if former not in formers:
-                formers.append(former)
+            if former not in former_names:
+                former_names.append(former)
         self._join_family(name)
 
     def _join_family(self, name: str) -> None:
         """Make steps that once shared a name share one turn counter, as they did before the rename."""
-        names, renames = self._keys.names_of(name), self._tree.renames or {}
-        users = [self._first_users.setdefault(member, member if member in self._names else name) for member in names]
-        family = users[0]
+        names = self._keys.names_of(name)
+        renames = self._tree.renames or {}
+        declarers = [
+            self._first_declarers.setdefault(member, member if member in self._names else name) for member in names
+        ]
+        family = declarers[0]
         counted_apart = name in self._names and renames.get(name, name) != family
-        for member, user in zip(names, users, strict=True):
-            if user != name and (counted_apart or self._keys.names_of(user)[0] != names[0]):
+        for member, declarer in zip(names, declarers, strict=True):
+            if declarer != name and (counted_apart or self._keys.names_of(declarer)[0] != names[0]):
                 self.refuse(
                     name,
-                    f"step {user!r} also has {member!r} as its name or former name, "
+                    f"step {declarer!r} also has {member!r} as its name or former name, "
                     "so their recorded results cannot be "
                     "told apart. Choose a different name. Steps that share a name must have the same oldest name in "
                     "every call",
@@ -123,19 +126,26 @@ class StepCaller:
 
     def key(self, name: str | None, item: Item | None = None) -> str:
         """Return the idempotency key of the running step, or of the next step with this name and item."""
-        inside, plain = inside_step.get(), self._item(name or "step_key", item)
-        if isinstance(inside, Call) and name in (None, inside.name) and plain in (None, inside.item):
-            return self.key_of(inside)
+        running_step = inside_step.get()
+        checked_item = self._item(name or "step_key", item)
+        if (
+            isinstance(running_step, Call)
+            and name in (None, running_step.name)
+            and checked_item in (None, running_step.item)
+        ):
+            return self.key_of(running_step)
         if name is None:
             self.refuse(
                 "step_key",
                 "job.step_key() was called outside a step. Call it in the step's function, or pass the name of the "
                 "next step",
             )
-        branch, family = inside.branch if isinstance(inside, Call) else self._branch(name), self._tree.family_of(name)
-        number, turn = self._uses.get((family, item_text(plain)), 0) + 1, branch.lineage.uses.get(family, 0) + 1
-        key = self._keys.ahead(Use(name, number, plain, branch.lineage.name, turn))
-        branch.keys = {**(branch.keys or {}), name if plain is None else f"{name}\0{plain}": key}
+        branch = running_step.branch if isinstance(running_step, Call) else self._branch(name)
+        family = self._tree.family_of(name)
+        number = self._uses.get((family, item_text(checked_item)), 0) + 1
+        turn = branch.lineage.uses.get(family, 0) + 1
+        key = self._keys.upcoming_key(Use(name, number, checked_item, branch.lineage.name, turn))
+        branch.keys = {**(branch.keys or {}), name if checked_item is None else f"{name}\0{checked_item}": key}
         return key
 
     def key_of(self, call: Call) -> str:
@@ -147,29 +157,31 @@ class StepCaller:
 
     def _count(self, name: object, item: int | str | None) -> int:
         """Count a use of *name* for *item* across all branches, and return its number."""
-        counted = name, None if item is None else item_text(item)
-        with _COUNTING:
-            use = self._uses[counted] = self._uses[counted] + 1
+        counter_key = name, None if item is None else item_text(item)
+        with _COUNTER_LOCK:
+            use = self._uses[counter_key] = self._uses[counter_key] + 1
         return use
 
     # ---- outcomes
 
     def ask(self, call: Call) -> Procedure:
         """Return when *call* is delivered, or when its function may run."""
-        if (turn := sequential.at_once(self.conductor, call)) is not None:
-            yield turn
-        elif call.delivered and self.is_out_of_breath(call):
+        if (scheduling := sequential.at_once(self.conductor, call)) is not None:
+            yield scheduling
+        elif call.delivered and self.should_yield_loop(call):
             yield asyncio.sleep(0)
 
-    def is_out_of_breath(self, call: Call) -> bool:
+    def should_yield_loop(self, call: Call) -> bool:
         """Return whether a replay should yield the event loop to other jobs after *call*."""
-        return call.lineage.calls % _BREATH == 0 and self.is_on_loop()
+        return call.lineage.calls % _CALLS_PER_YIELD == 0 and self.is_on_loop()
 
     def error_of(self, call: Call) -> BaseException:
         """Return the exception of the failed *call*: the original in the run that raised it, a copy in a replay."""
         if call.error is None:
             refuse = partial(self.refuse, call.label)
-            call.error = stored_errors.decode(call.stored.value or refuse(stored_errors.ONLY_TEXT), refuse)
+            call.error = stored_errors.decode(
+                call.stored.value or refuse(stored_errors.ONLY_ERROR_TEXT_RECORDED), refuse
+            )
         return call.error
 
     def forget_values(self) -> None:
@@ -183,8 +195,8 @@ class StepCaller:
 
     def explained(self, error: BaseException, *, by_handler: bool) -> BaseException:
         """Return the exception that the run fails with: *error*, possibly with a hint added."""
-        is_of_type = type(error) in (AttributeError, TypeError) and _JSON_TYPE.search(str(error))
-        if self.untyped is not None and is_of_type and not self.in_workflow:
+        is_json_type_error = type(error) in (AttributeError, TypeError) and _JSON_TYPE.search(str(error))
+        if self.untyped is not None and is_json_type_error and not self.in_workflow:
             hint = "Step {!r} returns plain JSON, because {} has no return type: give it a function with one"
             error.args = (f"{error}. {hint.format(*self.untyped)}",)
         return error
@@ -196,14 +208,14 @@ class StepCaller:
     ) -> Call:
         """Validate, create and number a call in the current branch."""
         if type(name) is not str or name not in self._names:
-            if type(name) is not str or not _is_usable(name):
+            if type(name) is not str or not _is_valid_step_name(name):
                 self._check_name(name)
             if self._tree.renames and name in self._tree.renames:
                 self._join_family(name)
             self._names.add(name)
         self._check_place(name)
-        if self.unawaited.thrown_away is not None and (missing := self.unawaited.error()) is not None:
-            self.refuse(missing.step, missing.reason)
+        if self.unawaited.discarded_call is not None and (missing_await := self.unawaited.error()) is not None:
+            self.refuse(missing_await.step, missing_await.reason)
         branch = self._branch(name)
         return self._call_of(branch, name, kind, args, function, None if item is None else self._item(name, item))
 
@@ -224,14 +236,15 @@ class StepCaller:
         if item is not None or self._keys.by_number or not self.conductor.loaded:  # otherwise only its turn matters
             call.item, call.use = item, self._count(call.family, item)
         if args or function is not None:
-            call.digest, call.key = self._digest(args, function, key), key
+            call.digest = self._digest(args, function, key)
+            call.key = key
         return call
 
     def _check_keys_above(self, branch: Branch, name: str, item: int | str | None) -> None:
         """Reject a step whose key an ancestor branch took. Without an item, that key would not be this step's."""
-        taken = [ancestor.keys for ancestor in upwards(branch.parent) if ancestor.keys]
-        is_own = item is not None and any(f"{name}\0{item}" in keys for keys in taken)
-        if not is_own and any(key.partition("\0")[0] == name for keys in taken for key in list(keys)):
+        ancestor_keys = [ancestor.keys for ancestor in upwards(branch.parent) if ancestor.keys]
+        is_for_item = item is not None and any(f"{name}\0{item}" in keys for keys in ancestor_keys)
+        if not is_for_item and any(key.partition("\0")[0] == name for keys in ancestor_keys for key in list(keys)):
             self.refuse(
                 name,
                 "a parent branch has already taken an idempotency key for this step. Call `job.step_key()` in the "
@@ -247,16 +260,19 @@ class StepCaller:
         return self._branch(name)
 
     def _check_place(self, name: str) -> None:
-        outer = inside_step.get()
-        if outer is not None and isinstance(outer, Call) and outer.branch.tree is self._tree:
+        running_step = inside_step.get()
+        if running_step is not None and isinstance(running_step, Call) and running_step.branch.tree is self._tree:
             self.reject(
                 name,
-                f"it was called inside step {outer.name!r}, but steps cannot be nested. Call it from the handler "
-                "instead",
+                f"it was called inside step {running_step.name!r}, but steps cannot be nested. Call it from the "
+                "handler instead",
             )
-        if self._cut_off is not None:
+        if self._cancelled_by_asyncio is not None:
             reason = "asyncio cancelled this step, and a replay cannot reproduce that cancellation"
-            self.refuse(self._cut_off, f"{reason}. Use `async with job.timeout(seconds):` or `branch.cancel()` instead")
+            self.refuse(
+                self._cancelled_by_asyncio,
+                f"{reason}. Use `async with job.timeout(seconds):` or `branch.cancel()` instead",
+            )
         if self.run.handler is not None and self.run.handler.steps is False and self._tree.in_handler:
             self.refuse(name, "the handler uses steps but is declared with `steps=False`. Remove that option")
         if self._tree.over and self._tree.root_key not in (None, here()):
@@ -289,19 +305,19 @@ class StepCaller:
 
     def _stranger(self, name: str, key: object) -> Branch:
         """Handle a call from the task or thread *key*, which is not a known branch of the run."""
-        line = f"job.wait_all([job.spawn({name!r}, function, one) for one in items])"
+        example = f"job.wait_all([job.spawn({name!r}, function, one) for one in items])"
         is_async = self._tree.loop is not None
         self.refuse(
             name,
             "it was called in a task or thread that `job.spawn` did not start, which cannot be replayed. Write "
-            f"`{'await ' * is_async}{line}`, where `function` calls job.step. For a timeout, write "
+            f"`{'await ' * is_async}{example}`, where `function` calls job.step. For a timeout, write "
             f"`{'async ' * is_async}with job.timeout(seconds):`",
         )
 
     def _cancelled(self, call: Call) -> None:
         """Handle the cancellation of the task that awaits *call*. The attempt may fail, but no call may follow."""
         if not call.interrupted and self.conductor.halted is None and self.run.stop_reason is None:
-            self._cut_off = call.label
+            self._cancelled_by_asyncio = call.label
 
     def _wake_timers(self, call: Call) -> None:
         """Hook: a branch starts waiting for *call* while the tree has dormant timers."""
@@ -350,10 +366,10 @@ class StepCaller:
     def at_conductor(self, change: Callable[[], T]) -> T:
         """Call *change* on the conductor's event loop. If the caller is a thread, it blocks until that is done."""
 
-        async def there() -> T:
+        async def call_on_loop() -> T:
             return change()
 
-        return change() if self.is_on_loop() else self.conductor.finish(there())
+        return change() if self.is_on_loop() else self.conductor.finish(call_on_loop())
 
     def carry_out(self, call: Call, procedure: Procedure) -> Any:
         """Execute *procedure* if called in a thread. On the event loop, return a coroutine that executes it."""
@@ -363,12 +379,12 @@ class StepCaller:
 
     def on_loop(self, call: Call, procedure: Procedure) -> Coroutine[Any, Any, Any]:
         """Return a coroutine that executes *procedure* in the task that awaits it."""
-        return named(call, drive_async(self._received(call, procedure), _awaitable))
+        return named(call, drive_async(self._as_receiver(call, procedure), _awaitable))
 
     def in_thread(self, call: Call, procedure: Procedure) -> Any:
         """Execute *procedure* in the current thread."""
         self.check_thread(call)
-        return drive(self._received(call, procedure), self.conductor.finish)
+        return drive(self._as_receiver(call, procedure), self.conductor.finish)
 
     def check_thread(self, call: Call) -> None:
         """Reject *call* unless it may block the current thread."""
@@ -386,7 +402,7 @@ class StepCaller:
 
     # ---- the branch that awaits a call
 
-    def _received(self, call: Call, procedure: Procedure) -> Procedure:
+    def _as_receiver(self, call: Call, procedure: Procedure) -> Procedure:
         """Execute *procedure* on behalf of the branch that awaits *call*."""
         receiver = self.enter(call)
         try:
@@ -433,8 +449,8 @@ def named(call: Call, coroutine: Any) -> Coroutine[Any, Any, Any]:
     return coroutine  # type: ignore[no-any-return]
 
 
-def _awaitable(what: Awaitable[T]) -> Awaitable[T]:
-    return what
+def _awaitable(work: Awaitable[T]) -> Awaitable[T]:
+    return work
 
 
 CALL_ARGUMENTS: Final = ((nothing for nothing in range(0)), _awaitable)

@@ -20,11 +20,11 @@ from supervisor.model.items import Item
 from supervisor.model.steps import inside_step
 
 NOW: Final = "job.now"
-_RIGHT_AFTER_S: Final = 0.1
-_FLOAT: Final = 2**53
+_REUSE_TIME_WITHIN_S: Final = 0.1
+_FLOAT_RESOLUTION: Final = 2**53
 
 
-class Chance(StepCaller):
+class TimeAndRandom(StepCaller):
     """The part of the step API for the current time and random values."""
 
     def now(self, item: Item | None) -> Any:
@@ -33,32 +33,38 @@ class Chance(StepCaller):
         return self.carry_out(call, self._time(call))
 
     def _time(self, call: Call) -> Procedure:
-        if (at := self._time_of_latest(call)) is None:
+        if (timestamp := self._time_of_latest(call)) is None:
             yield self.conductor.ask(call)
             # Nothing is stored once `job.transaction()` has ended the job.
-            at = call.step.identity["at"] if call.step and call.step.identity else time.time()
-        return datetime.fromtimestamp(at, UTC)
+            timestamp = call.step.identity["at"] if call.step and call.step.identity else time.time()
+        return datetime.fromtimestamp(timestamp, UTC)
 
     def _time_of_latest(self, call: Call) -> float | None:
         """Reuse the time of the outcome just delivered to an unbranched handler. None if *call* needs its own."""
         conductor = self.conductor
         step, conductor.latest = conductor.latest, None
-        alone = self._tree.alone and not self._tree.has_branched
-        if step is None or step.kind == "branch" or call.item is not None or not alone:
+        is_unbranched = self._tree.alone and not self._tree.has_branched
+        if step is None or step.kind == "branch" or call.item is not None or not is_unbranched:
             return None
-        journal, known = conductor.journal, step.identity or {}
+        journal, identity = conductor.journal, step.identity or {}
         # In a replay, a different item may be the latest.
-        if (at := known.get("at")) is None or "item" in known or journal.entry_of(call) is not None:
+        if (timestamp := identity.get("at")) is None or "item" in identity or journal.entry_of(call) is not None:
             return None
-        return at if (step.seen or 0) <= journal.read_upto or journal.now() - at < _RIGHT_AFTER_S else None
+        return (
+            timestamp
+            if (step.seen or 0) <= journal.last_recorded_event or journal.now() - timestamp < _REUSE_TIME_WITHIN_S
+            else None
+        )
 
     def uuid(self, item: Item | None) -> UUID:
         """Return the next UUID of the running step, or else of *item*, or else of the current branch."""
-        inside, plain = inside_step.get(), self._item("job.uuid", item)
-        if isinstance(inside, Call):
-            seed = f"in {self.key_of(inside)} {plain} {self._count(inside.this_try or inside, plain)}"
-        elif plain is not None:
-            seed = f"for {plain} {self._count(UUID, plain)}"
+        running_step = inside_step.get()
+        checked_item = self._item("job.uuid", item)
+        if isinstance(running_step, Call):
+            key = self.key_of(running_step)
+            seed = f"in {key} {checked_item} {self._count(running_step.this_try or running_step, checked_item)}"
+        elif checked_item is not None:
+            seed = f"for {checked_item} {self._count(UUID, checked_item)}"
         else:
             lineage = self._branch("job.uuid").lineage
             seed = f"of {lineage.name} {lineage.use(' uuid')}"
@@ -66,4 +72,4 @@ class Chance(StepCaller):
 
     def random(self, item: Item | None) -> float:
         """Return a number in [0, 1), taken from the low bits of the next `uuid`."""
-        return self.uuid(item).int % _FLOAT / _FLOAT
+        return self.uuid(item).int % _FLOAT_RESOLUTION / _FLOAT_RESOLUTION

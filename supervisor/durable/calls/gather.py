@@ -1,13 +1,13 @@
 """Validates the child jobs of `job.gather`, and encodes and decodes their results.
 
     check --> Store.gather --the jobs finish--> Store.gathered --> outcome --> the step's value
-    the step's value, in this run and in replays --> whole --> value --> the results, or JobsFailed
+    the step's value, in this run and in replays --> inline_results --> value --> the results, or JobsFailed
 
 The step's value has one of these forms:
 
     [[kind, result], ...]                       done
     {"apart": [[id, kind], ...]}                done, with more than 16 MiB of results. They stay in the children's
-                                                rows for as long as the step exists, and `whole` reads them in each run
+                                                rows while the step exists, and `inline_results` reads them in each run
     {"failed": [FailedJob, ...], "total": n,    failed. `results` has one of the other two forms, for the children that
      "places": [index, ...], "results": ...}    succeeded. Releases before 0.8.0 recorded only the first two keys
 
@@ -40,10 +40,10 @@ if TYPE_CHECKING:
     from supervisor.durable.host import HostedRun
     from supervisor.durable.queries.gathering import GatheredJob
 
-_APART: Final = '{"apart":'
-_ALL_ERROR_CHARS: Final = 2 * 1024 * 1024
+_STORED_APART_PREFIX: Final = '{"apart":'
+_MAX_TOTAL_ERROR_CHARS: Final = 2 * 1024 * 1024
 """The errors of failed jobs share this many characters in the step's value."""
-_CUT: Final = "\n[... cut]"
+_TRUNCATION_MARK: Final = "\n[... cut]"
 _NO_RESULT: Final = (
     "the child job is done, but has left no result. Either it was enqueued or started without result_for before it "
     "was gathered, or its handler did not return after job.transaction()"
@@ -65,12 +65,12 @@ def check(run: HostedRun, name: str, jobs: Sequence[NewJob]) -> None:
     handlers = registry()
     for kind in {job.kind for job in jobs} & handlers.keys():
         try:
-            _form(handlers[kind])
+            _result_codec(handlers[kind])
         except Unstorable as error:
             raise InvalidStep(run.job.kind, name, f"the results of {kind!r} cannot be stored: {error}") from error
 
 
-def as_own(run: HostedRun, name: str, jobs: Sequence[NewJob]) -> list[NewJob]:
+def with_parent_header(run: HostedRun, name: str, jobs: Sequence[NewJob]) -> list[NewJob]:
     """Return *jobs* with the header that makes them keep their results for *run*. Raises InvalidStep."""
     try:
         return [job.with_header(PARENT_HEADER, str(run.job.id)) for job in jobs]
@@ -82,33 +82,33 @@ def as_own(run: HostedRun, name: str, jobs: Sequence[NewJob]) -> list[NewJob]:
         raise InvalidStep(run.job.kind, name, reason) from None
 
 
-def same_kind(one: str, other: str) -> bool:
+def same_kind(kind: str, other_kind: str) -> bool:
     """Return whether both kinds refer to the same handler."""
     handlers = registry()
-    return one == other or (one in handlers and handlers[one] is handlers.get(other))
+    return kind == other_kind or (kind in handlers and handlers[kind] is handlers.get(other_kind))
 
 
-def outcome(run: HostedRun, name: str, jobs: Sequence[NewJob], ended: Sequence[GatheredJob]) -> tuple[str, str]:
+def outcome(run: HostedRun, name: str, jobs: Sequence[NewJob], children: Sequence[GatheredJob]) -> tuple[str, str]:
     """Return the state ("done" or "failed") and the value of a step whose child *jobs* have all finished."""
     # The handler's code may have changed since it enqueued them. So *jobs* only fills in kinds that are not on record.
-    asked = [job.kind for job in jobs] if len(jobs) == len(ended) else [""] * len(ended)
-    ended = [_with_kind(child, child.kind or kind) for child, kind in zip(ended, asked, strict=True)]
-    if failed := _failed(ended):
-        places = [place for place, job in enumerate(ended) if _has_result(job)]
-        head = to_json({"failed": failed, "total": len(ended), "places": places}).decode()
-        return "failed", f'{head[:-1]},"results":{_recorded([ended[place] for place in places])}}}'
-    return "done", _recorded(ended)
+    requested_kinds = [job.kind for job in jobs] if len(jobs) == len(children) else [""] * len(children)
+    children = [_with_kind(child, child.kind or kind) for child, kind in zip(children, requested_kinds, strict=True)]
+    if failed := _failed(children):
+        places = [place for place, job in enumerate(children) if _has_result(job)]
+        head = to_json({"failed": failed, "total": len(children), "places": places}).decode()
+        return "failed", f'{head[:-1]},"results":{_encode_step_value([children[place] for place in places])}}}'
+    return "done", _encode_step_value(children)
 
 
-def _recorded(ended: Sequence[GatheredJob]) -> str:
-    if sum(len(child.value or "") for child in ended) <= MAX_GATHERED_BYTES:
-        text = _results(ended)
+def _encode_step_value(children: Sequence[GatheredJob]) -> str:
+    if sum(len(child.value or "") for child in children) <= MAX_GATHERED_BYTES:
+        text = _results_json(children)
         if len(text.encode()) <= MAX_GATHERED_BYTES:
             return text
-    return f"{_APART}{json.dumps([(child.id, child.kind) for child in ended])}}}"
+    return f"{_STORED_APART_PREFIX}{json.dumps([(child.id, child.kind) for child in children])}}}"
 
 
-async def whole(store: Store, run: HostedRun, name: str, number: int, text: str) -> str:
+async def inline_results(store: Store, run: HostedRun, name: str, number: int, text: str) -> str:
     """Return the recorded value *text* with the results inlined. Usually they already are, and no query is needed.
 
     Raises:
@@ -119,21 +119,25 @@ async def whole(store: Store, run: HostedRun, name: str, number: int, text: str)
     stored = json.loads(text)
     if "apart" not in (results := stored.get("results", stored)):
         return text
-    found = await store.gathered(run, name, number, [job_id for job_id, _ in results["apart"]])
-    ended = [_with_kind(job, kind) for job, (_, kind) in zip(found, results["apart"], strict=True)]
+    rows = await store.gathered(run, name, number, [job_id for job_id, _ in results["apart"]])
+    children = [_with_kind(job, kind) for job, (_, kind) in zip(rows, results["apart"], strict=True)]
     if "failed" in stored:
-        kept = {place: job for place, job in zip(stored["places"], ended, strict=True) if _has_result(job)}
-        return json.dumps(stored | {"places": [*kept], "results": json.loads(_results([*kept.values()]))})
-    if failed := _failed(ended):
+        succeeded = {place: job for place, job in zip(stored["places"], children, strict=True) if _has_result(job)}
+        return json.dumps(
+            stored | {"places": [*succeeded], "results": json.loads(_results_json([*succeeded.values()]))}
+        )
+    if failed := _failed(children):
         label = name if number == 1 else f"{name}#{number}"
         raise InvalidStep(
-            run.job.kind, name, f"the result of child job {failed[0].id} was deleted. To recover, {_again(run, label)}"
+            run.job.kind,
+            name,
+            f"the result of child job {failed[0].id} was deleted. To recover, {_rerun_advice(run, label)}",
         )
-    return _results(ended)
+    return _results_json(children)
 
 
 def value(run: HostedRun, name: str, state: str, text: str, handlers: Mapping[str, Handler[...]]) -> list[Any]:
-    """Decode the *text* from `whole`. Each result gets its handler's return type, if the handler is in *handlers*.
+    """Decode the *text* from `inline_results`. Each result gets the return type of its handler in *handlers*, if any.
 
     Raises:
         JobsFailed: The step has failed.
@@ -144,24 +148,24 @@ def value(run: HostedRun, name: str, state: str, text: str, handlers: Mapping[st
         failure = JobsFailed(name, [FailedJob(*fields) for fields in stored["failed"]], stored["total"])
         for place, (kind, result) in zip(stored.get("places", ()), stored.get("results", ()), strict=True):
             try:
-                failure.results[place] = _decoded(kind, result, handlers)
+                failure.results[place] = _decode_result(kind, result, handlers)
             except Unstorable as error:  # the workflow may not need it
                 log.warning("result.changed", kind=kind, reason=str(error), did="passes the result as plain JSON")
                 failure.results[place] = result
         raise failure
     if not isinstance(stored, list):
         raise InvalidStep(
-            run.job.kind, name, f"its recorded value is not a list of results. To recover, {_again(run, name)}"
+            run.job.kind, name, f"its recorded value is not a list of results. To recover, {_rerun_advice(run, name)}"
         )
     try:
-        return [_decoded(kind, result, handlers) for kind, result in stored]
+        return [_decode_result(kind, result, handlers) for kind, result in stored]
     except Unstorable as error:
-        reason = f"{error}. Change the type back, or {_again(run, name)}"
+        reason = f"{error}. Change the type back, or {_rerun_advice(run, name)}"
         raise InvalidStep(run.job.kind, name, reason) from error
 
 
-def _decoded(kind: str, result: object, handlers: Mapping[str, Handler[...]]) -> Any:
-    return _form(handlers[kind]).decode(to_json(result).decode()) if kind in handlers else result
+def _decode_result(kind: str, result: object, handlers: Mapping[str, Handler[...]]) -> Any:
+    return _result_codec(handlers[kind]).decode(to_json(result).decode()) if kind in handlers else result
 
 
 def _has_result(job: GatheredJob) -> bool:
@@ -179,29 +183,37 @@ def _with_kind(job: GatheredJob, kind: str) -> GatheredJob:
     return job._replace(kind=kind)
 
 
-def _failed(ended: Sequence[GatheredJob]) -> list[FailedJob]:
-    failed = [job for job in ended if not _has_result(job)]
-    chars = _ALL_ERROR_CHARS // max(len(failed), 1)
+def _failed(children: Sequence[GatheredJob]) -> list[FailedJob]:
+    failed = [job for job in children if not _has_result(job)]
+    max_chars = _MAX_TOTAL_ERROR_CHARS // max(len(failed), 1)
     return [
         FailedJob(child.id, child.kind or "", "gone", "result", _NO_RESULT)
         if child.status == "done"
         else FailedJob(
-            child.id, child.kind or "", child.status or "gone", child.reason, child.error and _cut(child.error, chars)
+            child.id,
+            child.kind or "",
+            child.status or "gone",
+            child.reason,
+            child.error and _truncate(child.error, max_chars),
         )
         for child in failed
     ]
 
 
-def _cut(error: str, chars: int) -> str:
-    """Truncate *error* to *chars* characters. The start is kept, because handlers read the first line."""
-    return error if len(error) <= chars else error[: max(0, chars - len(_CUT))] + _CUT[:chars]
+def _truncate(error: str, max_chars: int) -> str:
+    """Truncate *error* to *max_chars* characters. The start is kept, because handlers read the first line."""
+    return (
+        error
+        if len(error) <= max_chars
+        else error[: max(0, max_chars - len(_TRUNCATION_MARK))] + _TRUNCATION_MARK[:max_chars]
+    )
 
 
-def _results(ended: Sequence[GatheredJob]) -> str:
-    return "[" + ",".join(f"[{json.dumps(child.kind)},{child.value}]" for child in ended) + "]"
+def _results_json(children: Sequence[GatheredJob]) -> str:
+    return "[" + ",".join(f"[{json.dumps(child.kind)},{child.value}]" for child in children) + "]"
 
 
-def _again(run: HostedRun, name: str) -> str:
+def _rerun_advice(run: HostedRun, name: str) -> str:
     return (
         "run all of the step's child jobs again, with new idempotency keys. Preview that with: "
         f"{preview_retry(run.job.id, name)}"
@@ -209,5 +221,5 @@ def _again(run: HostedRun, name: str) -> str:
 
 
 @lru_cache(1024)
-def _form(handler: Handler[...]) -> Returned:
+def _result_codec(handler: Handler[...]) -> Returned:
     return Returned(handler.fn, each=handler.batch is not None)

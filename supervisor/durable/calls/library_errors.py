@@ -19,23 +19,25 @@ def verdict_on(error: BaseException, verdicts: Verdicts, conductor: Conductor) -
     if not is_failure(error):
         return error
     chain = list(with_causes(error, lambda link: link.__cause__, members=True))
-    again = [call.error for call in conductor.failed if call.stored.again or call.stored.origin == FORGOTTEN]
-    for known, verdict in verdicts:
-        applies = isinstance(verdict, Retry) or not any(follows_from(known, other) for other in again)
-        if applies and any(link is known for link in chain):
+    retried_errors = [call.error for call in conductor.failed if call.stored.again or call.stored.origin == FORGOTTEN]
+    for library_error, verdict in verdicts:
+        applies = isinstance(verdict, Retry) or not any(
+            follows_from(library_error, retried) for retried in retried_errors
+        )
+        if applies and any(link is library_error for link in chain):
             verdict.__cause__ = error
             return verdict
     return error
 
 
-def failed_in_a_row(conductor: Conductor, lasts: list[Call]) -> list[Call]:
-    """Return each unbroken run of failed `only_asks` calls that ends in one of *lasts*. A retry repeats them."""
+def failed_in_a_row(conductor: Conductor, last_calls: list[Call]) -> list[Call]:
+    """Return each unbroken run of failed `only_asks` calls that ends in one of *last_calls*. A retry repeats them."""
     failed = {(call.lineage, call.nth): call for call in conductor.failed if call.only_asks and call.stored.origin}
-    found = []
-    for last in lasts:
+    streak = []
+    for last in last_calls:
         if (last.lineage, last.nth - 1) in failed and not acted_on(last, by_parents=True):
             nth = last.nth
             while (call := failed.get((last.lineage, nth))) is not None:
-                found.append(call)
+                streak.append(call)
                 nth -= 1
-    return found
+    return streak

@@ -28,37 +28,39 @@ class Unawaited:
     def __init__(self, conductor: Conductor) -> None:
         self._run = conductor.run
         self._tree = conductor.tree
-        self._open = conductor.tree.unawaited
-        self.thrown_away: Call | None = None
+        self._unstarted = conductor.tree.unawaited
+        self.discarded_call: Call | None = None
 
     def add(self, call: Call, coroutine: Coroutine[Any, Any, Any]) -> Coroutine[Any, Any, Any]:
         """Track and return *coroutine*, which the handler gets for *call*."""
         call.coroutine_id = key = id(coroutine)
-        self._open[key] = (call, self._tree.upsets, weakref.ref(coroutine, partial(self._gone, key)))
+        self._unstarted[key] = (call, self._tree.upsets, weakref.ref(coroutine, partial(self._on_discarded, key)))
         return coroutine
 
     def begun(self, call: Call) -> None:
         """Stop tracking the coroutine of *call*, which has started."""
-        self._open.pop(call.coroutine_id, None)
+        self._unstarted.pop(call.coroutine_id, None)
 
-    def _gone(self, key: int, _: object) -> None:
-        call, upsets, _ = self._open.pop(key, (None, 0, None))
+    def _on_discarded(self, key: int, _: object) -> None:
+        call, upsets, _ = self._unstarted.pop(key, (None, 0, None))
         if call is not None and upsets == self._tree.upsets and running.get(here()) is call.branch:
-            self.thrown_away = self.thrown_away or call
+            self.discarded_call = self.discarded_call or call
 
     def error(self, *, at_the_end: bool = False) -> InvalidStep | None:
         """Return the error for a missing `await`, if any. With *at_the_end*, undiscarded coroutines count too."""
-        call = self.thrown_away
-        if call is None and at_the_end and self._open:
-            call = next((call for call, upsets, _ in list(self._open.values()) if upsets == self._tree.upsets), None)
+        call = self.discarded_call
+        if call is None and at_the_end and self._unstarted:
+            call = next(
+                (call for call, upsets, _ in list(self._unstarted.values()) if upsets == self._tree.upsets), None
+            )
         if call is None:
             return None
         return InvalidStep(self._run.job.kind, call.name, "it never ran: in an async handler, write `await` before it")
 
     def close(self) -> None:
         """Close the coroutines that never started, so that Python does not warn about them."""
-        left = list(self._open.values())
-        self._open.clear()
-        for _, _, coroutine in left:
-            if (one := coroutine()) is not None:
-                one.close()
+        unstarted = list(self._unstarted.values())
+        self._unstarted.clear()
+        for _, _, reference in unstarted:
+            if (coroutine := reference()) is not None:
+                coroutine.close()

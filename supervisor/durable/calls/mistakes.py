@@ -27,8 +27,8 @@ if TYPE_CHECKING:
     from supervisor.durable.host import Host, HostedRun
     from supervisor.durable.queries.steps import StoredStep
 
-_IN_A_STEP: Final = 'Move that code into a function, and call it with job.step("name", function, ...)'
-_QUOTED: Final = 80
+_MOVE_INTO_STEP: Final = 'Move that code into a function, and call it with job.step("name", function, ...)'
+_MAX_QUOTED_CHARS: Final = 80
 _OTHER_THREAD: Final = (
     "workflow {kind!r} uses Django's connection {alias!r} in another thread than the test, so it would not see the "
     "test's rows, and its writes would outlive the test. {remedy}Use TransactionTestCase instead of TestCase, or "
@@ -63,11 +63,15 @@ class Mistakes:
 
     def uses_queue(self) -> None:
         """Report a call such as `enqueue` or `signal`, if it is outside a step."""
-        self._outside("enqueues a job, sends a signal or reads the queue outside a step, so each replay does so again")
+        self._report_if_outside_step(
+            "enqueues a job, sends a signal or reads the queue outside a step, so each replay does so again"
+        )
 
     def runs_agent(self) -> None:
         """Report an agent whose calls are not recorded, if it is outside a step."""
-        self._outside("runs an agent whose calls each replay would repeat", remedy=f"Instead, {USE_RUN_AGENT}")
+        self._report_if_outside_step(
+            "runs an agent whose calls each replay would repeat", remedy=f"Instead, {USE_RUN_AGENT}"
+        )
 
     def uses_database(self, statement: str, django_connection: Any = None) -> None:
         """Report a statement of an ORM, if it is outside a step. Raises RuntimeError if it would escape from a test."""
@@ -76,27 +80,32 @@ class Mistakes:
             text = _OTHER_THREAD.format(kind=self._run.job.kind, alias=django_connection.alias, remedy=remedy)
             self.refusal = RuntimeError(text)
             raise RuntimeError(text)
-        what = "uses the database outside a step, so each replay repeats the write or may read something else"
+        problem = "uses the database outside a step, so each replay repeats the write or may read something else"
         if not inside_library.get():
-            self._outside(what, statement)
+            self._report_if_outside_step(problem, statement)
 
-    def _outside(self, what: str, statement: object = "", remedy: str = _IN_A_STEP) -> None:
+    def _report_if_outside_step(self, problem: str, statement: object = "", remedy: str = _MOVE_INTO_STEP) -> None:
         if inside_step.get() is not None or self._tree.over:
             return
-        kind, (file, line) = self._run.job.kind, self._definition()
+        kind = self._run.job.kind
+        (file, line) = self._workflow_location()
         is_text = isinstance(statement, str) and statement  # drivers also take objects, whose code must not run here
-        told = f"{what} (the statement begins with {str(statement)[:_QUOTED]!r})" if is_text else what
+        description = (
+            f"{problem} (the statement begins with {str(statement)[:_MAX_QUOTED_CHARS]!r})" if is_text else problem
+        )
         if self._host.steps.in_test:
-            self.found.setdefault(told, Mistake(file, line, f"workflow {kind!r} {told}. {remedy}"))
-        elif (kind, what) not in _logged:
-            _logged.add((kind, what))
-            log.warning("workflow.outside_step", at=f"{file}:{line}", reason=f"it {told}", remedy=remedy)
+            self.found.setdefault(description, Mistake(file, line, f"workflow {kind!r} {description}. {remedy}"))
+        elif (kind, problem) not in _logged:
+            _logged.add((kind, problem))
+            log.warning("workflow.outside_step", at=f"{file}:{line}", reason=f"it {description}", remedy=remedy)
 
     async def skipped(self, steps: list[StoredStep]) -> None:
         """Report that the workflow has ended before the recorded *steps*, and mark the first for the job's page."""
-        first, job, (file, line) = steps[0], self._run.job, self._definition()
-        more = f" and {len(steps) - 1} more" if len(steps) > 1 else ""
-        reason = f"the replay ended before it reached the recorded step {label_of(first)!r}{more}"
+        first = steps[0]
+        job = self._run.job
+        (file, line) = self._workflow_location()
+        count_suffix = f" and {len(steps) - 1} more" if len(steps) > 1 else ""
+        reason = f"the replay ended before it reached the recorded step {label_of(first)!r}{count_suffix}"
         remedy = "If the workflow decides by something that can change, such as a row's status, read that in a step"
         if self._host.steps.in_test:
             self.found[reason] = Mistake(file, line, f"workflow {job.kind!r}: {reason}. {remedy}")
@@ -106,7 +115,7 @@ class Mistakes:
         with suppress(SupervisorError):  # it is logged, and storing the run's outcome reports the same problem
             await self._host.steps.store(self._run, [StepNote(job.id, job.token, marked, f"{SKIPPED_PREFIX} {reason}")])
 
-    def _definition(self) -> tuple[str, int]:
+    def _workflow_location(self) -> tuple[str, int]:
         assert self._run.handler is not None
         code = getattr(inspect.unwrap(self._run.handler.written), "__code__", None)
         return (self._run.job.kind, 0) if code is None else (code.co_filename, code.co_firstlineno)

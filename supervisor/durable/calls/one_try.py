@@ -37,12 +37,12 @@ class Try(Writes):
 
     encode: Callable[[object], tuple[str, Any]]
     """Returns a value's JSON text, and the value decoded from that text. Raises Unstorable."""
-    finds = False
+    is_find = False
     """Whether the function is the step's `find`."""
     value: Any = None
     """The committed result, after a round trip through JSON."""
 
-    def plain(self, function: Callable[..., Any], *args: Any) -> Any:
+    def call_sync(self, function: Callable[..., Any], *args: Any) -> Any:
         """Call a synchronous function."""
         self.place = (threading.get_ident(), False)
         try:
@@ -75,17 +75,19 @@ class Try(Writes):
         return await awaiting(self._end(value)) if self.waits else value
 
     def _end(self, value: object) -> Procedure:
-        if self.finds and value is None:
+        if self.is_find and value is None:
             yield self.roll_back(LookupError())
         else:
             yield from self.commit(partial(self._row_of, value))
         return value
 
-    def of_async(self, function: Callable[..., Any], *args: Any) -> Any:
+    def call_async(self, function: Callable[..., Any], *args: Any) -> Any:
         """Return the coroutine that calls an async function."""
-        if (in_thread := self._steps.host.in_its_thread(function, self.plain)) is not None:
+        if (in_thread := self._steps.host.in_its_thread(function, self.call_sync)) is not None:
             return in_thread(*args)
-        return self.awaited(function(*args) if self.call.kind == "step" else self._with_async(function, args))
+        return self.awaited(
+            function(*args) if self.call.kind == "step" else self._with_async_connection(function, args)
+        )
 
     def _row_of(self, value: object) -> StoredStep:
         try:
@@ -94,7 +96,7 @@ class Try(Writes):
                 raise Unstorable(
                     "a synchronous function returned a coroutine. Pass the `async def` function itself as the step"
                 )
-            text, self.value = self.encode(value.value if self.finds and isinstance(value, Found) else value)
+            text, self.value = self.encode(value.value if self.is_find and isinstance(value, Found) else value)
         except Unstorable as error:
             reason = f"its result cannot be stored, so its transaction was rolled back: {error}"
             raise InvalidStep(self.run.job.kind, self.call.label, reason) from error
@@ -103,18 +105,18 @@ class Try(Writes):
     # ---- the function of a `step_transaction`
 
     def _with_connection(self, function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
-        with StepBlock(self) as conn, self._in_time():
+        with StepBlock(self) as conn, self._fail_if_overdue():
             left_s = self.call.limit_at - time.monotonic()
             with cancelled_when(conn, self.call.is_overdue, after_s=left_s) if left_s < float("inf") else nullcontext():
                 return none_for_cursor(function(conn, *args))
 
-    async def _with_async(self, function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
+    async def _with_async_connection(self, function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
         async with StepBlock(self) as conn:
-            with self._in_time():
+            with self._fail_if_overdue():
                 return none_for_cursor(await function(conn, *args))
 
     @contextmanager
-    def _in_time(self) -> Iterator[None]:
+    def _fail_if_overdue(self) -> Iterator[None]:
         """Prevent a function that finishes after its timeout from committing."""
         try:
             yield

@@ -30,7 +30,7 @@ from supervisor.durable.journal.wordings import is_reworded
 from supervisor.errors import BranchCancelled
 from supervisor.runtime.causes import drop_tracebacks
 
-_ENDS, _IS_CANCELLED, _LINES_UP = 1, 2, 3
+_EVENT_ENDED, _EVENT_CANCELLED, _EVENT_QUEUED = 1, 2, 3
 
 
 class _BranchEvent(OrderedEvent):
@@ -59,43 +59,43 @@ class SpawnedBranch:
     _started = False
     _interruption: Interruption | None = None
 
-    def __init__(self, of: Spawns, branch: Branch, name: str, item: object, work: Callable[[], Any]) -> None:
-        self.of = of
+    def __init__(self, spawns: Spawns, branch: Branch, name: str, item: object, work: Callable[[], Any]) -> None:
+        self.spawns = spawns
         self.branch = branch
         self.name = name
         self.item = item
         self._work = work
         self._context = copy_context()
-        self._is_task = of.steps.is_on_loop()
+        self._is_task = spawns.steps.is_on_loop()
 
     def __repr__(self) -> str:
         return f"<branch {self.name!r}>"
 
     def result(self) -> Any:
         """Wait for the branch to finish, and return its result or raise its error."""
-        return self.of.join(self.name, [self], _Join)
+        return self.spawns.join(self.name, [self], _Join)
 
     def __await__(self) -> Generator[Any, None, Any]:
         return (yield from self.result().__await__())
 
     def cancel(self) -> None:
         """Interrupt the branch."""
-        self.of.steps.at_conductor(self.ask_to_stop)
+        self.spawns.steps.at_conductor(self.request_cancel)
 
-    def ask_to_stop(self) -> None:
+    def request_cancel(self) -> None:
         """Do what `cancel` does, on the event loop."""
         if not self.is_cancelled:
             self.is_cancelled = True
-            self.of.steps.conductor.post(_BranchEvent(self.branch, _IS_CANCELLED, self._interrupt))
+            self.spawns.steps.conductor.post(_BranchEvent(self.branch, _EVENT_CANCELLED, self._interrupt))
 
     def _interrupt(self) -> None:
         if not self._started:
             self.branch.error = BranchCancelled(self.name)
-            self._ended()
+            self._on_end_delivered()
         elif self.branch.ended:
-            self.of.cancel_children(self.branch)
+            self.spawns.cancel_children(self.branch)
         else:
-            self._interruption = self.of.steps.conductor.pending.interruptions.add(self.branch)
+            self._interruption = self.spawns.steps.conductor.pending.interruptions.add(self.branch)
 
     # ---- its task or thread
 
@@ -128,10 +128,10 @@ class SpawnedBranch:
         if task.cancelled():  # before it began
             self.branch.coroutine.close()
             self.branch.error = asyncio.CancelledError()
-        self._returned()
+        self._on_function_ended()
 
     def _in_thread(self) -> None:
-        steps = self.of.steps
+        steps = self.spawns.steps
         key = self.branch.thread = threading.get_ident()
         running[key] = self.branch
         try:
@@ -148,11 +148,11 @@ class SpawnedBranch:
         finally:
             del running[key]
             steps.host.thread_ends()
-            steps.at_conductor(self._returned)
+            steps.at_conductor(self._on_function_ended)
 
-    def _returned(self) -> None:
+    def _on_function_ended(self) -> None:
         """Handle the end of the branch's function. Other branches observe it when the event is delivered."""
-        branch, conductor = self.branch, self.of.steps.conductor
+        branch, conductor = self.branch, self.spawns.steps.conductor
         branch.tree.ended(branch)
         if conductor.halted is not None:
             return
@@ -160,12 +160,12 @@ class SpawnedBranch:
             if isinstance(branch.error, asyncio.CancelledError | Interrupted):
                 branch.error = BranchCancelled(self.name)
             conductor.pending.interruptions.remove(self._interruption)
-            self.of.cancel_children(branch)
-        conductor.post(_BranchEvent(branch, _ENDS, self._ended))
+            self.spawns.cancel_children(branch)
+        conductor.post(_BranchEvent(branch, _EVENT_ENDED, self._on_end_delivered))
 
-    def _ended(self) -> None:
-        self.ended_at = self.of.steps.conductor.pending.interruptions.tick()
-        self.of.make_room(self)
+    def _on_end_delivered(self) -> None:
+        self.ended_at = self.spawns.steps.conductor.pending.interruptions.tick()
+        self.spawns.make_room(self)
 
 
 class _Join(Hold):
@@ -178,20 +178,22 @@ class _Join(Hold):
     @property
     def ready_at(self) -> float:
         """The tick at which the first member failed, or else at which the last one finished."""
-        last = max((member.ended_at for member in self.members), default=0)
-        return min([last, *(member.ended_at for member in self.members if self._raises(member.branch.error))])
+        last_ended_at = max((member.ended_at for member in self.members), default=0)
+        return min(
+            [last_ended_at, *(member.ended_at for member in self.members if self._should_raise(member.branch.error))]
+        )
 
-    def _raises(self, error: BaseException | None) -> bool:
+    def _should_raise(self, error: BaseException | None) -> bool:
         return error is not None
 
     def _results(self) -> list[Any]:
         for member in self.members:
             member.branch.joins |= {self}
             if member.is_cancelled and is_reworded(member.branch.error):
-                member.of.steps.conductor.journal.has_reworded_error = True
+                member.spawns.steps.conductor.journal.has_reworded_error = True
         for member in sorted(self.members, key=lambda member: member.ended_at):
-            if member.branch.error is not None and self._raises(member.branch.error):
-                member.branch.told += ((self.branch, self.branch.last_place),)
+            if member.branch.error is not None and self._should_raise(member.branch.error):
+                member.branch.error_receivers += ((self.branch, self.branch.last_place),)
                 raise member.branch.error
         return [member.value if member.branch.error is None else member.branch.error for member in self.members]
 
@@ -211,7 +213,7 @@ class All(_Join):
 class AllWithErrors(All):
     """`wait_all` with `return_exceptions`."""
 
-    def _raises(self, error: BaseException | None) -> bool:
+    def _should_raise(self, error: BaseException | None) -> bool:
         return not isinstance(error, Exception | None)
 
 
@@ -245,27 +247,27 @@ class Spawns:
         self.all: list[SpawnedBranch] = []
         self._pools: defaultdict[tuple[Branch | None, str], _Pool] = defaultdict(_Pool)
 
-    def spawn(self, name: str, work: Callable[[], Any], item: object, mark: str, limit: float) -> SpawnedBranch:
-        """Start *work* as a child branch once *limit* allows it. *mark* represents *item* in the branch name."""
+    def spawn(self, name: str, work: Callable[[], Any], item: object, item_digest: str, limit: float) -> SpawnedBranch:
+        """Start *work* as a child branch once *limit* allows it. *item_digest* represents *item* in the branch name."""
         parent = self.steps.branch_for(name)
-        branch = parent.tree.spawn(parent, "/" + quote(name, safe=""), mark)
+        branch = parent.tree.spawn(parent, "/" + quote(name, safe=""), item_digest)
         del parent.tree.others[branch]  # until it starts
         branch.is_spawned = True
         branch.becomes_durable()
         spawned = SpawnedBranch(self, branch, name, item, work)
 
-        def line_up() -> None:
+        def queue_in_pool() -> None:
             pool = self._pools[parent, name]
             pool.limit = limit
             pool.waiting.append(spawned)
-            self._fill(pool)
+            self._start_waiting(pool)
 
         def add() -> None:
             self.all.append(spawned)
             if item is None or limit == math.inf:
-                line_up()
+                queue_in_pool()
             else:  # a replay may spawn the items in a different order
-                self.steps.conductor.post(_BranchEvent(branch, _LINES_UP, line_up))
+                self.steps.conductor.post(_BranchEvent(branch, _EVENT_QUEUED, queue_in_pool))
 
         self.steps.at_conductor(add)
         return spawned
@@ -274,21 +276,22 @@ class Spawns:
         """Free the slot of *ended*, and start a waiting branch in it."""
         pool = self._pools[ended.branch.parent, ended.name]
         pool.running.discard(ended)
-        self._fill(pool)
+        self._start_waiting(pool)
 
-    def _fill(self, pool: _Pool) -> None:
+    def _start_waiting(self, pool: _Pool) -> None:
         while pool.waiting and len(pool.running) < pool.limit and self.steps.conductor.halted is None:
-            if (one := pool.waiting.popleft()).ended_at == math.inf:
-                pool.running.add(one)
-                one.start()
+            spawned = pool.waiting.popleft()
+            if spawned.ended_at == math.inf:
+                pool.running.add(spawned)
+                spawned.start()
 
-    def join(self, name: str, branches: object, how: type[_Join]) -> Any:
+    def join(self, name: str, branches: object, join_class: type[_Join]) -> Any:
         """Wait for *branches*. *name* is used in error messages."""
-        given = list(branches) if isinstance(branches, Iterable) else [None]
-        members = [member for member in given if isinstance(member, SpawnedBranch) and member.of is self]
-        if len(members) < len(given) or (how is First and not members):
+        candidates = list(branches) if isinstance(branches, Iterable) else [None]
+        members = [member for member in candidates if isinstance(member, SpawnedBranch) and member.spawns is self]
+        if len(members) < len(candidates) or (join_class is First and not members):
             self.steps.refuse(name, "pass a list of branches returned by job.spawn")
-        call = how(self.steps.branch_for(name), members)
+        call = join_class(self.steps.branch_for(name), members)
         call.name = name
 
         def procedure() -> Procedure:
@@ -301,7 +304,7 @@ class Spawns:
         """Cancel the branches that *parent* has started, beginning at index *since* of `all`."""
         for spawned in self.all[since:]:
             if spawned.branch.parent is parent:
-                spawned.ask_to_stop()
+                spawned.request_cancel()
 
     def forget_values(self) -> None:
         """Drop the arguments, results and tracebacks of the branches that have ended."""
@@ -315,19 +318,19 @@ class Spawns:
         """Return the error of a branch whose parent returned without awaiting or cancelling it."""
         failed = (
             spawned.branch
-            for spawned in self._unread()
+            for spawned in self._unread_branches()
             if spawned.branch.error is not None and not spawned.is_cancelled
         )
         return next(
-            (spawned.error for spawned in failed if spawned.parent is not None and spawned.parent.error is None), None
+            (branch.error for branch in failed if branch.parent is not None and branch.parent.error is None), None
         )
 
     def unread_messages(self) -> list[Call]:
         """Return the messages of branches that did nothing but receive them, and that were never awaited."""
-        calls = [spawned.branch.latest for spawned in self._unread() if spawned.branch.lineage.calls == 1]
+        calls = [spawned.branch.latest for spawned in self._unread_branches() if spawned.branch.lineage.calls == 1]
         return [
             call for call in calls if call and call.kind == "message" and call.delivered and call.stored.state == "done"
         ]
 
-    def _unread(self) -> list[SpawnedBranch]:
+    def _unread_branches(self) -> list[SpawnedBranch]:
         return [spawned for spawned in self.all if spawned.ended_at < math.inf and not spawned.branch.joins]

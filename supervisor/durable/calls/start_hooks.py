@@ -16,8 +16,8 @@ from supervisor.model.annotations import inspected
 from supervisor.model.hooks import Provided, StartHook
 
 
-def wanted_by(function: Callable[..., Any], given: int) -> dict[str, StartHook[Any]]:
-    """Return the hooks for the parameters of *function* that *given* positional arguments leave open."""
+def hooks_needed_by(function: Callable[..., Any], positional_count: int) -> dict[str, StartHook[Any]]:
+    """Return the hooks for the parameters of *function* that *positional_count* arguments leave open."""
     if type(function) is FunctionType and not function.__dict__:  # reading a signature is slow
         defaults = (*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values())
         if Provided not in map(type, defaults):
@@ -28,15 +28,17 @@ def wanted_by(function: Callable[..., Any], given: int) -> dict[str, StartHook[A
         return {}
     return {
         parameter.name: parameter.default.hook
-        for place, parameter in enumerate(parameters)
+        for position, parameter in enumerate(parameters)
         if type(parameter.default) is Provided
         and (
             parameter.kind is parameter.KEYWORD_ONLY
-            or (parameter.kind is parameter.POSITIONAL_OR_KEYWORD and place >= given)
+            or (parameter.kind is parameter.POSITIONAL_OR_KEYWORD and position >= positional_count)
         )
     }
 
 
 def with_values(host: Host, function: Callable[..., Any], values: Mapping[str, Any]) -> Callable[..., Any]:
     """Bind *values* to *function*. A wrapper that runs it in a thread stays outermost, where `Try` recognizes it."""
-    return host.in_its_thread(function, lambda plain, *args: plain(*args, **values)) or partial(function, **values)
+    return host.in_its_thread(function, lambda sync_function, *args: sync_function(*args, **values)) or partial(
+        function, **values
+    )

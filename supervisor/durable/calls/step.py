@@ -95,15 +95,15 @@ class StepFunction:
         steps, call = self.steps, self.call
         receiver = steps.enter(call)
         try:
-            if (turn := sequential.at_once(steps.conductor, call)) is not None:
-                await self._at_conductor(turn)
-            elif call.delivered and steps.is_out_of_breath(call):
+            if (scheduling := sequential.at_once(steps.conductor, call)) is not None:
+                await self._at_conductor(scheduling)
+            elif call.delivered and steps.should_yield_loop(call):
                 await asyncio.sleep(0)
             value, is_replayed = None, call.delivered
             while not call.delivered:
                 value = await self._try()
-            text = self._result()
-            return await self._decoded(text) if is_replayed else value
+            text = self._result_text()
+            return await self._decode_result(text) if is_replayed else value
         except BaseException as error:
             steps.raises(call, receiver, error)
             raise
@@ -117,7 +117,7 @@ class StepFunction:
     async def _blocking(self, work: Awaitable[object]) -> None:
         self.steps.conductor.finish(work)
 
-    def _result(self) -> str:
+    def _result_text(self) -> str:
         """Return the result of the delivered step as JSON text, or raise its error."""
         call, step = self.call, self.call.step
         assert step is not None
@@ -130,17 +130,19 @@ class StepFunction:
             self.steps.untyped = (call.label, getattr(self.function, "__name__", "its function"))
         return text
 
-    async def _decoded(self, text: str) -> Any:
+    async def _decode_result(self, text: str) -> Any:
         call = self.call
         try:
             return self.form.decode(text)
         except Unstorable as error:
-            again = preview_retry(self.steps.run.job.id, call.label)
-            unfit = call.unanswered(self.steps.run.job, f"{error}. Change the type back, or preview a retry: {again}")
+            retry_command = preview_retry(self.steps.run.job.id, call.label)
+            invalid_step = call.unanswered(
+                self.steps.run.job, f"{error}. Change the type back, or preview a retry: {retry_command}"
+            )
             if self.steps.may_catch():
-                raise unfit from error
+                raise invalid_step from error
             call.step = call.stored._replace(again="answer")
-            await self._at_conductor(self.steps.conductor.stop_at(call, unfit, note=True))
+            await self._at_conductor(self.steps.conductor.stop_at(call, invalid_step, note=True))
 
     def _check_compensation(self, compensation: Compensation) -> None:
         """Check that the compensation can be called, so that even a happy-path test catches a mistake."""
@@ -148,14 +150,17 @@ class StepFunction:
         assert handler is not None
         if missing := sorted({*self.steps.conductor.keys.names_of(call.name)} - {*handler.compensations}):
             self.steps.refuse(call.label, f"some jobs record it as {missing[0]!r}: add that name to `compensate` too")
-        known, value = json.loads(encryption.open_(job.payload)), json.loads(call.stored.value or "null")
+        payload = json.loads(encryption.open_(job.payload))
+        value = json.loads(call.stored.value or "null")
         if value is not None and isinstance(self.function, FunctionType):  # it may be meant as the step's argument
-            given = zip(list(inspected(self.function).parameters)[call.kind != "step" :], self.args, strict=False)
-            known |= {
-                name: value for name, value in given if name == compensation.result_name and type(value) in (str, int)
+            arguments = zip(list(inspected(self.function).parameters)[call.kind != "step" :], self.args, strict=False)
+            payload |= {
+                name: value
+                for name, value in arguments
+                if name == compensation.result_name and type(value) in (str, int)
             }
         try:
-            compensation.bind(None, known, value, call.item)
+            compensation.bind(None, payload, value, call.item)
         except InvalidStep as error:
             self.steps.refuse(call.label, error.reason)
 
@@ -167,31 +172,33 @@ class StepFunction:
             self.steps.refuse(call.label, misuse)
         if call.key is not None and call.key != (key := self.steps.key_of(call)):
             await self._change_key(key)
-        one = call.this_try = Try(self.steps, call)
-        one.encode, one.finds, began = self._encoded, self.find is not None and call.in_doubt, one.began
-        trying.set(one)
+        attempt = call.this_try = Try(self.steps, call)
+        attempt.encode = self._encode_result
+        attempt.is_find = self.find is not None and call.in_doubt
+        began = attempt.began
+        trying.set(attempt)
         try:
             value = None
             if Provided.is_used:
                 self.function = await self._with_hooks(self.function, len(self.args) + (call.kind != "step"))
                 self.find = self.find and await self._with_hooks(self.find, len(self.args))
-            if self.find is not None and one.finds:
-                finding = Invocation(self, _FIND, self.find, one)
-                value = await finding.on_loop() if self.on_loop else finding.in_thread()
+            if self.find is not None and attempt.is_find:
+                find_invocation = Invocation(self, _FIND, self.find, attempt)
+                value = await find_invocation.on_loop() if self.on_loop else find_invocation.in_thread()
             if value is None:
-                one.finds, call.in_doubt = False, True
+                attempt.is_find, call.in_doubt = False, True
                 if conductor.must_stop():
                     raise Waiting
-                if self._is_bare():
-                    outer = inside_step.set(call)
+                if self._can_await_directly():
+                    context_token = inside_step.set(call)
                     try:
-                        value = await one.awaited(self.function(*self.args))
+                        value = await attempt.awaited(self.function(*self.args))
                     finally:
-                        inside_step.reset(outer)
+                        inside_step.reset(context_token)
                         self.steps.run.check_whole()
                 else:
-                    calling = Invocation(self, call.kind, self.function, one)
-                    value = await calling.on_loop() if self.on_loop else calling.in_thread()
+                    invocation = Invocation(self, call.kind, self.function, attempt)
+                    value = await invocation.on_loop() if self.on_loop else invocation.in_thread()
             elif isinstance(value, Found):
                 value = value.value
         except (Exception, SystemExit) as error:
@@ -202,13 +209,13 @@ class StepFunction:
             self.steps.calls.ended(call.name, self.function, began, error)
             if not self.outlives:
                 self.try_ended(returned=False)
-            await self._stop_if_unsure(one, error)
+            await self._stop_if_unsure(attempt, error)
             await self._at_conductor(conductor.give_up(call))
             raise
         else:
             ran_s = self.steps.calls.ended(call.name, self.function, began)
             try:
-                value = self.returned(value, one, ran_s)
+                value = self.returned(value, attempt, ran_s)
             except InvalidStep as unstorable:
                 if not self.steps.may_catch():
                     await self._at_conductor(conductor.stop_at(call, unstorable, note=True))
@@ -218,27 +225,27 @@ class StepFunction:
             await self._at_conductor(conductor.end(call))
             return value
         try:
-            await self._failed(raised, one)
+            await self._handle_failure(raised, attempt)
         finally:
             del raised  # its traceback refers to this frame
         return None
 
-    async def _with_hooks(self, function: Callable[..., Any], given: int) -> Callable[..., Any]:
-        if not (wanted := start_hooks.wanted_by(function, given)):
+    async def _with_hooks(self, function: Callable[..., Any], positional_count: int) -> Callable[..., Any]:
+        if not (hooks := start_hooks.hooks_needed_by(function, positional_count)):
             return function
-        loading = self.steps.host.hook_values(self.steps.run, wanted)
+        loading = self.steps.host.hook_values(self.steps.run, hooks)
         values = await loading if self.on_loop else self.steps.conductor.finish(loading)
         return start_hooks.with_values(self.steps.host, function, values)
 
-    def _is_bare(self) -> bool:
+    def _can_await_directly(self) -> bool:
         """Whether the function is an `async def` that needs no `Invocation`: no thread, span, guard or time limit."""
         steps, call = self.steps, self.call
         if self.timeout_s is not None or steps.run.ends_on is not None or steps.is_traced or call.in_series:
             return False
         return _is_async_def(self.function) and self.on_loop and call.kind == "step"
 
-    async def _stop_if_unsure(self, one: Try, error: BaseException) -> None:
-        for work in one.stop_if_unsure(error):
+    async def _stop_if_unsure(self, attempt: Try, error: BaseException) -> None:
+        for work in attempt.stop_if_unsure(error):
             await self._at_conductor(work)
 
     async def _change_key(self, key: str) -> None:
@@ -259,14 +266,14 @@ class StepFunction:
         if (streams := self.steps.conductor.notes.streams) is not None:
             streams.try_ended(self.call, returned=returned)
 
-    def returned(self, value: object, one: Try, ran_s: float) -> Any:
+    def returned(self, value: object, attempt: Try, ran_s: float) -> Any:
         """Set *value* as the step's result, and return it after a round trip through JSON. Raises InvalidStep."""
         call = self.call
         self.try_ended(returned=True)
-        if one.row is not None and one.row.state == "done":
-            return one.value
+        if attempt.row is not None and attempt.row.state == "done":
+            return attempt.value
         try:
-            text, value = self._encoded(value)
+            text, value = self._encode_result(value)
         except Unstorable as error:
             reason = f"{UNSTORABLE}: {error}"
             call.ends("begun", None, ran_s, reason)
@@ -275,35 +282,35 @@ class StepFunction:
         call.ends("done", text, ran_s)
         return value
 
-    def _encoded(self, value: object) -> tuple[str, Any]:
+    def _encode_result(self, value: object) -> tuple[str, Any]:
         """Return the JSON text of *value*, and the value decoded from that text. Raises Unstorable."""
         if (text := self.form.as_it_is(value)) is not None:
             return text, value
         try:
-            return self._exactly(value)
+            return self._encode_unconverted(value)
         except Unstorable:
             with suppress(Unstorable):
-                return self._exactly(self.form.converted(value))
+                return self._encode_unconverted(self.form.converted(value))
             raise
 
-    def _exactly(self, value: object) -> tuple[str, Any]:
-        """Do what `_encoded` does, for a value that needs no conversion to its declared type."""
+    def _encode_unconverted(self, value: object) -> tuple[str, Any]:
+        """Do what `_encode_result` does, for a value that needs no conversion to its declared type."""
         call, lossy = self.call, None
         for by_name in (False, True):  # a model may serialize under different field names than it parses
             try:
                 text = self.form.encode(value, field="its value", max_bytes=call.max_bytes, nul=True, by_name=by_name)
-                read = self.form.decode(text)
+                decoded = self.form.decode(text)
             except Unstorable as error:
                 refusal = Unstorable(f"{error}. {PLAIN_DATA}") if isinstance(error, Unfit) else error
                 continue
-            if is_same_plain_data(value, read):
-                return text, read
-            if self.steps.in_workflow and (change := first_type_change(value, read)) is not None:
+            if is_same_plain_data(value, decoded):
+                return text, decoded
+            if self.steps.in_workflow and (change := first_type_change(value, decoded)) is not None:
                 refusal = Unstorable(change)
                 continue
-            if call.in_series or (loss := first_loss(value, read)) is None:
-                return text, read
-            lossy, refusal = lossy or (text, read), Unstorable(loss)
+            if call.in_series or (loss := first_loss(value, decoded)) is None:
+                return text, decoded
+            lossy, refusal = lossy or (text, decoded), Unstorable(loss)
         if lossy is not None and self.steps.conductor.journal.keeps("lossy_value"):
             return lossy
         raise refusal
@@ -314,110 +321,120 @@ class StepFunction:
             return error is self.steps.conductor.halted or not self.steps.may_catch()
         return finding
 
-    async def _failed(self, error: BaseException, one: Try) -> None:
-        call, conductor, began, finding = self.call, self.steps.conductor, one.began, one.finds
-        ran_s, text, counts = time.monotonic() - began, Outcome.failed(error).error, is_failure(error)
+    async def _handle_failure(self, error: BaseException, attempt: Try) -> None:
+        call, conductor, began, finding = self.call, self.steps.conductor, attempt.began, attempt.is_find
+        ran_s = time.monotonic() - began
+        text = Outcome.failed(error).error
+        counts_as_failure = is_failure(error)
         self.steps.calls.ended(call.name, self.function, began, error)
         self.try_ended(returned=False)
-        await self._stop_if_unsure(one, error)
-        if counts and self.steps.run.lost_program(error):  # the handler must not see this as the step's outcome
+        await self._stop_if_unsure(attempt, error)
+        if counts_as_failure and self.steps.run.lost_program(
+            error
+        ):  # the handler must not see this as the step's outcome
             await self._at_conductor(conductor.give_up(call))
             raise asyncio.CancelledError from error
-        call.step = call.stored._replace(failures=call.stored.failures + counts)
+        call.step = call.stored._replace(failures=call.stored.failures + counts_as_failure)
         # After a timeout, the remote service may still be processing the request.
-        least_s = call.find_after if call.find_after is not None and not finding and _timed_out(error) else 0.0
-        if counts and (tried := call.stored.failures % self.attempts):
+        min_pause_s = call.find_after if call.find_after is not None and not finding and _timed_out(error) else 0.0
+        if counts_as_failure and (failures := call.stored.failures % self.attempts):
             call.ends("begun", None, ran_s, text)
-            await self._at_conductor(conductor.pause(call, max(least_s, _wait_s(self.backoff, tried))))
+            await self._at_conductor(conductor.pause(call, max(min_pause_s, _backoff_s(self.backoff, failures))))
         elif self._ends_the_run(error, finding=finding):
-            call.ends("begun", None, ran_s, text if counts else None)
-            call.pause_s = least_s
+            call.ends("begun", None, ran_s, text if counts_as_failure else None)
+            call.pause_s = min_pause_s
             await self._at_conductor(conductor.stop_at(call, error, note=True))
         else:
             call.ends("failed", stored_errors.encode(error), ran_s, text)
-            call.error, call.pause_s = error, least_s or None
+            call.error, call.pause_s = error, min_pause_s or None
             await self._at_conductor(conductor.end(call))
 
 
 @dataclass(slots=True)
 class Invocation:
-    """A call of the user's function for a step. *what* is the step's kind, or "find" for its `find` function."""
+    """A call of the user's function for a step. *span_kind* is the step's kind, or "find" for its `find` function."""
 
-    of: StepFunction
-    what: str
+    owner: StepFunction
+    span_kind: str
     function: Callable[..., Any]
-    one: Try
+    attempt: Try
 
     def in_thread(self) -> Any:
         """Call it in the thread of its branch."""
-        call, host = self.of.call, self.of.steps.host
-        outer = inside_step.set(call)
+        call, host = self.owner.call, self.owner.steps.host
+        context_token = inside_step.set(call)
         try:
-            of_django = host.open_connections()
-            with host.span(self.what, call.name, call.stored.number), self._guard(of_django), self._limit():
+            django_connections = host.open_connections()
+            with (
+                host.span(self.span_kind, call.name, call.stored.number),
+                self._write_guard(django_connections),
+                self._timeout_block(),
+            ):
                 if _is_async(self.function):
-                    return host.steps.await_for_thread(self._in_time(self._coroutine()))
-                if inspect.isawaitable(value := self.one.plain(self.function, *self.of.args)):
-                    return host.steps.await_for_thread(self._in_time(self.one.awaited(value)))
+                    return host.steps.await_for_thread(self._await_with_timeout(self._coroutine()))
+                if inspect.isawaitable(value := self.attempt.call_sync(self.function, *self.owner.args)):
+                    return host.steps.await_for_thread(self._await_with_timeout(self.attempt.awaited(value)))
                 return value
         finally:
-            inside_step.reset(outer)
-            self.of.steps.run.check_whole()
+            inside_step.reset(context_token)
+            self.owner.steps.run.check_whole()
 
     async def on_loop(self) -> Any:
         """Call the function in the task of its branch. A synchronous function runs in a thread."""
-        call, function = self.of.call, self.function
-        outer = inside_step.set(call)
+        call, function = self.owner.call, self.function
+        context_token = inside_step.set(call)
         try:
-            with self.of.steps.host.span(self.what, call.name, call.stored.number):
-                async with self._guard(()):
+            with self.owner.steps.host.span(self.span_kind, call.name, call.stored.number):
+                async with self._write_guard(()):
                     if call.in_series and not call.only_asks and _is_async(function):
                         return await self._in_task()
-                    if self.of.timeout_s is None:
+                    if self.owner.timeout_s is None:
                         return await (self._coroutine() if _is_async(function) else self._in_executor())
-                    with self._limit():
-                        return await (self._in_time(self._coroutine()) if _is_async(function) else self._in_executor())
+                    with self._timeout_block():
+                        return await (
+                            self._await_with_timeout(self._coroutine()) if _is_async(function) else self._in_executor()
+                        )
         finally:
-            inside_step.reset(outer)
-            self.of.steps.run.check_whole()
+            inside_step.reset(context_token)
+            self.owner.steps.run.check_whole()
 
     def _coroutine(self) -> Any:
-        return self.one.of_async(self.function, *self.of.args)
+        return self.attempt.call_async(self.function, *self.owner.args)
 
-    def _guard(self, of_django: Collection[Any]) -> step_writes.StepWrites | nullcontext[None]:
-        """Reject writes to a transaction that encloses the step: the job's own, or one on *of_django*."""
-        run = self.of.steps.run
-        if run.ends_on is None and not of_django:
+    def _write_guard(self, django_connections: Collection[Any]) -> step_writes.StepWrites | nullcontext[None]:
+        """Reject writes to a transaction that encloses the step: the job's own, or one on *django_connections*."""
+        run = self.owner.steps.run
+        if run.ends_on is None and not django_connections:
             return _NO_BLOCK
-        return step_writes.StepWrites(run.ends_on, of_django, self._refuse_writes)
+        return step_writes.StepWrites(run.ends_on, django_connections, self._refuse_writes)
 
     def _refuse_writes(self) -> None:
-        if not compatibility.keeps("step_in_transaction", kind := self.of.steps.run.job.kind):
-            raise InvalidStep(kind, self.of.call.label, step_writes.REASON)
+        if not compatibility.keeps("step_in_transaction", kind := self.owner.steps.run.job.kind):
+            raise InvalidStep(kind, self.owner.call.label, step_writes.REASON)
 
-    def _limit(self) -> AbstractContextManager[None]:
-        return _NO_BLOCK if self.of.timeout_s is None else self._limited(self.of.timeout_s)
+    def _timeout_block(self) -> AbstractContextManager[None]:
+        return _NO_BLOCK if self.owner.timeout_s is None else self._enforce_timeout(self.owner.timeout_s)
 
     @contextmanager
-    def _limited(self, seconds: float) -> Iterator[None]:
+    def _enforce_timeout(self, seconds: float) -> Iterator[None]:
         """Limit the attempt to *seconds*. A sync function cannot be interrupted, so even a late result counts."""
-        call, run = self.of.call, self.of.steps.run
+        call, run = self.owner.call, self.owner.steps.run
         call.limit_at = time.monotonic() + seconds
         try:
-            with self.of.steps.host.kill_after(run, call.limit_at):
+            with self.owner.steps.host.kill_after(run, call.limit_at):
                 yield
         except asyncio.CancelledError as stopped:
             task = here()
-            by_others = run.stop_reason is not None or (isinstance(task, asyncio.Task) and task.cancelling())
-            if by_others or not is_out_of_time():
+            is_external = run.stop_reason is not None or (isinstance(task, asyncio.Task) and task.cancelling())
+            if is_external or not is_out_of_time():
                 raise
             raise too_late(call, seconds, stopped) from stopped  # by job.raise_if_cancelled()
 
-    async def _in_time(self, work: Awaitable[Any]) -> Any:
+    async def _await_with_timeout(self, work: Awaitable[Any]) -> Any:
         """Await *work*, and cancel it when the attempt times out."""
-        if (seconds := self.of.timeout_s) is None:
+        if (seconds := self.owner.timeout_s) is None:
             return await work
-        limit = asyncio.timeout(self.of.call.limit_at - time.monotonic())
+        limit = asyncio.timeout(self.owner.call.limit_at - time.monotonic())
         try:
             async with limit:
                 return await work
@@ -425,7 +442,7 @@ class Invocation:
             if not limit.expired():
                 raise
             stopped = error.__cause__ or error.__context__
-            raise too_late(self.of.call, seconds, stopped) from stopped
+            raise too_late(self.owner.call, seconds, stopped) from stopped
 
     async def _in_task(self) -> Any:
         """Run a library's step in a task. If that runs user code in a thread, it outlives a cancellation."""
@@ -433,48 +450,50 @@ class Invocation:
         try:
             return await asyncio.shield(work)
         except asyncio.CancelledError:
-            if not work.done() and not self.of.steps.conductor.rest.awaits_thread(work):
+            if not work.done() and not self.owner.steps.conductor.rest.awaits_thread(work):
                 work.cancel()
                 return await work
-            self._outlives(work)
+            self._track_outliving(work)
             raise
 
     async def _in_executor(self) -> Any:
-        work = asyncio.get_running_loop().run_in_executor(None, contextvars.copy_context().run, self._unless_ended)
+        work = asyncio.get_running_loop().run_in_executor(
+            None, contextvars.copy_context().run, self._call_unless_cancelled
+        )
         try:
             value = await asyncio.shield(work)
         except asyncio.CancelledError:
-            self._outlives(work)
+            self._track_outliving(work)
             raise
-        return await self._in_time(self.one.awaited(value)) if inspect.isawaitable(value) else value
+        return await self._await_with_timeout(self.attempt.awaited(value)) if inspect.isawaitable(value) else value
 
-    def _unless_ended(self) -> Any:
+    def _call_unless_cancelled(self) -> Any:
         """Call the function, unless the step was cancelled while it was queued for a thread."""
-        if self.of.call.cancelled_at is not None or self.of.steps.run.stop_reason is not None:
+        if self.owner.call.cancelled_at is not None or self.owner.steps.run.stop_reason is not None:
             raise Waiting
-        value = self.one.plain(self.function, *self.of.args)
-        self.of.steps.run.check_whole()
+        value = self.attempt.call_sync(self.function, *self.owner.args)
+        self.owner.steps.run.check_whole()
         return value
 
-    def _outlives(self, work: asyncio.Future[Any]) -> None:
-        self.of.outlives = True
-        self.of.steps.conductor.outliving.add(work)
-        work.add_done_callback(self._outlived)
+    def _track_outliving(self, work: asyncio.Future[Any]) -> None:
+        self.owner.outlives = True
+        self.owner.steps.conductor.outliving.add(work)
+        work.add_done_callback(self._record_late_result)
 
-    def _outlived(self, work: asyncio.Future[Any]) -> None:
+    def _record_late_result(self, work: asyncio.Future[Any]) -> None:
         """Record the late result of a cancelled step's function, so that no replay calls the function again."""
-        conductor = self.of.steps.conductor
+        conductor = self.owner.steps.conductor
         conductor.outliving.discard(work)
-        if work.cancelled() or work.exception() is not None or self.what == _FIND:
-            self.of.try_ended(returned=False)
+        if work.cancelled() or work.exception() is not None or self.span_kind == _FIND:
+            self.owner.try_ended(returned=False)
             return
         if inspect.iscoroutine(value := work.result()):
             value.close()
-            self.of.try_ended(returned=False)
+            self.owner.try_ended(returned=False)
             return
         with suppress(InvalidStep):  # the step is marked, and the run that needs the result stops there
-            self.of.returned(value, self.one, time.monotonic() - self.one.began)
-        conductor.notes.add(self.of.call)
+            self.owner.returned(value, self.attempt, time.monotonic() - self.attempt.began)
+        conductor.notes.add(self.owner.call)
         conductor.poke()
 
 
@@ -508,7 +527,7 @@ def _timed_out(error: BaseException) -> bool:
     return any("Timeout" in kind.__name__ for cause in with_causes(error, members=True) for kind in type(cause).__mro__)
 
 
-def _wait_s(backoff: Backoff | BackoffFunction | None, failures: int) -> float:
+def _backoff_s(backoff: Backoff | BackoffFunction | None, failures: int) -> float:
     """Return the backoff in seconds after this many failures of a step."""
     if backoff is not None and not isinstance(backoff, Backoff):
         seconds, problem = evaluate(backoff, failures)

@@ -22,13 +22,13 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 from supervisor.client.inheriting import with_inherited
 from supervisor.durable.calls import gather, undo
 from supervisor.durable.calls.branching import Branching
-from supervisor.durable.calls.chance import NOW, Chance
+from supervisor.durable.calls.chance import NOW, TimeAndRandom
 from supervisor.durable.calls.library_errors import Verdicts, failed_in_a_row, verdict_on
 from supervisor.durable.calls.step import StepFunction
 from supervisor.durable.calls.stream import StreamPart
 from supervisor.durable.journal.call import Call, Procedure, label_of
 from supervisor.durable.journal.child_jobs import identify
-from supervisor.durable.journal.origin import places_in
+from supervisor.durable.journal.origin import positions_in
 from supervisor.durable.journal.wordings import is_reworded
 from supervisor.durable.values.forms import ANYTHING, advice_for_uncallable, form_of
 from supervisor.durable.values.mocks import unmocked
@@ -58,10 +58,10 @@ if TYPE_CHECKING:
     from supervisor.model.ended import EndedStep
     from supervisor.model.run_services import StepTransaction
 
-_LOOK_S: Final = 0.002
+_POLL_S: Final = 0.002
 
 
-class WorkerSteps(Branching, Chance):
+class WorkerSteps(Branching, TimeAndRandom):
     """The steps of one run."""
 
     verdicts: Verdicts = ()
@@ -92,24 +92,27 @@ class WorkerSteps(Branching, Chance):
             self._checked(name, check_int, "attempts", attempts, 1, MAX_TRIES)
         try:
             mocked = self.host.steps.in_test and unmocked(function, name, in_workflow=self.in_workflow)
-            called, form = mocked or (function, form_of(function))
+            step_function, codec = mocked or (function, form_of(function))
         except Unstorable as error:
             self.reject(name, f"{error}. {PLAIN_DATA}")
         limit_s = None if timeout is None else self._checked(name, check_timeout, "timeout", timeout, MAX_TIMEOUT_S)
         call = self.new_call(name, kind, args, function, item)
-        is_followed = (handler := self.run.handler) is not None and handler.when_dead is not None
+        handler = self.run.handler
+        has_failure_handler = handler is not None and handler.when_dead is not None
         if handler is not None and handler.compensations:
             call.compensation = next(filter(None, map(handler.compensations.get, self._keys.names_of(name))), None)
             if call.compensation is not None:
                 self._compensated_steps |= {name}
         if self.in_workflow and isinstance(function, partial):
             call.bound = self._digest((function.args, function.keywords), function, call.key)
-        call.announced = find is not None or (is_followed and kind == "step")
+        call.announced = find is not None or (has_failure_handler and kind == "step")
         if find is not None:
             call.find_after = self._checked(name, check_seconds, "find_after", find_after, MAX_DELAY_S, zero=True)
         if limit_s == 0:  # only a recorded or found result counts
-            called, attempts, limit_s = partial(_time_out, call), 1, None
-        return StepFunction(self, call, form, called, args, find, attempts, backoff, limit_s).carry_out()
+            step_function = partial(_time_out, call)
+            attempts = 1
+            limit_s = None
+        return StepFunction(self, call, codec, step_function, args, find, attempts, backoff, limit_s).carry_out()
 
     def undo(self, finished: EndedStep, as_step: Callable[[str], Any]) -> Any:
         """Compensate a step of the job for which this failure handler runs."""
@@ -146,7 +149,7 @@ class WorkerSteps(Branching, Chance):
 
     def wait_for(self, signal: str, timeout: Seconds | None, item: Item | None = None) -> Any:
         """Wait for *signal*, and return its value."""
-        [call] = self._signals([signal], timeout, item)
+        [call] = self._signal_calls([signal], timeout, item)
         return self.carry_out(call, self._wait(call))
 
     def wait_for_first(self, signals: Sequence[str], timeout: Seconds | None, item: Item | None = None) -> Any:
@@ -154,10 +157,10 @@ class WorkerSteps(Branching, Chance):
         names = [] if isinstance(signals, str | bytes) else list(signals)
         if not 0 < len(names) <= MAX_SIGNALS:
             self.refuse("wait_for_first", f"pass a list of 1 to {MAX_SIGNALS} signal names")
-        calls = self._signals(names, timeout, item)
-        return self.carry_out(calls[0], self._first(calls))
+        calls = self._signal_calls(names, timeout, item)
+        return self.carry_out(calls[0], self._wait_for_first(calls))
 
-    def _signals(self, names: list[str], timeout: Seconds | None, item: Item | None) -> list[Call]:
+    def _signal_calls(self, names: list[str], timeout: Seconds | None, item: Item | None) -> list[Call]:
         for_s = None if timeout is None else self._checked(names[0], check_timeout, "timeout", timeout, MAX_DELAY_S)
         calls = [self.new_call(name, "signal", item=item) for name in names]
         for call in calls:
@@ -178,7 +181,7 @@ class WorkerSteps(Branching, Chance):
             self.refuse(topic, "the condition must be a synchronous function that takes the list of messages")
         for_s = None if timeout is None else self._checked(topic, check_timeout, "timeout", timeout, MAX_DELAY_S)
         start = self.new_call(NOW, "branch", item=item)
-        return self.carry_out(start, self._until(start, topic, condition, for_s))
+        return self.carry_out(start, self._receive_until(start, topic, condition, for_s))
 
     def gather(self, name: str, jobs: Sequence[NewJob], item: Item | None = None) -> Any:
         """Run *jobs* as child jobs, and return their results."""
@@ -195,7 +198,7 @@ class WorkerSteps(Branching, Chance):
             from supervisor.model.sources import fixed_step_names
 
             steps_only = fixed_step_names(handler.written) | self._compensated_steps  # as `names_of_steps` in SQL
-            names = (known for known in self._keys.names_of(name) if known not in steps_only)
+            names = (step_name for step_name in self._keys.names_of(name) if step_name not in steps_only)
             call.compensation = next(filter(None, map(handler.compensations.get, names)), None)
         return self.carry_out(call, self._gather(call))
 
@@ -225,10 +228,10 @@ class WorkerSteps(Branching, Chance):
     def version(self) -> int:
         """Return the version of the handler that started the job."""
         assert self.run.handler is not None
-        own = self.run.handler.version or 1
-        if own > 1 and not self.conductor.loaded:
+        handler_version = self.run.handler.version or 1
+        if handler_version > 1 and not self.conductor.loaded:
             self.refuse("version", "job.version was read before the handler started. Read it inside the handler")
-        return self.conductor.begun_by or own
+        return self.conductor.begun_by or handler_version
 
     # ---- for libraries that run steps
 
@@ -241,17 +244,17 @@ class WorkerSteps(Branching, Chance):
         except SupervisorError as error:  # the library would never see this error without the engine
             self.conductor.halt(error)
 
-    def made_anew(self, retried: list[Call]) -> list[Call]:
+    def calls_to_forget(self, retried: list[Call]) -> list[Call]:
         """Return the calls of a library that have failed in a row."""
         return failed_in_a_row(self.conductor, [call for call in retried if call.only_asks and call.delivered])
 
     def explained(self, error: BaseException, *, by_handler: bool) -> BaseException:
         """Return the exception that the run fails with, which may be a library's verdict on *error*."""
         error = super().explained(error, by_handler=by_handler)
-        for known, final in self.final_verdicts:
-            if by_handler and known is error:
-                final.__cause__, self.run.diverged = error, True
-                return final
+        for library_error, final_verdict in self.final_verdicts:
+            if by_handler and library_error is error:
+                final_verdict.__cause__, self.run.diverged = error, True
+                return final_verdict
         if not (self.verdicts and by_handler) or (verdict := verdict_on(error, self.verdicts, self.conductor)) is error:
             return error
         if self.run.diverged and self.in_workflow:  # a Cancel would start the compensations
@@ -267,44 +270,46 @@ class WorkerSteps(Branching, Chance):
 
     async def others_ended(self) -> None:
         """Wait until no other branch is running a step or is about to start one."""
-        while self._others_go_on() and self.conductor.halted is None:  # noqa: ASYNC110 - they may be in threads
-            await asyncio.sleep(_LOOK_S)
+        while self._other_branches_are_busy() and self.conductor.halted is None:  # noqa: ASYNC110 - they may be in threads
+            await asyncio.sleep(_POLL_S)
 
     def wait_for_others(self) -> None:
         """Do what `others_ended` does, in a thread."""
         if not self._tree.alone and not self.is_on_loop():
             self.conductor.finish(self.others_ended())
 
-    def _others_go_on(self) -> bool:
+    def _other_branches_are_busy(self) -> bool:
         conductor = self.conductor
         if conductor.running or conductor.pending.fresh:
             return True
         pending = conductor.pending
-        coming = any(call.is_action for call in (*pending.asked, *pending.loose, *pending.ready, *pending.ended))
-        return coming and not (conductor.loaded and conductor.journal.wanted)
+        has_pending_steps = any(
+            call.is_action for call in (*pending.asked, *pending.loose, *pending.ready, *pending.ended)
+        )
+        return has_pending_steps and not (conductor.loaded and conductor.journal.wanted)
 
     def check_end(self) -> None:
         """Raise unless the job is allowed to finish now."""
         conductor = self.conductor
         if conductor.halted is not None and self.run.stop_reason is None:
             raise asyncio.CancelledError if self.is_on_loop() and not self._tree.alone else Waiting
-        if (missing := self.unawaited.error(at_the_end=True)) is not None:
-            self.refuse(missing.step, missing.reason)
+        if (missing_await := self.unawaited.error(at_the_end=True)) is not None:
+            self.refuse(missing_await.step, missing_await.reason)
         self._check_branches_ended()
         if not conductor.loaded:
             return
         # A background wait is cancelled when the job finishes, but a wait that the handler awaits is not.
         awaited = [call for call in conductor.waits.open if call.receiver is not None and call.receiver.is_awaited]
-        other = next(iter([*conductor.running, *conductor.waits.paused, *awaited]), None)
-        if other is not None and other is not inside_step.get():
+        unfinished = next(iter([*conductor.running, *conductor.waits.paused, *awaited]), None)
+        if unfinished is not None and unfinished is not inside_step.get():
             self.refuse(
-                other.label,
+                unfinished.label,
                 "job.transaction() would finish the job while this step is still in progress. Wait for the step first",
             )
-        wanted = conductor.journal.first_left_out()
-        if wanted is not None and conductor.journal.must_repeat:
+        left_out = conductor.journal.first_unreached_step()
+        if left_out is not None and conductor.journal.must_repeat:
             self.refuse(
-                label_of(wanted),
+                label_of(left_out),
                 "the job recorded this step, but the replay reached job.transaction() without calling it. Keep the "
                 "step for jobs that are in progress",
             )
@@ -315,7 +320,7 @@ class WorkerSteps(Branching, Chance):
         yield from self.ask(call)
         return self._outcome(call)
 
-    def _until(
+    def _receive_until(
         self, start: Call, topic: str, condition: Callable[[list[Any]], object], for_s: float | None
     ) -> Procedure:
         deadline = None if for_s is None else (yield from self._time(start)) + timedelta(seconds=for_s)
@@ -325,14 +330,14 @@ class WorkerSteps(Branching, Chance):
             call.receiver, call.until, call.for_s = start.receiver, deadline, for_s
             try:
                 received.append((yield from self._wait(call)))
-            except MessageTimeout as late:
-                late.received = received
+            except MessageTimeout as timeout_error:
+                timeout_error.received = received
                 raise
-            if for_s is not None and "retried" in (known := call.stored.identity or {}):
-                deadline = datetime.fromtimestamp(known["at"] + for_s, UTC)
+            if for_s is not None and "retried" in (identity := call.stored.identity or {}):
+                deadline = datetime.fromtimestamp(identity["at"] + for_s, UTC)
         return received
 
-    def _first(self, calls: list[Call]) -> Procedure:
+    def _wait_for_first(self, calls: list[Call]) -> Procedure:
         for call in calls:
             call.receiver = calls[0].receiver
         first = yield self.conductor.ask(*calls)
@@ -349,10 +354,10 @@ class WorkerSteps(Branching, Chance):
         yield from self.ask(call)
         step, run = call.stored, self.run
         try:
-            text = yield gather.whole(self.host.steps, run, step.name, step.number, step.value or "")
+            text = yield gather.inline_results(self.host.steps, run, step.name, step.number, step.value or "")
         except Exception as error:
             yield self.conductor.stop_at(call, error)
-        places = places_in((step.identity or {}).get("jobs", ()), call.job_digests)
+        places = positions_in((step.identity or {}).get("jobs", ()), call.job_digests)
         try:
             results = gather.value(run, call.label, step.state, text, self.host.handlers)
             if call.compensation is not None and self.host.steps.in_test:
@@ -366,7 +371,9 @@ class WorkerSteps(Branching, Chance):
             if isinstance(error, JobsFailed) and call.compensation is not None:
                 error._is_compensated = True
             if places is not None and isinstance(error, JobsFailed):
-                error.results = {at: error.results[place] for at, place in enumerate(places) if place in error.results}
+                error.results = {
+                    index: error.results[place] for index, place in enumerate(places) if place in error.results
+                }
             if is_reworded(error):
                 self.conductor.journal.has_reworded_error = True
             raise

@@ -36,11 +36,11 @@ trying: Final[ContextVar[object]] = ContextVar("trying", default=None)
 Refuse = Callable[[str, str], NoReturn]
 """Halts the run, and raises InvalidStep for a step and a reason."""
 
-_MOST: Final = 2000
-_MOST_CHARS: Final = 4 * 1024 * 1024
-_APART_S: Final = 0.01
+_MAX_BATCH_CHANGES: Final = 2000
+_MAX_BATCH_CHARS: Final = 4 * 1024 * 1024
+_WRITE_INTERVAL_S: Final = 0.01
 """The minimum interval between a run's writes, so that many runs can share the connection for steps."""
-_ENDED: Final = (
+_ATTEMPT_ENDED: Final = (
     "this attempt of step {!r} has finished, so it can no longer write to a stream. Make the step's function wait "
     "for the tasks and threads that write"
 )
@@ -49,10 +49,10 @@ _ENDED: Final = (
 class StreamPart:
     """The output of one step attempt to one stream. See `StreamWriter` in model/streams.py."""
 
-    def __init__(self, streams: Streams, call: Call, first: StreamChange, refuse: Refuse) -> None:
+    def __init__(self, streams: Streams, call: Call, first_change: StreamChange, refuse: Refuse) -> None:
         self.call = call
         self.refuse = refuse
-        self.next = first
+        self.next = first_change
         """A template for the next chunk, without its value."""
         self.size = 0
         self._streams = streams
@@ -69,25 +69,25 @@ class Streams:
         self._run = run
         self._store = store
         self._lock = threading.Lock()
-        self._parts = 0
-        self._open: dict[Call, dict[str, StreamPart]] = {}
-        self._returned: dict[Call, list[StreamPart]] = {}
-        self._waiting: deque[StreamChange] = deque()
-        self._sent = 0
-        self._sending: asyncio.Task[SupervisorError | None] | None = None
-        self._follows = False
-        self._following: asyncio.Task[None] | None = None
+        self._part_count = 0
+        self._open_parts: dict[Call, dict[str, StreamPart]] = {}
+        self._returned_parts: dict[Call, list[StreamPart]] = {}
+        self._buffer: deque[StreamChange] = deque()
+        self._sent_count = 0
+        self._send_task: asyncio.Task[SupervisorError | None] | None = None
+        self._is_flushing = False
+        self._flush_task: asyncio.Task[None] | None = None
 
     def writer(self, call: Call, name: str, refuse: Refuse) -> StreamPart:
         """Return the writer for the stream *name* in the caller's attempt of *call*."""
         with self._lock:
             if call.this_try is None or call.this_try is not trying.get():
-                raise RuntimeError(_ENDED.format(call.label))
-            parts = self._open.setdefault(call, {})
+                raise RuntimeError(_ATTEMPT_ENDED.format(call.label))
+            parts = self._open_parts.setdefault(call, {})
             if name not in parts:
-                self._parts += 1
-                first = StreamChange("chunks", self._parts, name, call.stored.name, call.stored.number)
-                parts[name] = StreamPart(self, call, first, refuse)
+                self._part_count += 1
+                first_change = StreamChange("chunks", self._part_count, name, call.stored.name, call.stored.number)
+                parts[name] = StreamPart(self, call, first_change, refuse)
             return parts[name]
 
     def write(self, part: StreamPart, chunk: object) -> None:
@@ -97,9 +97,9 @@ class Streams:
         except InvalidJob as error:
             part.refuse(part.call.label, f"{error.field} {error.reason}")
         with self._lock:
-            parts = self._open.get(part.call, {}).values()
+            parts = self._open_parts.get(part.call, {}).values()
             if part not in parts:
-                raise RuntimeError(_ENDED.format(part.call.label))
+                raise RuntimeError(_ATTEMPT_ENDED.format(part.call.label))
             part.size += len(text) if text.isascii() else len(text.encode())
             if sum(written.size for written in parts) > MAX_TRY_BYTES:
                 part.refuse(
@@ -111,19 +111,19 @@ class Streams:
     def try_ended(self, call: Call, *, returned: bool) -> None:
         """The function of *call* has *returned*, or has raised."""
         with self._lock:
-            parts = [part for part in self._open.pop(call, {}).values() if part.size]
+            parts = [part for part in self._open_parts.pop(call, {}).values() if part.size]
             if not returned:
-                self._end(parts, "taken_back")
+                self._end_parts(parts, "taken_back")
             elif call.stored.seen == CANCELLED:  # the handler has continued without this step
-                self._end(parts, "set_aside")
+                self._end_parts(parts, "set_aside")
             elif parts:
-                self._returned[call] = parts
+                self._returned_parts[call] = parts
 
     def stored(self, done: Iterable[Call]) -> None:
         """Keep the output of these calls, whose steps are now recorded as done."""
         with self._lock:
             for call in done:
-                self._end(self._returned.pop(call, ()), "kept")
+                self._end_parts(self._returned_parts.pop(call, ()), "kept")
 
     def withdraw(self, name: str, number: int) -> None:
         """Retract the output of a recorded step, whichever run wrote it."""
@@ -135,40 +135,40 @@ class Streams:
         with self._lock:
             self._add(StreamChange("restored", None, None, call.stored.name, call.stored.number))
 
-    def _end(self, parts: Iterable[StreamPart], what: str) -> None:
+    def _end_parts(self, parts: Iterable[StreamPart], state: str) -> None:
         for part in parts:
-            self._add(StreamChange(what, part.next.nth))
+            self._add(StreamChange(state, part.next.nth))
 
     def _add(self, change: StreamChange) -> None:
-        self._waiting.append(change)
-        if self._store.streams_live and not self._follows:
+        self._buffer.append(change)
+        if self._store.streams_live and not self._is_flushing:
             assert self._store.loop is not None
-            self._follows = True
-            self._store.loop.call_soon_threadsafe(self._begin_to_follow)
+            self._is_flushing = True
+            self._store.loop.call_soon_threadsafe(self._start_flushing)
 
-    def _begin_to_follow(self) -> None:
-        self._following = asyncio.Task(self._follow())  # bypass the task factory: this is not a branch
+    def _start_flushing(self) -> None:
+        self._flush_task = asyncio.Task(self._flush_continuously())  # bypass the task factory: this is not a branch
 
-    async def _follow(self) -> None:
+    async def _flush_continuously(self) -> None:
         """Store the changes as they come."""
         while True:
             try:
                 await self.flush()
             except SupervisorError:
                 return  # the changes stay buffered, so storing the next step raises this error and ends the run
-            await asyncio.sleep(_APART_S)
+            await asyncio.sleep(_WRITE_INTERVAL_S)
             with self._lock:
-                if not self._waiting or self._run.finished:
-                    self._follows = False
+                if not self._buffer or self._run.finished:
+                    self._is_flushing = False
                     return
 
     async def flush(self) -> None:
         """Wait until all changes so far are stored. Raises the same errors as `Store.store`."""
-        goal = self._sent + len(self._waiting)
-        while self._sent < goal and not self._run.finished:
-            if self._sending is None or self._sending.done():
-                self._sending = asyncio.Task(self._send())  # cancelling a write would break the shared connection
-            if (error := await asyncio.shield(self._sending)) is not None:
+        target_count = self._sent_count + len(self._buffer)
+        while self._sent_count < target_count and not self._run.finished:
+            if self._send_task is None or self._send_task.done():
+                self._send_task = asyncio.Task(self._send())  # cancelling a write would break the shared connection
+            if (error := await asyncio.shield(self._send_task)) is not None:
                 raise error
 
     async def flush_before_commit(self, call: Call) -> None:
@@ -177,17 +177,17 @@ class Streams:
         A test has only one connection. If another branch is already sending on it, that write is blocked by this
         transaction, so waiting for it would deadlock.
         """
-        if call in self._open and (self._store.streams_live or self._sending is None or self._sending.done()):
+        if call in self._open_parts and (self._store.streams_live or self._send_task is None or self._send_task.done()):
             await self.flush()
 
     async def _send(self) -> SupervisorError | None:
         batch: list[StreamChange] = []
         chars = 0
         with self._lock:
-            for change in self._waiting:
+            for change in self._buffer:
                 batch.append(change)
                 chars += len(change.value or "")
-                if len(batch) == _MOST or chars > _MOST_CHARS:
+                if len(batch) == _MAX_BATCH_CHANGES or chars > _MAX_BATCH_CHARS:
                     break
         try:
             await self._store.write_streams(self._run, batch)
@@ -195,6 +195,6 @@ class Streams:
             return error
         with self._lock:
             for _ in batch:
-                self._waiting.popleft()
-        self._sent += len(batch)
+                self._buffer.popleft()
+        self._sent_count += len(batch)
         return None

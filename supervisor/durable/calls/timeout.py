@@ -18,7 +18,7 @@ from supervisor.durable.journal.call import Timer
 from supervisor.durable.journal.wordings import timeout_text
 
 
-class _Limit(Timer):
+class _BlockTimer(Timer):
     interruption: Interruption | None = None
     blocks_steps = True
 
@@ -42,7 +42,7 @@ class _Limit(Timer):
 class LimitedBlock:
     """See `Job.timeout`. *use* numbers the timeouts for *item*."""
 
-    _limit: _Limit | None = None
+    _limit: _BlockTimer | None = None
 
     def __init__(self, spawns: Spawns, seconds: float, item: int | str | None, use: int) -> None:
         self._item = item, use
@@ -57,8 +57,8 @@ class LimitedBlock:
         self._steps.at_conductor(partial(self._begin, self._steps.branch_for("timeout")))
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        if (late := self._steps.at_conductor(partial(self._end, error))) is not None:
-            raise late from error
+        if (timeout_error := self._steps.at_conductor(partial(self._end, error))) is not None:
+            raise timeout_error from error
 
     async def __aenter__(self) -> None:
         self.__enter__()
@@ -68,7 +68,7 @@ class LimitedBlock:
 
     def _begin(self, branch: Branch) -> None:
         conductor = self._steps.conductor
-        self._limit = _Limit(branch, self._seconds, conductor.pending.interruptions)
+        self._limit = _BlockTimer(branch, self._seconds, conductor.pending.interruptions)
         self._limit.item, self._limit.use = self._item
         self._spawned_before = len(self._spawns.all)
         conductor.post(self._limit)
@@ -83,5 +83,5 @@ class LimitedBlock:
         if not isinstance(error, asyncio.CancelledError | Interrupted):
             return None
         conductor.journal.has_reworded_error = True
-        late = limit.error = TimeoutError(timeout_text(self._seconds, limit.step))
-        return late
+        timeout_error = limit.error = TimeoutError(timeout_text(self._seconds, limit.step))
+        return timeout_error

@@ -62,9 +62,9 @@ class Writes:
     committed = False
     after: tuple[Callable[[], Any], ...] = ()
     """The callbacks to run after the commit."""
-    _open: Commit | None = None
-    _kind = (True, False)  # whether the connection is the worker's, and whether it is async
-    _no_connection: BaseException | None = None
+    _transaction: Commit | None = None
+    _connection_kind = (True, False)  # whether the connection is the worker's, and whether it is async
+    _connect_error: BaseException | None = None
 
     def __init__(self, steps: StepCaller, call: Call) -> None:
         self.call = call
@@ -81,7 +81,9 @@ class Writes:
 
     def wait(self) -> bool:
         """The first block has ended. Return whether the transaction stays open until the function returns."""
-        self.waits = self.place == (threading.get_ident(), self._kind[1]) and not self._steps.commits_early(self.call)
+        self.waits = self.place == (threading.get_ident(), self._connection_kind[1]) and not self._steps.commits_early(
+            self.call
+        )
         return self.waits
 
     def is_open(self, lend: Lend | None, *, is_async: bool) -> bool:
@@ -92,22 +94,25 @@ class Writes:
                 "a transaction was opened after the step's function had finished. Make the function wait for the "
                 "tasks and threads that it starts",
             )
-        if self._open is not None and (self.conn is None or self._kind != (lend is None, is_async)):
+        if self._transaction is not None and (self.conn is None or self._connection_kind != (lend is None, is_async)):
             reason = (
                 "it opened transactions on two different connections, but a step can commit with only one. Split it "
                 "into two steps"
             )
             self._steps.refuse(self.call.label, reason)
-        return self._open is not None
+        return self._transaction is not None
 
     def begin(self, lend: Lend | None = None, *, is_async: bool) -> Procedure:
         """Begin the transaction, and return its connection."""
-        self._open = self._steps.host.transaction(self.run, self._note, lend)
-        self._kind, self.after, self.committed = (lend is None, is_async), (), False
+        self._transaction = self._steps.host.transaction(self.run, self._note, lend)
+        self._connection_kind = (lend is None, is_async)
+        self.after = ()
+        self.committed = False
         try:
-            self.conn = yield self._open.__aenter__() if is_async else self._open.__enter__()
+            self.conn = yield self._transaction.__aenter__() if is_async else self._transaction.__enter__()
         except BaseException as error:
-            self._open, self._no_connection = None, error if isinstance(error, Exception) else None
+            self._transaction = None
+            self._connect_error = error if isinstance(error, Exception) else None
             raise
         return self.conn
 
@@ -125,26 +130,29 @@ class Writes:
 
     def roll_back(self, error: BaseException) -> Any:
         """Roll back, and return whether *error* was only a request to roll back. Await it on an async connection."""
-        return self.leave(self._take(), error)
+        return self.leave(self._pop_transaction(), error)
 
     def leave(self, block: Any, error: BaseException | None) -> Any:
         """End *block*, which is the transaction or a savepoint in it. On an async connection, await it."""
-        raised = (None, None, None) if error is None else (type(error), error, error.__traceback__)
-        return block.__aexit__(*raised) if self._kind[1] else block.__exit__(*raised)
+        exc_info = (None, None, None) if error is None else (type(error), error, error.__traceback__)
+        return block.__aexit__(*exc_info) if self._connection_kind[1] else block.__exit__(*exc_info)
 
-    def _take(self) -> Commit:
-        transaction, self._open, self.conn, self.waits = self._open, None, None, False
+    def _pop_transaction(self) -> Commit:
+        transaction, self._transaction, self.conn, self.waits = self._transaction, None, None, False
         assert transaction is not None
         return transaction
 
     def commit(self, row: Callable[[], StoredStep]) -> Procedure:
         """Commit together with the step's *row*. The transaction is over afterwards, even if this raises."""
-        has_waited, transaction, before, self._row = self.waits, self._take(), self.row, row
+        has_waited = self.waits
+        transaction = self._pop_transaction()
+        previous_row = self.row
+        self._row = row
         try:
             yield self.leave(transaction, None)
         except BaseException as error:
             if not (self.committed or (transaction.was_sent and (sqlstate(error) or "08")[:2] in ("08", "57"))):
-                self.row = before
+                self.row = previous_row
             if has_waited and sqlstate(error) == _IN_FAILED_TRANSACTION:
                 raise RuntimeError(
                     f"step {self.call.label!r} was rolled back, because its function caught a database error that had "
@@ -154,8 +162,8 @@ class Writes:
             raise
         self.call.step, self.call.has_row = self.row, True
         for callback in self.after:
-            if inspect.isawaitable(rest := callback()):
-                yield rest
+            if inspect.isawaitable(result := callback()):
+                yield result
 
     def _note(self) -> StepNote:
         job, self.row = self.run.job, self._row()
@@ -169,7 +177,7 @@ class Writes:
         conductor = self._steps.conductor
         if self.row is not None and isinstance(error, asyncio.CancelledError):
             conductor.halt(Waiting(), Outcome(JobEvent.SNOOZED, None, 0.0))
-        if self.row is not None or error is self._no_connection or isinstance(error, LeaseLost):
+        if self.row is not None or error is self._connect_error or isinstance(error, LeaseLost):
             yield conductor.stop_at(self.call, error)
 
 
@@ -177,10 +185,8 @@ def writes_of_caller(run: HostedRun) -> Writes | None:
     """Return the `Writes` of the caller's attempt, or None outside the steps of *run*."""
     if (call := inside_step.get()) is None:
         return None
-    started_in = trying.get()
-    writes = (
-        started_in if isinstance(started_in, Writes) and started_in.call is call else getattr(call, "this_try", None)
-    )
+    attempt = trying.get()
+    writes = attempt if isinstance(attempt, Writes) and attempt.call is call else getattr(call, "this_try", None)
     return writes if isinstance(writes, Writes) and writes.run is run else None
 
 

@@ -18,10 +18,10 @@ from pydantic import BaseModel
 
 from supervisor.durable.journal.origin import part_of
 
-_PLAIN: Final = frozenset({str, int, float, bool, bytes})
+_PLAIN_TYPES: Final = frozenset({str, int, float, bool, bytes})
 _SCALARS: Final = (str, int, float, bytes, Decimal, UUID, date, time, timedelta, PurePath, Enum)
-_DEEPEST: Final = 8
-_REQUIRED: Final = ""
+_MAX_DEPTH: Final = 8
+_REQUIRED_DATA_KEY: Final = ""
 
 Fields: TypeAlias = dict[str, str]
 """A digest for each dataclass field that has a default, by "Class.field", and one for all other data."""
@@ -37,50 +37,54 @@ class DigestWithFields(str):
 def digest_of_data(salt: int, args: tuple[Any, ...], key: str | None) -> str:
     """The digest of the scalars, collections, pydantic models and frozen dataclasses among *args*."""
     defaults: _Defaults = {}
-    data = args if _PLAIN.issuperset(map(type, args)) else _data(args, 0, defaults, whole=True)
+    data = args if _PLAIN_TYPES.issuperset(map(type, args)) else _comparable_data(args, 0, defaults, whole=True)
     text = f"{part_of(salt, repr(data) if args else '', key)}.."
     if not defaults:
         return text
     digest, defaults = DigestWithFields(text), {}
-    digest.fields = {_REQUIRED: f"{part_of(salt, repr(_data(args, 0, defaults, whole=False)), key)}.."}
+    digest.fields = {
+        _REQUIRED_DATA_KEY: f"{part_of(salt, repr(_comparable_data(args, 0, defaults, whole=False)), key)}.."
+    }
     digest.fields |= {name: part_of(salt, repr(sorted(values)), key) for name, values in defaults.items()}
     return digest
 
 
 def as_recorded(digest: str, recorded: str, fields: Fields | None) -> str:
     """Return *recorded* if *digest* differs from it only by added or removed fields with defaults, or else *digest*."""
-    old = fields or {_REQUIRED: recorded}
-    new = digest.fields if isinstance(digest, DigestWithFields) else {_REQUIRED: digest}
+    old = fields or {_REQUIRED_DATA_KEY: recorded}
+    new = digest.fields if isinstance(digest, DigestWithFields) else {_REQUIRED_DATA_KEY: digest}
     removed, added = (
-        {name.partition(".")[0] for name in first.keys() - two} for first, two in ((old, new), (new, old))
+        {name.partition(".")[0] for name in first.keys() - second} for first, second in ((old, new), (new, old))
     )
     is_other_class = removed and added and removed.isdisjoint(added)
     is_same = (removed or added) and not is_other_class and all(old[name] == new[name] for name in old.keys() & new)
     return recorded if is_same else digest
 
 
-def _data(value: Any, depth: int, defaults: _Defaults, *, whole: bool) -> Any:
+def _comparable_data(value: Any, depth: int, defaults: _Defaults, *, whole: bool) -> Any:
     """Return the data in *value*. Unless *whole*, the fields that have a default are moved into *defaults*."""
-    kind = type(value)
-    if kind in _PLAIN:
+    value_type = type(value)
+    if value_type in _PLAIN_TYPES:
         return value
-    if issubclass(kind, _SCALARS):
+    if issubclass(value_type, _SCALARS):
         return str(value)
-    if depth > _DEEPEST:
+    if depth > _MAX_DEPTH:
         return None
-    if issubclass(kind, tuple) or kind is list:
-        return tuple([_data(member, depth + 1, defaults, whole=whole) for member in value])
-    if kind in (set, frozenset, dict):
-        members = list(value.items() if kind is dict else value)
-        return sorted(repr(_data(member, depth + 1, defaults, whole=whole)) for member in members)
-    if issubclass(kind, BaseModel):  # only fields that were set: a default, such as the time, may differ per run
-        return _data({name: vars(value).get(name) for name in value.model_fields_set}, depth, defaults, whole=whole)
-    if getattr(getattr(kind, "__dataclass_params__", None), "frozen", False):
-        given = {name: getattr(value, name, None) for name in kind.__dataclass_fields__}
-        for name, field in kind.__dataclass_fields__.items():
+    if issubclass(value_type, tuple) or value_type is list:
+        return tuple([_comparable_data(member, depth + 1, defaults, whole=whole) for member in value])
+    if value_type in (set, frozenset, dict):
+        members = list(value.items() if value_type is dict else value)
+        return sorted(repr(_comparable_data(member, depth + 1, defaults, whole=whole)) for member in members)
+    if issubclass(value_type, BaseModel):  # only fields that were set: a default, such as the time, may differ per run
+        return _comparable_data(
+            {name: vars(value).get(name) for name in value.model_fields_set}, depth, defaults, whole=whole
+        )
+    if getattr(getattr(value_type, "__dataclass_params__", None), "frozen", False):
+        field_values = {name: getattr(value, name, None) for name in value_type.__dataclass_fields__}
+        for name, field in value_type.__dataclass_fields__.items():
             if field.default is not MISSING or field.default_factory is not MISSING:
-                values = defaults.setdefault(f"{kind.__name__}.{name}", [])
+                values = defaults.setdefault(f"{value_type.__name__}.{name}", [])
                 if not whole:
-                    values.append(repr(_data(given.pop(name), depth + 2, defaults, whole=False)))
-        return _data(given, depth, defaults, whole=whole)
+                    values.append(repr(_comparable_data(field_values.pop(name), depth + 2, defaults, whole=False)))
+        return _comparable_data(field_values, depth, defaults, whole=whole)
     return None

@@ -33,7 +33,7 @@ CANCELLED: Final = 0
 UNSTORABLE: Final = "the function ran, but what it returned cannot be stored"
 """The prefix of the stored error since release 0.3.0. It is compared with stored text, so do not change it."""
 
-CHANGED_VERDICT: Final = (
+VALIDATOR_HINT: Final = (
     ". This also happens if an agent's validator changes its verdict on a recorded answer. Validators run again in "
     "each replay, so read data that can change in a tool instead"
 )
@@ -193,7 +193,7 @@ class Call:
         self.step = step_of(*step[:4], state, value, step.failures, step.origin, seen, None, step.identity)
         self.ran_s, self.error_text = ran_s, error_text
 
-    def take_up(self, read_at: float) -> float:
+    def prepare_attempt(self, read_at: float) -> float:
         """Prepare an attempt, and return how many seconds to wait before starting it.
 
         Args:
@@ -263,8 +263,8 @@ class Timer(OrderedEvent):
     def count(self) -> None:
         """Number the timeout relative to the branch's latest call: code between steps may set more on a replay."""
         self.lineage = lineage = self.branch.lineage
-        first = lineage.calls * TIMERS_PER_CALL
-        self.turn = lineage.uses[TIMER] = max(first, lineage.uses.get(TIMER, 0)) + 1
+        base_turn = lineage.calls * TIMERS_PER_CALL
+        self.turn = lineage.uses[TIMER] = max(base_turn, lineage.uses.get(TIMER, 0)) + 1
 
     def uncount(self) -> None:
         """Undo `count`."""
@@ -303,5 +303,5 @@ class Unsure(Exception):
 
     def for_job(self, job: ClaimedJob) -> InvalidStep:
         """Return the error with which *job* fails."""
-        again = f"After you have fixed the handler, continue the job with: supervisor jobs retry {job.id}"
-        return InvalidStep(job.kind, self.step, f"{self.reason}. {again}")
+        remedy = f"After you have fixed the handler, continue the job with: supervisor jobs retry {job.id}"
+        return InvalidStep(job.kind, self.step, f"{self.reason}. {remedy}")

@@ -10,13 +10,18 @@ from supervisor.model.new_job import NewJob
 
 def identify(call: Call, salt: int, recorded: Sequence[str] = ()) -> None:
     """Set the digests of the gather *call*. A job counts under the name that one of the *recorded* digests has."""
-    known = set(recorded)
-    texts = [_text(job, known) if known else f"{job.kind} {job.payload_json}" for job in call.jobs or ()]
-    call.digest, call.job_digests, call.salt = digest_of_jobs(salt, texts), [*map(hash_of, texts)], salt
+    recorded_digests = set(recorded)
+    texts = [
+        _job_text(job, recorded_digests) if recorded_digests else f"{job.kind} {job.payload_json}"
+        for job in call.jobs or ()
+    ]
+    call.digest = digest_of_jobs(salt, texts)
+    call.job_digests = [*map(hash_of, texts)]
+    call.salt = salt
 
 
-def _text(job: NewJob, known: set[str]) -> str:
+def _job_text(job: NewJob, recorded_digests: set[str]) -> str:
     handler = registry().get(job.kind)
     kinds = (job.kind,) if handler is None else (job.kind, handler.kind, *handler.aliases)
     texts = [f"{kind} {job.payload_json}" for kind in kinds]
-    return next((text for text in texts if hash_of(text) in known), texts[0])
+    return next((text for text in texts if hash_of(text) in recorded_digests), texts[0])

@@ -23,22 +23,22 @@ from itertools import product
 from supervisor import compatibility
 from supervisor.durable.branches.tree import Tree
 from supervisor.durable.journal.arguments import DigestWithFields, as_recorded
-from supervisor.durable.journal.call import CANCELLED, CHANGED_VERDICT, TIMER, Call, Unsure, label_of, step_of
+from supervisor.durable.journal.call import CANCELLED, TIMER, VALIDATOR_HINT, Call, Unsure, label_of, step_of
 from supervisor.durable.journal.child_jobs import identify
 from supervisor.durable.journal.origin import (
     FORGOTTEN,
     OUT_OF_TURN,
     Origin,
-    are_other_places,
     are_same_jobs,
+    have_incompatible_positions,
     is_blank,
-    places_in,
+    positions_in,
 )
 from supervisor.durable.journal.outdated import has_other_arguments, is_shared, may_depend_on
 from supervisor.durable.journal.versions import is_version
-from supervisor.durable.journal.wordings import may_explain
+from supervisor.durable.journal.wordings import wording_may_explain
 from supervisor.durable.queries.steps import Identity, StoredStep
-from supervisor.durable.values.stored_errors import ONLY_TEXT
+from supervisor.durable.values.stored_errors import ONLY_ERROR_TEXT_RECORDED
 from supervisor.model.items import wholes_of
 from supervisor.model.new_job import NewJob
 from supervisor.runtime.log import get_logger
@@ -51,7 +51,7 @@ def item_text(item: int | str | None) -> str | None:
     return None if item is None else str(item)
 
 
-def _marks(branch: str) -> str:
+def _item_digests(branch: str) -> str:
     """Extract from a branch name the digests of the items that the branch and its ancestors were spawned for."""
     return "".join(re.findall(r"~\w+", branch))
 
@@ -118,6 +118,7 @@ class Journal:
         self.lacks_version = not steps and is_version(code)
         """Whether the handler has a version that no step has recorded yet."""
         self.count = 0
+        """The latest sequence number."""
         self.last_place = 0
         """The `place` of the latest step that the handler has called."""
         self._numbers: defaultdict[str, int] = defaultdict(int)
@@ -125,37 +126,40 @@ class Journal:
         self._by_origin: dict[tuple[str, str, int], Entry] = {}
         self._with_other_arguments: dict[tuple[str, str | None, str], StoredStep] = {}
         self._item_numbers: dict[tuple[str, ...], str] = {}
-        self._in_clear = False
+        self._in_clear = False  # see `Identity.in_clear`
         self._time = 0.0
         for step in steps:
-            self._learn(step)
+            self._add_recorded_step(step)
         self._index_items()
-        self.read_upto = self.count
+        self.last_recorded_event = self.count
         """The sequence number of the last event of earlier runs."""
         self.taken: set[tuple[str, int]] = set()
         """The names and numbers of the recorded steps that have been matched."""
         self.former_name: str | None = None
         """The recorded name of a step that was matched to a call with a different name."""
-        self._renamed = 0  # how many of the tree's renames are applied
+        self._applied_renames = 0  # how many of the tree's renames are applied
         self._first = 0  # the replay no longer waits for entries before this index
         self.wanted = self._entries[0] if self._entries else None
         """The first recorded step that this run has not called yet, or None once the replay has caught up."""
         self._due: list[tuple[float, int, int, Call]] = []
 
-    def _learn(self, step: StoredStep) -> None:
+    def _add_recorded_step(self, step: StoredStep) -> None:
         self.count = max(self.count, step.place, step.seen or 0)
         if step.kind != "branch" and step.name != TIMER:
             self.last_place = step.place
         self._numbers[step.name] = max(step.number, self._numbers[step.name])
         if step.origin not in self._without_entry:
-            self._entries.append(entry := Entry(step))
+            entry = Entry(step)
+            self._entries.append(entry)
             self._by_origin[entry.origin.branch, entry.name, entry.origin.turn] = entry
             if step.origin and step.identity is None:
                 self._in_clear = True
-        if known := step.identity:
-            self._time = max(self._time, known.get("at", 0.0))
-            if "item" in known:
-                self._item_numbers.update(zip(wholes_of(known["item"]), known["item_path"].split("."), strict=False))
+        if identity := step.identity:
+            self._time = max(self._time, identity.get("at", 0.0))
+            if "item" in identity:
+                self._item_numbers.update(
+                    zip(wholes_of(identity["item"]), identity["item_path"].split("."), strict=False)
+                )
 
     def keeps(self, point: str) -> bool:
         """Return whether this job keeps the old behaviour for *point* (see compatibility.py)."""
@@ -165,23 +169,23 @@ class Journal:
 
     def claim(self, call: Call) -> bool:
         """Match *call* to its recorded step if the match is already certain. Raises Unsure."""
-        if self._tree.renames is not None and len(self._tree.renames) > self._renamed:
+        if self._tree.renames is not None and len(self._tree.renames) > self._applied_renames:
             self._rename(dict(self._tree.renames))
         entry = self.entry_of(call)
         if entry is not None and (call.bound or call.digest != entry.origin.digest):
-            known = entry.step.identity or {}
-            if call.jobs and "jobs" in known:
-                identify(call, call.salt, known["jobs"])
-            call.digest = as_recorded(call.digest, entry.origin.digest, known.get("fields"))
-            call.bound = call.bound and as_recorded(call.bound, known.get("bound", ""), known.get("bound_fields"))
+            identity = entry.step.identity or {}
+            if call.jobs and "jobs" in identity:
+                identify(call, call.salt, identity["jobs"])
+            call.digest = as_recorded(call.digest, entry.origin.digest, identity.get("fields"))
+            call.bound = call.bound and as_recorded(call.bound, identity.get("bound", ""), identity.get("bound_fields"))
         if self.past and (call.replaces or (entry is not None and self._drop_outdated(call, entry))):
             return False
-        taken = (
+        reordered_step = (
             None if call.item is None else self._with_other_arguments.get((call.family, str(call.item), call.digest))
         )
-        if taken is not None and (entry is None or entry.origin.digest != call.digest):
+        if reordered_step is not None and (entry is None or entry.origin.digest != call.digest):
             raise Unsure(
-                taken,
+                reordered_step,
                 "this step is called several times for the same item, and the replay makes those calls in a "
                 "different order. Give each call its own item, such as `item=(order, article)`",
             )
@@ -202,15 +206,10 @@ class Journal:
         if not call.waits and is_shared(step, [*self.past, *(recorded.step for recorded in self._entries)]):
             return False
         for recorded in (entry, *self.to_come()):
-            if (
-                recorded.origin.branch == branch and not recorded.is_out_of_turn
-            ):  # a run since the compensation has used it
-                return False
-            if call.item is None and (recorded.name, recorded.origin.digest) == (
-                call.family,
-                call.digest,
-            ):  # only reordered
-                return False
+            if recorded.origin.branch == branch and not recorded.is_out_of_turn:
+                return False  # a run since the compensation has used it
+            if call.item is None and (recorded.name, recorded.origin.digest) == (call.family, call.digest):
+                return False  # only reordered
         self._close(entry)
         call.replaces, call.announced = step, True
         del self._by_origin[branch, entry.name, entry.origin.turn]
@@ -238,18 +237,26 @@ class Journal:
 
     def _entry_of_item(self, call: Call) -> Entry | None:
         """Among steps with this name and item, prefer one with the same arguments, or in the item's own branch."""
-        marks, item = _marks(call.lineage.name), str(call.item)
-        for alike in ((call.digest, marks), (None, marks or "none"), (call.digest, None), (None, None)):
-            entries = self._by_item.get((call.family, item, *alike), [])
+        item_digests = _item_digests(call.lineage.name)
+        item = str(call.item)
+        for criteria in (
+            (call.digest, item_digests),
+            (None, item_digests or "none"),
+            (call.digest, None),
+            (None, None),
+        ):
+            entries = self._by_item.get((call.family, item, *criteria), [])
             while entries and not entries[-1].open:
                 entries.pop()
             if not entries:
                 continue
             if self._was_cut_off(call, entry := entries[-1]):
                 return None
-            if alike[1] is None and (alike[0] is None or is_blank(call.digest)):
+            if criteria[1] is None and (criteria[0] is None or is_blank(call.digest)):
                 branch = entry.origin.branch
-                if entry.use > call.use or (_marks(branch) not in ("", marks) and self._tree.holder(branch)):
+                if entry.use > call.use or (
+                    _item_digests(branch) not in ("", item_digests) and self._tree.holder(branch)
+                ):
                     return None  # the call that recorded it is still to come
             return entry
         return None
@@ -268,8 +275,8 @@ class Journal:
         for entry in reversed(self._entries):
             if entry.item is not None:
                 self._item_uses.add((entry.name, entry.item, entry.use))
-                for alike in product((entry.origin.digest, None), (_marks(entry.origin.branch), None)):
-                    self._by_item.setdefault((entry.name, entry.item, *alike), []).append(entry)
+                for criteria in product((entry.origin.digest, None), (_item_digests(entry.origin.branch), None)):
+                    self._by_item.setdefault((entry.name, entry.item, *criteria), []).append(entry)
 
     def _take_item(self, call: Call, entry: Entry) -> bool:
         return self._take(call, entry)
@@ -278,7 +285,7 @@ class Journal:
         """Check that *call* matches *entry*, which has the same branch, name and turn. Raises Unsure."""
         step, origin = entry.step, entry.origin
         if step.origin is None and step.state == "begun" and step.failures and step.place < self.last_place:
-            raise Unsure(step, ONLY_TEXT)
+            raise Unsure(step, ONLY_ERROR_TEXT_RECORDED)
         is_retried = step.state == "failed" and step.again == "next"
         bound = call.bound and (step.identity or {}).get("bound", call.bound)
         differs = origin.digest != call.digest or bound != call.bound
@@ -290,13 +297,13 @@ class Journal:
                 "the replay calls this step with different arguments than the recorded call. In a loop, pass "
                 "`item=`. Get the time and random values from `job`. If the code was changed, raise the handler's "
                 "`version`. If the job was edited, restore its arguments, or preview a retry from this step with "
-                f"`--dry-run --from`{CHANGED_VERDICT if self.wanted and self.wanted.is_model_call else ''}",
+                f"`--dry-run --from`{VALIDATOR_HINT if self.wanted and self.wanted.is_model_call else ''}",
             )
         return True
 
     def _accepts_wording(self, call: Call, step: StoredStep) -> bool:
         """Return whether *call* may have other arguments than *step*, because of the message of an error."""
-        if not (self.has_reworded_error and may_explain(call, step, (entry.step for entry in self._entries))):
+        if not (self.has_reworded_error and wording_may_explain(call, step, (entry.step for entry in self._entries))):
             return False
         log.warning(
             "step.other_arguments",
@@ -312,7 +319,7 @@ class Journal:
 
     def _rename(self, renames: dict[str, str]) -> None:
         """Make renamed steps match the calls of their name family. The stored rows keep their names."""
-        self._renamed = len(renames)
+        self._applied_renames = len(renames)
         for entry in self._entries:
             key = (entry.origin.branch, renames.get(entry.name, entry.name), entry.origin.turn)
             if (other := self._by_origin.setdefault(key, entry)) is not entry:
@@ -327,17 +334,18 @@ class Journal:
         self._index_items()
 
     def _take(self, call: Call, entry: Entry) -> bool:
+        """Match *call* to *entry*, which no other call can match afterwards."""
         if call.jobs is not None and entry.step.kind == "jobs" and entry.step.origin:
             self._order_jobs(call, call.jobs, entry)
         self._close(entry)
-        late = entry.passed and call.kind == "branch"  # as after a retry of its last step; it gets a new place
-        return self._give(call, entry.step._replace(seen=None) if late else entry.step)
+        is_late = entry.passed and call.kind == "branch"  # as after a retry of its last step; it gets a new place
+        return self._give(call, entry.step._replace(seen=None) if is_late else entry.step)
 
     def _order_jobs(self, call: Call, jobs: Sequence[NewJob], entry: Entry) -> None:
         """Put the child *jobs* of a gather into their recorded order. Raises Unsure."""
-        if places := places_in(call.job_digests, (entry.step.identity or {}).get("jobs", ())):
+        if places := positions_in(call.job_digests, (entry.step.identity or {}).get("jobs", ())):
             call.jobs = [jobs[place] for place in places]
-        elif are_other_places(call.digest, entry.origin.digest) and not self.keeps("changed_gather"):
+        elif have_incompatible_positions(call.digest, entry.origin.digest) and not self.keeps("changed_gather"):
             raise Unsure(
                 entry.step,
                 "the number of child jobs has changed since the step was recorded, or release 0.3.0 recorded them in "
@@ -346,6 +354,7 @@ class Journal:
             )
 
     def _give(self, call: Call, step: StoredStep) -> bool:
+        """Attach the recorded *step* to *call*, and return True. Raises Unsure."""
         if step.kind != call.kind:
             raise Unsure(
                 step,
@@ -365,8 +374,8 @@ class Journal:
         name, lineage = call.name, call.lineage
         while (lineage.name, call.family, call.turn) in self._by_origin:  # another branch has that step, and its key
             call.turn = lineage.use(call.family)
-        highest = self._numbers[name]
-        if (number := number or highest + 1) > highest:
+        highest_number = self._numbers[name]
+        if (number := number or highest_number + 1) > highest_number:
             self._numbers[name] = number
         self.size += 1
         self.count += 1
@@ -413,20 +422,23 @@ class Journal:
 
     def _advance(self) -> None:
         """Move `wanted` to the next open entry."""
-        entries, first, size = self._entries, self._first + 1, len(self._entries)
+        entries = self._entries
+        first = self._first + 1
+        size = len(self._entries)
         while first < size and not entries[first].open:
             first += 1
-        self._first, self.wanted = first, entries[first] if first < size else None
+        self._first = first
+        self.wanted = entries[first] if first < size else None
 
     def to_come(self) -> Iterator[Entry]:
         """Yield `wanted` and the later recorded steps that this run has not called yet."""
         entries = self._entries
         return (entries[index] for index in range(self._first, len(entries)) if entries[index].open)
 
-    def first_left_out(self) -> StoredStep | None:
+    def first_unreached_step(self) -> StoredStep | None:
         """Return the first step with a side effect that this run has not called."""
-        left = (entry for entry in self.to_come() if entry.had_effect)
-        return next((entry.step for entry in left if entry.step.seen != CANCELLED), None)
+        uncalled = (entry for entry in self.to_come() if entry.had_effect)
+        return next((entry.step for entry in uncalled if entry.step.seen != CANCELLED), None)
 
     def skipped(self, *, with_retries: bool = False) -> list[StoredStep]:
         """Return the recorded steps and waits that the same code would have called by now, but this run has not.
@@ -435,12 +447,13 @@ class Journal:
             with_retries: Include the steps that have failed and wait for their next attempt.
         """
         ignored = () if with_retries else ("next", "retry")
-        left = (entry for entry in self.to_come() if entry.had_effect and not entry.is_out_of_turn)
-        return [entry.step for entry in left if entry.step.seen != CANCELLED and entry.step.again not in ignored]
+        uncalled = (entry for entry in self.to_come() if entry.had_effect and not entry.is_out_of_turn)
+        return [entry.step for entry in uncalled if entry.step.seen != CANCELLED and entry.step.again not in ignored]
 
-    def lacks_steps_of(self, item: int | str) -> bool:
+    def has_uncalled_steps_for(self, item: int | str) -> bool:
         """Return whether a recorded step for *item* has not been called yet in this run."""
-        text, is_known = str(item), wholes_of(item)[-1] in self._item_numbers
+        text = str(item)
+        is_known = wholes_of(item)[-1] in self._item_numbers
         return is_known and any(entry.item == text and entry.had_effect for entry in self.to_come())
 
     def pass_over(self) -> None:
@@ -495,6 +508,7 @@ class Journal:
         return [call for call in self._in_line() if call.kind == "branch"]
 
     def _in_line(self) -> list[Call]:
+        """Return the calls that are queued for delivery, earliest first."""
         return [call for *_, call in sorted(self._due) if call.cancelled_at is None and not call.delivered]
 
     @property

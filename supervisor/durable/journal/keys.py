@@ -24,13 +24,13 @@ from supervisor.durable.queries.steps import StoredStep
 from supervisor.model.claims import ClaimedJob
 from supervisor.model.steps import BEGUN_BY_HEADER, round_of, undone_by, undone_steps
 
-_KEYS: Final = UUID("5f0d5a3e-6a55-4c0e-9a43-6d1d1f0a8b7e").bytes
+_UUID_NAMESPACE: Final = UUID("5f0d5a3e-6a55-4c0e-9a43-6d1d1f0a8b7e").bytes
 
 
 def key_of_text(text: str) -> str:
     """Return the version 5 UUID of *text*. `uuid.uuid5` is equivalent, but would take a tenth of a step's time."""
-    made = hashlib.sha1(_KEYS + text.encode(), usedforsecurity=False).hexdigest()
-    return f"{made[:8]}-{made[8:12]}-5{made[13:16]}-{'89ab'[int(made[16], 16) & 3]}{made[17:20]}-{made[20:32]}"
+    sha1 = hashlib.sha1(_UUID_NAMESPACE + text.encode(), usedforsecurity=False).hexdigest()
+    return f"{sha1[:8]}-{sha1[8:12]}-5{sha1[13:16]}-{'89ab'[int(sha1[16], 16) & 3]}{sha1[17:20]}-{sha1[20:32]}"
 
 
 class Use(NamedTuple):
@@ -47,12 +47,12 @@ class Use(NamedTuple):
     @classmethod
     def of(cls, step: StoredStep) -> Use:
         """Return the `Use` of a recorded step."""
-        known = step.identity or {}
+        identity = step.identity or {}
         turn, digest, _, branch = Origin.of(step)
-        return cls(step.name, known.get("use", step.number), known.get("item"), branch, turn, digest, step.place)
+        return cls(step.name, identity.get("use", step.number), identity.get("item"), branch, turn, digest, step.place)
 
     @property
-    def among_its_name(self) -> tuple[object, ...]:
+    def discriminator(self) -> tuple[object, ...]:
         """The fields that distinguish this call from others with the same name."""
         return (self.branch, self.turn) if self.item is None else ("item", str(self.item), self.number)
 
@@ -64,11 +64,11 @@ class Keys:
     _past: Sequence[StoredStep] = ()
 
     def __init__(self, job: ClaimedJob) -> None:
-        self._of_job = f"{job.id} {job.created_at:.6f}"
+        self._job_identity = f"{job.id} {job.created_at:.6f}"
         self._round, self._undone = (
             (0, {}) if job.headers == "{}" else (round_of(job.headers), undone_steps(job.headers))
         )
-        self.formers: dict[str, list[str]] = {}
+        self.former_names: dict[str, list[str]] = {}
         """The earlier names of renamed steps."""
         self.by_number = BEGUN_BY_HEADER in job.headers
         """Whether keys are derived as in release 0.2.0."""
@@ -84,7 +84,7 @@ class Keys:
 
     def names_of(self, name: str) -> list[str]:
         """All names that the step *name* has had, the oldest first."""
-        return [*self.formers.get(name, ()), name]
+        return [*self.former_names.get(name, ()), name]
 
     def of(self, step: StoredStep, name: str) -> str:
         """Return the key of *step*, now named *name*. It is derived if an earlier release did not record it."""
@@ -100,22 +100,22 @@ class Keys:
         self._used.add(key)
         return key
 
-    def ahead(self, use: Use) -> str:
+    def upcoming_key(self, use: Use) -> str:
         """Return the key of an upcoming step: the recorded key, or the key that the step would get."""
         self.were_taken = True
         for name in self.names_of(use.name) if self._steps else ():
-            if (step := self._stored.get((name, use.among_its_name))) is not None:
+            if (step := self._stored.get((name, use.discriminator))) is not None:
                 return self.of(step, use.name)
         return self._choose(use)
 
     @cached_property
     def _stored(self) -> dict[tuple[str, object], StoredStep]:
-        return {(step.name, Use.of(step).among_its_name): step for step in self._steps}
+        return {(step.name, Use.of(step).discriminator): step for step in self._steps}
 
     def _choose(self, use: Use) -> str:
         spent: set[str] = set()
         if self._past:
-            spent, past = self._spent, self._repeated(use)
+            spent, past = self._spent_keys, self._repeated(use)
             if past is not None and past.state == "renewed":
                 spent.add(self.of(past, use.name))
             elif past is not None and past.state != "undone" and (key := self.of(past, use.name)) not in self._used:
@@ -130,22 +130,29 @@ class Keys:
 
     def derived(self, text: str) -> str:
         """Return a key that is unique to *text* and to the job. It changes when the job restarts."""
-        return key_of_text(f"for {text} {self._round} {self._of_job}")
+        return key_of_text(f"for {text} {self._round} {self._job_identity}")
 
     def _repeated(self, use: Use) -> StoredStep | None:
         """Find the past step that *use* repeats. A step recorded before the code had `item=` is found by arguments."""
-        marks = [use.among_its_name] if use.item is None or is_blank(use.digest) else [use.among_its_name, use.digest]
-        found = (self._latest.get((name, mark)) for mark in marks for name in reversed(self.names_of(use.name)))
-        return next(filter(None, found), None)
+        identifiers = (
+            [use.discriminator] if use.item is None or is_blank(use.digest) else [use.discriminator, use.digest]
+        )
+        candidates = (
+            self._latest_past_steps.get((name, identifier))
+            for identifier in identifiers
+            for name in reversed(self.names_of(use.name))
+        )
+        return next(filter(None, candidates), None)
 
     @cached_property
-    def _latest(self) -> dict[tuple[str, object], StoredStep]:
-        found: dict[tuple[str, object], StoredStep] = {}
+    def _latest_past_steps(self) -> dict[tuple[str, object], StoredStep]:
+        latest: dict[tuple[str, object], StoredStep] = {}
         for step in self._past:
-            found[step.name, (use := Use.of(step)).among_its_name] = step
+            use = Use.of(step)
+            latest[step.name, use.discriminator] = step
             if use.item is None:
-                found[step.name, use.digest] = step
-        return found
+                latest[step.name, use.digest] = step
+        return latest
 
     @cached_property
     def superseded(self) -> set[str]:
@@ -153,7 +160,7 @@ class Keys:
         return {step.identity.get("key", "") for step in self._past if step.state == "superseded" and step.identity}
 
     @cached_property
-    def _spent(self) -> set[str]:
+    def _spent_keys(self) -> set[str]:
         """The keys that no new step may reuse. A header covers steps that an earlier release compensated."""
         spent = [step for step in self._past if step.state == "renewed" or (step.state == "undone" and step.identity)]
         return {self.of(step, step.name) for step in spent}
@@ -162,11 +169,14 @@ class Keys:
         return self._made(use.name, use.branch, use.turn)
 
     def _made(self, name: str, branch: str, turn: int, apart: str = "") -> str:
-        names = self.names_of(name) if self.formers else (name,)  # a lost call may have used the oldest name's key
-        where = f"round {self._round}{branch} " if self._round or branch else ""
+        """Derive a key from a step's name, branch and turn. *apart* separates steps that share all three."""
+        names = self.names_of(name) if self.former_names else (name,)  # a lost call may have used the oldest name's key
+        scope = f"round {self._round}{branch} " if self._round or branch else ""
         if undone := self._undone:
             follow_ups = [
-                str(by) for step_name in names if (by := undone_by(undone, step_name, branch, turn)) is not None
+                str(follow_up)
+                for step_name in names
+                if (follow_up := undone_by(undone, step_name, branch, turn)) is not None
             ]
-            where += f"undone by {' '.join(follow_ups)} " if follow_ups else ""
-        return key_of_text(f"{where}{apart}{self._of_job} {names[0]} {turn}")
+            scope += f"undone by {' '.join(follow_ups)} " if follow_ups else ""
+        return key_of_text(f"{scope}{apart}{self._job_identity} {names[0]} {turn}")

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from supervisor.durable.host import HostedRun, Store
     from supervisor.durable.journal.call import Call
 
-_OPENING: Final = threading.Lock()
+_STREAMS_LOCK: Final = threading.Lock()
 
 
 class Notes:
@@ -45,7 +45,7 @@ class Notes:
 
     def opened_streams(self) -> Streams:
         """Return the run's streams, creating them on first use. This is thread-safe."""
-        with _OPENING:
+        with _STREAMS_LOCK:
             streams = self.streams = self.streams or Streams(self._run, self._store)
         return streams
 
@@ -57,14 +57,14 @@ class Notes:
 
     def forget_replaced(self, call: Call) -> None:
         """Mark the step that *call* replaces, so that no call matches it again."""
-        old, step = copy(call), call.replaces
+        replaced, step = copy(call), call.replaces
         assert step is not None
-        old.step = step._replace(origin=FORGOTTEN, again=None)
+        replaced.step = step._replace(origin=FORGOTTEN, again=None)
         if step.state not in ("done", "failed"):
-            old.step = old.step._replace(state="woken", seen=CANCELLED)
+            replaced.step = replaced.step._replace(state="woken", seen=CANCELLED)
         if step.kind == "step":
             self.opened_streams().withdraw(step.name, step.number)
-        self.add(old)
+        self.add(replaced)
 
     def of(self, call: Call) -> StepNote:
         """Build the update for *call*. A finished attempt is reported in only one update."""
@@ -77,14 +77,16 @@ class Notes:
 
     def flush(self) -> Awaitable[object]:
         """Store all buffered updates in one transaction. Await the result at once. It raises like `Store.store`."""
-        calls, self._calls, self._urgent = self._calls, {}, False
+        calls = self._calls
+        self._calls = {}
+        self._urgent = False
         if not calls or self._run.finished:
-            return _nothing()
+            return _noop()
         if self.streams is None:
             return self._store.store(self._run, [*map(self.of, calls)])
-        return self._store_behind(self.streams, calls)
+        return self._store_after_streams(self.streams, calls)
 
-    async def _store_behind(self, streams: Streams, calls: dict[Call, None]) -> None:
+    async def _store_after_streams(self, streams: Streams, calls: dict[Call, None]) -> None:
         """Flush the streams, then store a snapshot of *calls*: a call that finishes meanwhile may have more output."""
         notes = [self.of(call) for call in calls]
         cancelled = None
@@ -100,5 +102,5 @@ class Notes:
             raise cancelled
 
 
-async def _nothing() -> None:
+async def _noop() -> None:
     pass

@@ -50,25 +50,25 @@ def digest_of_jobs(salt: int, jobs: list[str]) -> str:
     return f"{part_of(salt, repr(jobs), None)}.{part_of(salt, repr(sorted(jobs)), None)}.{len(jobs)}"
 
 
-def are_same_jobs(one: str, other: str) -> bool:
+def are_same_jobs(digest: str, other: str) -> bool:
     """Return whether two digests describe the same child jobs, in any order."""
-    return one.partition(".")[2] == other.partition(".")[2]
+    return digest.partition(".")[2] == other.partition(".")[2]
 
 
-def places_in(have: Sequence[str], wanted: Sequence[str]) -> list[int] | None:
-    """Return the index in *have* of each digest in *wanted*, or None unless the lists differ only in order."""
-    if have == wanted or sorted(have) != sorted(wanted):
+def positions_in(available: Sequence[str], wanted: Sequence[str]) -> list[int] | None:
+    """Return the index in *available* of each digest in *wanted*, or None unless the lists differ only in order."""
+    if available == wanted or sorted(available) != sorted(wanted):
         return None
     places: dict[str, list[int]] = {}
-    for place in reversed(range(len(have))):
-        places.setdefault(have[place], []).append(place)
+    for place in reversed(range(len(available))):
+        places.setdefault(available[place], []).append(place)
     return [places[name].pop() for name in wanted]
 
 
-def are_other_places(one: str, other: str) -> bool:
+def have_incompatible_positions(digest: str, other: str) -> bool:
     """Return whether two digests of child jobs show that the positions cannot correspond."""
-    same = [left == right for left, right in zip(one.split("."), other.split("."), strict=True)]
-    return not same[0] and (same[1] or not same[2])
+    parts_equal = [left == right for left, right in zip(digest.split("."), other.split("."), strict=True)]
+    return not parts_equal[0] and (parts_equal[1] or not parts_equal[2])
 
 
 def part_of(salt: int, text: str, key: str | None) -> str:

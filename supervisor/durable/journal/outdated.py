@@ -24,8 +24,8 @@ def has_other_arguments(call: Call, step: StoredStep) -> bool:
         return False
     if call.kind == "jobs":
         return not are_same_jobs(call.digest, digest)
-    is_judged = not (call.waits or call.in_series) and call.item is None and step.state == "done"
-    return is_judged and call.digest.split(".")[:2] != digest.split(".")[:2]
+    is_comparable = not (call.waits or call.in_series) and call.item is None and step.state == "done"
+    return is_comparable and call.digest.split(".")[:2] != digest.split(".")[:2]
 
 
 def may_depend_on(step: StoredStep, past: Iterable[StoredStep]) -> bool:
@@ -41,8 +41,8 @@ def is_shared(step: StoredStep, steps: Iterable[StoredStep]) -> bool:
 
 
 def _are_for_other_items(*steps: StoredStep) -> bool:
-    one, other = ((step.identity or {}).get("item_path") for step in steps)
-    if one and other:
-        return not (one.startswith(other) or other.startswith(one))
-    one, other = (Origin.of(step).branch for step in steps)
-    return one != other and functions_of(one) == functions_of(other)
+    first, second = ((step.identity or {}).get("item_path") for step in steps)
+    if first and second:
+        return not (first.startswith(second) or second.startswith(first))
+    first, second = (Origin.of(step).branch for step in steps)
+    return first != second and functions_of(first) == functions_of(second)

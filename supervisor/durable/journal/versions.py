@@ -29,4 +29,4 @@ def version_of(steps: Iterable[StoredStep]) -> int | None:
 
 @lru_cache(1024)
 def _version_in(code: str) -> int:
-    return int(found[1]) if (found := _VERSION.match(code)) else 1
+    return int(match[1]) if (match := _VERSION.match(code)) else 1

@@ -34,7 +34,7 @@ def is_reworded(error: BaseException | None) -> bool:
     return isinstance(error, BranchCancelled)
 
 
-def may_explain(call: Call, step: StoredStep, steps: Iterable[StoredStep]) -> bool:
+def wording_may_explain(call: Call, step: StoredStep, steps: Iterable[StoredStep]) -> bool:
     """Return whether a wording may be why *call* differs from *step*. It is not if *call* fits another of *steps*."""
     if "worded" in (step.identity or {}):
         return False

@@ -32,7 +32,7 @@ class GatheredJob(NamedTuple):
     exact: str | None = None
 
 
-class Circle(NamedTuple):
+class Deadlock(NamedTuple):
     """A deadlock: a member that waits for the job that gathers it, and the `ordering_key` involved, if any."""
 
     member: int
@@ -46,13 +46,13 @@ def resume(schema: str, session: int, job_id: int, token: int, name: str, number
 
 
 def begin(
-    schema: str, job_id: int, name: str, number: int, members: Sequence[int], found: Sequence[int]
-) -> Operation[Circle | None]:
-    """Store *members*, of which *found* already existed. If this returns a `Circle`, the caller must roll back."""
+    schema: str, job_id: int, name: str, number: int, members: Sequence[int], existing: Sequence[int]
+) -> Operation[Deadlock | None]:
+    """Store *members*, of which *existing* already existed. If this returns a `Deadlock`, the caller must roll back."""
     rows = yield from ask(
-        schema, "begin_gather", id=job_id, name=name, number=number, members=numbers(members), found=numbers(found)
+        schema, "begin_gather", id=job_id, name=name, number=number, members=numbers(members), found=numbers(existing)
     )
-    return Circle(*rows[0]) if rows else None
+    return Deadlock(*rows[0]) if rows else None
 
 
 def members(schema: str, job_id: int, name: str, number: int) -> Operation[list[int]]:
@@ -60,14 +60,16 @@ def members(schema: str, job_id: int, name: str, number: int) -> Operation[list[
     return [row[0] for row in (yield from ask(schema, "gather_members", id=job_id, name=name, number=number))]
 
 
-def first_ends(schema: str, job_id: int, ids: Sequence[int]) -> Operation[list[GatheredJob]]:
+def read_outcomes(schema: str, job_id: int, ids: Sequence[int]) -> Operation[list[GatheredJob]]:
     """The outcomes of as many of *ids*, in order, as fit into one reply. Their values may be encrypted."""
     return [GatheredJob(*row) for row in (yield from ask(schema, "gathered_results", id=job_id, members=numbers(ids)))]
 
 
-def readable(ended: Sequence[GatheredJob]) -> list[GatheredJob]:
-    """Return *ended* with decrypted values. Raises CannotDecrypt."""
-    return [job._replace(value=job.value and open_(job.value), exact=job.exact and open_(job.exact)) for job in ended]
+def readable(children: Sequence[GatheredJob]) -> list[GatheredJob]:
+    """Return *children* with decrypted values. Raises CannotDecrypt."""
+    return [
+        job._replace(value=job.value and open_(job.value), exact=job.exact and open_(job.exact)) for job in children
+    ]
 
 
 def kinds(schema: str, ids: Sequence[int]) -> Operation[dict[int, str]]:

@@ -22,8 +22,8 @@ from supervisor.runtime.encryption import keyring, open_, seal
 PAST: Final = "past"
 """The kind of journal rows that no longer represent steps (see `read_journals`)."""
 
-_OF_ARGUMENTS: Final = re.compile(r"[0-9a-f]{12}")
-_OF_BRANCHES: Final = re.compile(r"(?<=~)[0-9a-f]{8,}|(?<=^/)[0-9a-f]{16}")
+_ARGUMENT_DIGEST: Final = re.compile(r"[0-9a-f]{12}")
+_BRANCH_DIGEST: Final = re.compile(r"(?<=~)[0-9a-f]{8,}|(?<=^/)[0-9a-f]{16}")
 
 
 class Identity(TypedDict, total=False):
@@ -85,12 +85,12 @@ class StoredStep(NamedTuple):
     identity: Identity | None = None
 
 
-_NOTHING: Final = (None,) * len(StoredStep._fields)
+_EMPTY_FIELDS: Final = (None,) * len(StoredStep._fields)
 
 
 def step_of(*fields: Any, identity: Identity | None = None) -> StoredStep:
     """Equivalent to `StoredStep(*fields)`, but twice as fast. Each step creates several."""
-    return tuple.__new__(StoredStep, (*fields, *_NOTHING[len(fields) : -1], identity))
+    return tuple.__new__(StoredStep, (*fields, *_EMPTY_FIELDS[len(fields) : -1], identity))
 
 
 class StepNote(NamedTuple):
@@ -149,20 +149,20 @@ class EndOfJob(NamedTuple):
 
 async def store_steps(conn: ServiceConnection, schema: str, session: int, notes: Sequence[StepNote]) -> set[int]:
     """Store *notes*, and return the indexes of those stored. The others belong to runs that have lost their leases."""
-    return _stored(await conn.fetch(prepared("store_steps", schema), _raw_noted(session, notes)))
+    return _stored_indexes(await conn.fetch(prepared("store_steps", schema), _raw_store_parameters(session, notes)))
 
 
 def store_steps_sync(conn: Connection[Any], schema: str, session: int, notes: Sequence[StepNote]) -> set[int]:
     """Synchronous version of `store_steps`."""
-    return _stored(rows_sync(conn, schema, "store_steps", **noted(session, notes)))
+    return _stored_indexes(rows_sync(conn, schema, "store_steps", **noted(session, notes)))
 
 
 def noted(session: int, notes: Sequence[StepNote]) -> dict[str, object]:
     """The parameters of store_steps."""
-    return as_texts(_raw_noted(session, notes))
+    return as_texts(_raw_store_parameters(session, notes))
 
 
-def _raw_noted(session: int, notes: Sequence[StepNote]) -> dict[str, object]:
+def _raw_store_parameters(session: int, notes: Sequence[StepNote]) -> dict[str, object]:
     ids, tokens, steps, errors, ran_s, pauses_s = zip(*notes, strict=True)
     names, uses, places, kinds, states, values, failures, _, seens, agains, *_ = zip(*steps, strict=True)
     return {
@@ -176,37 +176,38 @@ def _raw_noted(session: int, notes: Sequence[StepNote]) -> dict[str, object]:
         "states": f"{{{','.join(states)}}}",
         "vals": raw_quoted(values if keyring() is None else [value and seal(value) for value in values]),
         "failures": raw_numbers(failures),
-        "errors": _rare(errors),
+        "errors": _sparse_array(errors),
         "ran_s": raw_numbers(ran_s),
-        **_identified(steps),
+        **_identity_parameters(steps),
         "seens": raw_numbers(seens),
-        "agains": _rare(agains),
+        "agains": _sparse_array(agains),
         "pauses_s": b"{}" if pauses_s.count(None) == len(notes) else raw_numbers(pauses_s),
     }
 
 
-def _identified(steps: Sequence[StoredStep | Wait]) -> dict[str, bytes | str]:
+def _identity_parameters(steps: Sequence[StoredStep | Wait]) -> dict[str, bytes | str]:
     """The parameters for the origins and identities of *steps*."""
-    known = [step.identity for step in steps]
+    plain_identities = [step.identity for step in steps]
     identities: bytes | str
     if keyring() is None or not steps:
-        origins, identities = raw_quoted([step.origin for step in steps]), raw_documents(known)
+        origins = raw_quoted([step.origin for step in steps])
+        identities = raw_documents(plain_identities)
     else:
         origins, identities = map(
-            raw_quoted, zip(*[_sealed(step.origin, step.identity) for step in steps], strict=True)
+            raw_quoted, zip(*[_encrypt_identity(step.origin, step.identity) for step in steps], strict=True)
         )
-    items = [identity["item_path"] if identity and "item_path" in identity else None for identity in known]
-    return {"origins": origins, "identities": identities, "items": _rare(items)}
+    items = [identity["item_path"] if identity and "item_path" in identity else None for identity in plain_identities]
+    return {"origins": origins, "identities": identities, "items": _sparse_array(items)}
 
 
-def _sealed(origin: str | None, identity: Identity | None) -> tuple[str | None, str | None]:
+def _encrypt_identity(origin: str | None, identity: Identity | None) -> tuple[str | None, str | None]:
     """Encrypt *identity* together with the digests in *origin*, which would let a reader verify a guessed argument."""
     if identity is None:
         return origin, None
     if origin is not None and "in_clear" not in identity:
         turn, digest, code, branch = origin.split(" ", 3)
         identity = identity | {"hidden": [digest, branch]}
-        origin = f"{turn} {_OF_ARGUMENTS.sub('*', digest)} {code} {_OF_BRANCHES.sub('*', branch)}"
+        origin = f"{turn} {_ARGUMENT_DIGEST.sub('*', digest)} {code} {_BRANCH_DIGEST.sub('*', branch)}"
     return origin, seal(to_json(identity).decode())
 
 
@@ -215,12 +216,13 @@ def read_step(row: Sequence[Any]) -> StoredStep:
     identity = None if row[-1] is None else from_json(open_(row[-1]))
     step = step_of(*row[:-1], identity=identity)
     if identity and "hidden" in identity and step.origin and "*" in step.origin:
-        (turn, _, code, _), (digest, branch) = step.origin.split(" ", 3), identity["hidden"]
+        (turn, _, code, _) = step.origin.split(" ", 3)
+        (digest, branch) = identity["hidden"]
         step = step._replace(origin=f"{turn} {digest} {code} {branch}")
     return readable(step)
 
 
-def _rare(values: Sequence[str | None]) -> bytes | str:
+def _sparse_array(values: Sequence[str | None]) -> bytes | str:
     """Encode a mostly empty text array. "{}" suffices if all are missing, since out-of-range elements read as null."""
     return raw_quoted(values) if any(values) else b"{}"
 
@@ -228,13 +230,16 @@ def _rare(values: Sequence[str | None]) -> bytes | str:
 T = TypeVar("T", StoredStep, WaitAnswer, EndOfJob)
 
 
-def readable(found: T) -> T:
-    """Return *found* with its value decrypted. Raises CannotDecrypt."""
-    return found if found.value is None or (value := open_(found.value)) is found.value else found._replace(value=value)
+def readable(record: T) -> T:
+    """Return *record* with its value decrypted. Raises CannotDecrypt."""
+    if record.value is None:
+        return record
+    value = open_(record.value)
+    return record if value is record.value else record._replace(value=value)
 
 
-def _stored(found: Sequence[FetchedRow]) -> set[int]:
-    return {row[0] - 1 for row in found}
+def _stored_indexes(rows: Sequence[FetchedRow]) -> set[int]:
+    return {row[0] - 1 for row in rows}
 
 
 def journal_of(schema: str, job_id: int) -> Operation[list[StoredStep]]:
@@ -244,23 +249,23 @@ def journal_of(schema: str, job_id: int) -> Operation[list[StoredStep]]:
 
 async def journals(conn: ServiceConnection, schema: str, ids: Collection[int]) -> dict[int, list[FetchedRow]]:
     """Read the journals of several jobs. Pass each row to `read_step`."""
-    found = _by_job(await conn.fetch(prepared("journal_of", schema), {"ids": numbers(sorted(ids))}))
-    return {job_id: found.get(job_id, []) for job_id in ids}
+    rows_by_job = _by_job(await conn.fetch(prepared("journal_of", schema), {"ids": numbers(sorted(ids))}))
+    return {job_id: rows_by_job.get(job_id, []) for job_id in ids}
 
 
 def await_steps(
     schema: str, session: int, job_id: int, token: int, waits: Sequence[Wait]
 ) -> Operation[list[WaitAnswer] | None]:
     """Record that a run waits in exactly these steps, and return their states, or None if its lease is lost."""
-    found = yield from ask(schema, "await_steps", **as_texts(_awaited(session, {(job_id, token): waits})))
-    return read_answers([row[1:] for row in found]) if found else None
+    rows = yield from ask(schema, "await_steps", **as_texts(_await_parameters(session, {(job_id, token): waits})))
+    return read_answers([row[1:] for row in rows]) if rows else None
 
 
 async def await_all(
     conn: ServiceConnection, schema: str, session: int, runs: Mapping[tuple[int, int], Sequence[Wait]]
 ) -> dict[int, list[FetchedRow]]:
     """`await_steps` for several *runs*, keyed by (id, token). Pass the rows of each held job to `read_answers`."""
-    return _by_job(await conn.fetch(prepared("await_steps", schema), _awaited(session, runs)))
+    return _by_job(await conn.fetch(prepared("await_steps", schema), _await_parameters(session, runs)))
 
 
 def read_answers(rows: Sequence[Sequence[Any]]) -> list[WaitAnswer]:
@@ -268,13 +273,13 @@ def read_answers(rows: Sequence[Sequence[Any]]) -> list[WaitAnswer]:
     return [readable(WaitAnswer(*row)) for row in rows[1:]]
 
 
-def _awaited(session: int, runs: Mapping[tuple[int, int], Sequence[Wait]]) -> dict[str, object]:
-    waits = [wait for of_run in runs.values() for wait in of_run]
+def _await_parameters(session: int, runs: Mapping[tuple[int, int], Sequence[Wait]]) -> dict[str, object]:
+    waits = [wait for run_waits in runs.values() for wait in run_waits]
     return {
         "session": session,
         "ids": raw_numbers([job_id for job_id, _ in runs]),
         "claims": raw_numbers([token for _, token in runs]),
-        "jobs": raw_numbers([job_id for (job_id, _), of_run in runs.items() for _ in of_run]),
+        "jobs": raw_numbers([job_id for (job_id, _), run_waits in runs.items() for _ in run_waits]),
         "names": raw_quoted([wait.name for wait in waits]),
         "numbers": raw_numbers([wait.number for wait in waits]),
         "places": raw_numbers([wait.place for wait in waits]),
@@ -282,15 +287,15 @@ def _awaited(session: int, runs: Mapping[tuple[int, int], Sequence[Wait]]) -> di
         "signals": raw_quoted([wait.signal for wait in waits]),
         "untils": raw_quoted([None if wait.until is None else wait.until.isoformat() for wait in waits]),
         "fors_s": raw_numbers([wait.for_s for wait in waits]),
-        **_identified(waits),
+        **_identity_parameters(waits),
     }
 
 
 def _by_job(rows: Sequence[FetchedRow]) -> dict[int, list[FetchedRow]]:
-    found: dict[int, list[FetchedRow]] = {}
+    rows_by_job: dict[int, list[FetchedRow]] = {}
     for row in rows:
-        found.setdefault(row[0], []).append(row[1:])
-    return found
+        rows_by_job.setdefault(row[0], []).append(row[1:])
+    return rows_by_job
 
 
 def start_afresh(

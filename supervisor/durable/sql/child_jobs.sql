@@ -52,32 +52,32 @@ create or replace function {schema}.link_gathered(p_id bigint, p_members bigint[
 language plpgsql security definer
 set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 declare
-    v_new       bigint[];
+    v_unlinked  bigint[];
     v_withdrawn bigint[];
     v_cancelled bigint[];
     v_id        bigint;
 begin
-    select array_agg(m.id) filter (where l.there is null), array_agg(m.id) filter (where l.withdrawn) into v_new, v_withdrawn
+    select array_agg(m.id) filter (where l.is_linked is null), array_agg(m.id) filter (where l.withdrawn) into v_unlinked, v_withdrawn
       from (select distinct unnest(p_members) as id) m
-      left join lateral (select true as there, x.withdrawn from {schema}.job_after x
+      left join lateral (select true as is_linked, x.withdrawn from {schema}.job_after x
                           where x.parent = m.id and x.child + 0 = p_id offset 0) l on true;
-    if v_new is null and v_withdrawn is null then
+    if v_unlinked is null and v_withdrawn is null then
         return;
     end if;
-    perform from {schema}.dead_letter d where d.id = any (v_new || v_withdrawn) order by d.id for key share;
-    perform from {schema}.job j where j.id = any (v_new || v_withdrawn) order by j.id for key share;
+    perform from {schema}.dead_letter d where d.id = any (v_unlinked || v_withdrawn) order by d.id for key share;
+    perform from {schema}.job j where j.id = any (v_unlinked || v_withdrawn) order by j.id for key share;
     select j.id into v_id from {schema}.job j
-     where j.id = any (v_new || v_withdrawn) and j.cancel_at is not null and j.headers ->> {parent_header} = p_id::text limit 1;
+     where j.id = any (v_unlinked || v_withdrawn) and j.cancel_at is not null and j.headers ->> {parent_header} = p_id::text limit 1;
     if found then
         raise exception 'job %, which was cancelled, has not stopped yet', v_id using errcode = '55P03';
     end if;
     insert into {schema}.job_after (parent, child, failed)
-    select m.id, p_id, 'gather' from unnest(v_new) as m (id)
+    select m.id, p_id, 'gather' from unnest(v_unlinked) as m (id)
      where exists (select from {schema}.job j where j.id = m.id offset 0)
         or exists (select from {schema}.dead_letter d where d.id = m.id offset 0)
         or exists (select from {schema}.result r where r.job_id = m.id offset 0);
     update {schema}.job j set headers = j.headers || jsonb_build_object({wanted_header}, 'yes')
-     where j.id = any (v_new) and not j.headers ?| array[{parent_header}, {wanted_header}];
+     where j.id = any (v_unlinked) and not j.headers ?| array[{parent_header}, {wanted_header}];
     v_cancelled := {schema}.cancelled_members(p_id, v_withdrawn);
     update {schema}.job_after l set withdrawn = null where l.parent = any (v_withdrawn) and l.child + 0 = p_id;
     if v_cancelled <> '{}' then
@@ -129,19 +129,19 @@ $fn$;
 create or replace function {schema}.gather_circle(p_id bigint, p_members bigint[]) returns table (member bigint, ordering_key text)
 language plpgsql stable {pinned_joins} as $fn$
 declare
-    v_from bigint[] := p_members;
-    v_half bigint[];
-    v_met  boolean;
-    v_key  text;
+    v_candidates bigint[] := p_members;
+    v_half       bigint[];
+    v_has_cycle  boolean;
+    v_key        text;
 begin
     -- One walk from all members visits each job once. Only if it reaches p_id does bisection find the member.
-    v_half := v_from;
+    v_half := v_candidates;
     loop
-        with recursive way (id, key, first_key) as (
+        with recursive reachable (id, key, first_key) as (
             select m.id, null::text collate "C", null::text collate "C" from unnest(v_half) as m (id)
              union
             select n.id, n.key, case when cardinality(v_half) = 1 then coalesce(w.first_key, n.key) end
-              from way w
+              from reachable w
              cross join lateral (
                    select l.parent, null from {schema}.job_after l where l.child = w.id and l.withdrawn is null and w.id <> p_id
                       and exists (select from {schema}.job j where j.id = l.parent offset 0)
@@ -157,15 +157,15 @@ begin
                      from (select g.job_id from {schema}.gated g where g.ordering_key = w.key and g.gate = {order_gate}
                             order by g.job_id limit 100) f
                     where exists (select from {schema}.job_after l where l.child = f.job_id offset 0)) n (id, key))
-        select true, w.first_key into v_met, v_key from way w where w.id = p_id limit 1;
-        if v_met is null and cardinality(v_half) = cardinality(v_from) then
+        select true, w.first_key into v_has_cycle, v_key from reachable w where w.id = p_id limit 1;
+        if v_has_cycle is null and cardinality(v_half) = cardinality(v_candidates) then
             return;
-        elsif v_met and cardinality(v_half) = 1 then
+        elsif v_has_cycle and cardinality(v_half) = 1 then
             return query select v_half[1], v_key;
             return;
         end if;
-        v_from := case when v_met then v_half else v_from[cardinality(v_half) + 1:] end;
-        v_half := v_from[1:greatest(cardinality(v_from) / 2, 1)];
+        v_candidates := case when v_has_cycle then v_half else v_candidates[cardinality(v_half) + 1:] end;
+        v_half := v_candidates[1:greatest(cardinality(v_candidates) / 2, 1)];
     end loop;
 end
 $fn$;
@@ -255,8 +255,9 @@ returns table (id bigint, kind text, status text, value text, reason text, last_
 language plpgsql stable {pinned_joins} as $fn$
 #variable_conflict use_column
 declare
-    v_bytes bigint := 0;
-    v_kinds jsonb;
+    c_max_bytes constant bigint := 8388608;  -- 8 MiB
+    v_bytes     bigint := 0;
+    v_kinds     jsonb;
 begin
     execute 'select jsonb_object_agg(h.id, h.kind) from {schema}.history h where h.id = any ($1) and h.finished_at >= '
             || quote_nullable(to_json((select min(s.began_at) - interval '1 hour' from {schema}.step s
@@ -283,7 +284,7 @@ begin
         end if;
         return next;
         v_bytes := v_bytes + coalesce(octet_length(value), 0) + coalesce(octet_length(last_error), 0);
-        exit when v_bytes >= 8388608;
+        exit when v_bytes >= c_max_bytes;
     end loop;
 end
 $fn$;

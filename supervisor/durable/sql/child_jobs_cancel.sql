@@ -61,35 +61,36 @@ set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 declare
     v_until  timestamptz := statement_timestamp()
                             + least(interval '2 seconds', nullif(current_setting('statement_timeout')::interval, '0') / 4);
-    v_left   bigint[] := p_ids;
+    v_todo   bigint[] := p_ids;
     v_busy   bigint[] := '{}';
-    v_part   bigint[];
+    v_batch  bigint[];
     v_locked bigint[];
+    c_batch  constant integer := 200;
 begin
     if p_ids = '{}' then
         return;
     end if;
     perform set_config('pg_supervisor.cancelling', 'on', true);
-    while v_left <> '{}' and clock_timestamp() < v_until loop
-        v_part := v_left[1:200];
-        v_locked := array(select j.id from {schema}.job j where j.id = any (v_part) for update skip locked);
-        v_busy := v_busy || array(select j.id from {schema}.job j where j.id = any (v_part) and j.id <> all (v_locked));
-        v_part := array(
+    while v_todo <> '{}' and clock_timestamp() < v_until loop
+        v_batch := v_todo[1 : c_batch];
+        v_locked := array(select j.id from {schema}.job j where j.id = any (v_batch) for update skip locked);
+        v_busy := v_busy || array(select j.id from {schema}.job j where j.id = any (v_batch) and j.id <> all (v_locked));
+        v_batch := array(
             select m.id from unnest(v_locked) as m (id)
              where {schema}.gatherers(m.id) = '{}');
         update {schema}.job j
            set cancel_at = clock_timestamp(),
                errors = {schema}.append_event(j.errors, jsonb_build_object(
                    'at', clock_timestamp(), 'event', 'cancelled', 'by', session_user, 'claims', j.claims, 'parent', j.headers ->> {parent_header}))
-         where j.id = any (v_part) and j.cancel_at is null
+         where j.id = any (v_batch) and j.cancel_at is null
            and case when j.headers ->> {parent_header} ~ '^[0-9]{1,18}$' then not exists (
                     select from {schema}.dead_letter d where d.id = (j.headers ->> {parent_header})::bigint and d.reason = 'operator' offset 0) end;
-        v_part := array(select c.id from {schema}.cancel_job(v_part, null) c where c.what = 'cancelled');
-        v_left := v_left[201:] || {schema}.withdraw_links(v_part, '{}');
+        v_batch := array(select c.id from {schema}.cancel_job(v_batch, null) c where c.what = 'cancelled');
+        v_todo := v_todo[c_batch + 1:] || {schema}.withdraw_links(v_batch, '{}');
     end loop;
     perform set_config('pg_supervisor.cancelling', 'off', true);
-    if v_left || v_busy <> '{}' then
-        {core.add_retry_timer({step_gate}, {cancel_prefix} || m.id)} from unnest(v_left || v_busy) as m (id);
+    if v_todo || v_busy <> '{}' then
+        {core.add_retry_timer({step_gate}, {cancel_prefix} || m.id)} from unnest(v_todo || v_busy) as m (id);
         perform {schema}.announce_timer(clock_timestamp() + interval '100 ms');
     end if;
 end
@@ -123,10 +124,12 @@ $fn$;
 create or replace function {schema}.drop_gathered(p_id bigint) returns void
 language plpgsql security definer
 set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+declare
+    c_abandoned constant integer := 0;  -- the `seen` of a step that the handler has cancelled
 begin
     perform {schema}.cancel_unwanted({schema}.withdraw_links(array[p_id], array(
         select unnest(s.jobs) from {schema}.step s
-         where s.job_id = p_id and s.kind = 'jobs' and (s.seen is distinct from 0 or s.again is not null))));
+         where s.job_id = p_id and s.kind = 'jobs' and (s.seen is distinct from c_abandoned or s.again is not null))));
     if not exists (select from {schema}.step s where s.job_id = p_id and s.kind = 'jobs') then
         delete from {schema}.job_after l where l.child = p_id and l.failed = 'gather';
     end if;
@@ -136,9 +139,11 @@ $fn$;
 -- drop_given_up: drop_gathered for those of these jobs whose handler has cancelled a gather. Internal.
 create or replace function {schema}.drop_given_up(p_ids bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
+declare
+    c_abandoned constant integer := 0;  -- the `seen` of a step that the handler has cancelled
 begin
     perform {schema}.drop_gathered(i.id) from unnest(p_ids) as i (id)
       where case when exists (select from {schema}.job_after l where l.child = i.id offset 0)
-                 then exists (select from {schema}.step s where s.job_id = i.id and s.kind = 'jobs' and s.seen = 0 offset 0) end;
+                 then exists (select from {schema}.step s where s.job_id = i.id and s.kind = 'jobs' and s.seen = c_abandoned offset 0) end;
 end
 $fn$;

@@ -1,4 +1,6 @@
 -- The SQL for workflows that is pasted into core functions (db/schema/functions/seams.sql).
+--
+-- A `seen` of 0 marks a step that the handler has cancelled (CANCELLED in journal/call.py).
 
 
 -- made_progress(id, since): whether a step of the job has succeeded since that time.
@@ -19,22 +21,22 @@ exists (select from {schema}.step s
 -- Params   as in the function lock_runs. progress: an expression over the array position r.place. held: the variable
 --          that receives that function's result.
 declare
-    v_changed bigint[];  -- jobs that had no steps until now, plus v_anew
-    v_anew    bigint[];  -- jobs whose attempts and crashes are reset
+    v_changed bigint[];  -- jobs that had no steps until now, plus v_reset
+    v_reset   bigint[];  -- jobs whose attempts and crashes are reset
 begin
-    select array_agg(r.place), array_agg(r.id) filter (where j.gated is not true or j.anew), array_agg(r.id) filter (where j.anew)
-      into $held, v_changed, v_anew
+    select array_agg(r.place), array_agg(r.id) filter (where j.gated is not true or j.needs_reset), array_agg(r.id) filter (where j.needs_reset)
+      into $held, v_changed, v_reset
       from (select $ids[place] as id, place from generate_series(1, cardinality($ids)) as place order by 1) r
      cross join lateral (
-           select x.gated, (x.attempts > 1 or x.crashes > 0) and $progress as anew from {schema}.job x
+           select x.gated, (x.attempts > 1 or x.crashes > 0) and $progress as needs_reset from {schema}.job x
             where x.id = r.id and x.lease = $session and x.claims = $claims[r.place]
               for no key update) j
      where exists (select from {schema}.session s where s.id = $session and s.closed_at is null);
-    if v_anew is not null then
+    if v_reset is not null then
         update {schema}.job j
            set gated = true,
-               attempts = case when j.id = any (v_anew) then least(j.attempts, 1) else j.attempts end,
-               crashes = case when j.id = any (v_anew) then 0 else j.crashes end
+               attempts = case when j.id = any (v_reset) then least(j.attempts, 1) else j.attempts end,
+               crashes = case when j.id = any (v_reset) then 0 else j.crashes end
          where j.id = any (v_changed);
     elsif v_changed is not null then
         update {schema}.job j set gated = true where j.id = any (v_changed);
@@ -70,9 +72,9 @@ if {step_gate} = any (v_gates) then
         v_waits    text[];
         v_ids      bigint[];
     begin
-        select array_agg(substr(n.key, 3)::bigint) filter (where starts_with(n.key, {cancel_prefix})),
+        select array_agg(substr(n.key, length({cancel_prefix}) + 1)::bigint) filter (where starts_with(n.key, {cancel_prefix})),
                array_agg(n.key) filter (where not starts_with(n.key, {cancel_prefix})),
-               array_agg(substr(n.key, 3)::bigint) filter (where starts_with(n.key, {job_prefix}))
+               array_agg(substr(n.key, length({job_prefix}) + 1)::bigint) filter (where starts_with(n.key, {job_prefix}))
           into v_unwanted, v_waits, v_ids
           from (select distinct n.key from unnest(v_gates, v_timer_keys) as n (gate, key) where n.gate = {step_gate}) n;
         if v_unwanted is not null then
@@ -95,7 +97,7 @@ if gate = {step_gate} and starts_with(key, {signal_prefix}) then
     declare
         v_job bigint;
     begin
-        select w.job_id into v_job from {schema}.woken_by(substr(key, 3), $aside) w limit 1;
+        select w.job_id into v_job from {schema}.woken_by(substr(key, length({signal_prefix}) + 1), $aside) w limit 1;
         if found then
             key := {job_prefix} || v_job;
             {core.add_timer(gate, key)};

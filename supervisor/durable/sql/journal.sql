@@ -29,12 +29,12 @@ create or replace function {schema}.store_steps(
 language plpgsql {pinned_joins} as $fn$
 declare
     v_now   timestamptz := clock_timestamp();
-    v_kept  integer[];
+    v_held  integer[];
     v_place integer;
 begin
     {durable.lock_runs(p_session, p_ids, p_claims,
-                       p_states[r.place] = 'done' and p_kinds[r.place] <> 'branch' and p_ran_s[r.place] is not null, v_kept)}
-    if v_kept is null then
+                       p_states[r.place] = 'done' and p_kinds[r.place] <> 'branch' and p_ran_s[r.place] is not null, v_held)}
+    if v_held is null then
         return;
     end if;
     insert into {schema}.step as s (
@@ -45,7 +45,7 @@ begin
            case when p_states[i] in ('done', 'failed') and p_ran_s[i] is not null then v_now end,
            v_now + make_interval(secs => p_pauses_s[i]), p_origins[i], p_seens[i], p_agains[i], p_ran_s[i],
            p_identities[i]::json, p_items[i]
-      from unnest(v_kept) as i
+      from unnest(v_held) as i
         on conflict (job_id, name, number) do update
        set place = excluded.place, kind = excluded.kind, state = excluded.state, failures = excluded.failures,
            last_error = coalesce(excluded.last_error, s.last_error), identity = coalesce(excluded.identity, s.identity),
@@ -58,7 +58,7 @@ begin
                           excluded.ended_at, s.ended_at) end,
            until = case when excluded.state = 'woken' then s.until else excluded.until end,
            signal = case when excluded.state = 'woken' then s.signal end;
-    foreach v_place in array v_kept loop  -- cheaper than a query
+    foreach v_place in array v_held loop  -- cheaper than a query
         return next v_place;
     end loop;
 end
@@ -279,16 +279,18 @@ $fn$;
 create or replace function {schema}.take_steps(p_ids bigint[], p_all bigint[], p_values boolean) returns json[]
 language plpgsql {pinned_joins} as $fn$
 declare
-    v_simple bigint[];
-    v_id     bigint;
-    v_steps  json;
-    v_all    json[];
+    c_max_bytes  constant integer := 32768;
+    c_step_bytes constant integer := 400;  -- an estimate for the other columns of a step
+    v_simple     bigint[];
+    v_id         bigint;
+    v_steps      json;
+    v_journals   json[];
 begin
     v_simple := array(
         select i.id from unnest(p_ids) as i (id)
-         where case when (select sum(400 + octet_length(s.name) + coalesce(octet_length(s.last_error), 0)
+         where case when (select sum(c_step_bytes + octet_length(s.name) + coalesce(octet_length(s.last_error), 0)
                                      + case when p_values then coalesce(octet_length(s.value::text), 0) else 0 end)
-                            from {schema}.step s where s.job_id = i.id) <= 32768
+                            from {schema}.step s where s.job_id = i.id) <= c_max_bytes
                     then not exists (select from {schema}.past_step s where s.job_id = i.id
                                       union all select from {schema}.message m where m.job_id = i.id
                                       union all select from {schema}.stream_part p where p.job_id = i.id
@@ -297,17 +299,17 @@ begin
         return null;
     end if;
     for v_id, v_steps in
-        with gone as (
+        with deleted as (
             delete from {schema}.step s where s.job_id = any (v_simple)
             returning {step_columns}, null::bigint as follow_up, null::timestamptz as undone_at)
         select s.job_id, array_to_json(array_agg(k order by s.place, s.name, s.number))
-          from gone s cross join lateral (select {durable.kept_step(p_values, true)}) k
+          from deleted s cross join lateral (select {durable.kept_step(p_values, true)}) k
          where s.kind <> 'branch'
          group by s.job_id
     loop
-        v_all[array_position(p_all, v_id)] := v_steps;
+        v_journals[array_position(p_all, v_id)] := v_steps;
     end loop;
-    return v_all;
+    return v_journals;
 end
 $fn$;
 

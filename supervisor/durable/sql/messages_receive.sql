@@ -16,11 +16,13 @@
 -- Rights   those of its owner.
 create or replace function {schema}.is_received(p_message {schema}.message) returns boolean
 language plpgsql stable security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+declare
+    c_abandoned constant integer := 0;  -- the `seen` of a step that the handler has cancelled
 begin
     return p_message.taken or p_message.step is not null and exists (
         select from {schema}.step s
          where s.job_id = p_message.job_id and s.name = p_message.topic and s.number = p_message.step
-           and s.state = 'done' and s.seen is distinct from 0);
+           and s.state = 'done' and s.seen is distinct from c_abandoned);
 end
 $fn$;
 
@@ -31,7 +33,7 @@ create or replace function {schema}.settle_offers(p_ids bigint[]) returns void
 language plpgsql {pinned_scans} as $fn$
 begin
     update {schema}.message m
-       set (taken, step) = (select r.yes, case when r.yes then m.step end from {schema}.is_received(m) as r (yes))
+       set (taken, step) = (select r.received, case when r.received then m.step end from {schema}.is_received(m) as r (received))
      where m.job_id = any (p_ids) and not m.taken and m.step is not null;
 end
 $fn$;
@@ -68,11 +70,13 @@ $fn$;
 -- A taken message becomes waiting again if the run abandoned its step, because the handler never saw it.
 create or replace function {schema}.forget_received(p_id bigint) returns void
 language plpgsql {pinned_scans} as $fn$
+declare
+    c_abandoned constant integer := 0;  -- the `seen` of a step that the handler has cancelled
 begin
     perform {schema}.settle_offers(array[p_id]);
     update {schema}.message m set taken = false, step = null
      where m.job_id = p_id and m.taken
-       and exists (select from {schema}.step s where s.job_id = p_id and s.name = m.topic and s.number = m.step and s.seen = 0 offset 0);
+       and exists (select from {schema}.step s where s.job_id = p_id and s.name = m.topic and s.number = m.step and s.seen = c_abandoned offset 0);
     delete from {schema}.message m where m.job_id = p_id and m.taken;
 end
 $fn$;
@@ -90,17 +94,17 @@ begin
     with locked as materialized (
         select m.job_id, m.id,
                exists (select from {schema}.job j where j.id = m.job_id offset 0)
-               or exists (select from {schema}.dead_letter d where d.id = m.job_id offset 0) as living
+               or exists (select from {schema}.dead_letter d where d.id = m.job_id offset 0) as job_exists
           from {schema}.message m where m.check_at < v_now order by m.check_at limit p_limit for update of m skip locked),
     due as materialized (
-        select l.job_id, l.id, l.living or l.job_id in (
-                   select h.id from {schema}.done_jobs(array(select x.job_id from locked x)) h where h.payload is not null) as stays
+        select l.job_id, l.id, l.job_exists or l.job_id in (
+                   select h.id from {schema}.done_jobs(array(select x.job_id from locked x)) h where h.payload is not null) as is_needed
           from locked l),
-    kept as (
+    postponed as (
         update {schema}.message m set check_at = v_now + interval '1 day'
-          from due d where d.stays and m.job_id = d.job_id and m.id = d.id),
-    gone as (
-        delete from {schema}.message m using due d where not d.stays and m.job_id = d.job_id and m.id = d.id)
+          from due d where d.is_needed and m.job_id = d.job_id and m.id = d.id),
+    deleted as (
+        delete from {schema}.message m using due d where not d.is_needed and m.job_id = d.job_id and m.id = d.id)
     select count(*) into v_count from due;
     return v_count;
 end

@@ -61,19 +61,19 @@ $fn$;
 create or replace function {schema}.add_message(p_job bigint, p_topic text, p_value json, p_key text, p_starts jsonb) returns text
 language plpgsql as $fn$
 declare
-    v_why text;
+    v_refusal text;
 begin
     if p_topic is null or octet_length(p_topic) not between 1 and 512 then
         raise exception 'the topic of a message must have 1 to 512 bytes' using errcode = '22023';
     end if;
     perform {schema}.check_value(p_value);
-    v_why := {schema}.message_refusal(p_job);
-    if v_why is null then
+    v_refusal := {schema}.message_refusal(p_job);
+    if v_refusal is null then
         insert into {schema}.message (job_id, topic, value, unique_key, starts)
         values (p_job, p_topic, coalesce(p_value, 'null'), p_key, p_starts);
         perform {schema}.add_message_timers(array[p_job]);
     end if;
-    return v_why;
+    return v_refusal;
 end
 $fn$;
 
@@ -187,15 +187,15 @@ create or replace function {schema}.send_or_start(
 ) returns table (id bigint, created boolean)
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 declare
-    v_why text;
+    v_refusal text;
 begin
     if jsonb_typeof(options) is distinct from 'object' then
         raise exception 'options must be a JSON object, such as {"queue": "chat"}' using errcode = '22023';
     end if;
-    select s.* into id, created, v_why from {schema}.try_send_or_start(
+    select s.* into id, created, v_refusal from {schema}.try_send_or_start(
         options || jsonb_strip_nulls(jsonb_build_object('kind', kind, 'unique_key', unique_key)) || jsonb_build_object('payload', payload),
         topic, value) s;
-    perform {schema}.refuse_message(id, v_why);
+    perform {schema}.refuse_message(id, v_refusal);
     return next;
 end
 $fn$;
@@ -207,11 +207,11 @@ $fn$;
 create or replace function {schema}.pass_unreceived(p_ids bigint[]) returns jsonb
 language plpgsql security definer set search_path = pg_catalog, pg_temp set lock_timeout = '20ms' {pinned_joins} as $fn$
 declare
-    v_id    bigint;
-    v_first {schema}.message;
-    v_next  record;
-    v_error text;
-    v_left  jsonb := '[]';
+    v_id      bigint;
+    v_first   {schema}.message;
+    v_new_job record;
+    v_error   text;
+    v_report  jsonb := '[]';
 begin
     for v_id in
         select i.id from unnest(p_ids) as i (id)
@@ -225,9 +225,9 @@ begin
                and not exists (select from {schema}.dead_letter d where d.id = v_id)
              order by m.id limit 1 for update;
             if found then
-                select e.id, e.created into v_next from {schema}.enqueue_many(jsonb_build_array(v_first.starts - 'after' - 'after_failed')) e;
-                if v_next.id <> v_id then
-                    perform {schema}.adopt_messages(v_next.id, v_first.unique_key, v_next.created);
+                select e.id, e.created into v_new_job from {schema}.enqueue_many(jsonb_build_array(v_first.starts - 'after' - 'after_failed')) e;
+                if v_new_job.id <> v_id then
+                    perform {schema}.adopt_messages(v_new_job.id, v_first.unique_key, v_new_job.created);
                 end if;
             end if;
             update {schema}.message m set check_at = clock_timestamp() + interval '1 day' where m.job_id = v_id and not m.taken;
@@ -238,11 +238,11 @@ begin
             when invalid_parameter_value then
                 v_error := sqlerrm;
         end;
-        v_left := v_left || coalesce((
+        v_report := v_report || coalesce((
             select jsonb_build_array(jsonb_build_array(v_id, count(*), (array_agg(distinct m.topic))[1:10], v_error))
               from {schema}.message m where m.job_id = v_id and not m.taken and not {schema}.is_received(m) having count(*) > 0), '[]');
     end loop;
-    return nullif(v_left, '[]');
+    return nullif(v_report, '[]');
 exception when lock_not_available then  -- a table is locked, as by a migration
     {core.add_timer_at(clock_timestamp() + interval '500 ms', {step_gate}, {job_prefix} || unnest(p_ids))};
     return null;
@@ -254,24 +254,24 @@ $fn$;
 create or replace function {schema}.restart_for_messages(p_id bigint) returns void
 language plpgsql {pinned_joins} as $fn$
 declare
-    v_left constant bigint[] := array(select m.id from {schema}.message m
-                                       where m.job_id = p_id and m.starts is not null and not {schema}.is_received(m) order by m.id);
-    v_next record;
+    v_ids constant bigint[] := array(select m.id from {schema}.message m
+                                      where m.job_id = p_id and m.starts is not null and not {schema}.is_received(m) order by m.id);
+    v_job record;
 begin
-    if v_left = '{}' then
+    if v_ids = '{}' then
         return;
     end if;
     begin
-        select e.id, e.created into v_next from {schema}.enqueue_many((
-            select jsonb_build_array(m.starts - 'after' - 'after_failed') from {schema}.message m where m.job_id = p_id and m.id = v_left[1])) e;
+        select e.id, e.created into v_job from {schema}.enqueue_many((
+            select jsonb_build_array(m.starts - 'after' - 'after_failed') from {schema}.message m where m.job_id = p_id and m.id = v_ids[1])) e;
     exception when invalid_parameter_value then
         raise warning 'job % keeps its messages, because no job could be started for them: %', p_id, sqlerrm;
         return;
     end;
     update {schema}.message m
-       set job_id = v_next.id, step = null, (unique_key, starts) = (select m.unique_key, m.starts where not v_next.created or m.id > v_left[1])
-     where m.job_id = p_id and m.id = any (v_left) and v_next.id <> p_id;
-    perform {schema}.add_message_timers(array[v_next.id]);
+       set job_id = v_job.id, step = null, (unique_key, starts) = (select m.unique_key, m.starts where not v_job.created or m.id > v_ids[1])
+     where m.job_id = p_id and m.id = any (v_ids) and v_job.id <> p_id;
+    perform {schema}.add_message_timers(array[v_job.id]);
 end
 $fn$;
 

@@ -1,5 +1,7 @@
 -- Workflow compatibility with releases 0.2.0 and 0.3.0: the functions that their workers call, and support for their
 -- jobs.
+--
+-- A `seen` of 0 marks a step that the handler has cancelled (CANCELLED in journal/call.py).
 
 -- leave_to_later: take a job away from a worker of p_release, which could not replay its steps correctly. Internal.
 --
@@ -45,16 +47,16 @@ returns table (name text, number integer, place integer, kind text, state text, 
                origin text, seen integer, again text, took_s float8, left_s float8, ends text, ago_s float8, last_error text)
 language plpgsql as $fn$
 declare
-    v_why text := {schema}.beyond_0_3(p_id);
+    v_reason text := {schema}.beyond_0_3(p_id);
 begin
-    if v_why is null then
+    if v_reason is null then
         return query
         select s.name, s.number, s.place, s.kind, s.state, s.value, s.failures,
                regexp_replace(s.origin, '^([^ ]+ [^ ]+ [0-9a-f]{12})[0-9a-f]+', E'\\1'),
                s.seen, s.again, s.took_s, s.left_s, s.ends, s.ago_s, s.last_error
           from {schema}.read_journals(array[p_id]) s where s.kind <> 'past';
     else
-        perform {schema}.leave_to_later(p_id, '0.3', v_why);
+        perform {schema}.leave_to_later(p_id, '0.3', v_reason);
         return next;
     end if;
 end
@@ -67,18 +69,18 @@ $fn$;
 create or replace function {schema}.begun_by_0_2(p_ids bigint[]) returns setof bigint
 language plpgsql as $fn$
 declare
-    v_id    bigint;
-    v_known boolean;
-    v_until constant timestamptz := greatest(
+    v_id         bigint;
+    v_has_header boolean;
+    v_until      constant timestamptz := greatest(
         (select max(r.until) from {schema}.past_release r where r.release = '0.2'),
         (select max(p.expires_at) from {schema}.parent p where {schema}.journal_release(p.version, p.detail) = '0.2'));
 begin
-    for v_id, v_known in
+    for v_id, v_has_header in
         select i.id, j.headers ? {begun_by_header} from unnest(p_ids) as i (id)
          cross join lateral (select x.headers, x.created_at from {schema}.job x where x.id = i.id offset 0) j
          where not j.headers ? {round_header} and (j.headers ? {begun_by_header} or j.created_at < v_until)
     loop
-        if not v_known then
+        if not v_has_header then
             update {schema}.job j set headers = j.headers || jsonb_build_object({begun_by_header}, '0.2')
              where j.id = v_id
                and (select bool_or(s.origin is null) is not false
@@ -120,9 +122,9 @@ create or replace function {schema}.steps_of(p_id bigint)
 returns table (name text, number integer, place integer, kind text, state text, value text, failures integer)
 language plpgsql as $fn$
 declare
-    v_why text := coalesce({schema}.beyond_previous(p_id), {schema}.beyond_0_3(p_id));
+    v_reason text := coalesce({schema}.beyond_previous(p_id), {schema}.beyond_0_3(p_id));
 begin
-    if v_why is null then
+    if v_reason is null then
         update {schema}.job j set headers = j.headers || jsonb_build_object({begun_by_header}, '0.2')
          where j.id = p_id and not j.headers ? {begun_by_header};
         return query
@@ -134,7 +136,7 @@ begin
          order by s.place, s.name, s.number;
         return;
     end if;
-    perform {schema}.leave_to_later(p_id, '0.2', v_why);
+    perform {schema}.leave_to_later(p_id, '0.2', v_reason);
     return query select '', 0, null::integer, 'step', 'begun', null::text, 0;
 end
 $fn$;

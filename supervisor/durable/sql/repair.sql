@@ -29,11 +29,12 @@ $fn$;
 create or replace function {schema}.named_step(p_id bigint, p_step text, p_to_answer boolean) returns {schema}.step
 language plpgsql stable as $fn$
 declare
-    v_step    {schema}.step;
-    v_some    text;
-    v_more    bigint;
-    v_doubted boolean;
-    v_undone  text;
+    v_step      {schema}.step;
+    v_labels    text;
+    c_max_shown constant integer := 10;
+    v_omitted   bigint;
+    v_in_doubt  boolean;
+    v_undone    text;
 begin
     select s.* into v_step from {schema}.step s
      where s.job_id = p_id and s.kind <> 'branch' and (s.name || '#' || s.number = p_step or s.name = p_step and s.number = 1)
@@ -45,23 +46,23 @@ begin
                         'a retry from the step repeats it and all later ones. Preview that with `supervisor jobs retry % --dry-run --from STEP`',
               p_id, translate(quote_literal(p_step), E'\r\n', '  '), p_id using errcode = '22023';
     end if;
-    select string_agg(x.label, ', ' order by x.ord) filter (where x.ord <= 10), count(*) - 10, bool_and(x.doubted)
-      into v_some, v_more, v_doubted
+    select string_agg(x.label, ', ' order by x.ord) filter (where x.ord <= c_max_shown), count(*) - c_max_shown, bool_and(x.in_doubt)
+      into v_labels, v_omitted, v_in_doubt
       from (select s.name || case when s.number > 1 then '#' || s.number else '' end as label,
-                   s.state = 'begun' and s.again is distinct from 'answer' as doubted,
+                   s.state = 'begun' and s.again is distinct from 'answer' as in_doubt,
                    row_number() over (order by s.place, s.name, s.number) as ord
               from {schema}.step s
              where s.job_id = p_id and s.kind <> 'branch' and (not p_to_answer or {schema}.answerable(s))) x;
     select string_agg(u.name, ', ' order by u.name) into v_undone
       from (select jsonb_object_keys(d.headers -> {undone_header}) as name from {schema}.dead_letter d
-             where d.id = p_id and jsonb_typeof(d.headers -> {undone_header}) = 'object' limit 10) u;
+             where d.id = p_id and jsonb_typeof(d.headers -> {undone_header}) = 'object' limit c_max_shown) u;
     raise exception 'job % has no step %', p_id,
-          case when v_some is null then case when p_to_answer then 'in doubt: retry it instead'
+          case when v_labels is null then case when p_to_answer then 'in doubt: retry it instead'
                                              when v_undone is null then 'yet' else quote_literal(p_step) end
                else quote_literal(p_step)
-                    || case when not p_to_answer then '' when v_doubted then ' in doubt' else ' that can be answered' end
-                    || ', only ' || translate(v_some, E'\r\n', '  ')
-                    || case when v_more > 0 then ' and ' || v_more || ' more' else '' end end
+                    || case when not p_to_answer then '' when v_in_doubt then ' in doubt' else ' that can be answered' end
+                    || ', only ' || translate(v_labels, E'\r\n', '  ')
+                    || case when v_omitted > 0 then ' and ' || v_omitted || ' more' else '' end end
           || coalesce('. A failure handler has compensated ' || translate(v_undone, E'\r\n', '  ')
                       || ', which discards each such step and its dependent steps. A plain retry runs them again', '')
           using errcode = '22023';
@@ -80,13 +81,13 @@ begin
     update {schema}.step s set not_before = null where s.job_id = any (p_ids) and s.not_before is not null;
     -- Release 0.2.0 does not flag the wait whose failure killed the job. The cause may be gone by now: a signal may
     -- have arrived late, or a child job may have been retried.
-    with last as materialized (
-        select s.job_id, s.name, s.number, s.jobs is null as anew from {schema}.step s
+    with fatal_waits as materialized (
+        select s.job_id, s.name, s.number, s.jobs is null as restarts from {schema}.step s
          where s.job_id = any (p_ids) and s.state = 'failed' and s.origin is null and not {schema}.acted_on(s)),
     forgotten as (
-        delete from {schema}.step s using last l where l.anew and s.job_id = any (p_ids) and (s.job_id, s.name, s.number) = (l.job_id, l.name, l.number))
+        delete from {schema}.step s using fatal_waits l where l.restarts and s.job_id = any (p_ids) and (s.job_id, s.name, s.number) = (l.job_id, l.name, l.number))
     update {schema}.step s set state = 'waiting', ended_at = null
-      from last l where not l.anew and s.job_id = any (p_ids) and (s.job_id, s.name, s.number) = (l.job_id, l.name, l.number);
+      from fatal_waits l where not l.restarts and s.job_id = any (p_ids) and (s.job_id, s.name, s.number) = (l.job_id, l.name, l.number);
 end
 $fn$;
 
@@ -117,13 +118,13 @@ begin
     perform {schema}.take_back_step(p_id, s.name, s.number) from {schema}.step s
      where s.job_id = p_id and s.place = any (p_places) and s.kind = 'step';
     update {schema}.step s set value = null where p_follow_up is null and s.job_id = p_id and s.place = any (p_places);
-    with gone as (delete from {schema}.step s where s.job_id = p_id and s.place = any (p_places) returning s.*),
-    kept as (
+    with deleted as (delete from {schema}.step s where s.job_id = p_id and s.place = any (p_places) returning s.*),
+    archived as (
         insert into {schema}.past_step ({step_columns}, left_at, follow_up, renewed)
-        select {step_columns}, v_now, p_follow_up, false from gone
+        select {step_columns}, v_now, p_follow_up, false from deleted
          where kind in ('step', 'transaction', 'jobs') or kind <> 'branch' and p_follow_up is not null)
     update {schema}.message m set taken = false, step = null
-     where m.job_id = p_id and (m.topic, m.step) in (select g.name, g.number from gone g where g.kind = 'message');
+     where m.job_id = p_id and (m.topic, m.step) in (select g.name, g.number from deleted g where g.kind = 'message');
     perform {schema}.mark_replaced(p_id, v_members);
     perform {schema}.drop_gathered(p_id);
 end
@@ -137,8 +138,9 @@ $fn$;
 create or replace function {schema}.discard_message(p_id bigint, p_message bigint, out outcome text, out step text)
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 declare
-    v_message {schema}.message;
-    v_step    {schema}.step;
+    c_abandoned constant integer := 0;  -- the `seen` of a step that the handler has cancelled
+    v_message   {schema}.message;
+    v_step      {schema}.step;
 begin
     perform from {schema}.dead_letter d where d.id = p_id for update;
     if (select j.lease from {schema}.job j where j.id = p_id for update) is not null then
@@ -148,7 +150,7 @@ begin
     delete from {schema}.message m where m.job_id = p_id and m.id = p_message returning m.* into v_message;
     outcome := case when found then 'discarded' else 'unknown' end;
     select s.* into v_step from {schema}.step s
-     where (s.job_id, s.name, s.number) = (p_id, v_message.topic, v_message.step) and s.state = 'done' and s.seen is distinct from 0;
+     where (s.job_id, s.name, s.number) = (p_id, v_message.topic, v_message.step) and s.state = 'done' and s.seen is distinct from c_abandoned;
     if not found then
         return;
     elsif exists (select from {schema}.step s where s.job_id = p_id and s.kind <> 'branch' and s.place > v_step.place) then

@@ -80,54 +80,54 @@ $fn$;
 create or replace function {schema}.end_waits(p_ids bigint[], out woken integer, out due bigint[])
 language plpgsql {pinned_joins} as $fn$
 declare
-    v_now   constant timestamptz := clock_timestamp();
-    v_later bigint[];
-    v_plain bigint[];
-    v_left  bigint[];
-    v_fair  bigint[];
-    v_waits tid[];
-    v_ats   timestamptz[];
+    v_now        constant timestamptz := clock_timestamp();
+    v_locked_out bigint[];
+    v_ungated    bigint[];
+    v_queued     bigint[];
+    v_fair       bigint[];
+    v_waits      tid[];
+    v_due_times  timestamptz[];
 begin
     select array_agg(i.id) filter (where j.id is null), array_agg(j.id) filter (where j.id is not null and j.gated is not true),
            array_agg(j.id) filter (where j.id is not null and j.lease is null)
-      into v_later, v_plain, v_left
+      into v_locked_out, v_ungated, v_queued
       from (select distinct unnest(p_ids)) i (id)
       left join lateral (select x.id, x.gated, x.lease from {schema}.job x where x.id = i.id for no key update skip locked) j on true;
-    if v_plain is not null then  -- these may have a message and no step yet (messages_send.sql)
+    if v_ungated is not null then  -- these may have a message and no step yet (messages_send.sql)
         with marked as (
             update {schema}.job j set gated = true
-             where j.id = any (v_plain) and exists (select from {schema}.message m where m.job_id = j.id offset 0)
+             where j.id = any (v_ungated) and exists (select from {schema}.message m where m.job_id = j.id offset 0)
             returning j.id, j.run_at)
         insert into {schema}.gated (job_id, gate, due_at) select m.id, null, m.run_at from marked m on conflict do nothing;
     end if;
-    with over as materialized (
-        select i.id, f.ctid as free, f.not_before
-          from unnest(v_left) as i (id)
+    with ended_waits as materialized (
+        select i.id, f.ctid as wait_row, f.not_before
+          from unnest(v_queued) as i (id)
          cross join lateral (select * from {schema}.waits_over(i.id) offset 0) o
           left join lateral (select s.ctid, s.not_before from {schema}.step s
                               where s.job_id = i.id and s.name = o.name collate "C" and s.number = o.number
                                 for no key update skip locked) f on true)
-    select array(select o.free from over o where o.free is not null), v_later || array_agg(j.id) filter (where j.at is null),
+    select array(select o.wait_row from ended_waits o where o.wait_row is not null), v_locked_out || array_agg(j.id) filter (where j.at is null),
            count(j.at), array_agg(j.id) filter (where j.at is not null), array_agg(j.at) filter (where j.at is not null)
-      into v_waits, v_later, woken, due, v_ats
-      from (select o.id, max(greatest(v_now, o.not_before)) filter (where o.free is not null) as at
-              from over o group by o.id order by o.id) j;
-    if v_later is not null then
-        {core.add_retry_timer({step_gate}, {job_prefix} || j.id)} from {schema}.job j where j.id = any (v_later);
+      into v_waits, v_locked_out, woken, due, v_due_times
+      from (select o.id, max(greatest(v_now, o.not_before)) filter (where o.wait_row is not null) as at
+              from ended_waits o group by o.id order by o.id) j;
+    if v_locked_out is not null then
+        {core.add_retry_timer({step_gate}, {job_prefix} || j.id)} from {schema}.job j where j.id = any (v_locked_out);
     end if;
     if woken = 0 then
         return;
     end if;
     update {schema}.step s set state = 'woken' where s.ctid = any (v_waits);
-    select array_agg(w.id), array_agg(w.at) into due, v_ats
-      from unnest(due, v_ats) as w (id, at)
+    select array_agg(w.id), array_agg(w.at) into due, v_due_times
+      from unnest(due, v_due_times) as w (id, at)
      where case when (select num_nonnulls(g.gate, g.concurrency_key, g.rate_key) > 0 from {schema}.gated g where g.job_id = w.id)
                 then {schema}.set_due(w.id, w.at) end is null;
     with moved as (
         update {schema}.job j set run_at = w.at
-          from unnest(due, v_ats) as w (id, at)
-         cross join lateral (select x.ctid from {schema}.job x where x.id = w.id offset 0) own
-         where j.ctid = own.ctid
+          from unnest(due, v_due_times) as w (id, at)
+         cross join lateral (select x.ctid from {schema}.job x where x.id = w.id offset 0) job_row
+         where j.ctid = job_row.ctid
         returning j.id, j.fair_key)
     select array_agg(m.id) into v_fair from moved m where m.fair_key is not null;
     if v_fair is not null then
@@ -145,43 +145,44 @@ $fn$;
 create or replace function {schema}.pass_steps(p_keys text[], p_most bigint, p_again timestamptz, p_aside text[]) returns bigint[]
 language plpgsql {pinned_joins} set enable_sort = off as $fn$
 declare
-    c_names constant text[] := array(select substr(k, 3) from unnest(p_keys) as k where starts_with(k, {signal_prefix}));
-    c_share constant bigint := greatest(1, p_most / greatest(1, cardinality(c_names)));
-    v_due   bigint[] := '{}';
-    v_all   bigint[];
-    v_next  bigint[];
-    v_name  text;
-    v_room  bigint;
-    v_seen  bigint;
-    v_ended record;
+    c_names      constant text[] := array(select substr(k, length({signal_prefix}) + 1) from unnest(p_keys) as k where starts_with(k, {signal_prefix}));
+    c_share      constant bigint := greatest(1, p_most / greatest(1, cardinality(c_names)));
+    c_max_locked constant integer := 1000;  -- how many locked jobs a signal may skip
+    v_due        bigint[] := '{}';
+    v_to_wake    bigint[];
+    v_waiters    bigint[];
+    v_name       text;
+    v_room       bigint;
+    v_tried      bigint;
+    v_ended      record;
 begin
     -- Most jobs that have just begun to wait have received nothing yet, and need no lock.
-    v_all := array(
-        select k.id from (select substr(k, 3)::bigint from unnest(p_keys) as k where starts_with(k, {job_prefix}) offset 0) k (id)
+    v_to_wake := array(
+        select k.id from (select substr(k, length({job_prefix}) + 1)::bigint from unnest(p_keys) as k where starts_with(k, {job_prefix}) offset 0) k (id)
          where exists (select from {schema}.waits_over(k.id) offset 0)
             or exists (select from {schema}.job j where j.id = k.id and j.gated is not true offset 0));
-    for v_name, v_next in
+    for v_name, v_waiters in
         select n, array(select w.job_id from {schema}.woken_by(n, p_aside) w limit c_share + 1) from unnest(c_names) as n
     loop
         v_room := c_share;
-        v_seen := 0;
+        v_tried := 0;
         -- Locked jobs do not use up the share. Otherwise a few of them would block all the jobs behind them.
-        while cardinality(v_next) > v_room and v_room > 0 and v_seen < c_share + 1000 loop
-            v_ended := {schema}.end_waits(v_next[1:v_room]);
+        while cardinality(v_waiters) > v_room and v_room > 0 and v_tried < c_share + c_max_locked loop
+            v_ended := {schema}.end_waits(v_waiters[1:v_room]);
             v_due := v_due || v_ended.due;
-            v_seen := v_seen + v_room;
-            v_next := array(select w.job_id from {schema}.woken_by(v_name, p_aside) w
-                             where w.job_id > v_next[v_room] limit v_room - v_ended.woken + 1);
+            v_tried := v_tried + v_room;
+            v_waiters := array(select w.job_id from {schema}.woken_by(v_name, p_aside) w
+                                where w.job_id > v_waiters[v_room] limit v_room - v_ended.woken + 1);
             v_room := v_room - v_ended.woken;
         end loop;
-        if cardinality(v_next) <= v_room then
-            v_all := v_all || v_next;
+        if cardinality(v_waiters) <= v_room then
+            v_to_wake := v_to_wake || v_waiters;
         else
             {core.add_timer_at(case when v_room = c_share then clock_timestamp() + interval '100 ms' else coalesce(p_again, clock_timestamp()) end,
                                {step_gate}, {signal_prefix} || v_name)};
         end if;
     end loop;
-    return v_due || case when v_all <> '{}' then ({schema}.end_waits(v_all)).due end;
+    return v_due || case when v_to_wake <> '{}' then ({schema}.end_waits(v_to_wake)).due end;
 end
 $fn$;
 

@@ -96,22 +96,22 @@ $fn$;
 create or replace function {schema}.restore_step(p_id bigint, p_name text, p_number integer) returns void
 language plpgsql {pinned_joins} as $fn$
 declare
-    v_part {schema}.stream_part;
-    v_last bigint;
+    v_part   {schema}.stream_part;
+    v_offset bigint;
 begin
     for v_part in
         select p.* from {schema}.stream_part p
          where p.job_id = p_id and p.step_name = p_name collate "C" and p.step_number = p_number
          order by p.claims desc fetch first 1 row with ties
     loop
-        v_last := {schema}.last_offset(p_id, v_part.stream);
+        v_offset := {schema}.last_offset(p_id, v_part.stream);
         with aside as (
             delete from {schema}.stream_event e
              where e.job_id = p_id and e.stream = v_part.stream and e.seq < 0 and e.part = v_part.part returning e.seq, e.value)
         insert into {schema}.stream_event (job_id, stream, seq, part, what, value)
-        select p_id, v_part.stream, v_last + row_number() over (order by a.seq desc), v_last + 1, 'chunk', a.value from aside a;
+        select p_id, v_part.stream, v_offset + row_number() over (order by a.seq desc), v_offset + 1, 'chunk', a.value from aside a;
         continue when not found;
-        update {schema}.stream_part p set part = v_last + 1
+        update {schema}.stream_part p set part = v_offset + 1
          where p.job_id = p_id and p.claims = v_part.claims and p.nth = v_part.nth returning * into v_part;
         perform {schema}.end_part(v_part, 'kept');
     end loop;
@@ -133,10 +133,10 @@ create or replace function {schema}.write_streams(
 ) returns boolean
 language plpgsql {pinned_joins} as $fn$
 declare
-    v_part  {schema}.stream_part;
-    v_used  integer := 0;  -- of p_vals
-    v_known integer;       -- the chunks of a change that are stored already
-    v_last  bigint;
+    v_part   {schema}.stream_part;
+    v_used   integer := 0;  -- of p_vals
+    v_stored integer;       -- the chunks of a change that are stored already
+    v_offset bigint;
 begin
     if {schema}.lock_runs(p_session, array[p_id], array[p_claims], array[false]) is null then
         return false;
@@ -156,12 +156,12 @@ begin
                         now() + {streams_kept})
                 returning * into v_part;
             end if;
-            v_known := v_part.chunks - p_befores[i];
-            if v_part.state = 'open' and v_known < p_counts[i] then
-                v_last := {schema}.last_offset(p_id, v_part.stream);
+            v_stored := v_part.chunks - p_befores[i];
+            if v_part.state = 'open' and v_stored < p_counts[i] then
+                v_offset := {schema}.last_offset(p_id, v_part.stream);
                 insert into {schema}.stream_event (job_id, stream, seq, part, what, value)
-                select p_id, v_part.stream, v_last + c.place, v_part.part, 'chunk', c.value::json
-                  from unnest(p_vals[v_used + v_known + 1 : v_used + p_counts[i]]) with ordinality as c (value, place);
+                select p_id, v_part.stream, v_offset + c.place, v_part.part, 'chunk', c.value::json
+                  from unnest(p_vals[v_used + v_stored + 1 : v_used + p_counts[i]]) with ordinality as c (value, place);
                 update {schema}.stream_part p set chunks = p_befores[i] + p_counts[i]
                  where p.job_id = p_id and p.claims = p_claims and p.nth = p_nths[i];
             end if;
@@ -200,12 +200,12 @@ $fn$;
 create or replace function {schema}.prune_streams(p_limit integer) returns integer
 language plpgsql {pinned_joins} as $fn$
 declare
-    v_ids    bigint[] := array(select distinct x.job_id from (
+    v_ids       bigint[] := array(select distinct x.job_id from (
         select p.job_id from {schema}.stream_part p where p.expires_at < statement_timestamp() order by p.expires_at limit p_limit) x);
-    v_events integer;
-    v_parts  integer;
-    v_needed bigint[];
-    v_later  integer;
+    v_events    integer;
+    v_parts     integer;
+    v_needed    bigint[];
+    v_postponed integer;
 begin
     v_needed := array(
         select i from unnest(v_ids) as i
@@ -214,7 +214,7 @@ begin
             or i in (select h.id from {schema}.done_jobs(v_ids) h where h.finished_at > now() - {streams_kept}));
     update {schema}.stream_part p set expires_at = now() + {streams_kept} where p.ctid = any (array(
         select x.ctid from {schema}.stream_part x where x.job_id = any (v_needed) and x.expires_at < now() for update skip locked));
-    get diagnostics v_later = row_count;
+    get diagnostics v_postponed = row_count;
     v_ids := array(select unnest(v_ids) except select unnest(v_needed));
     delete from {schema}.stream_event e where e.ctid = any (array(
         select x.ctid from {schema}.stream_event x where x.job_id = any (v_ids) limit 10 * p_limit for update skip locked));
@@ -225,7 +225,7 @@ begin
                                       where not exists (select from {schema}.stream_event e where e.job_id = i offset 0)))
            for update skip locked));
     get diagnostics v_parts = row_count;
-    return v_later + v_events + v_parts;
+    return v_postponed + v_events + v_parts;
 end
 $fn$;
 

@@ -45,14 +45,14 @@ def _takes_session(function: Callable[..., Any]) -> bool:
 _cached_takes_session: Final = lru_cache(1024)(_takes_session)
 
 
-def _is_lasting(function: Callable[..., Any]) -> bool:
+def _is_module_level(function: Callable[..., Any]) -> bool:
     """Whether *function* is defined outside any function. Others may be new in each job, and refer to its data."""
     return type(function) is FunctionType and "<locals>" not in function.__code__.co_qualname
 
 
-def advice_for_uncallable(given: object, name: str) -> str:
-    """Return what to write instead of passing *given*, which cannot be called, as the function of a step."""
-    if hasattr(type(given), "aenqueue"):  # a Django task, whichever package has declared it
+def advice_for_uncallable(value: object, name: str) -> str:
+    """Return what to write instead of passing *value*, which cannot be called, as the function of a step."""
+    if hasattr(type(value), "aenqueue"):  # a Django task, whichever package has declared it
         return (
             "a Django task is not a function. To start it, pass a function that calls task.enqueue(...) inside "
             f"job_atomic(job). To wait for its result in a workflow, write job.gather({name!r}, [task.new_job(...)])"
@@ -67,7 +67,7 @@ def misuse_of(function: Callable[..., Any], name: str, kind: str) -> str | None:
             "a lambda has no return type, so its result could not be restored in a replay. Pass the function itself. "
             f"For keyword arguments, write job.step({name!r}, functools.partial(function, key=value))"
         )
-    if kind == "transaction" and (_cached_takes_session if _is_lasting(function) else _takes_session)(function):
+    if kind == "transaction" and (_cached_takes_session if _is_module_level(function) else _takes_session)(function):
         return (
             f"step_transaction passes a psycopg connection, not a session. Write job.step({name!r}, function, job), "
             "and open job_session(job) in the function"

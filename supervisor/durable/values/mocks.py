@@ -40,9 +40,9 @@ def unmocked(function: Callable[..., Any], step: str, *, in_workflow: bool) -> t
     async def call_async(*args: Any) -> Any:
         return await function(*args)
 
-    ordinary = call_async if hasattr(type(mock), "assert_awaited") else call
+    wrapper = call_async if hasattr(type(mock), "assert_awaited") else call
     declared = _declared(patched) if patched is not mock or not in_workflow else None
-    return ordinary if patched is inner else function, _MockResults(step, declared)
+    return wrapper if patched is inner else function, _MockResults(step, declared)
 
 
 def _is_mock(value: object) -> bool:
@@ -98,11 +98,11 @@ class _MockResults(Returned):
 
     def decode(self, text: str) -> Any:
         """Return the result that was stored as *text*."""
-        if _is_mock(kept := _results.get((self._step, text))):
-            return kept
+        if _is_mock(result := _results.get((self._step, text))):
+            return result
         if self._declared is not None:
             with suppress(Unstorable):
                 return self._declared.decode(text)
-        elif kept is not None:
-            return deepcopy(kept)
+        elif result is not None:
+            return deepcopy(result)
         return ANYTHING.decode(text)

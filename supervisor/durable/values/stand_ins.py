@@ -33,18 +33,18 @@ def probing() -> Iterator[None]:
         _probing.reset(token)
 
 
-def not_kept(refuse: Refuse, what: str) -> NoReturn:
-    """Fail the job, because the handler needs *what*, which was not recorded."""
+def not_kept(refuse: Refuse, description: str) -> NoReturn:
+    """Fail the job, because the handler needs *description*, which was not recorded."""
     if _probing.get():
-        raise NotKept(what)
+        raise NotKept(description)
     refuse(
-        f"{what} is not available in a replay. To avoid this, catch the error inside the step's function, and return "
-        "what the handler needs"
+        f"{description} is not available in a replay. To avoid this, catch the error inside the step's function, and "
+        "return what the handler needs"
     )
 
 
 @dataclass(slots=True)
-class Kept:
+class ObjectFacts:
     """The recorded facts about an object. None means unknown.
 
     Attributes:
@@ -69,55 +69,59 @@ class Kept:
 class StandIn:
     """Exposes the recorded parts of an object. `isinstance` treats it as an instance of the original class."""
 
-    __slots__ = ("_kept", "_refuse")
-    _kept: Kept
+    __slots__ = ("_facts", "_refuse")
+    _facts: ObjectFacts
     _refuse: Refuse
 
     def __getattribute__(self, name: str) -> Any:
-        kept = kept_of(self)
-        if name in kept.attributes:
-            return kept.attributes[name]
-        if name == "__class__" and kept.kind is not None:
-            return kept.kind
-        if name == "get" and kept.headers is not None:
+        facts = facts_of(self)
+        if name in facts.attributes:
+            return facts.attributes[name]
+        if name == "__class__" and facts.kind is not None:
+            return facts.kind
+        if name == "get" and facts.headers is not None:
             return lambda key, default=None: self[key] if key in self else default  # noqa: SIM401  # this is `get`
-        if any(name == method for method, _, _ in kept.calls):
-            return lambda *args, **options: _call(self, name, args, options)
-        if kept.kind is not None and kept.names is not None and name not in kept.names:
-            of_class = (vars(base) for base in kept.kind.__mro__)
-            if not any(name in names or "__getattr__" in names for names in of_class):
-                raise AttributeError(f"{kept.name!r} object has no attribute {name!r}")
-        _stop(self, f"the attribute {name!r}")
+        if any(name == method for method, _, _ in facts.calls):
+            return lambda *args, **options: _replay_call(self, name, args, options)
+        if facts.kind is not None and facts.names is not None and name not in facts.names:
+            class_namespaces = (vars(base) for base in facts.kind.__mro__)
+            if not any(name in names or "__getattr__" in names for names in class_namespaces):
+                raise AttributeError(f"{facts.name!r} object has no attribute {name!r}")
+        _refuse_access(self, f"the attribute {name!r}")
 
     def __repr__(self) -> str:
-        kept = kept_of(self)
-        return _stop(self, "the text") if kept.shown is False else kept.shown or f"<{kept.name}, not kept>"
+        facts = facts_of(self)
+        return _refuse_access(self, "the text") if facts.shown is False else facts.shown or f"<{facts.name}, not kept>"
 
     def __str__(self) -> str:
-        text = kept_of(self).text
-        return _stop(self, "the text") if text is None else text
+        text = facts_of(self).text
+        return _refuse_access(self, "the text") if text is None else text
 
     def __format__(self, spec: str) -> str:
-        return _stop(self, "the text") if spec else str(self)
+        return _refuse_access(self, "the text") if spec else str(self)
 
     def __bool__(self) -> bool:
-        truth = kept_of(self).truth
-        return _stop(self, "the content") if truth is None else truth
+        truth = facts_of(self).truth
+        return _refuse_access(self, "the content") if truth is None else truth
 
     def __contains__(self, key: Any) -> bool:
-        headers = kept_of(self).headers
-        return _stop(self, "the content") if headers is None or not isinstance(key, str) else key.lower() in headers
+        headers = facts_of(self).headers
+        return (
+            _refuse_access(self, "the content")
+            if headers is None or not isinstance(key, str)
+            else key.lower() in headers
+        )
 
     def __getitem__(self, key: Any) -> Any:
         if key in self:
-            return (kept_of(self).headers or {})[key.lower()]
-        if kept_of(self).name == "HTTPMessage":  # urllib's headers raise nothing
+            return (facts_of(self).headers or {})[key.lower()]
+        if facts_of(self).name == "HTTPMessage":  # urllib's headers raise nothing
             return None
         raise KeyError(key)
 
 
-def _refused(self: StandIn, *args: Any, **options: Any) -> NoReturn:
-    _stop(self, "the content")
+def _refuse_operation(self: StandIn, *args: Any, **options: Any) -> NoReturn:
+    _refuse_access(self, "the content")
 
 
 # Python looks these up on the class, past __getattribute__.
@@ -127,44 +131,46 @@ _PROTOCOLS: Final = (
     "trunc floor ceil neg pos abs invert bytes fspath enter exit aenter aexit aiter anext await"
 )
 for _name in (*_PROTOCOLS.split(), *(side + name for name in _OPERATORS.split() for side in ("", "r"))):
-    setattr(StandIn, f"__{_name}__", _refused)
+    setattr(StandIn, f"__{_name}__", _refuse_operation)
 
 
-def stand_in(kept: Kept, refuse: Refuse) -> StandIn:
-    """Return a stand-in for the object that *kept* describes."""
-    made = object.__new__(_named(kept.name))
-    object.__setattr__(made, "_kept", kept)
-    object.__setattr__(made, "_refuse", refuse)
-    return made
+def stand_in(facts: ObjectFacts, refuse: Refuse) -> StandIn:
+    """Return a stand-in for the object that *facts* describes."""
+    instance = object.__new__(_stand_in_class(facts.name))
+    object.__setattr__(instance, "_facts", facts)
+    object.__setattr__(instance, "_refuse", refuse)
+    return instance
 
 
-def kept_of(value: StandIn) -> Kept:
+def facts_of(value: StandIn) -> ObjectFacts:
     """Return the recorded facts behind *value*."""
-    kept: Kept = object.__getattribute__(value, "_kept")
-    return kept
+    facts: ObjectFacts = object.__getattribute__(value, "_facts")
+    return facts
 
 
 @lru_cache(maxsize=256)
-def _named(name: str) -> type[StandIn]:
+def _stand_in_class(name: str) -> type[StandIn]:
     """Messages often quote `type(value).__name__`."""
     return type(name, (StandIn,), {"__slots__": ()})
 
 
-def _call(value: StandIn, name: str, args: tuple[Any, ...], options: dict[str, Any]) -> Any:
-    for method, given, result in kept_of(value).calls:
-        if method == name and given == args and not options:
+def _replay_call(value: StandIn, name: str, args: tuple[Any, ...], options: dict[str, Any]) -> Any:
+    for method, recorded_args, result in facts_of(value).calls:
+        if method == name and recorded_args == args and not options:
             if issubclass(type(result), BaseException):
                 raise result
-            return _fresh(result)
-    _stop(value, f"this call of {name}()")
+            return _copy_json(result)
+    _refuse_access(value, f"this call of {name}()")
 
 
-def _fresh(result: Any) -> Any:
+def _copy_json(result: Any) -> Any:
     """Copy *result*, so that each call of `json()` returns lists and dicts that the handler can modify."""
     if type(result) is dict:
-        return {key: _fresh(item) for key, item in result.items()}
-    return [_fresh(item) for item in result] if type(result) is list else result
+        return {key: _copy_json(item) for key, item in result.items()}
+    return [_copy_json(item) for item in result] if type(result) is list else result
 
 
-def _stop(value: StandIn, what: str) -> NoReturn:
-    not_kept(object.__getattribute__(value, "_refuse"), f"{what} of the {kept_of(value).name} in the step's error")
+def _refuse_access(value: StandIn, description: str) -> NoReturn:
+    not_kept(
+        object.__getattribute__(value, "_refuse"), f"{description} of the {facts_of(value).name} in the step's error"
+    )

@@ -21,12 +21,12 @@ MADE_UP: Final = "_supervisor_stand_in"
 callers_variables: Final[ContextVar[Callable[[str], Iterator[Any]] | None]] = ContextVar("variables", default=None)
 """Given a module name, yields the variables to search first for a class defined inside one of its functions."""
 
-_NO_STATE: Final = frozenset({"__dict__", "__weakref__", "__suppress_context__"})
+_IGNORED_MEMBERS: Final = frozenset({"__dict__", "__weakref__", "__suppress_context__"})
 
 
-def full_name(kind: type) -> str:
+def full_name(cls: type) -> str:
     """Return ``module:qualified.name``."""
-    return f"{kind.__module__}:{kind.__qualname__}"
+    return f"{cls.__module__}:{cls.__qualname__}"
 
 
 def find_class(name: str, root: type = object, bases: Sequence[str] | None = None) -> type | None:
@@ -34,13 +34,13 @@ def find_class(name: str, root: type = object, bases: Sequence[str] | None = Non
 
     If there are several, prefer one with these *bases*, because pydantic-ai names subclasses after their base.
     """
-    other = None
-    for found in _candidates(name, root):
-        if issubclass(type(found), type) and issubclass(found, root) and MADE_UP not in vars(found):
-            if bases is None or list(map(full_name, found.__bases__)) == bases:
-                return found  # type: ignore[no-any-return]
-            other = other or found
-    return other
+    fallback = None
+    for candidate in _candidates(name, root):
+        if issubclass(type(candidate), type) and issubclass(candidate, root) and MADE_UP not in vars(candidate):
+            if bases is None or list(map(full_name, candidate.__bases__)) == bases:
+                return candidate  # type: ignore[no-any-return]
+            fallback = fallback or candidate
+    return fallback
 
 
 def _candidates(name: str, root: type) -> Iterator[Any]:
@@ -51,34 +51,34 @@ def _candidates(name: str, root: type) -> Iterator[Any]:
             yield from (
                 value for value in variables(module) if issubclass(type(value), type) and full_name(value) == name
             )
-    elif (found := sys.modules.get(module)) is not None:
+    elif (target := sys.modules.get(module)) is not None:
         # Django creates this class on first access, which may be the `except` clause that should catch the error.
         lazy = path.endswith(".RelatedObjectDoesNotExist")
         for depth, part in enumerate(path.split(".")):
-            found = getattr(found, part, None) if lazy and depth else inspect.getattr_static(found, part, None)
-        yield found
-    yield from (kind for kind in newest_first(root) if kind.__qualname__ == path and kind.__module__ == module)
+            target = getattr(target, part, None) if lazy and depth else inspect.getattr_static(target, part, None)
+        yield target
+    yield from (cls for cls in newest_first(root) if cls.__qualname__ == path and cls.__module__ == module)
 
 
 def newest_first(root: type) -> Iterator[type]:
     """Yield the living subclasses of *root*. Of those with the same base, the one defined last comes first."""
-    waiting, seen = [root], set()
-    while waiting:
-        kind = waiting.pop()
-        if id(kind) not in seen:
-            seen.add(id(kind))
-            waiting += type.__subclasses__(kind)
-            if MADE_UP not in vars(kind):
-                yield kind
+    stack, seen = [root], set()
+    while stack:
+        cls = stack.pop()
+        if id(cls) not in seen:
+            seen.add(id(cls))
+            stack += type.__subclasses__(cls)
+            if MADE_UP not in vars(cls):
+                yield cls
 
 
-def blank(kind: Any, *args: Any) -> Any:
-    """Create an instance of *kind* without running its Python constructor, whose arguments are unknown."""
-    for base in kind.__mro__:
+def blank(cls: Any, *args: Any) -> Any:
+    """Create an instance of *cls* without running its Python constructor, whose arguments are unknown."""
+    for base in cls.__mro__:
         if isinstance(new := vars(base).get("__new__"), BuiltinFunctionType):
             with suppress(TypeError):  # of several native bases, only the one with the largest layout can make it
-                return new(kind, *args)
-    raise TypeError(f"{kind.__name__} cannot be made without its arguments")
+                return new(cls, *args)
+    raise TypeError(f"{cls.__name__} cannot be made without its arguments")
 
 
 def state_of(value: object) -> dict[str, Any]:
@@ -86,11 +86,11 @@ def state_of(value: object) -> dict[str, Any]:
     state = {}
     for base in reversed(type(value).__mro__):
         for name, member in vars(base).items():
-            if type(member) is MemberDescriptorType and name not in _NO_STATE:
+            if type(member) is MemberDescriptorType and name not in _IGNORED_MEMBERS:
                 with suppress(AttributeError):  # an empty slot
                     # A native field that was never set reads as None, but setting it to None changes the message.
-                    if (found := member.__get__(value)) is not None or "__slots__" in vars(base):
-                        state[name] = found
+                    if (field_value := member.__get__(value)) is not None or "__slots__" in vars(base):
+                        state[name] = field_value
     with suppress(AttributeError):
         state |= {name: item for name, item in object.__getattribute__(value, "__dict__").items() if type(name) is str}
     return state

@@ -32,23 +32,23 @@ from supervisor.durable.values.stored_classes import (
     set_state,
     state_of,
 )
-from supervisor.durable.values.stored_values import Full, ValueReader, ValueWriter
+from supervisor.durable.values.stored_values import TooLarge, ValueReader, ValueWriter
 from supervisor.errors import SupervisorError
 from supervisor.model.steps import FROM_TEXT
 
 MAX_BYTES: Final = 64 * 1024
-ONLY_TEXT: Final = (
+ONLY_ERROR_TEXT_RECORDED: Final = (
     "release 0.2.0 recorded only the text of this step's error, which strict replay cannot restore. Declare the "
     'handler with `replay="inferred"` (see docs/legacy.md#steps-in-handlers), and retry the job'
 )
 FromText = Callable[[str, Refuse], BaseException]
 
 _FORMAT: Final = 1
-_LIMITS: Final = (60_000, 15_000, 2000, 200, 30)
+_VALUE_SIZE_LIMITS: Final = (60_000, 15_000, 2000, 200, 30)
 """Size limits for a single value. They are tried in order, so the largest values are dropped first."""
 _MAX_LINKS: Final = 50
-_PYDANTIC: Final = "pydantic_core._pydantic_core:ValidationError"
-_BASE: Final = vars(BaseException)  # accesses its fields, bypassing the properties and __setattr__ of subclasses
+_PYDANTIC_ERROR: Final = "pydantic_core._pydantic_core:ValidationError"
+_BASE_FIELDS: Final = vars(BaseException)  # accesses its fields, bypassing the properties and __setattr__ of subclasses
 _LINKS: Final = ("__cause__", "__context__")
 
 # PostgreSQL cannot read JSON's escapes of NUL and of lone surrogates, nor any above ASCII in a SQL_ASCII database.
@@ -58,27 +58,27 @@ _ESCAPED: Final = re.compile(r"~([0-9a-f]+);")
 
 def encode(error: BaseException) -> str:
     """Return *error* as ASCII JSON of at most MAX_BYTES. Never raises: a replay fails if it uses a dropped part."""
-    why = "it is too large"
+    reason = "it is too large"
     with probing():
-        for limit in _LIMITS:
+        for limit in _VALUE_SIZE_LIMITS:
             try:
                 text = _TO_ESCAPE.sub(_escape, _Encoder(limit).text(error))
-            except Full:
+            except TooLarge:
                 continue
-            except BaseException as broken:
-                why = f"reading it raised {type(broken).__name__[:100]}"
+            except BaseException as failure:
+                reason = f"reading it raised {type(failure).__name__[:100]}"
                 break
             if len(text) <= MAX_BYTES:
                 return text
-    lost = {"format": _FORMAT, "lost": f"the step's {type(error).__name__[:100]} ({why})"}
+    lost = {"format": _FORMAT, "lost": f"the step's {type(error).__name__[:100]} ({reason})"}
     return _TO_ESCAPE.sub(_escape, json.dumps(lost, ensure_ascii=False))
 
 
-def _no_guess(text: str, refuse: Refuse) -> BaseException:
-    refuse(ONLY_TEXT)
+def _refuse_text_only(text: str, refuse: Refuse) -> BaseException:
+    refuse(ONLY_ERROR_TEXT_RECORDED)
 
 
-def decode(text: str, refuse: Refuse, from_text: FromText = _no_guess) -> BaseException:
+def decode(text: str, refuse: Refuse, from_text: FromText = _refuse_text_only) -> BaseException:
     """Rebuild the exception from the *text* that `encode` returned.
 
     Args:
@@ -95,15 +95,15 @@ def decode(text: str, refuse: Refuse, from_text: FromText = _no_guess) -> BaseEx
                 raise NotKept(stored["lost"])
             return _Decoder(stored, refuse, from_text).error()
     except NotKept as lost:
-        what = str(lost)
-    except Exception as broken:
-        what = f"the step's error (rebuilding it raised {type(broken).__name__})"
-    not_kept(refuse, what)
+        description = str(lost)
+    except Exception as failure:
+        description = f"the step's error (rebuilding it raised {type(failure).__name__})"
+    not_kept(refuse, description)
 
 
 def _escape(match: re.Match[str]) -> str:
-    found = match[0]
-    return found if found == "\\\\" else f"~{ord(found) if len(found) == 1 else 0:x};"
+    text = match[0]
+    return text if text == "\\\\" else f"~{ord(text) if len(text) == 1 else 0:x};"
 
 
 def _message(error: BaseException) -> str | None:
@@ -120,99 +120,107 @@ def _digest(message: str) -> int:
 class _Encoder:
     def __init__(self, limit: int) -> None:
         self._limit = limit
-        self._values = ValueWriter(limit, self._place)
+        self._values = ValueWriter(limit, self._index_of)
         self._errors: list[tuple[BaseException, int]] = []  # each with its distance from the first
-        self._places: dict[int, int] = {}
+        self._indexes: dict[int, int] = {}
         self._distance = 0
         self._classes: dict[type, int] = {}
-        self._described: list[dict[str, Any]] = []
+        self._class_infos: list[dict[str, Any]] = []
 
     def text(self, first: BaseException) -> str:
-        self._place(first)
+        self._index_of(first)
         errors = []
         for error, self._distance in self._errors:  # noqa: B020  # the list grows meanwhile
             errors.append(self._error(error))
-        stored = {"format": _FORMAT, "classes": self._described, "errors": errors}
+        stored = {"format": _FORMAT, "classes": self._class_infos, "errors": errors}
         text = json.dumps(stored, ensure_ascii=False, separators=(",", ":"))
         if len(text) > MAX_BYTES:
-            raise Full
+            raise TooLarge
         return text
 
-    def _place(self, error: BaseException) -> int:
-        if id(error) not in self._places:
+    def _index_of(self, error: BaseException) -> int:
+        if id(error) not in self._indexes:
             if len(self._errors) > MAX_BYTES // 20:
-                raise Full
-            self._places[id(error)] = len(self._errors)
+                raise TooLarge
+            self._indexes[id(error)] = len(self._errors)
             self._errors.append((error, self._distance + 1))
-        return self._places[id(error)]
+        return self._indexes[id(error)]
 
-    def _class(self, kind: type) -> int:
-        """Return the index of *kind*, recording enough to build a placeholder class if a replay has not loaded it."""
-        if kind not in self._classes:
-            described: dict[str, Any] = {"name": full_name(kind)}
-            if kind.__module__ != "builtins" or getattr(sys.modules["builtins"], kind.__name__, None) is not kind:
-                described["bases"] = [self._class(base) for base in kind.__bases__]
-                public = {name: item for name, item in vars(kind).items() if not name.startswith("_")}
+    def _class(self, cls: type) -> int:
+        """Return the index of *cls*, recording enough to build a placeholder class if a replay has not loaded it."""
+        if cls not in self._classes:
+            class_info: dict[str, Any] = {"name": full_name(cls)}
+            if cls.__module__ != "builtins" or getattr(sys.modules["builtins"], cls.__name__, None) is not cls:
+                class_info["bases"] = [self._class(base) for base in cls.__bases__]
+                public = {name: item for name, item in vars(cls).items() if not name.startswith("_")}
                 constants = {name: item for name, item in public.items() if type(item) in (str, int, bool, type(None))}
-                described["constants"] = {name: self._values.field(item, name) for name, item in constants.items()}
-                described["others"] = [name for name in public if name not in constants]
-                if "__getattr__" in vars(kind):  # any name may be an attribute
-                    described["open"] = True
-            self._classes[kind] = len(self._described)
-            self._described.append(described)
-        return self._classes[kind]
+                class_info["constants"] = {name: self._values.field(item, name) for name, item in constants.items()}
+                class_info["others"] = [name for name in public if name not in constants]
+                if "__getattr__" in vars(cls):  # any name may be an attribute
+                    class_info["open"] = True
+            self._classes[cls] = len(self._class_infos)
+            self._class_infos.append(class_info)
+        return self._classes[cls]
 
     def _error(self, error: BaseException) -> dict[str, Any]:
-        kind, values = type(error), self._values
-        if kind is _Cut:
+        cls, values = type(error), self._values
+        if cls is _TruncatedChain:
             return {"cut": True}
-        if text := vars(kind).get(FROM_TEXT):
+        if text := vars(cls).get(FROM_TEXT):
             return {"text": text}
-        message, args, state = _message(error), _BASE["args"].__get__(error), state_of(error)
+        message = _message(error)
+        args = _BASE_FIELDS["args"].__get__(error)
+        state = state_of(error)
         state.pop(MADE_UP, None)
         values.message, values.quotes = message or "", True
-        stored: dict[str, Any] = {"class": self._class(kind), "args": [values.field(arg) for arg in args]}
+        stored: dict[str, Any] = {"class": self._class(cls), "args": [values.field(arg) for arg in args]}
         if message is None or stored["args"] != [message]:
-            fits = message is not None and (len(message) <= self._limit or full_name(kind) == _PYDANTIC)
+            fits = message is not None and (len(message) <= self._limit or full_name(cls) == _PYDANTIC_ERROR)
             stored["message"] = message if fits else None
             if message is not None and not fits:
                 stored["digest"] = _digest(message)
-        if issubclass(kind, BaseExceptionGroup):
+        if issubclass(cls, BaseExceptionGroup):
             members = vars(BaseExceptionGroup)["exceptions"].__get__(error)
-            stored["group"] = [str(state.pop("message"))[:MAX_BYTES], *map(self._place, members)]
+            stored["group"] = [str(state.pop("message"))[:MAX_BYTES], *map(self._index_of, members)]
             del state["exceptions"]
-        elif issubclass(kind, OSError):
+        elif issubclass(cls, OSError):
             stored |= _os_error(error, args, state)
-        values.quotes = isinstance(kind.__str__, FunctionType) and not hasattr(kind, "_sql_message")
-        if full_name(kind) == _PYDANTIC:
+        values.quotes = isinstance(cls.__str__, FunctionType) and not hasattr(cls, "_sql_message")
+        if full_name(cls) == _PYDANTIC_ERROR:
             stored["pydantic"] = self._validation(error)
         if state:
             # SQLAlchemy's parameters, and the object that lacked an attribute, may be anything.
-            closed = {"params"} if "statement" in state else {"obj"} if issubclass(kind, AttributeError) else set()
+            withheld_names: set[str] = set()
+            if "statement" in state:
+                withheld_names = {"params"}
+            elif issubclass(cls, AttributeError):
+                withheld_names = {"obj"}
             stored["state"] = {
-                name: values.withheld(item) if name in closed and item is not None else values.field(item, name)
+                name: values.withheld(item) if name in withheld_names and item is not None else values.field(item, name)
                 for name, item in state.items()
                 if not (name == "_sql_message" and callable(item))
             }
         for link in _LINKS:
-            if (linked := _BASE[link].__get__(error)) is not None:
-                near = self._distance <= _MAX_LINKS or id(linked) in self._places
-                stored[link] = self._place(linked if near else _Cut())
-        if _BASE["__suppress_context__"].__get__(error):
+            if (linked := _BASE_FIELDS[link].__get__(error)) is not None:
+                is_within_limit = self._distance <= _MAX_LINKS or id(linked) in self._indexes
+                stored[link] = self._index_of(linked if is_within_limit else _TruncatedChain())
+        if _BASE_FIELDS["__suppress_context__"].__get__(error):
             stored["suppress"] = True
         return stored
 
     def _validation(self, error: Any) -> list[Any]:
         """Encode pydantic's ValidationError, which has no attributes and is built from its title and error lines."""
         values, lines = self._values, []
-        shown = re.findall(r"\[type=[^,\n]*, input_value=(.*), input_type=[^\n]*\]$", values.message, re.MULTILINE)
+        input_reprs = re.findall(
+            r"\[type=[^,\n]*, input_value=(.*), input_type=[^\n]*\]$", values.message, re.MULTILINE
+        )
         for number, line in enumerate(error.errors()):
-            before = values.stand_ins
-            given = values.field(line["input"], str(line["loc"][-1]) if line["loc"] else "")
-            if values.stand_ins != before or not shown:  # the model may hide its input
-                given = values.withheld(line["input"], shown[number] if number < len(shown) else None)
-            custom = None if "url" in line else line["msg"]
-            lines.append([line["type"], list(line["loc"]), given, values.field(line.get("ctx")), custom])
+            stand_ins_before = values.stand_ins
+            input_value = values.field(line["input"], str(line["loc"][-1]) if line["loc"] else "")
+            if values.stand_ins != stand_ins_before or not input_reprs:  # the model may hide its input
+                input_value = values.withheld(line["input"], input_reprs[number] if number < len(input_reprs) else None)
+            custom_message = None if "url" in line else line["msg"]
+            lines.append([line["type"], list(line["loc"]), input_value, values.field(line.get("ctx")), custom_message])
         return [error.title, lines]
 
 
@@ -224,11 +232,11 @@ def _os_error(error: Any, args: tuple[Any, ...], state: dict[str, Any]) -> dict[
     return {}
 
 
-class _Cut(Exception):
+class _TruncatedChain(Exception):
     """Ends a chain of causes that was too long."""
 
     def __getattribute__(self, name: str) -> Any:
-        not_kept(_BASE["args"].__get__(self)[0], f"a cause of the step's error beyond the first {_MAX_LINKS}")
+        not_kept(_BASE_FIELDS["args"].__get__(self)[0], f"a cause of the step's error beyond the first {_MAX_LINKS}")
 
     def __str__(self) -> str:
         return str(self.args)
@@ -238,51 +246,53 @@ class _Decoder:
     def __init__(self, stored: dict[str, Any], refuse: Refuse, from_text: FromText) -> None:
         self._from_text = from_text
         self._stored: list[dict[str, Any]] = stored["errors"]
-        self._described: list[dict[str, Any]] = stored["classes"]
+        self._class_infos: list[dict[str, Any]] = stored["classes"]
         self._refuse = refuse
-        self._values = ValueReader(refuse, self._blank)
+        self._values = ValueReader(refuse, self._blank_error)
         self._classes: dict[int, type] = {}
         self._errors: dict[int, BaseException] = {}
 
     def error(self) -> BaseException:
-        whole = [(self._blank(number), stored) for number, stored in enumerate(self._stored) if "class" in stored]
-        for error, stored in whole:
+        errors = [
+            (self._blank_error(number), stored) for number, stored in enumerate(self._stored) if "class" in stored
+        ]
+        for error, stored in errors:
             self._fill(error, stored)
-        for error, stored in whole:
-            if type(error).__module__ == SupervisorError.__module__ and not _says(error, stored):
+        for error, stored in errors:
+            if type(error).__module__ == SupervisorError.__module__ and not _has_recorded_message(error, stored):
                 _keep_message(error, _stored_message(stored))
-        for error, stored in whole:  # only now: a message may quote other errors
-            if not _says(error, stored):
+        for error, stored in errors:  # only now: a message may quote other errors
+            if not _has_recorded_message(error, stored):
                 raise NotKept(f"the message of the step's {type(error).__name__}, which now reads differently,")
-        return self._blank(0)
+        return self._blank_error(0)
 
-    def _blank(self, number: int) -> BaseException:
+    def _blank_error(self, number: int) -> BaseException:
         """Return the exception with this index. Its attributes may still be unset, because they can refer to it."""
         if number not in self._errors:
             stored = self._stored[number]
             if "class" not in stored:
                 self._errors[number] = (
-                    _Cut(self._refuse) if "cut" in stored else self._from_text(stored["text"], self._refuse)
+                    _TruncatedChain(self._refuse) if "cut" in stored else self._from_text(stored["text"], self._refuse)
                 )
                 return self._errors[number]
-            kind = self._class(stored["class"])
-            if not issubclass(kind, BaseException):
+            cls = self._class(stored["class"])
+            if not issubclass(cls, BaseException):
                 raise TypeError
             if "group" in stored:
                 message, *members = stored["group"]
-                self._errors[number] = blank(kind, message, [self._blank(member) for member in members])
-            elif "pydantic" in stored and MADE_UP not in vars(kind):
-                self._errors[number] = self._validation(kind, stored)
+                self._errors[number] = blank(cls, message, [self._blank_error(member) for member in members])
+            elif "pydantic" in stored and MADE_UP not in vars(cls):
+                self._errors[number] = self._validation(cls, stored)
             else:
-                self._errors[number] = blank(kind)
+                self._errors[number] = blank(cls)
         return self._errors[number]
 
-    def _filled(self, number: int) -> BaseException:
-        self._fill(self._blank(number), self._stored[number])
-        return self._blank(number)
+    def _filled_error(self, number: int) -> BaseException:
+        self._fill(self._blank_error(number), self._stored[number])
+        return self._blank_error(number)
 
     def _fill(self, error: BaseException, stored: dict[str, Any]) -> None:
-        _BASE["args"].__set__(error, tuple(map(self._values.value, stored["args"])))
+        _BASE_FIELDS["args"].__set__(error, tuple(map(self._values.value, stored["args"])))
         state = self._values.named(stored.get("state", {}))
         message = _stored_message(stored)
         if any(MADE_UP in vars(base) for base in type(error).__mro__):
@@ -294,77 +304,83 @@ class _Decoder:
             vars(OSError)["characters_written"].__set__(error, stored["written"])
         for link in _LINKS:
             if link in stored:
-                _BASE[link].__set__(error, self._blank(stored[link]))
-        _BASE["__suppress_context__"].__set__(error, "suppress" in stored)
+                _BASE_FIELDS[link].__set__(error, self._blank_error(stored[link]))
+        _BASE_FIELDS["__suppress_context__"].__set__(error, "suppress" in stored)
 
     def _class(self, number: int) -> type:
         if number not in self._classes:
-            described = self._described[number]
-            bases = [self._described[base]["name"] for base in described["bases"]] if "bases" in described else None
-            name = described["name"]
-            found = find_class(name, BaseException, bases) if self._is_error(number) else find_class(name)
-            self._classes[number] = found or self._made_up(number)
+            class_info = self._class_infos[number]
+            bases = [self._class_infos[base]["name"] for base in class_info["bases"]] if "bases" in class_info else None
+            name = class_info["name"]
+            loaded_class = find_class(name, BaseException, bases) if self._is_error(number) else find_class(name)
+            self._classes[number] = loaded_class or self._placeholder_class(number)
         return self._classes[number]
 
     def _is_error(self, number: int) -> bool:
         """Return whether the class is an exception class rather than a mixin."""
-        described = self._described[number]
-        if "bases" in described:
-            return any(map(self._is_error, described["bases"]))
-        return issubclass(find_class(described["name"]) or object, BaseException)
+        class_info = self._class_infos[number]
+        if "bases" in class_info:
+            return any(map(self._is_error, class_info["bases"]))
+        return issubclass(find_class(class_info["name"]) or object, BaseException)
 
-    def _made_up(self, number: int) -> type:
+    def _placeholder_class(self, number: int) -> type:
         """Build a placeholder with the name, bases and constants of a class that is not loaded."""
-        described, refuse = self._described[number], self._refuse
-        module, _, path = described["name"].partition(":")
+        class_info, refuse = self._class_infos[number], self._refuse
+        module, _, path = class_info["name"].partition(":")
 
-        def lost(what: str) -> Any:
-            not_kept(refuse, f"{what} of the step's {path}, whose class is not loaded from {module},")
+        def lost(description: str) -> Any:
+            not_kept(refuse, f"{description} of the step's {path}, whose class is not loaded from {module},")
 
         def text(error: BaseException) -> Any:
             message = vars(error).get(MADE_UP)
             return lost("the message") if message is None else message
 
-        names = {name: _Lost(name, lost) for name in described["others"]} | self._values.named(described["constants"])
+        names = {name: _MissingAttribute(name, lost) for name in class_info["others"]} | self._values.named(
+            class_info["constants"]
+        )
         names |= {"__module__": module, "__qualname__": path, MADE_UP: True, "__str__": text}
-        if "open" in described:
+        if "open" in class_info:
             names["__getattr__"] = lambda error, name: (
                 object.__getattribute__(error, name) if name.startswith("_") else lost(f"the attribute {name!r}")
             )
-        bases = [self._class(base) for base in described["bases"]]
+        bases = [self._class(base) for base in class_info["bases"]]
         # Generic cannot be a base without parameters, and hooks of mixins are the application's code.
-        bases = [base for base in bases if issubclass(base, BaseException) or MADE_UP in vars(base) or _is_inert(base)]
+        bases = [
+            base
+            for base in bases
+            if issubclass(base, BaseException) or MADE_UP in vars(base) or _has_no_subclass_hook(base)
+        ]
         return type(path.rpartition(".")[2], tuple(bases), names)
 
-    def _validation(self, kind: Any, stored: dict[str, Any]) -> BaseException:
+    def _validation(self, cls: Any, stored: dict[str, Any]) -> BaseException:
         title, stored_lines = stored["pydantic"]
-        lines, values = [], ValueReader(self._refuse, self._filled)  # the message quotes the errors of validators
-        for name, where, given, context, custom in stored_lines:
+        lines, values = [], ValueReader(self._refuse, self._filled_error)  # the message quotes the errors of validators
+        for name, location, input_value, context, custom_message in stored_lines:
             context = values.value(context)
-            if custom is not None:
-                name = sys.modules[kind.__module__].PydanticCustomError(name, custom, context)
-            line = {"type": name, "loc": tuple(where), "input": values.value(given)}
+            if custom_message is not None:
+                name = sys.modules[cls.__module__].PydanticCustomError(name, custom_message, context)
+            line = {"type": name, "loc": tuple(location), "input": values.value(input_value)}
             lines.append(line if context is None else line | {"ctx": context})
         # The error does not expose these two options, but its message depends on them.
         for source, hide in product(("python", "json"), (False, True)):
-            error: BaseException = kind.from_exception_data(title, lines, source, hide)
-            if _says(error, stored):
+            error: BaseException = cls.from_exception_data(title, lines, source, hide)
+            if _has_recorded_message(error, stored):
                 break
         return error
 
 
-class _Lost:
+class _MissingAttribute:
     """Replaces a method or property of a class that is not loaded. An instance attribute takes precedence."""
 
     def __init__(self, name: str, lost: Any) -> None:
         self._name = name
         self._lost = lost
 
-    def __get__(self, error: object, kind: type) -> Any:
+    def __get__(self, error: object, cls: type) -> Any:
         return self if error is None else self._lost(f"the attribute {self._name!r}")
 
 
-def _is_inert(mixin: type) -> bool:
+def _has_no_subclass_hook(mixin: type) -> bool:
     return not any("__init_subclass__" in vars(base) for base in mixin.__mro__[:-1])
 
 
@@ -376,26 +392,28 @@ def _stored_message(stored: dict[str, Any]) -> str | None:
 def _keep_message(error: BaseException, message: str | None) -> None:
     """Give one of this package's errors the *message* that another release has recorded for it."""
     if message is not None:
-        kind = type(error)
-        names = {"__module__": kind.__module__, MADE_UP: True, "__str__": lambda _: message}
-        error.__class__ = type(kind.__name__, (kind,), names)
+        cls = type(error)
+        names = {"__module__": cls.__module__, MADE_UP: True, "__str__": lambda _: message}
+        error.__class__ = type(cls.__name__, (cls,), names)
 
 
-def _says(error: BaseException, stored: dict[str, Any]) -> bool:
+def _has_recorded_message(error: BaseException, stored: dict[str, Any]) -> bool:
     """Return whether `str(error)` equals the recorded message. It also passes if it needs an unrecorded part."""
     if (message := _stored_message(stored)) is None and "digest" not in stored:
         return True
     try:
-        now = str(error)
+        actual = str(error)
     except NotKept:
         return True
     except Exception:
         return False
     if message is None:
-        return bool(_digest(now) == stored["digest"])
-    if now == message:
+        return bool(_digest(actual) == stored["digest"])
+    if actual == message:
         return True
     if "pydantic" in stored:  # its links name its version, which a deploy may change
-        now, message = (re.sub(r"errors\.pydantic\.dev/[^/]*", "", text) for text in (now, message))
+        actual, message = (re.sub(r"errors\.pydantic\.dev/[^/]*", "", text) for text in (actual, message))
     # Each process prints a set in an order of its own.
-    return sorted(now) == sorted(message) if re.search(r'\["(frozen)?set"', json.dumps(stored)) else now == message
+    return (
+        sorted(actual) == sorted(message) if re.search(r'\["(frozen)?set"', json.dumps(stored)) else actual == message
+    )

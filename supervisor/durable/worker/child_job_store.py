@@ -1,7 +1,7 @@
 """Enqueues the child jobs of a gather, and reads their outcomes.
 
-    enqueue, ends     operations for any connection, which supervisor.testing runs directly
-    WorkerChildren    runs them on a worker's link, and retries until the database answers
+    enqueue, child_outcomes   operations for any connection, which supervisor.testing runs directly
+    WorkerChildren            runs them on a worker's link, and retries until the database answers
 
 Always true: a gather's jobs are enqueued atomically, only once, and only by a run that holds its lease. A gather that
 is blocked by a lock frees the link for other runs meanwhile. A permanently rejected statement is not retried.
@@ -22,7 +22,7 @@ from supervisor.adapters.psycopg import PsycopgAsyncAdapter
 from supervisor.client.enqueueing import adding
 from supervisor.db.connections.link import DatabaseError, Link, first_line, in_transaction
 from supervisor.db.connections.refusals import of_the_moment
-from supervisor.durable.calls.gather import as_own, same_kind
+from supervisor.durable.calls.gather import same_kind, with_parent_header
 from supervisor.durable.queries import gathering
 from supervisor.errors import DatabaseUnavailable, InvalidJob, InvalidStep, LeaseLost
 from supervisor.model.claims import SUSPECTS
@@ -32,17 +32,17 @@ from supervisor.runtime.log import LogThrottle, get_logger
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
     from supervisor.durable.host import HostedRun
-    from supervisor.durable.queries.gathering import Circle, GatheredJob
+    from supervisor.durable.queries.gathering import Deadlock, GatheredJob
     from supervisor.model.new_job import NewJob
 
 T = TypeVar("T")
 
-_LOCK_MS: Final = 20
-_LOCKED: Final = "55P03"
-_OUT_OF_TIME: Final = "57014"
-_MOST_OUT_OF_TIME: Final = 5
-_AGAIN_S: Final = 0.1
-_LONGEST_PAUSE_S: Final = 5.0
+_LOCK_TIMEOUT_MS: Final = 20
+_LOCK_NOT_AVAILABLE: Final = "55P03"
+_QUERY_CANCELED: Final = "57014"
+_MAX_TIMEOUTS: Final = 5
+_RETRY_S: Final = 0.1
+_MAX_PAUSE_S: Final = 5.0
 
 log = get_logger("worker")
 
@@ -51,23 +51,25 @@ def enqueue(
     adapter: Adapter, schema: str, session: int, run: HostedRun, name: str, number: int, jobs: Sequence[NewJob]
 ) -> Operation[bool]:
     """Implement `Store.gather`. Return False if *session* does not hold the run."""
-    held: bool = yield from _or_refused(run, name, _whole(_enqueue(adapter, schema, session, run, name, number, jobs)))
+    held: bool = yield from _convert_permanent_errors(
+        run, name, _atomically(_enqueue(adapter, schema, session, run, name, number, jobs))
+    )
     return held
 
 
-def ends(
+def child_outcomes(
     schema: str, run: HostedRun, name: str, number: int, ids: Sequence[int] | None
 ) -> Operation[list[GatheredJob]]:
     """Implement `Store.gathered`, for callers that run no other job concurrently."""
     if ids is None:
         ids = yield from gathering.members(schema, run.job.id, name, number)
-    ended: list[GatheredJob] = []
-    while len(ended) < len(ids):
-        ended += yield from gathering.first_ends(schema, run.job.id, ids[len(ended) :])
-    return gathering.readable(ended)
+    children: list[GatheredJob] = []
+    while len(children) < len(ids):
+        children += yield from gathering.read_outcomes(schema, run.job.id, ids[len(children) :])
+    return gathering.readable(children)
 
 
-def _whole(operation: Operation[T]) -> Operation[T]:
+def _atomically(operation: Operation[T]) -> Operation[T]:
     result: T = yield Block(operation)
     return result
 
@@ -75,20 +77,20 @@ def _whole(operation: Operation[T]) -> Operation[T]:
 def _enqueue(
     adapter: Adapter, schema: str, session: int, run: HostedRun, name: str, number: int, jobs: Sequence[NewJob]
 ) -> Operation[bool]:
-    begun = yield from gathering.resume(schema, session, run.job.id, run.job.token, name, number)
-    if begun is None or begun:
-        return begun is not None
+    has_members = yield from gathering.resume(schema, session, run.job.id, run.job.token, name, number)
+    if has_members is None or has_members:
+        return has_members is not None
     if run.handler is not None and run.handler.pass_on_priority:
         jobs = yield from _with_priority_of(run, schema, jobs)
     # Validate the jobs after storing them, when they have their handlers' keys. A rejection rolls them back.
-    added = yield from adding(adapter, schema, as_own(run, name, jobs))
+    added = yield from adding(adapter, schema, with_parent_header(run, name, jobs))
     members = [child.id for child in added]
-    found = [child.id for child in added if not child.created]
-    if circle := (yield from gathering.begin(schema, run.job.id, name, number, members, found)):
-        index = members.index(circle.member)
-        reason = _in_circle(run, circle, created=added[index].created)
+    existing = [child.id for child in added if not child.created]
+    if deadlock := (yield from gathering.begin(schema, run.job.id, name, number, members, existing)):
+        index = members.index(deadlock.member)
+        reason = _deadlock_reason(run, deadlock, created=added[index].created)
         raise InvalidStep(run.job.kind, name, f"jobs[{index}] ({jobs[index].kind}) {reason}")
-    kinds = (yield from gathering.kinds(schema, found)) if found else {}
+    kinds = (yield from gathering.kinds(schema, existing)) if existing else {}
     for index, (job, member) in enumerate(zip(jobs, members, strict=True)):
         if member in kinds and not same_kind(kinds[member], job.kind):
             raise InvalidStep(
@@ -103,28 +105,29 @@ def _enqueue(
 def _with_priority_of(run: HostedRun, schema: str, jobs: Sequence[NewJob]) -> Operation[list[NewJob]]:
     """Give the priority of *run* to those *jobs* for which neither the caller nor their handler has chosen one."""
     priority = run.job.priority - (SUSPECTS if run.job.priority > SUSPECTS // 2 else 0)
-    handlers, by_name = registry(), {job.kind for job in jobs if not job.as_given}
-    own = {kind for kind in by_name & handlers.keys() if handlers[kind]._has_priority}
+    handlers = registry()
+    by_name = {job.kind for job in jobs if not job.as_given}
+    kinds_with_priority = {kind for kind in by_name & handlers.keys() if handlers[kind]._has_priority}
     if foreign := by_name - handlers.keys():
-        own |= yield from gathering.kinds_with_priority(schema, sorted(foreign))
-    return [job if job.kind in own else job._with_default_priority(priority) for job in jobs]
+        kinds_with_priority |= yield from gathering.kinds_with_priority(schema, sorted(foreign))
+    return [job if job.kind in kinds_with_priority else job._with_default_priority(priority) for job in jobs]
 
 
-def _in_circle(run: HostedRun, circle: Circle, *, created: bool) -> str:
+def _deadlock_reason(run: HostedRun, deadlock: Deadlock, *, created: bool) -> str:
     """Explain why a child job would deadlock with *run*, which waits for it."""
-    if circle.member == run.job.id:
+    if deadlock.member == run.job.id:
         return "has the unique_key of this job, which would wait for itself: give it another key"
     if not created:
-        return f"has the unique_key of job {circle.member}, which waits for this job: give it another key"
-    if circle.ordering_key is not None:
+        return f"has the unique_key of job {deadlock.member}, which waits for this job: give it another key"
+    if deadlock.ordering_key is not None:
         return (
-            f"would never start: this job, or one that waits for it, holds the ordering_key {circle.ordering_key!r} "
+            f"would never start: this job, or one that waits for it, holds the ordering_key {deadlock.ordering_key!r} "
             "until it finishes. Give it another key"
         )
     return "would never start: its `after` includes this job, or one that waits for it. Remove that job from `after`"
 
 
-def _or_refused(run: HostedRun, name: str, operation: Operation[T]) -> Operation[T]:
+def _convert_permanent_errors(run: HostedRun, name: str, operation: Operation[T]) -> Operation[T]:
     """Run *operation*, converting errors that a retry cannot fix to InvalidStep."""
     try:
         return (yield from operation)
@@ -154,27 +157,27 @@ class WorkerChildren:
         self._link = link
         self._schema = schema
         self._session = session
-        self._repeats = LogThrottle()
+        self._log_throttle = LogThrottle()
 
     async def gather(self, run: HostedRun, name: str, number: int, jobs: Sequence[NewJob]) -> None:
         """Enqueue *jobs* for a recorded step, unless they are already enqueued."""
         session = 0
 
-        def impatient(adapter: Adapter) -> Operation[bool]:
+        def enqueue_with_lock_timeout(adapter: Adapter) -> Operation[bool]:
             nonlocal session
             session = self._session()
-            yield from gathering.limit_lock_wait(self._schema, _LOCK_MS)
+            yield from gathering.limit_lock_wait(self._schema, _LOCK_TIMEOUT_MS)
             return (yield from _enqueue(adapter, self._schema, session, run, name, number, jobs))
 
-        def once(conn: Any) -> Awaitable[bool]:
-            return in_transaction(conn, partial(_carry_out, run, name, impatient))
+        def attempt(conn: Any) -> Awaitable[bool]:
+            return in_transaction(conn, partial(_run_operation, run, name, enqueue_with_lock_timeout))
 
-        while not await self._ask(run, name, once):
+        while not await self._call_with_retries(run, name, attempt):
             # The worker may just have moved its leases to another session.
-            now = self._session()
-            if run.lost or (session == now and (now != 0 or run.stop_reason is not None)):
+            current_session = self._session()
+            if run.lost or (session == current_session and (current_session != 0 or run.stop_reason is not None)):
                 raise LeaseLost(run.job.id)
-            await asyncio.sleep(_AGAIN_S)
+            await asyncio.sleep(_RETRY_S)
 
     async def gathered(
         self, run: HostedRun, name: str, number: int, ids: Sequence[int] | None = None
@@ -182,44 +185,44 @@ class WorkerChildren:
         """Read the outcomes of a step's jobs. Large results are paged, so that other runs can use the link."""
         if ids is None:
             ids = await self._read(run, name, partial(gathering.members, self._schema, run.job.id, name, number))
-        ended: list[GatheredJob] = []
-        while len(ended) < len(ids):
-            ended += await self._read(
-                run, name, partial(gathering.first_ends, self._schema, run.job.id, ids[len(ended) :])
+        children: list[GatheredJob] = []
+        while len(children) < len(ids):
+            children += await self._read(
+                run, name, partial(gathering.read_outcomes, self._schema, run.job.id, ids[len(children) :])
             )
-        for index, child in enumerate(ended):
-            while ended[index].owed:  # its handler has committed, and is about to return
+        for index, child in enumerate(children):
+            while children[index].owed:  # its handler has committed, and is about to return
                 if run.stop_reason is not None:
                     raise DatabaseUnavailable(f"the result of job {child.id} is not stored yet", unsure=False)
-                if ended[index] is not child:
-                    await asyncio.sleep(_AGAIN_S)
-                again = partial(gathering.first_ends, self._schema, run.job.id, [child.id])
-                [ended[index]] = await self._read(run, name, again)
-        return gathering.readable(ended)
+                if children[index] is not child:
+                    await asyncio.sleep(_RETRY_S)
+                read_again = partial(gathering.read_outcomes, self._schema, run.job.id, [child.id])
+                [children[index]] = await self._read(run, name, read_again)
+        return gathering.readable(children)
 
     async def _read(self, run: HostedRun, name: str, operation: Callable[[], Operation[T]]) -> T:
-        return await self._ask(run, name, partial(_carry_out, run, name, lambda _: operation()))
+        return await self._call_with_retries(run, name, partial(_run_operation, run, name, lambda _: operation()))
 
-    async def _ask(self, run: HostedRun, name: str, work: Callable[[Any], Awaitable[T]]) -> T:
-        out_of_time = blocked = 0
+    async def _call_with_retries(self, run: HostedRun, name: str, work: Callable[[Any], Awaitable[T]]) -> T:
+        timeouts = lock_timeouts = 0
         while True:
             began = time.monotonic()
             try:
-                answer = await self._link.call(partial(_or_error, work))
+                result = await self._link.call(partial(_return_invalid_step, work))
             except (DatabaseUnavailable, DatabaseError) as error:
                 state = sqlstate(error)
-                out_of_time += _ran_out_of_time(error)
-                if out_of_time == _MOST_OUT_OF_TIME:
+                timeouts += _is_timeout(error)
+                if timeouts == _MAX_TIMEOUTS:
                     raise DatabaseUnavailable(
-                        f"step {name!r} timed out in the database {out_of_time} times ({first_line(error)}): gather "
+                        f"step {name!r} timed out in the database {timeouts} times ({first_line(error)}): gather "
                         "fewer jobs at once, or raise SUPERVISOR_STATEMENT_TIMEOUT_S",
                         unsure=True,
                     ) from error
-                blocked += state == _LOCKED
-                if state != _LOCKED or blocked > 2:  # our own statements also hold locks briefly
-                    self._repeats.tell(
+                lock_timeouts += state == _LOCK_NOT_AVAILABLE
+                if state != _LOCK_NOT_AVAILABLE or lock_timeouts > 2:  # our own statements also hold locks briefly
+                    self._log_throttle.tell(
                         log.warning,
-                        "gather.blocked" if state == _LOCKED else "steps.delayed",
+                        "gather.blocked" if state == _LOCK_NOT_AVAILABLE else "steps.delayed",
                         job_id=run.job.id,
                         reason=first_line(error),
                         did="retrying until the database answers",
@@ -227,25 +230,25 @@ class WorkerChildren:
                 if run.stop_reason is not None:
                     raise DatabaseUnavailable(first_line(error), unsure=True) from error
                 # Back off in proportion, so that blocked gathers leave most of the link's time to other runs.
-                await asyncio.sleep(min(_AGAIN_S + 10 * (time.monotonic() - began), _LONGEST_PAUSE_S))
+                await asyncio.sleep(min(_RETRY_S + 10 * (time.monotonic() - began), _MAX_PAUSE_S))
             else:
-                if isinstance(answer, InvalidStep):
-                    raise answer
-                return answer
+                if isinstance(result, InvalidStep):
+                    raise result
+                return result
 
 
-def _ran_out_of_time(error: Exception) -> bool:
+def _is_timeout(error: Exception) -> bool:
     if isinstance(error, DatabaseUnavailable):
         return error.unsure and isinstance(error.__cause__, TimeoutError)
-    return sqlstate(error) == _OUT_OF_TIME
+    return sqlstate(error) == _QUERY_CANCELED
 
 
-async def _carry_out(run: HostedRun, name: str, operation: Callable[[Adapter], Operation[T]], conn: Any) -> T:
+async def _run_operation(run: HostedRun, name: str, operation: Callable[[Adapter], Operation[T]], conn: Any) -> T:
     adapter = PsycopgAsyncAdapter(conn)
-    return await adapter.run(_or_refused(run, name, operation(adapter)))
+    return await adapter.run(_convert_permanent_errors(run, name, operation(adapter)))
 
 
-async def _or_error(work: Callable[[Any], Awaitable[T]], conn: Any) -> T | InvalidStep:
+async def _return_invalid_step(work: Callable[[Any], Awaitable[T]], conn: Any) -> T | InvalidStep:
     """Return InvalidStep instead of raising it, because a link closes its connection after an unknown exception."""
     try:
         return await work(conn)

@@ -45,15 +45,16 @@ from supervisor.worker.running.timeouts import RunTimeouts
 
 T = TypeVar("T")
 
-_MOST: Final = 500
+_MAX_BATCH_REQUESTS: Final = 500
 _MOST_CHARS: Final = 64 * 1024 * 1024
-_AGAIN_S: Final = 0.1
-_MOVED_S: Final = 0.02
-_MOST_TURNS: Final = 4
+"""The maximum total length of the values in one batch."""
+_RETRY_S: Final = 0.1
+_SESSION_MOVE_RETRY_S: Final = 0.02
+_MAX_YIELDS: Final = 4
 _GIVE_WAY_S: Final = 0.025
-_FOR_GOOD: Final = ("42", "3F", "XX")
+_PERSISTENT_SQLSTATES: Final = ("42", "3F", "XX")
 """SQLSTATE classes that persist until an operator acts: a missing privilege or object, or corrupt data."""
-_FOR_GOOD_AFTER_S: Final = 5.0
+_PERMANENT_AFTER_S: Final = 5.0
 
 log = get_logger("worker")
 
@@ -62,7 +63,7 @@ log = get_logger("worker")
 class _Request:
     """One call of `store`, `load` or `wait`, with its notes or waits."""
 
-    sort: Literal["store", "load", "wait"]
+    method: Literal["store", "load", "wait"]
     run: HostedRun
     parts: Sequence[Any]
     rows: asyncio.Future[Sequence[Any]]
@@ -82,11 +83,11 @@ class _Request:
 
     def refusal(self, error: Exception) -> InvalidStep:
         """The exception for the run if the database permanently rejects this request."""
-        if self.sort != "store":
+        if self.method != "store":
             return _refusal(self.run, self.parts[0].name if self.parts else "any", "the database rejected it", error)
         note = self.parts[0]
-        ran = "it has run, but " if note.step.state == "done" and note.ran_s is not None else ""
-        return _refusal(self.run, label_of(note.step), f"{ran}the database refused to store it", error)
+        prefix = "it has run, but " if note.step.state == "done" and note.ran_s is not None else ""
+        return _refusal(self.run, label_of(note.step), f"{prefix}the database refused to store it", error)
 
 
 class StepStore:
@@ -121,15 +122,15 @@ class StepStore:
         self._link = link
         self._schema = schema
         self._session = session
-        self._ended = ended
+        self._on_steps_ended = ended
         self._limits = limits or RunTimeouts()
         self._lease_until = lease_until
         self._waiting: list[_Request] = []
-        self._sending: asyncio.Task[None] | None = None
+        self._send_task: asyncio.Task[None] | None = None
         self._gives_way_until = math.inf  # for the oldest request, once it has been passed over
-        self._repeats = LogThrottle()
-        of_gathers = WorkerChildren(link, schema, session)
-        self.gather, self.gathered = of_gathers.gather, of_gathers.gathered
+        self._log_throttle = LogThrottle()
+        children = WorkerChildren(link, schema, session)
+        self.gather, self.gathered = children.gather, children.gathered
 
     def holds(self) -> bool:
         """Whether the worker certainly holds its leases."""
@@ -143,31 +144,32 @@ class StepStore:
             DatabaseUnavailable: The run was asked to stop before the database had answered.
             InvalidStep: The database has permanently rejected them.
         """
-        return self._shared(_Request("store", run, notes, self.loop.create_future()))
+        return self._submit(_Request("store", run, notes, self.loop.create_future()))
 
     async def load(self, run: HostedRun) -> list[StoredStep]:
         """Read the job's recorded steps. Raises the same errors as `store`, and CannotDecrypt."""
-        return [*map(steps_sql.read_step, await self._shared(_Request("load", run, (), self.loop.create_future())))]
+        return [*map(steps_sql.read_step, await self._submit(_Request("load", run, (), self.loop.create_future())))]
 
     async def wait(self, run: HostedRun, waits: Sequence[Wait]) -> list[WaitAnswer]:
         """Record that *run* waits in exactly these steps, and return their states. Raises like `load`."""
-        return steps_sql.read_answers(await self._shared(_Request("wait", run, waits, self.loop.create_future())))
+        return steps_sql.read_answers(await self._submit(_Request("wait", run, waits, self.loop.create_future())))
 
-    async def _shared(self, request: _Request) -> Sequence[Any]:
+    async def _submit(self, request: _Request) -> Sequence[Any]:
         self._waiting.append(request)
-        if self._sending is None:
-            self._sending = asyncio.Task(self._send())  # bypass the task factory: this is not a branch of the run
+        if self._send_task is None:
+            self._send_task = asyncio.Task(self._send())  # bypass the task factory: this is not a branch of the run
         try:
-            if not isinstance(run := request.run, Run) or run.renewal is None:
+            run = request.run
+            if not isinstance(run, Run) or run.renewal is None:
                 return await request.rows
-            if request.sort == "store" and (
-                pause_s := max((part.pause_s or 0.0 for part in request.parts), default=0.0)
-            ):
-                self._limits.extend(run, min(pause_s, IN_PLACE_S))  # in a longer pause, the job leaves the worker
+            if request.method == "store":
+                pause_s = max((part.pause_s or 0.0 for part in request.parts), default=0.0)
+                if pause_s:
+                    self._limits.extend(run, min(pause_s, IN_PLACE_S))  # in a longer pause, the job leaves the worker
             with self._limits.paused(run):
                 return await request.rows
         except asyncio.CancelledError:
-            if request.sort != "store":
+            if request.method != "store":
                 request.answered = True
             elif not request.answered:  # cheaper than asyncio.shield around each step
                 request.rows = self.loop.create_future()
@@ -182,34 +184,37 @@ class StepStore:
                 # Yield once so that ready runs join this statement, which is cheaper than another commit. Yielding more
                 # would let new jobs start first, and if one killed the worker, these steps would run again.
                 await asyncio.sleep(0)
-                for _ in range(_MOST_TURNS if batch else 0):  # the runs of the last batch may reach their waits
-                    if "store" in [request.sort for request in self._waiting[:_MOST]]:
+                for _ in range(_MAX_YIELDS if batch else 0):  # the runs of the last batch may reach their waits
+                    if "store" in [request.method for request in self._waiting[:_MAX_BATCH_REQUESTS]]:
                         break
                     await asyncio.sleep(0)
                 batch = self._next_batch()
                 await self._send_batch(batch)
         finally:
-            self._sending = None
-            left, self._waiting = [*batch, *self._waiting], []
-            for request in left:
+            self._send_task = None
+            remaining, self._waiting = [*batch, *self._waiting], []
+            for request in remaining:
                 if not request.answered:  # a handler has cancelled all tasks of the worker
                     stopped = DatabaseUnavailable("the worker stopped while it stored a step", unsure=True)
                     request.fail(stopped)
 
     def _next_batch(self) -> list[_Request]:
         """Take the next batch, with at most one request per job, because a statement cannot write a row twice."""
-        oldest, ready = self._waiting[0], self._waiting[:_MOST]
-        first = {request.run.job.id: request for request in reversed(ready)}
-        sort = oldest.sort
-        if sort != "store" and "store" in [request.sort for request in first.values()] and self._gives_way():
-            sort = "store"
+        oldest = self._waiting[0]
+        ready = self._waiting[:_MAX_BATCH_REQUESTS]
+        first_by_job = {request.run.job.id: request for request in reversed(ready)}
+        method = oldest.method
+        if method != "store" and "store" in [request.method for request in first_by_job.values()] and self._gives_way():
+            method = "store"
         else:
             self._gives_way_until = math.inf
-        batch = [request for request in ready if request.sort == sort and first[request.run.job.id] is request]
-        if sort == "store":
+        batch = [
+            request for request in ready if request.method == method and first_by_job[request.run.job.id] is request
+        ]
+        if method == "store":
             batch = _within_size(batch)
         taken = set(batch)
-        self._waiting[:_MOST] = [request for request in ready if request not in taken]
+        self._waiting[:_MAX_BATCH_REQUESTS] = [request for request in ready if request not in taken]
         return batch
 
     def _gives_way(self) -> bool:
@@ -218,44 +223,44 @@ class StepStore:
         return now < self._gives_way_until
 
     async def _send_batch(self, batch: list[_Request]) -> None:
-        since, most = time.monotonic(), len(batch)
+        first_sent_at, max_size = time.monotonic(), len(batch)
         while batch := [request for request in batch if not request.answered]:
-            session, sent = self._session(), batch[:most]
+            session, sent = self._session(), batch[:max_size]
             try:
                 answers = await self._link.call(partial(self._statement, session, sent))
             except (DatabaseUnavailable, DatabaseError) as error:
-                if _is_for_good(error, since):
-                    await self._refused(batch, error)
+                if _is_permanent(error, first_sent_at):
+                    await self._fail_rejected(batch, error)
                     return
-                self._delayed(error)
-                most = max(1, len(sent) // 2)  # the batch may be too large for the statement timeout
+                self._log_delay(error)
+                max_size = max(1, len(sent) // 2)  # the batch may be too large for the statement timeout
                 for request in (*batch, *self._waiting):
                     if request.run.stop_reason is not None:
                         request.fail(_unavailable(error))
-                await asyncio.sleep(_AGAIN_S)
+                await asyncio.sleep(_RETRY_S)
                 continue
             for request in sent:
                 if (rows := answers.get(request.run.job.id)) is not None:
                     request.answer(rows)
                 elif self._is_lost(request.run, session):
                     request.fail(LeaseLost(request.run.job.id))
-            if sent[0].sort == "store":
-                self._count([request for request in sent if request.run.job.id in answers])
+            if sent[0].method == "store":
+                self._count_ended_steps([request for request in sent if request.run.job.id in answers])
             if len(answers) < len(sent):
-                await asyncio.sleep(_MOVED_S)
+                await asyncio.sleep(_SESSION_MOVE_RETRY_S)
 
     async def _statement(self, session: int, batch: list[_Request], conn: Any) -> Mapping[int, Sequence[Any]]:
         """Send *batch*, and return the rows by job id. Jobs that *session* does not hold are omitted."""
-        if batch[0].sort == "load":
+        if batch[0].method == "load":
             return await steps_sql.journals(conn, self._schema, [request.run.job.id for request in batch])
-        if batch[0].sort == "wait":
+        if batch[0].method == "wait":
             return await steps_sql.await_all(
                 conn, self._schema, session, {request.run.key: request.parts for request in batch}
             )
         notes = [note for request in batch for note in request.parts]
         return {notes[index].id: () for index in await steps_sql.store_steps(conn, self._schema, session, notes)}
 
-    async def _refused(self, batch: list[_Request], error: Exception) -> None:
+    async def _fail_rejected(self, batch: list[_Request], error: Exception) -> None:
         """Fail the requests that the database permanently rejects."""
         if len(batch) > 1 and not of_the_moment(getattr(error, "sqlstate", None)):  # one of them is the cause
             for request in batch:
@@ -264,36 +269,38 @@ class StepStore:
         for request in batch:
             request.fail(request.refusal(error))
 
-    def _count(self, stored: list[_Request]) -> None:
-        ends: dict[tuple[str, str], list[HostedRun]] = defaultdict(list)
+    def _count_ended_steps(self, stored: list[_Request]) -> None:
+        runs_by_outcome: dict[tuple[str, str], list[HostedRun]] = defaultdict(list)
         for request in stored:
             for _, _, step, error, ran_s, _ in request.parts:
                 if ran_s is not None and step.kind != "branch" and step.name != TIMER:
                     if step.state == "done":
-                        ends[step.kind, "done"].append(request.run)
+                        runs_by_outcome[step.kind, "done"].append(request.run)
                     elif step.kind in WAITS or (error is not None and step.failures):
-                        ends[step.kind, "failed"].append(request.run)
-        for (kind, outcome), runs in ends.items():
-            self._ended(runs, kind, outcome)
+                        runs_by_outcome[step.kind, "failed"].append(request.run)
+        for (kind, outcome), runs in runs_by_outcome.items():
+            self._on_steps_ended(runs, kind, outcome)
 
     def _is_lost(self, run: HostedRun, session: int) -> bool:
         """Whether *run* has lost its lease, given that the database rejected its write for *session*.
 
         The worker may just have moved its leases to another session, in which case the write must be retried.
         """
-        now = self._session()
-        return run.lost or (session == now and (now != 0 or run.stop_reason is not None))
+        current_session = self._session()
+        return run.lost or (session == current_session and (current_session != 0 or run.stop_reason is not None))
 
     async def start_afresh(self, run: HostedRun, payload: str, headers: Mapping[str, object]) -> None:
         """Delete the job's steps, replace its payload and add *headers*. Raises the same errors as `store`."""
-        await self._ask(
+        await self._run_with_retries(
             run, "restart", lambda session: steps_sql.start_afresh(self._schema, session, *run.key, payload, headers)
         )
 
     async def write_streams(self, run: HostedRun, changes: Sequence[StreamChange]) -> None:
         """Store what *run* has written to streams. Raises as `store` does."""
         name = changes[0].name or "any"
-        await self._ask(run, name, lambda session: streams_sql.write_streams(self._schema, session, *run.key, changes))
+        await self._run_with_retries(
+            run, name, lambda session: streams_sql.write_streams(self._schema, session, *run.key, changes)
+        )
 
     def finish(self, work: Awaitable[T]) -> T:
         """Await *work* on the worker's event loop, while the calling thread waits."""
@@ -301,29 +308,29 @@ class StepStore:
 
     await_for_thread = finish
 
-    async def _ask(self, run: HostedRun, name: str, operation: Callable[[int], Operation[T | None]]) -> T:
+    async def _run_with_retries(self, run: HostedRun, name: str, operation: Callable[[int], Operation[T | None]]) -> T:
         """Run *operation*, with retries. It takes a session, and returns None if that does not hold the run."""
-        since = time.monotonic()
+        first_sent_at = time.monotonic()
         while True:
             session = self._session()
             try:
-                answer = await self._link.call(partial(_carry_out, operation(session)))
+                answer = await self._link.call(partial(_run_operation, operation(session)))
             except (DatabaseUnavailable, DatabaseError) as error:
-                if _is_for_good(error, since):
+                if _is_permanent(error, first_sent_at):
                     raise _refusal(run, name, "the database rejected it", error) from error
-                self._delayed(error)
+                self._log_delay(error)
                 if run.stop_reason is not None:
                     raise _unavailable(error) from None
-                await asyncio.sleep(_AGAIN_S)
+                await asyncio.sleep(_RETRY_S)
                 continue
             if answer is not None:
                 return answer
             if self._is_lost(run, session):
                 raise LeaseLost(run.job.id)
-            await asyncio.sleep(_MOVED_S)
+            await asyncio.sleep(_SESSION_MOVE_RETRY_S)
 
-    def _delayed(self, error: Exception) -> None:
-        self._repeats.tell(
+    def _log_delay(self, error: Exception) -> None:
+        self._log_throttle.tell(
             log.warning,
             "steps.delayed",
             reason=first_line(error),
@@ -342,24 +349,26 @@ def _within_size(stores: list[_Request]) -> list[_Request]:
     return _within_size(stores[: len(stores) // 2]) if len(stores) > 1 else stores
 
 
-async def _carry_out(operation: Operation[T], conn: Any) -> T:
+async def _run_operation(operation: Operation[T], conn: Any) -> T:
     try:
         return await PsycopgAsyncAdapter(conn).run(operation)
     except SchemaMissing as missing:  # the link classifies the driver's original error
         raise missing.__cause__ or missing from None
 
 
-def _is_for_good(error: Exception, since: float) -> bool:
-    """Whether *error* is permanent, for a statement that was first sent at *since* (monotonic)."""
+def _is_permanent(error: Exception, first_sent_at: float) -> bool:
+    """Whether *error* is permanent, for a statement that was first sent at *first_sent_at* (monotonic)."""
     if not isinstance(error, DatabaseError):
         return False
-    stays = (error.sqlstate or "").startswith(_FOR_GOOD) and time.monotonic() - since > _FOR_GOOD_AFTER_S
-    return stays or not of_the_moment(error.sqlstate)
+    has_persisted = (error.sqlstate or "").startswith(
+        _PERSISTENT_SQLSTATES
+    ) and time.monotonic() - first_sent_at > _PERMANENT_AFTER_S
+    return has_persisted or not of_the_moment(error.sqlstate)
 
 
-def _refusal(run: HostedRun, name: str, what: str, error: Exception) -> InvalidStep:
+def _refusal(run: HostedRun, name: str, problem: str, error: Exception) -> InvalidStep:
     cause = f"{getattr(error, 'sqlstate', None)}: {first_line(error)}"
-    return InvalidStep(run.job.kind, name, f"{what} ({cause}). Fix the cause, then retry the job")
+    return InvalidStep(run.job.kind, name, f"{problem} ({cause}). Fix the cause, then retry the job")
 
 
 def _unavailable(error: Exception) -> DatabaseUnavailable:
