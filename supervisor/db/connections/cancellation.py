@@ -21,13 +21,14 @@ DRIVER_LOSES_CANCELLATIONS: Final = sys.version_info < (3, 12) and hasattr(waiti
 
 async def cancellably(connecting: Awaitable[C]) -> C:
     """Await a new connection. If the driver has dropped a cancellation meanwhile, close it and raise that."""
-    task, conn = asyncio.current_task(), None
+    task = asyncio.current_task()
+    conn = None
     assert task is not None
-    known = task.cancelling()
+    cancel_count = task.cancelling()
     try:
         conn = await connecting
     finally:
-        if DRIVER_LOSES_CANCELLATIONS and task.cancelling() > known:
+        if DRIVER_LOSES_CANCELLATIONS and task.cancelling() > cancel_count:
             if conn is not None:
                 conn.pgconn.finish()
             raise asyncio.CancelledError
@@ -47,13 +48,13 @@ class _Cancellable:
         assert task is not None
         self._gen = gen
         self._task = task
-        self._known = 0
+        self._cancel_count = 0
 
     def __next__(self) -> Any:
-        self._known = self._task.cancelling()
+        self._cancel_count = self._task.cancelling()
         return next(self._gen)
 
     def send(self, ready: Any) -> Any:
-        if self._task.cancelling() > self._known:
+        if self._task.cancelling() > self._cancel_count:
             raise asyncio.CancelledError
         return self._gen.send(ready)

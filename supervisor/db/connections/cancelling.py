@@ -14,8 +14,8 @@ import psycopg
 
 from supervisor.patches.statement_hook import watched
 
-_EVERY_S: Final = 0.1
-_PATIENCE_S: Final = 5.0
+_POLL_INTERVAL_S: Final = 0.1
+_CANCEL_TIMEOUT_S: Final = 5.0
 
 
 @contextmanager
@@ -24,7 +24,7 @@ def cancelled_when(conn: psycopg.Connection[Any], is_due: Callable[[], bool], *,
 
     While *is_due* is true, a new statement raises QueryCanceled without being sent.
     """
-    over = threading.Event()
+    block_exited = threading.Event()
 
     def refuse_if_due(statement: object, _: object) -> None:
         if statement is not None and is_due():
@@ -32,11 +32,11 @@ def cancelled_when(conn: psycopg.Connection[Any], is_due: Callable[[], bool], *,
 
     def watch() -> None:
         pause = after_s
-        while not over.wait(pause):
-            pause = _EVERY_S
+        while not block_exited.wait(pause):
+            pause = _POLL_INTERVAL_S
             if is_due():
                 with suppress(psycopg.OperationalError):  # the server is unreachable: retry in the next round
-                    conn.cancel_safe(timeout=_PATIENCE_S)
+                    conn.cancel_safe(timeout=_CANCEL_TIMEOUT_S)
 
     watcher = threading.Thread(target=watch, name="supervisor-cancel", daemon=True)
     watcher.start()
@@ -44,5 +44,5 @@ def cancelled_when(conn: psycopg.Connection[Any], is_due: Callable[[], bool], *,
         with watched(conn, refuse_if_due):
             yield
     finally:
-        over.set()
+        block_exited.set()
         watcher.join()

@@ -15,28 +15,28 @@ from supervisor.db.connections.dashboard_pool import stirs
 from supervisor.db.connections.link import connect_sync, first_line, service_conninfo
 from supervisor.errors import DatabaseUnavailable
 
-_MOST: Final = 4
-_CONNECT_S: Final = 5.0
-_STATEMENT_S: Final = 60.0
+_MAX_CONNECTIONS: Final = 4
+_CONNECT_TIMEOUT_S: Final = 5.0
+_STATEMENT_TIMEOUT_S: Final = 60.0
 
 
 class ClientPool:
     """A few autocommit connections to *url*, which PostgreSQL shows as *name*."""
 
     def __init__(self, url: str, name: str) -> None:
-        self._conninfo = service_conninfo(url, name, _CONNECT_S)
-        self._begin()
+        self._conninfo = service_conninfo(url, name, _CONNECT_TIMEOUT_S)
+        self._reset()
         if hasattr(os, "register_at_fork"):
-            os.register_at_fork(after_in_child=self._begin)
+            os.register_at_fork(after_in_child=self._reset)
 
-    def _begin(self) -> None:
+    def _reset(self) -> None:
         self._idle: list[psycopg.Connection] = []
-        self._room = threading.Semaphore(_MOST)
+        self._semaphore = threading.Semaphore(_MAX_CONNECTIONS)
 
     @contextmanager
     def connection(self) -> Iterator[psycopg.Connection]:
         """Lend a connection. Raises DatabaseUnavailable if there is none, or if it breaks."""
-        with self._room:
+        with self._semaphore:
             conn = self._take()
             try:
                 yield conn
@@ -58,4 +58,4 @@ class ClientPool:
             while stirs(conn := self._idle.pop()):
                 conn.close()
             return conn
-        return connect_sync(self._conninfo, statement_timeout_s=_STATEMENT_S)
+        return connect_sync(self._conninfo, statement_timeout_s=_STATEMENT_TIMEOUT_S)

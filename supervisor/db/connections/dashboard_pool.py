@@ -1,11 +1,11 @@
 """The dashboard's connection pool, which runs synchronous query functions in threads.
 
-    page --ask(question)--> waits for a slot   --> a thread sends it over a connection --> answer
+    page ----look(query)--> waits for a slot   --> a thread sends it over a connection --> answer
                               |                        |
                               no slot in time:         no answer in time: the connection is
                               an error                 closed without asking the server
 
-A "question" is an ordinary function of db/queries, so the command line and the dashboard share the same code. Each runs
+A query is an ordinary function of db/queries, so the command line and the dashboard share the same code. Each runs
 in a transaction with a timeout. `look` uses a read-only transaction, so that a page cannot change anything by accident.
 
 Always true: the pool never has more than *size* connections. A connection that failed or timed out is not reused. Every
@@ -35,7 +35,7 @@ from supervisor.db.schema import naming
 from supervisor.errors import DatabaseUnavailable
 
 Conn: TypeAlias = Connection
-"""The type of a question's connection, for layers that do not import the driver."""
+"""The type of a query's connection, for layers that do not import the driver."""
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -46,7 +46,7 @@ acting_user: Final[ContextVar[str]] = ContextVar("dashboard_user", default="")
 _IDLE_S: Final = 30.0
 _GRACE_S: Final = 1.0
 _IDLE: Final = psycopg.pq.TransactionStatus.IDLE
-_BEGIN: Final = (
+_TRANSACTION_SETTINGS: Final = (
     PLANS + ", set_config('statement_timeout', %s, true), set_config('lock_timeout', %s, true), "
     "set_config('idle_in_transaction_session_timeout', '10s', true), set_config('transaction_read_only', %s, true)"
 )
@@ -82,22 +82,20 @@ class DashboardPool:
         self._read_only = read_only
         self._idle: list[tuple[float, Connection]] = []
         self._busy: set[Connection] = set()
-        self._turn = asyncio.Semaphore(size)
+        self._semaphore = asyncio.Semaphore(size)
         self._threads = ThreadPoolExecutor(max_workers=size, thread_name_prefix="desk")
-        self._tidying: asyncio.TimerHandle | None = None
+        self._expiry_timer: asyncio.TimerHandle | None = None
         self._closed = False
 
-    async def look(
-        self, question: Callable[Concatenate[Connection, str, P], T], *args: P.args, **kwargs: P.kwargs
-    ) -> T:
-        """Call *question* with a connection and the schema in a read-only transaction, and return its result.
+    async def look(self, query: Callable[Concatenate[Connection, str, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """Call *query* with a connection and the schema in a read-only transaction, and return its result.
 
         Raises:
             DatabaseUnavailable: Connecting failed, or waiting for a connection or the response timed out.
             SchemaMissing: The database is not migrated.
             StatementRefused: The server rejected a statement.
         """
-        return await self._ask(True, lambda conn: question(conn, self.schema, *args, **kwargs))
+        return await self._submit(True, lambda conn: query(conn, self.schema, *args, **kwargs))
 
     async def command(
         self, action: Callable[Concatenate[Connection, str, P], T], *args: P.args, **kwargs: P.kwargs
@@ -110,7 +108,7 @@ class DashboardPool:
                 conn.execute("select set_config('pg_supervisor.who', %s, true)", [user])
             return action(conn, self.schema, *args, **kwargs)
 
-        return await self._ask(self._read_only, as_user)
+        return await self._submit(self._read_only, as_user)
 
     async def examine(self, work: Callable[[AsyncConnection], Coroutine[Any, Any, T]]) -> T:
         """Call *work* with a new async connection outside the pool, and return its result. Raises like `look`."""
@@ -122,47 +120,50 @@ class DashboardPool:
             ) as conn:
                 return await work(conn)
 
-    async def _ask(self, read_only: bool, question: Callable[[Connection], T]) -> T:
+    async def _submit(self, read_only: bool, query: Callable[[Connection], T]) -> T:
         if self._closed:
             raise DatabaseUnavailable("the dashboard is stopping")
         try:
             async with asyncio.timeout(self._statement_timeout_s + _GRACE_S):
-                await self._turn.acquire()
+                await self._semaphore.acquire()
         except TimeoutError:
             raise DatabaseUnavailable(
                 f"{self._size} of {self._size} connections are busy with queries that have not returned"
             ) from None
-        held: list[Connection] = []
-        work = asyncio.get_running_loop().run_in_executor(self._threads, self._answer, read_only, question, held)
-        work.add_done_callback(self._answered)  # free the slot when the thread is done, even if the caller gave up
-        patience_s = 2 * self._statement_timeout_s + self._connect_timeout_s + _GRACE_S
-        if not (await asyncio.wait({work}, timeout=patience_s))[0]:
-            for conn in held:
+        checked_out: list[Connection] = []
+        future = asyncio.get_running_loop().run_in_executor(
+            self._threads, self._run_query, read_only, query, checked_out
+        )
+        # Free the slot when the thread is done, even if the caller gave up.
+        future.add_done_callback(self._on_query_done)
+        timeout_s = 2 * self._statement_timeout_s + self._connect_timeout_s + _GRACE_S
+        if not (await asyncio.wait({future}, timeout=timeout_s))[0]:
+            for conn in checked_out:
                 hang_up(conn)
-            raise DatabaseUnavailable(f"no answer within {patience_s:g} s", unsure=not read_only)
-        return work.result()
+            raise DatabaseUnavailable(f"no answer within {timeout_s:g} s", unsure=not read_only)
+        return future.result()
 
-    def _answered(self, work: asyncio.Future[Any]) -> None:
-        self._turn.release()
-        if not work.cancelled():
-            work.exception()  # read it, or asyncio logs it; the caller gets it too unless it has given up
-        if self._idle and self._tidying is None:
-            self._tidying = asyncio.get_running_loop().call_later(_IDLE_S, self._tidy)
+    def _on_query_done(self, future: asyncio.Future[Any]) -> None:
+        self._semaphore.release()
+        if not future.cancelled():
+            future.exception()  # read it, or asyncio logs it; the caller gets it too unless it has given up
+        if self._idle and self._expiry_timer is None:
+            self._expiry_timer = asyncio.get_running_loop().call_later(_IDLE_S, self._close_expired)
 
     # ---- in a thread
 
-    def _answer(self, read_only: bool, question: Callable[[Connection], T], held: list[Connection]) -> T:
+    def _run_query(self, read_only: bool, query: Callable[[Connection], T], checked_out: list[Connection]) -> T:
         with refusals(self.schema):
             conn = self._take()
-            held.append(conn)
+            checked_out.append(conn)
             self._busy.add(conn)
             try:
                 with conn.transaction():
-                    limit = f"{int(self._statement_timeout_s * 1000)}ms"
-                    conn.execute(_BEGIN, (limit, limit, "on" if read_only else "off"))
+                    timeout = f"{int(self._statement_timeout_s * 1000)}ms"
+                    conn.execute(_TRANSACTION_SETTINGS, (timeout, timeout, "on" if read_only else "off"))
                     if self._name is not None:
                         naming.identity(conn, self.schema).require(self._name, self.schema)
-                    return question(conn)
+                    return query(conn)
             finally:
                 self._busy.discard(conn)
                 if self._closed or conn.closed or conn.info.transaction_status != _IDLE:
@@ -180,9 +181,9 @@ class DashboardPool:
 
     # ---- closing connections
 
-    def _tidy(self) -> None:
+    def _close_expired(self) -> None:
         """Close connections that have not been used for a while."""
-        self._tidying = None
+        self._expiry_timer = None
         now = time.monotonic()
         for entry in self._idle[:]:
             if now - entry[0] >= _IDLE_S:
@@ -190,13 +191,13 @@ class DashboardPool:
                     self._idle.remove(entry)
                     entry[1].close()
         if self._idle:
-            self._tidying = asyncio.get_running_loop().call_later(_IDLE_S, self._tidy)
+            self._expiry_timer = asyncio.get_running_loop().call_later(_IDLE_S, self._close_expired)
 
     async def close(self) -> None:
         """Close every connection, aborting the queries that are still running."""
         self._closed = True
-        if self._tidying is not None:
-            self._tidying.cancel()
+        if self._expiry_timer is not None:
+            self._expiry_timer.cancel()
         idle, self._idle = self._idle, []
         for _, conn in idle:
             conn.close()

@@ -10,13 +10,18 @@ from supervisor.runtime.driver_support import DriverUnsupported
 
 _ECHO: Final = Prepared("driver check", b"select $1::bigint, $1::bigint::text", ("number",))
 # The statement does not show these: an override would no longer be called, and a fast answer needs no wait.
-_NAMES: Final = ((Connection, "wait"), (AsyncConnection, "wait"), (waiting, "wait_async"), (waiting, "Ready"))
+_REQUIRED_ATTRIBUTES: Final = (
+    (Connection, "wait"),
+    (AsyncConnection, "wait"),
+    (waiting, "wait_async"),
+    (waiting, "Ready"),
+)
 
 
 async def check_driver(link: Caller) -> None:
     """Raise DriverUnsupported if workers could not claim jobs. Errors of the database pass through."""
     try:
-        for owner, name in _NAMES:
+        for owner, name in _REQUIRED_ATTRIBUTES:
             getattr(owner, name)
         rows = await link.call(lambda conn: conn.fetch(_ECHO, {"number": 7}))
     except (AttributeError, TypeError) as error:

@@ -40,7 +40,7 @@ from supervisor.patches import connection_twin, sql_text, statement_hook
 from supervisor.runtime.database_faults import NO_CONNECTION, fault_of
 from supervisor.runtime.log_throttle import LogThrottle
 
-_NEXT_S: Final = 0.02
+_RETRY_PAUSE_S: Final = 0.02
 _DOWN_AFTER_FAILURES: Final = 3
 
 
@@ -63,29 +63,29 @@ logging.getLogger("psycopg.pool").addFilter(_OnceASecond())
 class _Loan:
     """The context manager for an async handler's loan."""
 
-    __slots__ = ("_conn", "_patience_s", "_pool", "_run", "_timeout_s")
+    __slots__ = ("_conn", "_pool", "_response_timeout_s", "_run", "_timeout_s")
 
-    def __init__(self, pool: AsyncPool, run: Borrower | None, timeout_s: float, patience_s: float) -> None:
+    def __init__(self, pool: AsyncPool, run: Borrower | None, timeout_s: float, response_timeout_s: float) -> None:
         self._pool = pool
         self._run = run
         self._timeout_s = timeout_s
-        self._patience_s = patience_s
+        self._response_timeout_s = response_timeout_s
 
     async def __aenter__(self) -> AsyncLentConnection:
         """Lend the first connection that works. After an outage all older connections are broken."""
-        until = time.monotonic() + self._timeout_s
+        wait_until = time.monotonic() + self._timeout_s
         while True:
-            conn = self._conn = await self._pool.take(until, self._run)
+            conn = self._conn = await self._pool.take(wait_until, self._run)
             try:
-                return await conn.begin_loan(self._patience_s, self._run)
+                return await conn.begin_loan(self._response_timeout_s, self._run)
             except BaseException as error:
                 conn.pgconn.finish()
                 self._pool.give_back(conn)
                 if not isinstance(error, psycopg.Error | DatabaseUnavailable):
                     raise
-            await asyncio.sleep(min(_NEXT_S, _left(until)))
+            await asyncio.sleep(min(_RETRY_PAUSE_S, _remaining_s(wait_until)))
 
-    async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
+    async def __aexit__(self, exc_type: object, error: BaseException | None, trace: object) -> bool:
         try:
             if not isinstance(error, GeneratorExit):  # then nothing may be awaited
                 await self._conn.end_loan(commit=error is None)
@@ -116,7 +116,7 @@ class HandlerPools:
         self._schema = schema
         self._conninfo = service_conninfo(conninfo, name, connect_timeout_s)
         self._timeout_s = timeout_s
-        self._patience_s = connect_timeout_s
+        self._response_timeout_s = connect_timeout_s
         self._async = AsyncPool(self._connect, size, connect_timeout_s)
         self._sync = ThreadPool(self._connect_sync, size)
         self._sizer: PoolSizer | None = None
@@ -125,13 +125,16 @@ class HandlerPools:
 
     def size_automatically(
         self,
-        most: Callable[[], int],
+        max_size: Callable[[], int],
         read_limits: Callable[[], Awaitable[Sequence[ConnectionLimit]]],
         stated_most: int | None = None,
     ) -> None:
-        """Let each pool grow beyond its size while the server has connections to spare. See `PoolSizer`."""
+        """Let each pool grow beyond its size while the server has connections to spare. See `PoolSizer`.
+
+        *stated_most* is SUPERVISOR_POOL_MAX.
+        """
         probe = partial(free_connections, self._conninfo)
-        self._sizer = PoolSizer((self._async, self._sync), most, read_limits, probe, stated_most)
+        self._sizer = PoolSizer((self._async, self._sync), max_size, read_limits, probe, stated_most)
 
     @property
     def remedy(self) -> str:
@@ -142,8 +145,8 @@ class HandlerPools:
     def connect_error(self) -> str:
         """Why a pool cannot open a connection that a handler is waiting for. Empty if nothing prevents that."""
         for pool in (self._async, self._sync):
-            opened, _, waiting = pool.stats()
-            if waiting and opened < pool.limits.size and pool.limits.connect_error:
+            open_count, _, waiting = pool.stats()
+            if waiting and open_count < pool.limits.size and pool.limits.connect_error:
                 return pool.limits.connect_error
         return ""
 
@@ -162,12 +165,12 @@ class HandlerPools:
 
     def connection(self, run: Borrower | None = None) -> AbstractAsyncContextManager[AsyncLentConnection]:
         """Lend a connection to the async handler of *run*."""
-        return _Loan(self._async, run, self._timeout_s, self._patience_s)
+        return _Loan(self._async, run, self._timeout_s, self._response_timeout_s)
 
     async def _connect(self) -> AsyncLentConnection:
         conn = await AsyncLentConnection.connect(self._conninfo)
         try:
-            await answered(conn, conn.configure(self._schema), self._patience_s)
+            await answered(conn, conn.configure(self._schema), self._response_timeout_s)
         except BaseException:
             conn.pgconn.finish()
             raise
@@ -184,27 +187,28 @@ class HandlerPools:
 
     @contextmanager
     def sync_connection(
-        self, deadline: float, lent: Callable[[LentConnection | None], None], run: Borrower | None = None
+        self, deadline: float, on_connection: Callable[[LentConnection | None], None], run: Borrower | None = None
     ) -> Iterator[LentConnection]:
         """Lend a connection to a handler in a thread. Wait for one until *deadline* (monotonic) at most.
 
-        *lent* is called with the connection that the thread uses, so that other threads can close it. It is called with
-        None when the thread no longer uses it.
+        *on_connection* is called with the connection that the thread uses, so that other threads can close it. It is
+        called with None when the thread no longer uses it.
         """
-        pool, now = self._sync, time.monotonic()
+        pool = self._sync
+        now = time.monotonic()
         if deadline <= now:
             raise PoolTimeout(
                 "the timeout has expired, so the handler cannot begin another transaction. "
                 "Increase the timeout if the work needs more time"
             )
-        until = min(deadline, now + self._timeout_s)
+        wait_until = min(deadline, now + self._timeout_s)
         while True:
-            conn = pool.take(until, run)
+            conn = pool.take(wait_until, run)
             try:
-                lent(conn)
-                if (of_handler := _begun(conn, run)) is not None:
+                on_connection(conn)
+                if (handler_conn := _try_begin_loan(conn, run)) is not None:
                     try:
-                        yield of_handler
+                        yield handler_conn
                     except BaseException as error:
                         conn.end_loan(commit=False)
                         if not is_rollback(error):
@@ -213,14 +217,14 @@ class HandlerPools:
                         conn.end_loan(commit=True)
                     return
             finally:
-                lent(None)  # before another thread can get the connection
+                on_connection(None)  # before another thread can get the connection
                 pool.give_back(conn)
-            time.sleep(min(_NEXT_S, _left(until)))
+            time.sleep(min(_RETRY_PAUSE_S, _remaining_s(wait_until)))
 
     def stats(self) -> dict[str, int]:
         """Counts over both pools: open and idle connections, and callers that wait for one."""
-        both = zip(("open", "idle", "waiting"), self._async.stats(), self._sync.stats(), strict=True)
-        return {state: of_async + of_sync for state, of_async, of_sync in both}
+        counts = zip(("open", "idle", "waiting"), self._async.stats(), self._sync.stats(), strict=True)
+        return {state: async_count + sync_count for state, async_count, sync_count in counts}
 
     def waiters(self) -> list[Waiter]:
         """The handlers that wait for others to return a connection."""
@@ -234,13 +238,13 @@ class HandlerPools:
         await self._async.close()
 
 
-def _left(until: float) -> float:
-    if (left := until - time.monotonic()) <= 0:
+def _remaining_s(wait_until: float) -> float:
+    if (remaining_s := wait_until - time.monotonic()) <= 0:
         raise PoolTimeout("no connection was available in time")
-    return left
+    return remaining_s
 
 
-def _begun(conn: LentConnection, run: Borrower | None) -> LentConnection | None:
+def _try_begin_loan(conn: LentConnection, run: Borrower | None) -> LentConnection | None:
     """Begin a loan. None if an outage has broken *conn*, as it may have broken others of the pool."""
     try:
         return conn.begin_loan(run)

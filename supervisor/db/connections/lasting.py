@@ -16,10 +16,10 @@ from supervisor import compatibility
 from supervisor.adapters.operation import sqlstate
 from supervisor.model.claims import ClaimedJob
 
-_PREPARED: Final = "prepared_statement"
+_PREPARE_SWITCH: Final = "prepared_statement"
 _NOT_PREPARED: Final = "26000"
 _PREPARED_TWICE: Final = "42P05"
-_OF_PSYCOPG: Final = "_pg3_"  # the prefix of the statements that the driver prepares
+_PSYCOPG_PREFIX: Final = "_pg3_"  # the prefix of the statements that the driver prepares
 
 
 class Borrower(Protocol):
@@ -57,20 +57,22 @@ def has_lasted(run: Borrower) -> None:
 
 def keeps_prepared() -> bool:
     """Whether a statement made by PREPARE stays on its connection."""
-    return compatibility.is_kept(_PREPARED)
+    return compatibility.is_kept(_PREPARE_SWITCH)
 
 
 def explain_failure(run: Borrower, error: BaseException) -> None:
     """Warn if *error* suggests that the handler of *run* expects the other behaviour of PREPARE."""
-    if (code := sqlstate(error)) not in (_NOT_PREPARED, _PREPARED_TWICE) or _OF_PSYCOPG in str(error):
+    if (code := sqlstate(error)) not in (_NOT_PREPARED, _PREPARED_TWICE) or _PSYCOPG_PREFIX in str(error):
         return
     if code == _PREPARED_TWICE:
-        compatibility.keeps(_PREPARED, run.job.kind)
+        compatibility.keeps(_PREPARE_SWITCH, run.job.kind)
     else:
         reason = "a statement made by PREPARE is deallocated when its transaction block ends"
-        compatibility.warn_of_change(_PREPARED, run.job.kind, reason)
+        compatibility.warn_of_change(_PREPARE_SWITCH, run.job.kind, reason)
 
 
-def going_on(left: dict[Borrower, LeftByRun]) -> dict[Borrower, LeftByRun]:
-    """Return the entries of *left* whose runs may still open another block."""
-    return {run: run_state for run, run_state in left.items() if not (run.ended or run.finishing or run.finished)}
+def going_on(state_by_run: dict[Borrower, LeftByRun]) -> dict[Borrower, LeftByRun]:
+    """Return the entries of *state_by_run* whose runs may still open another block."""
+    return {
+        run: run_state for run, run_state in state_by_run.items() if not (run.ended or run.finishing or run.finished)
+    }

@@ -34,7 +34,7 @@ from psycopg import AsyncConnection, Connection
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from psycopg.rows import tuple_row
 
-from supervisor.db.connections.server_choice import REFUSES, ServerConnection
+from supervisor.db.connections.server_choice import IS_READ_ONLY, ServerConnection
 from supervisor.db.connections.service_connection import ServiceConnection, hang_up
 from supervisor.errors import DatabaseUnavailable, SessionClosed
 from supervisor.runtime import direct_hosts, secrets
@@ -58,7 +58,7 @@ LOGIN_REFUSED: Final = "the server refuses the password"
 _REFUSAL: Final = re.compile(
     r":  |fe_sendauth|certificate (verify|for|file)|does not support SSL|invalid (\w+ value|port)"
 )
-_NOT_NOW: Final = re.compile(
+_TEMPORARY_REFUSAL: Final = re.compile(
     r"the database system is|not currently accepting|terminating connection|too many|connection slots|out of memory"
     # These are PgBouncer's.
     r"|no more connections|cannot connect to server|server login has been failing|server conn crashed"
@@ -67,7 +67,7 @@ _NOT_NOW: Final = re.compile(
     r"|[Mm]ax client"
 )
 # Override any defaults of the role or the database. Settings that an older server does not know are skipped.
-_LIMITS: Final = {
+_SESSION_SETTINGS: Final = {
     "default_transaction_isolation": "read committed",
     "lock_timeout": "0",
     "idle_in_transaction_session_timeout": "0",
@@ -80,9 +80,9 @@ _LIMITS: Final = {
     "tcp_keepalives_count": "3",
 }
 # The driver reads values, and the server reads our statements, correctly only with these settings.
-_FORMS: Final = {"DateStyle": "ISO", "standard_conforming_strings": "on"}
-_OWN_FORMS: Final = {
-    **_FORMS,
+_REQUIRED_FORMATS: Final = {"DateStyle": "ISO", "standard_conforming_strings": "on"}
+_SERVICE_FORMATS: Final = {
+    **_REQUIRED_FORMATS,
     "IntervalStyle": "postgres",
     "TimeZone": "UTC",
     "extra_float_digits": "1",
@@ -111,7 +111,7 @@ def service_conninfo(conninfo: str, application_name: str, connect_timeout_s: fl
 
     Keepalives and the TCP user timeout detect a lost peer within half a minute.
     """
-    wanted = {
+    defaults = {
         "application_name": application_name,
         "connect_timeout": str(max(1, round(connect_timeout_s))),
         "keepalives": "1",
@@ -121,15 +121,15 @@ def service_conninfo(conninfo: str, application_name: str, connect_timeout_s: fl
         "tcp_user_timeout": "20000",
         "target_session_attrs": "read-write",
     }
-    given = conninfo_to_dict(conninfo)
+    user_values = conninfo_to_dict(conninfo)
     # Without this the driver returns bytes for text from a SQL_ASCII database.
-    given.pop("client_encoding", None)
-    wanted["client_encoding"] = "UTF8"
-    return make_conninfo(conninfo, **{key: value for key, value in wanted.items() if key not in given})
+    user_values.pop("client_encoding", None)
+    defaults["client_encoding"] = "UTF8"
+    return make_conninfo(conninfo, **{key: value for key, value in defaults.items() if key not in user_values})
 
 
-async def answered(conn: AsyncConnection, work: Awaitable[T], patience_s: float) -> T:
-    """Await *work*, which uses *conn*, for at most *patience_s*. After a timeout or a cancellation *conn* is closed.
+async def answered(conn: AsyncConnection, work: Awaitable[T], timeout_s: float) -> T:
+    """Await *work*, which uses *conn*, for at most *timeout_s*. After a timeout or a cancellation *conn* is closed.
 
     Raises:
         TimeoutError: There was no answer in time.
@@ -137,13 +137,14 @@ async def answered(conn: AsyncConnection, work: Awaitable[T], patience_s: float)
     # asyncio.timeout does the same with five times as many calls, and this is part of every round trip.
     task = asyncio.current_task()
     assert task is not None
-    cancelled_before, expired = task.cancelling(), False
+    cancelled_before = task.cancelling()
+    expired = False
 
     def expire() -> None:
         nonlocal expired
         expired = task.cancel()
 
-    timer = task.get_loop().call_later(patience_s, expire)
+    timer = task.get_loop().call_later(timeout_s, expire)
     try:
         return await work
     except (TimeoutError, asyncio.CancelledError) as error:
@@ -169,7 +170,7 @@ async def connect(conninfo: str, *, statement_timeout_s: float, connect_timeout_
     try:
         conn = await ServiceConnection.connect(conninfo, autocommit=True)
         try:
-            work = _set_up(conn, f"{int(statement_timeout_s * 1000)}ms", own=True)
+            work = _set_up(conn, f"{int(statement_timeout_s * 1000)}ms", for_service=True)
             await answered(conn, work, connect_timeout_s)
         except BaseException:
             await conn.close()
@@ -178,7 +179,7 @@ async def connect(conninfo: str, *, statement_timeout_s: float, connect_timeout_
     except TimeoutError as error:
         raise DatabaseUnavailable(f"no answer within {connect_timeout_s:g} s of connecting", unsure=False) from error
     except psycopg.Error as error:
-        raise DatabaseUnavailable(why_not(error), unsure=False) from error
+        raise DatabaseUnavailable(describe_connect_error(error), unsure=False) from error
 
 
 def connect_sync(conninfo: str, *, statement_timeout_s: float) -> Connection:
@@ -186,16 +187,16 @@ def connect_sync(conninfo: str, *, statement_timeout_s: float) -> Connection:
     try:
         conn = ServerConnection.connect(conninfo, autocommit=True)
         try:
-            _set_up_sync(conn, f"{int(statement_timeout_s * 1000)}ms", own=True)
+            _set_up_sync(conn, f"{int(statement_timeout_s * 1000)}ms", for_service=True)
         except BaseException:
             conn.close()
             raise
         return conn
     except psycopg.Error as error:
-        raise DatabaseUnavailable(why_not(error), unsure=False) from error
+        raise DatabaseUnavailable(describe_connect_error(error), unsure=False) from error
 
 
-def why_not(error: Exception) -> str:
+def describe_connect_error(error: Exception) -> str:
     """Describe a connection failure. If authentication failed, add advice."""
     reason = first_line(error)
     if "authentication failed" not in reason:
@@ -220,7 +221,7 @@ def is_outage(error: Exception) -> bool:
     """
     if not isinstance(error, DatabaseUnavailable):
         return False
-    return not any(_REFUSAL.search(part) and not _NOT_NOW.search(part) for part in error.reason.split("; "))
+    return not any(_REFUSAL.search(part) and not _TEMPORARY_REFUSAL.search(part) for part in error.reason.split("; "))
 
 
 async def set_up(conn: AsyncConnection, statement_timeout: str) -> None:
@@ -230,40 +231,48 @@ async def set_up(conn: AsyncConnection, statement_timeout: str) -> None:
     would leak to other clients, and be missing for us. A pooler is detected by its reported process id, which differs
     from the session's. For exceptions see runtime/direct_hosts.py.
     """
-    await _set_up(conn, statement_timeout, own=False)
+    await _set_up(conn, statement_timeout, for_service=False)
 
 
 def set_up_sync(conn: Connection, statement_timeout: str) -> None:
     """Do what `set_up` does, on a sync connection."""
-    _set_up_sync(conn, statement_timeout, own=False)
+    _set_up_sync(conn, statement_timeout, for_service=False)
 
 
-async def _set_up(conn: AsyncConnection, statement_timeout: str, *, own: bool) -> None:
+async def _set_up(conn: AsyncConnection, statement_timeout: str, *, for_service: bool) -> None:
     cursor = conn.cursor(row_factory=tuple_row)
-    done = await cursor.execute(_SETUP, _settings(conn, statement_timeout, own=own), prepare=False)
-    _see_pooler(conn, await done.fetchone())
+    result = await cursor.execute(
+        _SETUP, _setup_parameters(conn, statement_timeout, for_service=for_service), prepare=False
+    )
+    _detect_pooler(conn, await result.fetchone())
 
 
-def _set_up_sync(conn: Connection, statement_timeout: str, *, own: bool) -> None:
+def _set_up_sync(conn: Connection, statement_timeout: str, *, for_service: bool) -> None:
     cursor = conn.cursor(row_factory=tuple_row)
-    done = cursor.execute(_SETUP, _settings(conn, statement_timeout, own=own), prepare=False)
-    _see_pooler(conn, done.fetchone())
+    result = cursor.execute(_SETUP, _setup_parameters(conn, statement_timeout, for_service=for_service), prepare=False)
+    _detect_pooler(conn, result.fetchone())
 
 
-def _settings(conn: AsyncConnection | Connection, statement_timeout: str, *, own: bool) -> dict[str, object]:
-    chosen = {**_LIMITS, **(_OWN_FORMS if own else {}), "statement_timeout": statement_timeout}
-    forms = _FORMS if own else {}
+def _setup_parameters(
+    conn: AsyncConnection | Connection, statement_timeout: str, *, for_service: bool
+) -> dict[str, object]:
+    settings = {
+        **_SESSION_SETTINGS,
+        **(_SERVICE_FORMATS if for_service else {}),
+        "statement_timeout": statement_timeout,
+    }
+    formats = _REQUIRED_FORMATS if for_service else {}
     return {
         "direct": direct_hosts.has(conn.info.host, conn.info.port),
         "pid": conn.info.backend_pid,
-        "names": list(chosen),
-        "values": list(chosen.values()),
-        "forms": list(forms),
-        "as": list(forms.values()),
+        "names": list(settings),
+        "values": list(settings.values()),
+        "forms": list(formats),
+        "as": list(formats.values()),
     }
 
 
-def _see_pooler(conn: AsyncConnection | Connection, row: tuple[Any, ...] | None) -> None:
+def _detect_pooler(conn: AsyncConnection | Connection, row: tuple[Any, ...] | None) -> None:
     if row is None or not row[0]:
         conn.prepare_threshold = None
 
@@ -276,8 +285,8 @@ def is_pooled(conn: AsyncConnection | Connection) -> bool:
 def refuse_writes(conn: Connection) -> None:
     """Make the transactions that the driver begins on *conn* read-only, and all others too unless it is pooled."""
     conn.read_only = True
-    own = {"direct": direct_hosts.has(conn.info.host, conn.info.port), "pid": conn.info.backend_pid}
-    conn.execute(_READ_ONLY, own, prepare=False)
+    parameters = {"direct": direct_hosts.has(conn.info.host, conn.info.port), "pid": conn.info.backend_pid}
+    conn.execute(_READ_ONLY, parameters, prepare=False)
 
 
 async def check_writable(conn: AsyncConnection) -> None:
@@ -287,7 +296,7 @@ async def check_writable(conn: AsyncConnection) -> None:
         DatabaseUnavailable: The server accepts no writes. Connect to another one.
         psycopg.Error: The connection does not work.
     """
-    row = await (await conn.cursor(row_factory=tuple_row).execute(REFUSES, prepare=False)).fetchone()
+    row = await (await conn.cursor(row_factory=tuple_row).execute(IS_READ_ONLY, prepare=False)).fetchone()
     if row is None or row[0]:
         raise DatabaseUnavailable("the server no longer accepts writes", unsure=False)
 
@@ -303,11 +312,11 @@ class Link:
     def __init__(self, conninfo: str, *, name: str, statement_timeout_s: float, connect_timeout_s: float) -> None:
         self._conninfo = service_conninfo(conninfo, name, connect_timeout_s)
         self._statement_timeout_s = statement_timeout_s
-        self._patience_s = statement_timeout_s + min(2.0, statement_timeout_s)
+        self._response_timeout_s = statement_timeout_s + min(2.0, statement_timeout_s)
         self._connect_timeout_s = connect_timeout_s
         self._conn: ServiceConnection | None = None
         self._in_use = False
-        self._turns: deque[asyncio.Future[None]] = deque()  # of the callers that wait, in their order
+        self._waiters: deque[asyncio.Future[None]] = deque()  # of the callers that wait, in their order
         self.callers = 0
         """The number of calls that use the link or wait for it."""
         self.used_at = time.monotonic()
@@ -345,7 +354,9 @@ class Link:
                 await self._wait_for_turn()
             self._in_use = True
             try:
-                return await self._call(work, patience_s if patience_s < self._patience_s else self._patience_s)
+                return await self._call(
+                    work, patience_s if patience_s < self._response_timeout_s else self._response_timeout_s
+                )
             finally:
                 self._pass_turn()
         finally:
@@ -354,23 +365,23 @@ class Link:
 
     async def _wait_for_turn(self) -> None:
         """Wait for the earlier callers. Unlike a lock, this costs nothing if there are none, which is usual."""
-        turn = asyncio.get_running_loop().create_future()
-        self._turns.append(turn)
+        waiter = asyncio.get_running_loop().create_future()
+        self._waiters.append(waiter)
         try:
-            await turn
+            await waiter
         except asyncio.CancelledError:
-            if turn.done() and not turn.cancelled():  # the turn came together with the cancellation
+            if waiter.done() and not waiter.cancelled():  # the turn came together with the cancellation
                 self._pass_turn()
             raise
 
     def _pass_turn(self) -> None:
-        while self._turns:
-            if not (turn := self._turns.popleft()).cancelled():
-                turn.set_result(None)
+        while self._waiters:
+            if not (waiter := self._waiters.popleft()).cancelled():
+                waiter.set_result(None)
                 return
         self._in_use = False
 
-    async def _call(self, work: Callable[[ServiceConnection], Awaitable[T]], patience_s: float) -> T:
+    async def _call(self, work: Callable[[ServiceConnection], Awaitable[T]], timeout_s: float) -> T:
         conn = self._conn
         if conn is None or conn.closed:
             try:
@@ -384,14 +395,14 @@ class Link:
                 self.down_since = self.down_since or time.monotonic()
                 raise
         try:
-            result = await answered(conn, work(conn), patience_s)
+            result = await answered(conn, work(conn), timeout_s)
         except TimeoutError as error:
             await self._drop()
-            raise DatabaseUnavailable(f"no answer within {patience_s:g} s", unsure=True) from error
+            raise DatabaseUnavailable(f"no answer within {timeout_s:g} s", unsure=True) from error
         except psycopg.Error as error:
-            if (meant := await self._judge(conn, error)) is None:
+            if (translated_error := await self._translate_error(conn, error)) is None:
                 raise
-            raise meant from error
+            raise translated_error from error
         except BaseException:
             # The work was cancelled or failed half-way, so the state of the connection is unknown.
             await self._drop()
@@ -399,7 +410,7 @@ class Link:
         self.down_since, self.fault = None, ""
         return result
 
-    async def _judge(self, conn: AsyncConnection, error: psycopg.Error) -> Exception | None:
+    async def _translate_error(self, conn: AsyncConnection, error: psycopg.Error) -> Exception | None:
         """Translate *error*, dropping the connection if necessary. Return None if the original should be raised."""
         if error.sqlstate == "QS001":
             return SessionClosed(first_line(error))

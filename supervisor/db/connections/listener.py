@@ -39,8 +39,8 @@ CORRECT_THE_ADDRESS: Final = (
     "queue's database"
 )
 _SELF_TEST_PREFIX: Final = "self-test "  # listeners of earlier releases recognize it too
-_TRIES: Final = 50
-_PAUSES_S: Final = (0.05, 0.2, 0.5, 1.0, 2.0)
+_MAX_UNLISTEN_ATTEMPTS: Final = 50
+_RECONNECT_DELAYS_S: Final = (0.05, 0.2, 0.5, 1.0, 2.0)
 
 
 def self_test_payload() -> str:
@@ -50,47 +50,47 @@ def self_test_payload() -> str:
 
 async def listen(conn: AsyncConnection, name: str) -> int:
     """LISTEN on the channel *name*. Return the process id of the session that listens."""
-    return await _sent(conn, sql.SQL("listen {}; select pg_backend_pid()").format(sql.Identifier(name)))
+    return await _execute_pair(conn, sql.SQL("listen {}; select pg_backend_pid()").format(sql.Identifier(name)))
 
 
-async def unlisten(conn: AsyncConnection, name: str, session: int) -> None:
-    """Undo `listen` behind a pooler, in the session with the process id *session*.
+async def unlisten(conn: AsyncConnection, name: str, backend_pid: int) -> None:
+    """Undo `listen` behind a pooler, in the session with the process id *backend_pid*.
 
     The pooler may assign another session to each transaction, so this retries until it reaches the right one. Otherwise
     the pooler would log a warning for every notification, for as long as it keeps the session.
     """
-    words = sql.SQL("unlisten {}; select pg_backend_pid()").format(sql.Identifier(name))
-    for _ in range(_TRIES):
-        if await _sent(conn, words) == session:
+    statements = sql.SQL("unlisten {}; select pg_backend_pid()").format(sql.Identifier(name))
+    for _ in range(_MAX_UNLISTEN_ATTEMPTS):
+        if await _execute_pair(conn, statements) == backend_pid:
             return
         await asyncio.sleep(0.02)
 
 
 @contextlib.asynccontextmanager
-async def listening(conn: AsyncConnection, name: str, patience_s: float) -> AsyncIterator[None]:
+async def listening(conn: AsyncConnection, name: str, timeout_s: float) -> AsyncIterator[None]:
     """Listen on the channel *name* during the block. The caller closes *conn* afterwards."""
-    session = await answered(conn, listen(conn, name), patience_s)
+    backend_pid = await answered(conn, listen(conn, name), timeout_s)
     try:
         yield
     finally:
         if is_pooled(conn) and not conn.closed:
             with contextlib.suppress(psycopg.Error, TimeoutError):  # do not mask the block's own error
-                await answered(conn, unlisten(conn, name, session), patience_s)
+                await answered(conn, unlisten(conn, name, backend_pid), timeout_s)
 
 
-async def leads_elsewhere(conn: AsyncConnection, of_queue: AsyncConnection, schema: str) -> str | None:
-    """Describe where *conn* points if that is not the database of *of_queue*. Otherwise return None."""
-    found, wanted = [
+async def describe_wrong_database(conn: AsyncConnection, queue_conn: AsyncConnection, schema: str) -> str | None:
+    """Describe where *conn* points if that is not the database of *queue_conn*. Otherwise return None."""
+    actual, expected = [
         await answered(connection, identity_async(connection, schema), PING_TIMEOUT_S)
-        for connection in (conn, of_queue)
+        for connection in (conn, queue_conn)
     ]
-    return found.instead_of(wanted)
+    return actual.instead_of(expected)
 
 
-async def _sent(conn: AsyncConnection, words: sql.Composed) -> int:
+async def _execute_pair(conn: AsyncConnection, statements: sql.Composed) -> int:
     """Send two statements at once, so that a pooler sends both to one session. Return the answer of the second."""
     async with conn.cursor(row_factory=tuple_row) as cursor:
-        await cursor.execute(words, prepare=False)
+        await cursor.execute(statements, prepare=False)
         cursor.nextset()
         row = await cursor.fetchone()
         return int(row[0]) if row else 0
@@ -128,8 +128,8 @@ class Listener:
         queue_at: str | None = None,
     ) -> None:
         self._conninfo = service_conninfo(conninfo, name, connect_timeout_s)
-        self._queue_at = service_conninfo(queue_at or conninfo, "pg-supervisor self-test", connect_timeout_s)
-        self._has_own_address = queue_at not in (None, conninfo)
+        self._queue_conninfo = service_conninfo(queue_at or conninfo, "pg-supervisor self-test", connect_timeout_s)
+        self._has_separate_url = queue_at not in (None, conninfo)
         self._schema = schema
         self.elsewhere: str | None = None
         self._connect_timeout_s = connect_timeout_s
@@ -138,7 +138,7 @@ class Listener:
         self._on_listening = on_listening
         self._on_lost = on_lost
         self._on_deaf = on_deaf
-        self._together = together
+        self._batch_context = together
         self.listening = False
 
     async def run(self) -> None:
@@ -160,7 +160,7 @@ class Listener:
                 self._on_lost(error.reason)
             except (psycopg.Error, TimeoutError, OSError) as error:
                 self._on_lost(first_line(error) or "no answer to the probe")
-            pause = _PAUSES_S[min(failures, len(_PAUSES_S) - 1)]
+            pause = _RECONNECT_DELAYS_S[min(failures, len(_RECONNECT_DELAYS_S) - 1)]
             failures += 1
             await asyncio.sleep(pause)
 
@@ -170,12 +170,12 @@ class Listener:
     async def _listen(self, conn: AsyncConnection) -> None:
         nonce = self_test_payload()
         async with listening(conn, self._channel, PING_TIMEOUT_S):
-            async with await self._connect(self._queue_at) as other:
-                if self._has_own_address:
-                    self.elsewhere = await leads_elsewhere(conn, other, self._schema)
-                sent = other.execute("select pg_notify(%s, %s)", (self._channel, nonce))
-                await answered(other, sent, PING_TIMEOUT_S)
-            if not self.elsewhere and await self._hear(conn, nonce):
+            async with await self._connect(self._queue_conninfo) as sender:
+                if self._has_separate_url:
+                    self.elsewhere = await describe_wrong_database(conn, sender, self._schema)
+                notify = sender.execute("select pg_notify(%s, %s)", (self._channel, nonce))
+                await answered(sender, notify, PING_TIMEOUT_S)
+            if not self.elsewhere and await self._await_self_test(conn, nonce):
                 await self._serve(conn)
             self._on_deaf()
         # No notification will arrive, so polling has to find the jobs. Try again with a new connection in a minute.
@@ -197,15 +197,15 @@ class Listener:
         ended: asyncio.Future[None] = loop.create_future()
         pgconn, descriptor = conn.pgconn, conn.fileno()
 
-        def over() -> None:
+        def stop_waiting() -> None:
             if not ended.done():
                 ended.set_result(None)
 
-        def readable() -> None:
+        def on_readable() -> None:
             try:
                 pgconn.consume_input()
                 notices = list(iter(pgconn.notifies, None))
-                with self._together() if len(notices) > 1 else contextlib.nullcontext():
+                with self._batch_context() if len(notices) > 1 else contextlib.nullcontext():
                     for notice in notices:
                         self._deliver(notice.extra.decode())
             except Exception as error:
@@ -213,23 +213,24 @@ class Listener:
                 if not ended.done():
                     ended.set_exception(error)
 
-        timer = loop.call_later(seconds, over)
-        loop.add_reader(descriptor, readable)
-        readable()  # notifications may have arrived in one packet with the answer to the last probe
+        timer = loop.call_later(seconds, stop_waiting)
+        loop.add_reader(descriptor, on_readable)
+        on_readable()  # notifications may have arrived in one packet with the answer to the last probe
         try:
             await ended
         finally:
             timer.cancel()
             loop.remove_reader(descriptor)
 
-    async def _hear(self, conn: AsyncConnection, nonce: str) -> bool:
-        heard, until = False, time.monotonic() + SELF_TEST_S
-        while not heard and time.monotonic() < until:
+    async def _await_self_test(self, conn: AsyncConnection, nonce: str) -> bool:
+        received = False
+        deadline = time.monotonic() + SELF_TEST_S
+        while not received and time.monotonic() < deadline:
             # Do not leave this loop early: notifications that came in the same packet would be lost.
-            async for notice in conn.notifies(timeout=max(0.0, until - time.monotonic()), stop_after=1):
-                heard = heard or notice.payload == nonce
+            async for notice in conn.notifies(timeout=max(0.0, deadline - time.monotonic()), stop_after=1):
+                received = received or notice.payload == nonce
                 self._deliver(notice.payload)
-        return heard
+        return received
 
     def _deliver(self, payload: str) -> None:
         if not payload.startswith(_SELF_TEST_PREFIX):

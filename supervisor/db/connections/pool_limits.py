@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from psycopg_pool import PoolTimeout
 
 from supervisor.db.connections.lasting import Borrower
-from supervisor.db.connections.link import why_not
+from supervisor.db.connections.link import describe_connect_error
 from supervisor.runtime.clock import jitter
 from supervisor.runtime.secrets import mask
 
@@ -63,29 +63,29 @@ class PoolLimits:
         self.failures_while_empty = 0
         """Consecutive failures to connect while no connection was open. If any, the pool retries without a waiter."""
 
-    def note_failure(self, error: Exception, opened: int) -> None:
-        """Record and log a failed attempt to connect, made while *opened* connections were open."""
-        self.connect_error = mask(why_not(error))
-        self.failures_while_empty += not opened
+    def note_failure(self, error: Exception, open_count: int) -> None:
+        """Record and log a failed attempt to connect, made while *open_count* connections were open."""
+        self.connect_error = mask(describe_connect_error(error))
+        self.failures_while_empty += not open_count
         warn_of_failure(error)
 
     def note_connected(self) -> None:
         """Record that a connection was opened."""
         self.connect_error, self.failures_while_empty = "", 0
 
-    def has_expired(self, idle_s: float, opened: int) -> bool:
-        """Whether to close a connection that has been idle for *idle_s* seconds, if *opened* connections are open."""
-        of_extra_s = _SHORT_IDLE_S if self.closes_soon else MAX_EXTRA_IDLE_S
-        return opened > self.size or idle_s >= (of_extra_s if opened > self.least else MAX_IDLE_S)
+    def has_expired(self, idle_s: float, open_count: int) -> bool:
+        """Whether to close a connection that has been idle for *idle_s* seconds, if *open_count* are open."""
+        extra_max_idle_s = _SHORT_IDLE_S if self.closes_soon else MAX_EXTRA_IDLE_S
+        return open_count > self.size or idle_s >= (extra_max_idle_s if open_count > self.least else MAX_IDLE_S)
 
-    def timed_out(self, opened: int) -> PoolTimeout:
-        """The error for a handler that got no connection in time, if *opened* connections are open."""
-        if opened < self.size and self.connect_error:
+    def timed_out(self, open_count: int) -> PoolTimeout:
+        """The error for a handler that got no connection in time, if *open_count* connections are open."""
+        if open_count < self.size and self.connect_error:
             return PoolUnavailable(f"no connection was available in time, because of this error: {self.connect_error}")
-        if opened < self.size:
+        if open_count < self.size:
             return PoolTimeout("no connection was available in time")
         return PoolExhausted(
-            f"no connection was available in time, because handlers were using all {opened} of the worker's pool. "
+            f"no connection was available in time, because handlers were using all {open_count} of the worker's pool. "
             "Keep transactions shorter, or raise SUPERVISOR_POOL_SIZE"
         )
 

@@ -31,24 +31,24 @@ from supervisor.runtime.clock import jitter
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.pauses import wait_at_most
 
-_GROW_ABOVE: Final = 0.25
-_SHRINK_BELOW: Final = 0.1
+_GROW_ABOVE_FREE_SHARE: Final = 0.25
+_SHRINK_BELOW_FREE_SHARE: Final = 0.1
 _EVERY_S: Final = 2.0
 _STEP: Final = 8
 """The most connections that a worker adds before it asks again."""
 _PROBED_STEP: Final = 20
 """The same after a probe, which takes longer, and which no other worker makes at the same time."""
 _STEP_S: Final = 0.05
-_TAKE_WITHIN_S: Final = 2.0
-_TAKEN_AFTER_S: Final = 0.3
-_LEAST_RESERVE: Final = 6
-_MOST_RESERVE: Final = 30
+_GROW_TIMEOUT_S: Final = 2.0
+_GROW_IDLE_S: Final = 0.3
+_MIN_RESERVE: Final = 6
+_MAX_RESERVE: Final = 30
 _PROBE_PAUSES_S: Final = (0.0, 0.2, 1.0, 2.0, 10.0, 30.0)
 """By the number of probes in a row that have added nothing. A probe of a full pooler delays its other clients."""
 _CLIENT_LIMIT_S: Final = 600.0
 """For how long probes stay below the number of clients at which the pooler has refused one."""
-_SHORTER: Final = "keep transactions shorter, and do not open one inside another"
-_OF_POOLER: Final = "enlarge the pooler's pool (default_pool_size in PgBouncer), or set SUPERVISOR_POOL_MAX"
+_DEFAULT_REMEDY: Final = "keep transactions shorter, and do not open one inside another"
+_POOLER_REMEDY: Final = "enlarge the pooler's pool (default_pool_size in PgBouncer), or set SUPERVISOR_POOL_MAX"
 
 log = get_logger("worker")
 
@@ -69,13 +69,13 @@ class ConnectionLimit(NamedTuple):
 def share_of(limits: Sequence[ConnectionLimit]) -> float:
     """How many more connections one worker may open under all *limits*. Negative if it should close some."""
 
-    def under(limit: ConnectionLimit) -> float:
+    def share_under(limit: ConnectionLimit) -> float:
         free = limit.allowed - limit.used
-        if free < _SHRINK_BELOW * limit.allowed:
-            return (free - _SHRINK_BELOW * limit.allowed) / max(1, limit.workers)
-        return max(0.0, free - _GROW_ABOVE * limit.allowed) / max(1, limit.workers)
+        if free < _SHRINK_BELOW_FREE_SHARE * limit.allowed:
+            return (free - _SHRINK_BELOW_FREE_SHARE * limit.allowed) / max(1, limit.workers)
+        return max(0.0, free - _GROW_ABOVE_FREE_SHARE * limit.allowed) / max(1, limit.workers)
 
-    return min(map(under, limits))
+    return min(map(share_under, limits))
 
 
 class Resizable(Protocol):
@@ -91,53 +91,53 @@ class PoolSizer:
     """Changes the sizes of *pools*. Create it on their event loop.
 
     Args:
-        most: Returns the largest size, which is the worker's current concurrency.
+        max_size: Returns the largest size, which is the worker's current concurrency.
         read_limits: Queries the server.
         probe: `free_connections` for the pools' URL.
-        stated_most: SUPERVISOR_POOL_MAX.
+        configured_max: SUPERVISOR_POOL_MAX.
     """
 
     def __init__(
         self,
         pools: Sequence[Resizable],
-        most: Callable[[], int],
+        max_size: Callable[[], int],
         read_limits: Callable[[], Awaitable[Sequence[ConnectionLimit]]],
         probe: Callable[[int, int | None, Callable[[int], None]], AbstractAsyncContextManager[int | None]],
-        stated_most: int | None,
+        configured_max: int | None,
     ) -> None:
         self._pools = pools
-        self._slots = most
+        self._slots = max_size
         self._read_limits = read_limits
         self._probe = probe
-        self._stated_most = stated_most
+        self._configured_max = configured_max
         self._loop = asyncio.get_running_loop()
         self._task: asyncio.Task[None] | None = None
         self._full = asyncio.Event()
-        self._vain_probes = 0
+        self._vain_probes = 0  # consecutive probes that have found no connection to add
         self._probed_at = -math.inf
-        self._is_short = False
+        self._is_reserve_low = False
         self._max_clients = 0
         self._refused_at = -math.inf
-        self._obstacle = _SHORTER
-        self._repeats = LogThrottle(60.0)
+        self._limit_remedy = _DEFAULT_REMEDY
+        self._log_throttle = LogThrottle(60.0)
         for pool in pools:
             pool.limits.on_full = self._pool_is_full
 
     @property
     def remedy(self) -> str:
         """What to do if handlers keep waiting for connections."""
-        if any(pool.stats()[2] and pool.limits.size >= self._most() for pool in self._pools):
-            return "raise SUPERVISOR_POOL_MAX" if self._most() < self._slots() else _SHORTER
-        return self._obstacle
+        if any(pool.stats()[2] and pool.limits.size >= self._max_size() for pool in self._pools):
+            return "raise SUPERVISOR_POOL_MAX" if self._max_size() < self._slots() else _DEFAULT_REMEDY
+        return self._limit_remedy
 
-    def _most(self) -> int:
-        return min(self._slots(), self._stated_most or self._slots())
+    def _max_size(self) -> int:
+        return min(self._slots(), self._configured_max or self._slots())
 
     def _pool_is_full(self) -> None:
         if not self._full.is_set():
-            self._loop.call_soon_threadsafe(self._begin, context=contextvars.Context())
+            self._loop.call_soon_threadsafe(self._start, context=contextvars.Context())
 
-    def _begin(self) -> None:
+    def _start(self) -> None:
         self._full.set()
         if self._task is None or self._task.done():
             self._task = asyncio.Task(self._run(), context=contextvars.Context())
@@ -150,13 +150,13 @@ class PoolSizer:
             except DatabaseUnavailable as error:  # the parent logs the outage
                 log.debug("database.unreachable", reason=error.reason)
             except DatabaseError as error:
-                self._repeats.tell(log.warning, "pool.not_resized", reason=first_line(error))
+                self._log_throttle.tell(log.warning, "pool.not_resized", reason=first_line(error))
             await asyncio.sleep(pause_s)
             self._full.clear()
-            if pause_s < _EVERY_S and not self._wanting():
+            if pause_s < _EVERY_S and not self._undersized_pools():
                 await wait_at_most(self._full, _EVERY_S - pause_s)
             self._full.clear()
-            if not any(_needs_more_than_least(pool) for pool in self._pools):
+            if not any(_needs_more_than_minimum(pool) for pool in self._pools):
                 break
         for pool in self._pools:
             pool.limits.size = pool.limits.least
@@ -165,14 +165,14 @@ class PoolSizer:
         """Resize the pools once. Return the least time until the next step."""
         limits = await self._read_limits()
         share, tightest = min((share_of([limit]), limit) for limit in limits)
-        self._obstacle = _SHORTER
+        self._limit_remedy = _DEFAULT_REMEDY
         if share < 1:
-            self._obstacle = f"raise {tightest.name}: {tightest.used} of {tightest.allowed} connections are in use"
-        if (tightest.is_pooled or tightest.is_proxied) and self._stated_most is None:
+            self._limit_remedy = f"raise {tightest.name}: {tightest.used} of {tightest.allowed} connections are in use"
+        if (tightest.is_pooled or tightest.is_proxied) and self._configured_max is None:
             return await self._step_behind_pooler(share, tightest)
-        may_go_on = share >= 1 and bool(self._wanting())
+        keeps_growing = share >= 1 and bool(self._undersized_pools())
         self._resize(self._pools, min(_STEP, share))
-        return _STEP_S if may_go_on else _EVERY_S
+        return _STEP_S if keeps_growing else _EVERY_S
 
     async def _step_behind_pooler(self, share: float, limit: ConnectionLimit) -> float:
         for pool in self._pools:
@@ -181,74 +181,79 @@ class PoolSizer:
         if share <= 0:  # a probe would make the pooler open more connections
             return _EVERY_S
         if share >= 1:
-            self._obstacle = _OF_POOLER
-        wanting = self._wanting()
-        pause_s = _PROBE_PAUSES_S[self._vain_probes if wanting else -1]
-        if self._is_short and any(pool.limits.size > pool.limits.least for pool in self._pools):
+            self._limit_remedy = _POOLER_REMEDY
+        undersized = self._undersized_pools()
+        pause_s = _PROBE_PAUSES_S[self._vain_probes if undersized else -1]
+        if self._is_reserve_low and any(pool.limits.size > pool.limits.least for pool in self._pools):
             pause_s = min(pause_s, _EVERY_S)
-        if (left_s := self._probed_at + pause_s - time.monotonic()) > 0:
-            return min(left_s, _EVERY_S) if wanting else _EVERY_S / 2
+        if (remaining_s := self._probed_at + pause_s - time.monotonic()) > 0:
+            return min(remaining_s, _EVERY_S) if undersized else _EVERY_S / 2
         # The reserve is for applications, for our own statements, and for the pools that are not in use now.
-        reserve = min(_MOST_RESERVE, _LEAST_RESERVE + self._pools[0].limits.least * limit.workers)
+        reserve = min(_MAX_RESERVE, _MIN_RESERVE + self._pools[0].limits.least * limit.workers)
         # Workers probe in turn, so each may take the shares of all.
-        missing = sum(max(_STEP, self._most() - pool.limits.size) for pool in wanting)
+        missing = sum(max(_STEP, self._max_size() - pool.limits.size) for pool in undersized)
         step = min(_PROBED_STEP, missing, math.ceil(share * max(1, limit.workers)))
-        own = sum(pool.stats()[0] for pool in wanting) if limit.is_pooled else None
+        own_connections = sum(pool.stats()[0] for pool in undersized) if limit.is_pooled else None
         if limit.is_proxied:  # the server's own reserve is in the share already, and the probe must not use it up
-            reserve = max(1, min(reserve, int((1 - _SHRINK_BELOW) * limit.allowed) - limit.used - step))
-        wanted = min(reserve + step, limit.allowed - limit.used - 1)
+            reserve = max(1, min(reserve, int((1 - _SHRINK_BELOW_FREE_SHARE) * limit.allowed) - limit.used - step))
+        probe_size = min(reserve + step, limit.allowed - limit.used - 1)
         if time.monotonic() < self._refused_at + _CLIENT_LIMIT_S:
-            wanted = min(wanted, self._max_clients - self._opened())
-            if wanted <= reserve:
-                self._obstacle = "let the pooler accept more clients (max_client_conn in PgBouncer)"
+            probe_size = min(probe_size, self._max_clients - self._open_count())
+            if probe_size <= reserve:
+                self._limit_remedy = "let the pooler accept more clients (max_client_conn in PgBouncer)"
                 return _EVERY_S
-        async with self._probe(wanted, own, self._note_refusal) as free:
+        async with self._probe(probe_size, own_connections, self._note_refusal) as free:
             if free is None:
                 return _STEP_S * jitter.uniform(1, 2 * max(1, limit.workers))
             self._probed_at = time.monotonic()
             log.debug("pool.probed", free=free, reserve=reserve, sizes=[pool.limits.size for pool in self._pools])
-            was_short, self._is_short = self._is_short, free < reserve // 2
-            if was_short and self._is_short:  # a single probe may just have been slow
+            was_reserve_low = self._is_reserve_low
+            self._is_reserve_low = free < reserve // 2
+            if was_reserve_low and self._is_reserve_low:  # a single probe may just have been slow
                 self._resize(self._pools, free - reserve // 2)
             if free > reserve:
                 self._vain_probes = 0
-                await self._take(wanting, free - reserve)
+                await self._grow_now(undersized, free - reserve)
             else:
-                self._vain_probes = min(self._vain_probes + bool(wanting), len(_PROBE_PAUSES_S) - 1)
+                self._vain_probes = min(self._vain_probes + bool(undersized), len(_PROBE_PAUSES_S) - 1)
         return _STEP_S
 
-    def _opened(self) -> int:
+    def _open_count(self) -> int:
         return sum(pool.stats()[0] for pool in self._pools)
 
     def _note_refusal(self, accepted: int) -> None:
-        self._max_clients, self._refused_at = self._opened() + accepted - _LEAST_RESERVE, time.monotonic()
-        self._is_short = True  # unlike a slow probe, a refusal needs no confirmation
+        self._max_clients = self._open_count() + accepted - _MIN_RESERVE
+        self._refused_at = time.monotonic()
+        self._is_reserve_low = True  # unlike a slow probe, a refusal needs no confirmation
 
-    async def _take(self, pools: Sequence[Resizable], count: int) -> None:
+    async def _grow_now(self, pools: Sequence[Resizable], count: int) -> None:
         """Let *pools* open *count* more connections, but only now, because the next probe must see them."""
         self._resize(pools, count)
-        began = wanted_at = now = time.monotonic()
-        while now < min(began + _TAKE_WITHIN_S, wanted_at + _TAKEN_AFTER_S):
+        started_at = last_waiter_at = now = time.monotonic()
+        while now < min(started_at + _GROW_TIMEOUT_S, last_waiter_at + _GROW_IDLE_S):
             await asyncio.sleep(_STEP_S / 2)
             now = time.monotonic()
             if not (growing := [pool for pool in pools if pool.stats()[0] < pool.limits.size]):
                 break
             if any(pool.stats()[2] for pool in growing):
-                wanted_at = now
+                last_waiter_at = now
         self._resize(pools, 0)
 
-    def _wanting(self) -> list[Resizable]:
+    def _undersized_pools(self) -> list[Resizable]:
         """The pools that have more handlers than connections, and have not reached their maximum."""
         sizes = [(pool, pool.limits.size, *pool.stats()) for pool in self._pools]
-        return [pool for pool, size, opened, _, waiting in sizes if size < min(self._most(), opened + waiting)]
+        return [
+            pool for pool, size, open_count, _, waiting in sizes if size < min(self._max_size(), open_count + waiting)
+        ]
 
     def _resize(self, pools: Sequence[Resizable], share: float) -> None:
         in_use = sum(any(pool.stats()) for pool in pools)
         for pool in pools:
             # Random rounding keeps the sum over all workers right, even if each share is less than one connection.
-            more = math.floor(share / max(1, in_use) + jitter.random())
-            most = self._most() if share > 0 else min(self._most(), pool.limits.size)  # a shrink may be under way
-            pool.limits.size = max(pool.limits.least, min(most, pool.stats()[0] + more))
+            change = math.floor(share / max(1, in_use) + jitter.random())
+            # A shrink may be under way.
+            max_size = self._max_size() if share > 0 else min(self._max_size(), pool.limits.size)
+            pool.limits.size = max(pool.limits.least, min(max_size, pool.stats()[0] + change))
             pool.grow()
 
     def close(self) -> None:
@@ -259,6 +264,6 @@ class PoolSizer:
             self._task.cancel()
 
 
-def _needs_more_than_least(pool: Resizable) -> bool:
-    opened, _, waiting = pool.stats()
-    return opened > pool.limits.least or waiting > 0
+def _needs_more_than_minimum(pool: Resizable) -> bool:
+    open_count, _, waiting = pool.stats()
+    return open_count > pool.limits.least or waiting > 0

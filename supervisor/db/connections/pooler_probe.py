@@ -31,7 +31,7 @@ from supervisor.runtime.database_faults import (
 
 _WAIT_S: Final = 0.2
 """A transaction is waiting in the pooler if it takes this much longer to begin than the first one did."""
-_LONGEST_S: Final = 3.0
+_TIMEOUT_S: Final = 3.0
 _MAX_CONNECTING: Final = 4
 _BEGIN: Final = b"begin; set local idle_in_transaction_session_timeout = '5s'"
 _LOCK: Final = b"select pg_try_advisory_xact_lock(hashtextextended('pg-supervisor pooler probe', 0))"
@@ -44,9 +44,9 @@ _NO_CONNECTION: Final = (TimeoutError, psycopg.OperationalError, psycopg.errors.
 
 @asynccontextmanager
 async def free_connections(
-    conninfo: str, most: int, own: int | None = 0, on_refused: Callable[[int], None] = lambda _: None
+    conninfo: str, max_count: int, own: int | None = 0, on_refused: Callable[[int], None] = lambda _: None
 ) -> AsyncIterator[int | None]:
-    """Yield how many connections are free, up to *most*, or None if another probe is running.
+    """Yield how many connections are free, up to *max_count*, or None if another probe is running.
 
     Other probes are kept out until the block ends, so that the caller can take connections first.
 
@@ -54,25 +54,27 @@ async def free_connections(
         own: The caller's connections, which are not free even between two transactions. None in session mode.
         on_refused: Called with the number of the probe's connections, if the pooler accepts no further client.
     """
-    first: list[ServiceConnection] = []
+    lock_holder: list[ServiceConnection] = []
     free: int | None = 0
     try:
         with suppress(*_NO_CONNECTION):  # then none is known to be free
-            began = time.monotonic()
-            await _begin(conninfo, first, _LONGEST_S)
-            if await _number(first[0], _LOCK):
-                free = 1 + await _further(conninfo, first[0], most - 1, own, time.monotonic() - began, on_refused)
+            started_at = time.monotonic()
+            await _connect_and_begin(conninfo, lock_holder, _TIMEOUT_S)
+            if await _fetch_int(lock_holder[0], _LOCK):
+                free = 1 + await _count_additional(
+                    conninfo, lock_holder[0], max_count - 1, own, time.monotonic() - started_at, on_refused
+                )
             else:
                 free = None
         yield free
     finally:
-        await _end(first)
+        await _close_all(lock_holder)
 
 
-async def _further(
+async def _count_additional(
     conninfo: str,
     first: ServiceConnection,
-    most: int,
+    max_count: int,
     own: int | None,
     first_s: float,
     on_refused: Callable[[int], None],
@@ -80,46 +82,54 @@ async def _further(
     """Return how many transactions can be added to that of *first*, which took *first_s* seconds to begin."""
     clients: list[ServiceConnection] = []
     errors: list[BaseException] = []
-    begun, deadline = 0, time.monotonic() + _LONGEST_S
-    at_once = min(_MAX_CONNECTING, math.ceil(most * first_s / _LONGEST_S))  # more than one only if connecting is slow
+    begun_count = 0
+    deadline = time.monotonic() + _TIMEOUT_S
+    # More than one only if connecting is slow.
+    concurrency = min(_MAX_CONNECTING, math.ceil(max_count * first_s / _TIMEOUT_S))
     try:
-        before = 0 if own is None else max(1 + own, await _number(first, _TRANSACTIONS))
-        while begun < most and not errors and time.monotonic() < deadline:
-            attempts = [_begin(conninfo, clients, first_s + _WAIT_S) for _ in range(min(at_once, most - begun))]
+        baseline = 0 if own is None else max(1 + own, await _fetch_int(first, _TRANSACTIONS))
+        while begun_count < max_count and not errors and time.monotonic() < deadline:
+            attempts = [
+                _connect_and_begin(conninfo, clients, first_s + _WAIT_S)
+                for _ in range(min(concurrency, max_count - begun_count))
+            ]
             errors = [error for error in await asyncio.gather(*attempts, return_exceptions=True) if error]
-            begun += len(attempts) - len(errors)
+            begun_count += len(attempts) - len(errors)
         if any(fault_of(error) == TOO_MANY_CONNECTIONS for error in errors):
-            on_refused(1 + begun)
-            for conn in clients[
-                -_MAX_CONNECTING:
-            ]:  # other clients are being refused too, so do not wait for a rollback
+            on_refused(1 + begun_count)
+            # Other clients are being refused too, so do not wait for a rollback.
+            for conn in clients[-_MAX_CONNECTING:]:
                 conn.pgconn.finish()
-        return begun if own is None else max(0, min(begun, await _number(first, _TRANSACTIONS) - before))
+        return (
+            begun_count if own is None else max(0, min(begun_count, await _fetch_int(first, _TRANSACTIONS) - baseline))
+        )
     finally:
-        await _end(clients)
+        await _close_all(clients)
 
 
-async def _begin(conninfo: str, opened: list[ServiceConnection], patience_s: float) -> None:
-    async with asyncio.timeout(patience_s):
+async def _connect_and_begin(conninfo: str, connections: list[ServiceConnection], timeout_s: float) -> None:
+    async with asyncio.timeout(timeout_s):
         conn = await ServiceConnection.connect(conninfo, autocommit=True, prepare_threshold=None)
-        opened.append(conn)
+        connections.append(conn)
         await conn.execute(_BEGIN)
 
 
-async def _number(conn: ServiceConnection, query: bytes) -> int:
-    async with asyncio.timeout(_LONGEST_S):
+async def _fetch_int(conn: ServiceConnection, query: bytes) -> int:
+    async with asyncio.timeout(_TIMEOUT_S):
         await conn.execute(b"select pg_stat_clear_snapshot()")  # a transaction would keep its first view of sessions
-        [(found,)] = await (await conn.execute(query)).fetchall()
-    return int(found)
+        [(value,)] = await (await conn.execute(query)).fetchall()
+    return int(value)
 
 
-async def _end(held: list[ServiceConnection]) -> None:
+async def _close_all(connections: list[ServiceConnection]) -> None:
     """Roll back before closing, or the pooler would discard its server connections."""
-    begun = [conn for conn in held if conn.info.transaction_status == psycopg.pq.TransactionStatus.INTRANS]
+    in_transaction = [
+        conn for conn in connections if conn.info.transaction_status == psycopg.pq.TransactionStatus.INTRANS
+    ]
     try:
         with suppress(TimeoutError):
-            async with asyncio.timeout(_LONGEST_S):
-                await asyncio.gather(*(conn.execute(b"rollback") for conn in begun), return_exceptions=True)
+            async with asyncio.timeout(_TIMEOUT_S):
+                await asyncio.gather(*(conn.execute(b"rollback") for conn in in_transaction), return_exceptions=True)
     finally:
-        for conn in held:
+        for conn in connections:
             conn.pgconn.finish()

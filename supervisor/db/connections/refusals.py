@@ -14,7 +14,7 @@ from typing import Final
 
 from supervisor.db.connections.link import RETRYABLE
 
-_OF_THE_MOMENT: Final = frozenset({"08", "25", "26", "28", "3D", "3F", "42", "53", "57", "58", "F0", "XX"})
+_SERVER_STATE_CLASSES: Final = frozenset({"08", "25", "26", "28", "3D", "3F", "42", "53", "57", "58", "F0", "XX"})
 """The SQLSTATE classes caused by the server's state. Class 26 means that psycopg has deallocated the prepared
 statements after a rollback; the next call prepares its statement again.
 """
@@ -25,4 +25,4 @@ def of_the_moment(sqlstate: str | None) -> bool:
 
     None means an error in the driver itself, that is, a failed connection.
     """
-    return sqlstate is None or sqlstate in RETRYABLE or sqlstate[:2] in _OF_THE_MOMENT
+    return sqlstate is None or sqlstate in RETRYABLE or sqlstate[:2] in _SERVER_STATE_CLASSES

@@ -29,25 +29,32 @@ from psycopg.rows import tuple_row
 from supervisor.db.connections.cancellation import DRIVER_LOSES_CANCELLATIONS, cancellable, cancellably
 from supervisor.runtime import secrets
 
-_PUT_OFF_S: Final = 60.0
-_CONNECT_S: Final = 10.0
-_WRITES: Final = ("read-write", "primary")
-REFUSES: Final = "select current_setting('transaction_read_only')::bool"
+_FAILURE_PENALTY_S: Final = 60.0
+_CONNECT_TIMEOUT_S: Final = 10.0
+_WRITABLE_TARGETS: Final = ("read-write", "primary")
+IS_READ_ONLY: Final = "select current_setting('transaction_read_only')::bool"
 """Asks whether the server refuses writes, because it is a standby or set to read-only."""
 _READ_ONLY: Final = "session is read-only"
 # The parameters that a libpq service file can add to an address, and that matter for the choice of a server.
-_OF_SERVICE: Final = ("host", "hostaddr", "port", "target_session_attrs", "load_balance_hosts", "connect_timeout")
+_SERVICE_FILE_KEYS: Final = (
+    "host",
+    "hostaddr",
+    "port",
+    "target_session_attrs",
+    "load_balance_hosts",
+    "connect_timeout",
+)
 
-_Place = tuple[str, str, str]
-_failed_at: dict[_Place, float] = {}
-_opened: Final[weakref.WeakSet[Connection[Any] | AsyncConnection[Any]]] = weakref.WeakSet()
+_Endpoint = tuple[str, str, str]
+_failed_at: dict[_Endpoint, float] = {}
+_connections: Final[weakref.WeakSet[Connection[Any] | AsyncConnection[Any]]] = weakref.WeakSet()
 
 
 class _Target(NamedTuple):
     """What to connect to, and whether the server must accept writes."""
 
     parameters: dict[str, Any]
-    writes: bool
+    needs_writable: bool
     timeout_s: float
 
 
@@ -59,24 +66,24 @@ class ServerConnection(Connection[tuple[Any, ...]]):
         """Connect like psycopg. If *conninfo* requires a writable server, query each candidate to find it."""
         target, options = _target(conninfo, options)
         errors: list[psycopg.Error] = []
-        for attempt in _in_order(conninfo_attempts(target.parameters)):
+        for attempt in _failed_last(conninfo_attempts(target.parameters)):
             try:
                 conn = super().connect(make_conninfo("", **attempt), **options)
-                _opened.add(conn)
-                if target.writes:
+                _connections.add(conn)
+                if target.needs_writable:
                     try:
                         cursor = conn.cursor(row_factory=tuple_row)
-                        _judge(cursor.execute(REFUSES, prepare=False).fetchone())
+                        _require_writable(cursor.execute(IS_READ_ONLY, prepare=False).fetchone())
                         conn.rollback()
                     except BaseException:
                         conn.close()
                         raise
             except psycopg.Error as error:
-                errors.append(_noted(attempt, error))
+                errors.append(_record_failure(attempt, error))
             else:
-                _failed_at.pop(_place(attempt), None)
+                _failed_at.pop(_endpoint(attempt), None)
                 return conn
-        raise _summary(errors)
+        raise _combine_errors(errors)
 
 
 class AsyncServerConnection(AsyncConnection[tuple[Any, ...]]):
@@ -87,57 +94,61 @@ class AsyncServerConnection(AsyncConnection[tuple[Any, ...]]):
         """Do what `ServerConnection.connect` does."""
         target, options = _target(conninfo, options)
         errors: list[psycopg.Error] = []
-        for attempt in _in_order(await conninfo_attempts_async(target.parameters)):
+        for attempt in _failed_last(await conninfo_attempts_async(target.parameters)):
             try:
                 # psycopg's timeout covers only connecting. This one also covers the query for writability.
                 async with asyncio.timeout(target.timeout_s + 1):
                     conn = await cancellably(super().connect(make_conninfo("", **attempt), **options))
-                    _opened.add(conn)
-                    if target.writes:
+                    _connections.add(conn)
+                    if target.needs_writable:
                         try:
                             cursor = conn.cursor(row_factory=tuple_row)
-                            _judge(await (await cursor.execute(REFUSES, prepare=False)).fetchone())
+                            _require_writable(await (await cursor.execute(IS_READ_ONLY, prepare=False)).fetchone())
                             await conn.rollback()
                         except BaseException:
                             conn.pgconn.finish()
                             raise
             except TimeoutError:
-                silent = psycopg.errors.ConnectionTimeout(f"no answer within {target.timeout_s:g} s")
-                errors.append(_noted(attempt, silent))
+                timeout_error = psycopg.errors.ConnectionTimeout(f"no answer within {target.timeout_s:g} s")
+                errors.append(_record_failure(attempt, timeout_error))
             except psycopg.Error as error:
-                errors.append(_noted(attempt, error))
+                errors.append(_record_failure(attempt, error))
             else:
-                _failed_at.pop(_place(attempt), None)
+                _failed_at.pop(_endpoint(attempt), None)
                 return conn
-        raise _summary(errors)
+        raise _combine_errors(errors)
 
     if DRIVER_LOSES_CANCELLATIONS:
 
-        async def wait(self, gen: Generator[Any, Any, Any], *limits: Any, **named: Any) -> Any:
+        async def wait(self, gen: Generator[Any, Any, Any], *args: Any, **kwargs: Any) -> Any:
             """Wait as the driver does, but lose no cancellation."""
-            return await super().wait(cancellable(gen), *limits, **named)
+            return await super().wait(cancellable(gen), *args, **kwargs)
 
 
 def open_sockets() -> list[int]:
     """Return the file descriptors of this process's open connections of these two classes."""
-    return [conn.fileno() for conn in list(_opened) if not conn.closed]
+    return [conn.fileno() for conn in list(_connections) if not conn.closed]
 
 
 def _target(conninfo: str, options: Mapping[str, Any]) -> tuple[_Target, dict[str, Any]]:
     """Return the parameters of the connection, and those *options* that are meant for the driver."""
-    known = _keywords()
+    keywords = _keywords()
     parameters = {
-        **_renewed(conninfo_to_dict(conninfo)),
-        **{key: value for key, value in options.items() if key in known and value is not None},
+        **_reload_from_file(conninfo_to_dict(conninfo)),
+        **{key: value for key, value in options.items() if key in keywords and value is not None},
     }
     if "service" in parameters or "PGSERVICE" in os.environ:
-        parameters |= {key: value for key, value in _with_service(parameters).items() if key not in parameters}
-    wanted = parameters.get("target_session_attrs") or os.environ.get("PGTARGETSESSIONATTRS")
-    writes = wanted in _WRITES
-    if writes:
+        parameters |= {
+            key: value for key, value in _service_file_parameters(parameters).items() if key not in parameters
+        }
+    session_attrs = parameters.get("target_session_attrs") or os.environ.get("PGTARGETSESSIONATTRS")
+    needs_writable = session_attrs in _WRITABLE_TARGETS
+    if needs_writable:
         parameters["target_session_attrs"] = "any"
-    timeout_s = float(parameters.setdefault("connect_timeout", str(round(_CONNECT_S))))
-    return _Target(parameters, writes, timeout_s), {key: value for key, value in options.items() if key not in known}
+    timeout_s = float(parameters.setdefault("connect_timeout", str(round(_CONNECT_TIMEOUT_S))))
+    return _Target(parameters, needs_writable, timeout_s), {
+        key: value for key, value in options.items() if key not in keywords
+    }
 
 
 @cache
@@ -145,52 +156,52 @@ def _keywords() -> frozenset[str]:
     return frozenset(option.keyword.decode() for option in pq.Conninfo.get_defaults())
 
 
-def _renewed(parameters: dict[str, Any]) -> dict[str, Any]:
+def _reload_from_file(parameters: dict[str, Any]) -> dict[str, Any]:
     """If the connection string came from a file, replace its original values in *parameters* with the current ones."""
     for source in secrets.sources():
-        first = {key: value for key, value in conninfo_to_dict(source.first).items() if key != "client_encoding"}
-        if first.items() <= parameters.items():
-            added = {key: value for key, value in parameters.items() if key not in first}
+        original = {key: value for key, value in conninfo_to_dict(source.first).items() if key != "client_encoding"}
+        if original.items() <= parameters.items():
+            added = {key: value for key, value in parameters.items() if key not in original}
             return {**conninfo_to_dict(source.read().text), **added}
     return parameters
 
 
-def _with_service(parameters: Mapping[str, Any]) -> dict[str, str]:
+def _service_file_parameters(parameters: Mapping[str, Any]) -> dict[str, str]:
     """Return what libpq's service file says about hosts.
 
     libpq reads the file only when it begins a connection. So this begins one with an invalid value of
     target_session_attrs: libpq reads the file, and then stops before it sends anything.
     """
-    begun = pq.PGconn.connect_start(make_conninfo("", **{**parameters, "target_session_attrs": "to look"}).encode())
+    pgconn = pq.PGconn.connect_start(make_conninfo("", **{**parameters, "target_session_attrs": "to look"}).encode())
     try:
-        found = {option.keyword.decode(): option.val.decode() for option in begun.info if option.val}
-        return {key: found[key] for key in _OF_SERVICE if key in found and found[key] != "to look"}
+        options = {option.keyword.decode(): option.val.decode() for option in pgconn.info if option.val}
+        return {key: options[key] for key in _SERVICE_FILE_KEYS if key in options and options[key] != "to look"}
     finally:
-        begun.finish()
+        pgconn.finish()
 
 
-def _place(attempt: Mapping[str, Any]) -> _Place:
+def _endpoint(attempt: Mapping[str, Any]) -> _Endpoint:
     host, address, port = (str(attempt.get(key) or "") for key in ("host", "hostaddr", "port"))
     return host, address, port
 
 
-def _in_order(attempts: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
+def _failed_last(attempts: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
     """Return *attempts* in their order, but with those that failed in the last minute at the end."""
-    since = time.monotonic() - _PUT_OFF_S
-    return sorted(attempts, key=lambda attempt: max(since, _failed_at.get(_place(attempt), since)))
+    cutoff = time.monotonic() - _FAILURE_PENALTY_S
+    return sorted(attempts, key=lambda attempt: max(cutoff, _failed_at.get(_endpoint(attempt), cutoff)))
 
 
-def _noted(attempt: Mapping[str, Any], error: psycopg.Error) -> psycopg.Error:
-    _failed_at[_place(attempt)] = time.monotonic()
+def _record_failure(attempt: Mapping[str, Any], error: psycopg.Error) -> psycopg.Error:
+    _failed_at[_endpoint(attempt)] = time.monotonic()
     return error
 
 
-def _judge(row: tuple[Any, ...] | None) -> None:
+def _require_writable(row: tuple[Any, ...] | None) -> None:
     if row is None or row[0]:
         raise psycopg.OperationalError(_READ_ONLY)
 
 
-def _summary(errors: list[psycopg.Error]) -> psycopg.Error:
+def _combine_errors(errors: list[psycopg.Error]) -> psycopg.Error:
     """Make one error for all attempts. Its first line names each reason once."""
     if len(errors) == 1:
         return errors[0].with_traceback(None)

@@ -33,11 +33,11 @@ from supervisor.db.statements import statement
 
 T = TypeVar("T")
 
-_WAKES_S: Final = 3600.0
+_WAKE_INTERVAL_S: Final = 3600.0
 _PLACEHOLDER: Final = re.compile(rb"%\((\w+)\)s")
 # Invalid statement name: the server does not know it. Feature not supported: its plan no longer fits the tables.
 _STALE_STATEMENT_ERRORS: Final = frozenset({"26000", "0A000"})
-_TEXTS: Final = ("text", "varchar", "name", "bpchar")
+_TEXT_TYPES: Final = ("text", "varchar", "name", "bpchar")
 
 
 def hang_up(conn: AsyncConnection | Connection) -> None:
@@ -47,7 +47,7 @@ def hang_up(conn: AsyncConnection | Connection) -> None:
 
 
 async def wait_or_close(
-    conn: AsyncConnection, gen: Generator[Any, Any, T], interval: float = _WAKES_S, timeout: float | None = None
+    conn: AsyncConnection, gen: Generator[Any, Any, T], interval: float = _WAKE_INTERVAL_S, timeout: float | None = None
 ) -> T:
     """Run the driver's generator *gen* on *conn*. If this is cancelled, close *conn* without a message."""
     if DRIVER_LOSES_CANCELLATIONS:
@@ -62,7 +62,7 @@ async def wait_or_close(
         raise
 
 
-class _AnyText(Loader):
+class _LenientTextLoader(Loader):
     """Decodes text as UTF-8. An invalid byte becomes `\\xfc`, which is not valid JSON, so the payload is rejected."""
 
     format = pq.Format.BINARY
@@ -83,9 +83,9 @@ class Prepared(NamedTuple):
 @cache
 def prepared(name: str, schema: str) -> Prepared:
     """The named statement of queries/*.sql, for `ServiceConnection.fetch`."""
-    named = statement(name, schema)
-    order = {found: number for number, found in enumerate(dict.fromkeys(_PLACEHOLDER.findall(named)), 1)}
-    text = _PLACEHOLDER.sub(lambda found: b"$%d" % order[found[1]], named)
+    source = statement(name, schema)
+    order = {key: number for number, key in enumerate(dict.fromkeys(_PLACEHOLDER.findall(source)), 1)}
+    text = _PLACEHOLDER.sub(lambda match: b"$%d" % order[match[1]], source)
     return Prepared(f"{schema}.{name}", text, tuple(key.decode() for key in order))
 
 
@@ -94,11 +94,13 @@ class ServiceConnection(AsyncServerConnection):
 
     def __init__(self, pgconn: pq.abc.PGconn, row_factory: AsyncRowFactory[tuple[Any, ...]] = tuple_row) -> None:
         super().__init__(pgconn, row_factory)
-        self._names: dict[str, bytes] = {}
-        self._made = 0
+        self._prepared_names: dict[str, bytes] = {}
+        self._prepare_count = 0
         self._transformer = Transformer(self)
 
-    async def wait(self, gen: Generator[Any, Any, T], interval: float = _WAKES_S, timeout: float | None = None) -> T:
+    async def wait(
+        self, gen: Generator[Any, Any, T], interval: float = _WAKE_INTERVAL_S, timeout: float | None = None
+    ) -> T:
         """Wait as the driver does. But if this is cancelled, close the connection and do not cancel the statement.
 
         The driver limits a wait for notifications by *timeout*. Before release 3.3.6 it does so by *interval*.
@@ -115,35 +117,35 @@ class ServiceConnection(AsyncServerConnection):
             psycopg.Error: The same errors as from `execute`.
         """
         values = [
-            one if (one := parameters[name]) is None or type(one) is bytes else str(one).encode()
+            value if (value := parameters[name]) is None or type(value) is bytes else str(value).encode()
             for name in statement.parameters
         ]
         try:
             if self.prepare_threshold is None:  # behind a pooler, each transaction may run in another session
                 self.pgconn.send_query_params(statement.text, values, result_format=pq.Format.BINARY)
             else:
-                name = self._names.get(statement.name) or await self._prepare(statement)
+                name = self._prepared_names.get(statement.name) or await self._prepare(statement)
                 self.pgconn.send_query_prepared(name, values, result_format=pq.Format.BINARY)
             result = await self._result()
         except psycopg.errors.CharacterNotInRepertoire:
             if self.pgconn.parameter_status(b"server_encoding") != b"SQL_ASCII":
                 raise
-            result = await self._any_bytes(statement, values)
+            result = await self._rerun_as_sql_ascii(statement, values)
         except psycopg.Error as error:
             if error.sqlstate in _STALE_STATEMENT_ERRORS:
-                self._names.pop(statement.name, None)
+                self._prepared_names.pop(statement.name, None)
             raise
         self._transformer.set_pgresult(result, format=pq.Format.BINARY)
         return self._transformer.load_rows(0, result.ntuples, tuple)
 
-    async def _any_bytes(self, statement: Prepared, values: list[bytes | None]) -> pq.abc.PGresult:
+    async def _rerun_as_sql_ascii(self, statement: Prepared, values: list[bytes | None]) -> pq.abc.PGresult:
         """Rerun *statement* after it failed, and was rolled back, because its result had text that is not UTF-8.
 
         A SQL_ASCII database stores any byte, but refuses to send invalid ones to a client that declares an encoding. So
         the client encoding is switched to SQL_ASCII for this statement.
         """
-        for oid in _TEXTS:
-            self.adapters.register_loader(oid, _AnyText)
+        for oid in _TEXT_TYPES:
+            self.adapters.register_loader(oid, _LenientTextLoader)
         self._transformer = Transformer(self)
         await self._set_encoding(b"SQL_ASCII")
         try:
@@ -157,11 +159,11 @@ class ServiceConnection(AsyncServerConnection):
         await self._result()
 
     async def _prepare(self, statement: Prepared) -> bytes:
-        self._made += 1
-        name = b"%s %d" % (statement.name.encode(), self._made)
+        self._prepare_count += 1
+        name = b"%s %d" % (statement.name.encode(), self._prepare_count)
         self.pgconn.send_prepare(name, statement.text)
         await self._result()
-        self._names[statement.name] = name
+        self._prepared_names[statement.name] = name
         return name
 
     async def _result(self) -> pq.abc.PGresult:
@@ -180,7 +182,8 @@ class ServiceConnection(AsyncServerConnection):
 
     async def _read(self, gen: Generator[Any, Any, T]) -> T:
         """Do what `wait` does, for a generator that only reads. This needs neither a timer nor a writer."""
-        loop, descriptor = asyncio.get_running_loop(), self.pgconn.socket
+        loop = asyncio.get_running_loop()
+        descriptor = self.pgconn.socket
         try:
             next(gen)
             while True:
@@ -192,8 +195,8 @@ class ServiceConnection(AsyncServerConnection):
                     loop.remove_reader(descriptor)
                 gen.send(waiting.Ready.R)
         except StopIteration as end:
-            found: T = end.value
-            return found
+            result: T = end.value
+            return result
         except OSError as error:
             raise psycopg.OperationalError("connection socket closed") from error
         except (asyncio.CancelledError, KeyboardInterrupt):

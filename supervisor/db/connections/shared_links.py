@@ -21,10 +21,11 @@ from supervisor.errors import DatabaseUnavailable
 
 T = TypeVar("T")
 
-_KEPT_S: Final = 3.0
-_SOON_S: Final = 0.1
-_LOOK_S: Final = 0.005
-_REFUSED: Final = frozenset({"28P01", "53300"})  # a wrong password, too many connections: open sessions still work
+_MAX_IDLE_S: Final = 3.0
+_FREE_WAIT_S: Final = 0.1
+_POLL_INTERVAL_S: Final = 0.005
+# A wrong password, too many connections: open sessions still work.
+_REFUSED_SQLSTATES: Final = frozenset({"28P01", "53300"})
 
 
 class Caller(Protocol):
@@ -38,16 +39,16 @@ class SharedLinks:
     """A few connections for all callers.
 
     Args:
-        make: Makes another link.
+        make_link: Makes another link.
         most: The most connections at one time.
         kept_s: How long an unused connection stays open. The first one is always kept.
     """
 
-    def __init__(self, make: Callable[[], Link], *, most: int, kept_s: float = _KEPT_S) -> None:
-        self._make = make
-        self._most = most
-        self._kept_s = kept_s
-        self._links = [make()]
+    def __init__(self, make_link: Callable[[], Link], *, most: int, kept_s: float = _MAX_IDLE_S) -> None:
+        self._make_link = make_link
+        self._max_links = most
+        self._max_idle_s = kept_s
+        self._links = [make_link()]
 
     @property
     def opened(self) -> int:
@@ -68,36 +69,40 @@ class SharedLinks:
         Short statements often overlap briefly. Waiting avoids opening an extra connection each time, which would then
         stay open for a while.
         """
-        until = time.monotonic() + _SOON_S  # not a number of looks: on a busy event loop, each one takes much longer
-        while time.monotonic() < until:
+        deadline = time.monotonic() + _FREE_WAIT_S  # not a count of polls: a busy event loop makes each much longer
+        while time.monotonic() < deadline:
             if (link := self.free()) is not None or not any(link.open for link in self._links):
                 return link
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_INTERVAL_S)
         return self.free()
 
     async def call(self, work: Callable[[ServiceConnection], Awaitable[T]]) -> T:
         """Run *work* with one of the connections, as Link.call does."""
-        link = await self.soon_free() or next((link for link in self._links if not link.busy), None) or self._another()
+        link = (
+            await self.soon_free()
+            or next((link for link in self._links if not link.busy), None)
+            or self._new_or_least_busy()
+        )
         try:
             return await link.call(work)
         except DatabaseUnavailable as error:
             # The server accepts no further connection, so calls share the open ones.
-            other = self.least_busy()
-            if error.unsure or link.open or other is None:
+            open_link = self.least_busy()
+            if error.unsure or link.open or open_link is None:
                 raise
-            return await other.call(work)
+            return await open_link.call(work)
         finally:
             await self._close_idle()
 
-    def _another(self) -> Link:
-        if len(self._links) < self._most:
-            self._links.append(self._make())
+    def _new_or_least_busy(self) -> Link:
+        if len(self._links) < self._max_links:
+            self._links.append(self._make_link())
             return self._links[-1]
         return min(self._links, key=lambda link: link.callers)
 
     async def _close_idle(self) -> None:
         for link in self._links[1:]:
-            await _close_unused(link, self._kept_s)
+            await _close_unused(link, self._max_idle_s)
 
     async def close(self) -> None:
         """Close all connections."""
@@ -112,11 +117,11 @@ class PriorityLink:
         patience_s: How long to wait for an answer on a shared connection, and for a turn on it if *own* is refused.
     """
 
-    def __init__(self, own: Link, shared: SharedLinks, *, patience_s: float, kept_s: float = _KEPT_S) -> None:
+    def __init__(self, own: Link, shared: SharedLinks, *, patience_s: float, kept_s: float = _MAX_IDLE_S) -> None:
         self._own = own
         self._shared = shared
-        self._patience_s = patience_s
-        self._kept_s = kept_s
+        self._timeout_s = patience_s
+        self._max_idle_s = kept_s
 
     async def call(self, work: Callable[[ServiceConnection], Awaitable[T]]) -> T:
         """Run *work* with a connection, as Link.call does."""
@@ -124,24 +129,25 @@ class PriorityLink:
         if shared is None:
             return await self._call_own(work)
         try:
-            return await shared.call(work, patience_s=self._patience_s)
+            return await shared.call(work, patience_s=self._timeout_s)
         finally:
-            await _close_unused(self._own, self._kept_s)
+            await _close_unused(self._own, self._max_idle_s)
 
     async def _call_own(self, work: Callable[[ServiceConnection], Awaitable[T]]) -> T:
-        def in_turn(conn: ServiceConnection) -> Awaitable[T]:
-            waiting.reschedule(None)  # from here on, a cancellation would close a connection that cannot be replaced
+        def start_work(conn: ServiceConnection) -> Awaitable[T]:
+            # From here on, a cancellation would close a connection that cannot be replaced.
+            wait_timeout.reschedule(None)
             return work(conn)
 
         try:
             return await self._own.call(work)
         except DatabaseUnavailable as error:
             shared = self._shared.least_busy()
-            if error.unsure or self._own.fault not in _REFUSED or shared is None:
+            if error.unsure or self._own.fault not in _REFUSED_SQLSTATES or shared is None:
                 raise
             with suppress(TimeoutError):
-                async with asyncio.timeout(self._patience_s) as waiting:
-                    return await shared.call(in_turn, patience_s=self._patience_s)
+                async with asyncio.timeout(self._timeout_s) as wait_timeout:
+                    return await shared.call(start_work, patience_s=self._timeout_s)
             raise
 
     async def close(self) -> None:
@@ -149,6 +155,6 @@ class PriorityLink:
         await self._own.close()
 
 
-async def _close_unused(link: Link, kept_s: float) -> None:
-    if link.open and not link.busy and time.monotonic() - link.used_at > kept_s:
+async def _close_unused(link: Link, max_idle_s: float) -> None:
+    if link.open and not link.busy and time.monotonic() - link.used_at > max_idle_s:
         await link.close()
