@@ -22,7 +22,7 @@ from supervisor.db.fetch import execute, rows_sync
 from supervisor.db.queries.run_stats import MINUTE_S, QUARTER_S, SIX_HOURS_S
 
 ALL_QUEUES: Final = ""
-MOST_QUEUES: Final = 100
+MAX_QUEUES: Final = 100
 _SLOTS: Final = {MINUTE_S: 60, QUARTER_S: 96, SIX_HOURS_S: 120}
 
 
@@ -61,8 +61,8 @@ class BacklogSample(NamedTuple):
     sizes: Mapping[str, int]
 
     def size(self, queue: str) -> BacklogSize | None:
-        """The backlog of *queue*, or None if it is unknown because only the largest MOST_QUEUES were recorded."""
-        if queue not in self.sizes and len(self.sizes) > MOST_QUEUES:
+        """The backlog of *queue*, or None if it is unknown because only the largest MAX_QUEUES were recorded."""
+        if queue not in self.sizes and len(self.sizes) > MAX_QUEUES:
             return None
         jobs = self.sizes.get(queue, 0)
         return BacklogSize(abs(jobs), at_least=jobs < 0)
@@ -71,13 +71,13 @@ class BacklogSample(NamedTuple):
 async def record(conn: AsyncConnection, schema: str, queues: Iterable[CountedQueue], age_s: float) -> None:
     """Add the backlogs of *queues*, which were counted *age_s* seconds ago, to the history."""
     due = sorted((depth for depth in queues if depth.due), key=lambda depth: -BacklogSize.of(depth).jobs)
-    sizes = {ALL_QUEUES: BacklogSize.of(*due)} | {depth.queue: BacklogSize.of(depth) for depth in due[:MOST_QUEUES]}
-    stored = json.dumps({queue: -size.jobs if size.at_least else size.jobs for queue, size in sizes.items()})
-    rings = {"periods_s": [*_SLOTS], "slots": [*_SLOTS.values()], "most": MOST_QUEUES + 1}
-    await execute(conn, schema, "record_backlog", sizes=stored, age_s=age_s, **rings)
+    sizes = {ALL_QUEUES: BacklogSize.of(*due)} | {depth.queue: BacklogSize.of(depth) for depth in due[:MAX_QUEUES]}
+    sizes_json = json.dumps({queue: -size.jobs if size.at_least else size.jobs for queue, size in sizes.items()})
+    rings = {"periods_s": [*_SLOTS], "slots": [*_SLOTS.values()], "most": MAX_QUEUES + 1}
+    await execute(conn, schema, "record_backlog", sizes=sizes_json, age_s=age_s, **rings)
 
 
 def samples(conn: Connection, schema: str, period_s: int, points: int) -> list[BacklogSample]:
     """The history of the last *points* periods, the latest sample first."""
-    found = rows_sync(conn, schema, "backlog_samples", period_s=period_s, points=points)
-    return [BacklogSample(period, age_s, json.loads(sizes)) for period, age_s, sizes in found]
+    rows = rows_sync(conn, schema, "backlog_samples", period_s=period_s, points=points)
+    return [BacklogSample(period, age_s, json.loads(sizes)) for period, age_s, sizes in rows]

@@ -49,24 +49,24 @@ async def facts(conn: AsyncConnection[Any], schema: str) -> CitusFacts | None:
     """The facts about the server. None if the database does not have Citus."""
     if not await value(conn, schema, "has_citus"):
         return None
-    [(place, others)] = await rows(conn, schema, "citus_place")
+    [(place, other_servers)] = await rows(conn, schema, "citus_place")
     managed = [name for (name,) in await rows(conn, schema, "citus_managed", tables=list(TABLES))]
     one_phase = place == "coordinator" and (
         not await value(conn, schema, "citus_marker")
         or bool(await rows(conn, schema, "citus_unguarded", tables=list(TABLES)))
     )
-    return CitusFacts(place, others, managed, one_phase)
+    return CitusFacts(place, other_servers, managed, one_phase)
 
 
-def managed_problem(found: CitusFacts, schema: str) -> str:
+def managed_problem(citus: CitusFacts, schema: str) -> str:
     """The message about the tables of the queue that Citus manages. Its remedy is MANAGED_REMEDY."""
-    return f"Citus manages these tables of schema {schema}: {', '.join(found.managed)}"
+    return f"Citus manages these tables of schema {schema}: {', '.join(citus.managed)}"
 
 
-def refuse_managed(found: CitusFacts | None, schema: str) -> None:
+def refuse_managed(citus: CitusFacts | None, schema: str) -> None:
     """Raise CitusUnsupported if Citus manages a table of the queue."""
-    if found is not None and found.managed:
-        raise CitusUnsupported(f"{managed_problem(found, schema)}. {MANAGED_REMEDY}")
+    if citus is not None and citus.managed:
+        raise CitusUnsupported(f"{managed_problem(citus, schema)}. {MANAGED_REMEDY}")
 
 
 def placements(table: str, tenant: str | None) -> Operation[list[Placement] | None]:
@@ -74,5 +74,5 @@ def placements(table: str, tenant: str | None) -> Operation[list[Placement] | No
     [row] = yield from ask(DEFAULT_SCHEMA, "has_citus")
     if not row[0]:
         return None
-    found = yield from ask(DEFAULT_SCHEMA, "node_of", table=table, tenant=tenant)
-    return [Placement(*row) for row in found]
+    node_rows = yield from ask(DEFAULT_SCHEMA, "node_of", table=table, tenant=tenant)
+    return [Placement(*row) for row in node_rows]

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation, Row
     from supervisor.model.connections import SyncConn
 
-_REFUSED: Final = "22023"
+_INVALID_PARAMETER: Final = "22023"
 
 
 def command(schema: str, name: str, /, **arguments: object) -> Operation[Row]:
@@ -24,7 +24,7 @@ def command(schema: str, name: str, /, **arguments: object) -> Operation[Row]:
     try:
         [row] = yield from ask(schema, name, **arguments)
     except Exception as error:
-        if sqlstate(error) != _REFUSED:
+        if sqlstate(error) != _INVALID_PARAMETER:
             raise
         field, _, reason = refusal(error).partition(": ")
         raise InvalidJob(field, reason) from None

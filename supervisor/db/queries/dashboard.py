@@ -19,7 +19,7 @@ from psycopg import Connection
 from supervisor.db.fetch import rows_sync
 from supervisor.db.statements import statement
 
-_MOST_WORKERS: Final = 2_000
+_MAX_WORKERS: Final = 2_000
 _PAYLOAD_BYTES: Final = 8_192
 
 
@@ -33,8 +33,8 @@ class PayloadStart(NamedTuple):
 
 def payload_starts(conn: Connection, schema: str, ids: Sequence[int], chars: int = 200) -> dict[int, PayloadStart]:
     """The first *chars* characters of the payloads of *ids*, as far as they are kept."""
-    found = rows_sync(conn, schema, "payload_starts", ids=list(ids), chars=chars, most=_PAYLOAD_BYTES)
-    return {row[0]: PayloadStart(*row[1:]) for row in found}
+    rows = rows_sync(conn, schema, "payload_starts", ids=list(ids), chars=chars, most=_PAYLOAD_BYTES)
+    return {row[0]: PayloadStart(*row[1:]) for row in rows}
 
 
 def with_new_keys(conn: Connection, schema: str, ids: Sequence[int]) -> set[int]:
@@ -60,7 +60,7 @@ class WorkerRow(NamedTuple):
 
 def workers(conn: Connection, schema: str) -> list[WorkerRow]:
     """The workers whose sessions are open."""
-    return [WorkerRow(*row) for row in rows_sync(conn, schema, "workers", limit=_MOST_WORKERS)]
+    return [WorkerRow(*row) for row in rows_sync(conn, schema, "workers", limit=_MAX_WORKERS)]
 
 
 class Named(NamedTuple):
@@ -90,8 +90,8 @@ class JobHolder(NamedTuple):
 
 def holder(conn: Connection, schema: str, job_id: int) -> JobHolder | None:
     """The worker that runs a job. None if the job does not run."""
-    found = rows_sync(conn, schema, "holder", id=job_id)
-    return JobHolder(*found[0]) if found else None
+    rows = rows_sync(conn, schema, "holder", id=job_id)
+    return JobHolder(*rows[0]) if rows else None
 
 
 class MinuteCount(NamedTuple):
@@ -105,8 +105,8 @@ class MinuteCount(NamedTuple):
 
 def lines(conn: Connection, schema: str, *, minutes: int, queues: Iterable[str] | None = None) -> list[MinuteCount]:
     """The counts of the last *minutes* for each of *queues*. None: for all queues together, under the name ''."""
-    wanted = None if queues is None else list(queues)
-    return [MinuteCount(*row) for row in rows_sync(conn, schema, "tally_lines", minutes=minutes, queues=wanted)]
+    names = None if queues is None else list(queues)
+    return [MinuteCount(*row) for row in rows_sync(conn, schema, "tally_lines", minutes=minutes, queues=names)]
 
 
 def look(conn: Connection, schema: str, *, seconds: float) -> None:

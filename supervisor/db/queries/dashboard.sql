@@ -33,8 +33,8 @@ select floor(extract(epoch from clock_timestamp()))::bigint
 -- Returns  id, kind, queue, attempts, max_attempts, crashes. Jobs that have ended are missing.
 -- Index    job_pkey.
 select j.id, j.kind, j.queue, j.attempts, j.max_attempts, j.crashes
-  from unnest(%(ids)s::bigint[]) as named (id)
- cross join lateral (select * from {schema}.job j where j.id = named.id offset 0) j
+  from unnest(%(ids)s::bigint[]) as requested (id)
+ cross join lateral (select * from {schema}.job j where j.id = requested.id offset 0) j
 
 
 -- holder: find the worker that runs a job, and what was reported about the job.
@@ -44,9 +44,9 @@ select j.id, j.kind, j.queue, j.attempts, j.max_attempts, j.crashes
 --          not reported yet). No row if the job does not run.
 -- Index    job_pkey, session_pkey.
 select s.name, s.expires_at, j.started_at,
-       (select one.job from jsonb_array_elements(
-               case when jsonb_typeof(s.doing -> 'jobs') = 'array' then s.doing -> 'jobs' else '[]' end) as one (job)
-         where one.job ->> 'id' = j.id::text limit 1)
+       (select entry.job from jsonb_array_elements(
+               case when jsonb_typeof(s.doing -> 'jobs') = 'array' then s.doing -> 'jobs' else '[]' end) as entry (job)
+         where entry.job ->> 'id' = j.id::text limit 1)
   from {schema}.job j
   join {schema}.session s on s.id = j.lease
  where j.id = %(id)s::bigint

@@ -18,8 +18,8 @@ from psycopg import AsyncConnection
 
 from supervisor.db.fetch import rows
 
-MOST_HOLDERS: Final = 20
-OURS: Final = "pg-supervisor"
+MAX_HOLDERS: Final = 20
+APPLICATION_NAME: Final = "pg-supervisor"
 
 
 class HolderKind(StrEnum):
@@ -53,7 +53,11 @@ class SnapshotHolder:
     @property
     def owner(self) -> str:
         """A label: "supervisor" for one of our own sessions, otherwise the kind."""
-        return "supervisor" if self.kind is HolderKind.SESSION and self.name.startswith(OURS) else str(self.kind)
+        return (
+            "supervisor"
+            if self.kind is HolderKind.SESSION and self.name.startswith(APPLICATION_NAME)
+            else str(self.kind)
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,7 +153,7 @@ class TableHealth:
         )
 
 
-async def table_health(conn: AsyncConnection, schema: str, *, holders: int = MOST_HOLDERS) -> TableHealth:
+async def table_health(conn: AsyncConnection, schema: str, *, holders: int = MAX_HOLDERS) -> TableHealth:
     """Read the state of the queue's tables, and what keeps them from being vacuumed.
 
     Args:
@@ -164,8 +168,8 @@ async def table_health(conn: AsyncConnection, schema: str, *, holders: int = MOS
         tables=tuple(Table(*row) for row in await rows(conn, schema, "health_tables")),
         indexes=await indexes(conn, schema),
         holders=tuple(
-            SnapshotHolder(HolderKind(kind), name or "", *rest)
-            for kind, name, *rest in await rows(conn, schema, "health_horizon", limit=holders)
+            SnapshotHolder(HolderKind(kind), name or "", *columns)
+            for kind, name, *columns in await rows(conn, schema, "health_horizon", limit=holders)
         ),
         slots=tuple(Slot(*row) for row in await rows(conn, schema, "health_slots")),
         notification_queue=server[0],

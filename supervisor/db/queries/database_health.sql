@@ -44,7 +44,7 @@ select h.kind, h.name, h.pid, h.username, h.state, h.began, extract(epoch from c
 --          vacuumed. If a crash has reset the statistics, it uses the row count of the last vacuum.
 -- Locks    only those for reading a size (access share, for a moment).
 -- Reads    only statistics and catalogs. Equal keys share an entry, so the estimate of bloat is rather too low.
-with found as (
+with relations as (
     select t.oid as table_oid, t.relname as table_name, i.oid, i.relname as name, x.indisvalid as valid,
            x.indpred is not null as partial, i.reltuples, x.indkey, x.indnatts,
            pg_catalog.pg_relation_size(i.oid) as bytes,
@@ -61,7 +61,7 @@ with found as (
     -- A column of fixed length needs no statistics. Neither does an expression, because all of ours are numbers.
     select f.oid, bool_and(k.attnum = 0 or a.attlen > 0 or p.avg_width is not null) as known,
            sum(case when k.attnum = 0 then 8 when a.attlen > 0 then a.attlen else coalesce(p.avg_width, 0) end) as width
-      from found f
+      from relations f
      cross join lateral pg_catalog.unnest(f.indkey::smallint[]) as k (attnum)
       left join pg_catalog.pg_attribute a on a.attrelid = f.table_oid and a.attnum = k.attnum and k.attnum > 0
       left join pg_catalog.pg_stats p on p.schemaname = {schema_literal} and p.tablename = f.table_name and p.attname = a.attname
@@ -69,7 +69,7 @@ with found as (
 )
 select f.table_name, f.name, f.bytes, case when n.live is not null then greatest(0, f.bytes - n.live) end::bigint, f.valid,
        case when n.entered is not null and f.reltuples >= 0 then greatest(0, f.bytes - n.entered) end::bigint
-  from found f
+  from relations f
   join keys k on k.oid = f.oid
   left join pg_catalog.pg_stat_all_tables s on s.relid = f.table_oid
  cross join (select pg_catalog.current_setting('block_size')::float8 as size) b
@@ -124,7 +124,7 @@ select s.slot_name::text, s.slot_type, s.database::text, s.active,
 --          null for the history, because whole partitions are dropped there.
 -- Locks    only those for reading a size (access share, for a moment).
 -- Reads    only statistics and catalogs, never a table. So it costs the same with ten million rows.
-with found as (
+with relations as (
     select c.oid, c.reltuples, c.relfrozenxid, i.inhparent is not null as partition,
            case when i.inhparent is not null then 'history' else c.relname end as name,
            coalesce((select o.option_value::integer from pg_catalog.pg_options_to_table(c.reloptions) o
@@ -141,7 +141,7 @@ with found as (
            -- After a crash the statistics begin at zero. Then the count of the last vacuum or analyze is closer.
            case when s.n_live_tup > 0 or greatest(s.last_vacuum, s.last_autovacuum, s.last_analyze, s.last_autoanalyze) is not null
                 then s.n_live_tup else greatest(f.reltuples, 0) end::float8 as rows
-      from found f
+      from relations f
       left join pg_catalog.pg_stat_all_tables s on s.relid = f.oid
 ), widths as (
     select c.oid, count(p.attname) as known, coalesce(sum((1 - p.null_frac) * p.avg_width), 0) as width

@@ -10,8 +10,8 @@ import psycopg
 from supervisor.db import statements
 from supervisor.db.schema import naming
 
-_PATIENCE_S: Final = 2
-_QUESTION: Final = """
+_CONNECT_TIMEOUT_S: Final = 2
+_FACTS_QUERY: Final = """
     select current_schemas(false)::text[], pg_is_in_recovery(), exists (
         select from pg_catalog.pg_proc p join pg_catalog.pg_namespace n on n.oid = p.pronamespace
          where n.nspname = {schema_literal} and p.proname = 'was_served'
@@ -33,11 +33,11 @@ class BehindAddress(NamedTuple):
     in_use: bool
 
 
-def identify(address: str, schema: str) -> BehindAddress | None:
-    """Ask the database at *address*. None if it does not answer."""
+def identify(url: str, schema: str) -> BehindAddress | None:
+    """Ask the database at *url*. None if it does not answer."""
     try:
-        with psycopg.connect(address, autocommit=True, connect_timeout=_PATIENCE_S) as conn:
-            [(schemas, standby, in_use)] = conn.execute(statements.render(_QUESTION, schema).encode()).fetchall()
+        with psycopg.connect(url, autocommit=True, connect_timeout=_CONNECT_TIMEOUT_S) as conn:
+            [(schemas, standby, in_use)] = conn.execute(statements.render(_FACTS_QUERY, schema).encode()).fetchall()
             if in_use:
                 [(in_use,)] = conn.execute(statements.render("select {schema}.was_served()", schema).encode())
                 with suppress(psycopg.errors.InsufficientPrivilege):  # such a role could not show these jobs either

@@ -24,8 +24,8 @@ from supervisor.db.schema.migrate import migrate
 from supervisor.errors import SettingsInvalid, SupervisorError
 
 SCHEMA: Final = "supervisor_demo"
-_NAME: Final = sql.Identifier(SCHEMA)
-_CALLS: Final = """
+_SCHEMA_IDENTIFIER: Final = sql.Identifier(SCHEMA)
+_CREATE_CALL_TABLE: Final = """
 create table {schema}.lab_call (
     kind text, job_id bigint, attempt int, pid int, at timestamptz default clock_timestamp()
 )
@@ -79,7 +79,7 @@ class LabDatabase:
         return await connect(conninfo, statement_timeout_s=15.0, connect_timeout_s=5.0)
 
     def _rows(self, query: LiteralString, parameters: Sequence[object] = ()) -> list[tuple[Any, ...]]:
-        return self._conn.execute(sql.SQL(query).format(schema=_NAME), parameters).fetchall()
+        return self._conn.execute(sql.SQL(query).format(schema=_SCHEMA_IDENTIFIER), parameters).fetchall()
 
     def statuses(self) -> dict[str, int]:
         """The number of jobs in each status."""
@@ -91,7 +91,7 @@ class LabDatabase:
 
     def callers(self, ids: Sequence[int]) -> set[int]:
         """The pids of the processes that ran handlers for the jobs *ids*."""
-        return {r[0] for r in self._rows("select pid from {schema}.lab_call where job_id = any (%s)", [list(ids)])}
+        return {row[0] for row in self._rows("select pid from {schema}.lab_call where job_id = any (%s)", [list(ids)])}
 
     def since_last_first_call_s(self, ids: Sequence[int]) -> float:
         """Seconds since the last of the jobs was called for the first time, by the database's clock."""
@@ -143,8 +143,8 @@ class LabDatabase:
             "join {schema}.lab_call b on b.job_id = a.job_id and b.attempt = a.attempt + 1 "
             "where a.kind = %s and a.attempt = %s"
         )
-        found = self._rows(query, [kind, after_attempt])[0][0]
-        return None if found is None else float(found)
+        seconds = self._rows(query, [kind, after_attempt])[0][0]
+        return None if seconds is None else float(seconds)
 
 
 @contextmanager
@@ -161,11 +161,11 @@ def lab_database(conninfo: str) -> Iterator[LabDatabase]:
         refusals(SCHEMA),
         connect_sync(service_conninfo(conninfo, "pg-supervisor demo", 5.0), statement_timeout_s=0) as conn,
     ):
-        _claim(conn)
+        _lock_schema(conn)
         _drop(conn)
         try:
             migrate(conninfo, SCHEMA)
-            conn.execute(sql.SQL(_CALLS).format(schema=_NAME))
+            conn.execute(sql.SQL(_CREATE_CALL_TABLE).format(schema=_SCHEMA_IDENTIFIER))
             yield LabDatabase(conn, conninfo)
         finally:
             if not conn.closed:
@@ -184,17 +184,17 @@ def _with_setting(conninfo: str, setting: str) -> str:
     return make_conninfo(conninfo, options=f"{conninfo_to_dict(conninfo).get('options') or ''} -c{setting}".strip())
 
 
-def _claim(conn: Connection) -> None:
+def _lock_schema(conn: Connection) -> None:
     if is_pooled(conn):
         remedy = "connect directly to the server, or list a session-mode pooler in SUPERVISOR_DIRECT_HOSTS"
         raise SettingsInvalid([f"the connection goes through a pooler, which would keep the demo's lock: {remedy}"])
     row = conn.execute("select pg_try_advisory_lock(hashtextextended('pg-supervisor demo', 0))").fetchone()
     if not row or not row[0]:
         raise SchemaTaken("another `supervisor demo` runs in this database: wait for it, or use another database")
-    there, ours = conn.execute(
+    schema_exists, is_demo_schema = conn.execute(
         "select to_regnamespace(%s) is not null, to_regclass(%s) is not null", (SCHEMA, f"{SCHEMA}.lab_call")
     ).fetchone() or (False, False)
-    if there and not ours:
+    if schema_exists and not is_demo_schema:
         raise SchemaTaken(f"schema {SCHEMA!r} exists and is not a demo's: drop or rename it, or use another database")
 
 

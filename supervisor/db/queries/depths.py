@@ -22,10 +22,11 @@ T = TypeVar("T")
 MOST_COUNTED: Final = 10_000
 """The most jobs of one status that are counted per lane."""
 LEAST_COUNTED: Final = 100
-MOST_COUNTED_IN_ALL: Final = 200_000
+"""The smallest limit that a lane gets, however many lanes share the budget."""
+MAX_COUNTED_TOTAL: Final = 200_000
 """The most jobs of one status that are counted in all lanes together, unless there are thousands of lanes."""
 _SAMPLED_PAGES: Final = 1_024
-_LEAST_PAGES: Final = 8  # sampled pages with due jobs of a queue; fewer give no useful estimate
+_MIN_PAGES: Final = 8  # sampled pages with due jobs of a queue; fewer give no useful estimate
 PLANS: Final = (
     "select set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true), "
     "set_config('enable_sort', 'off', true), set_config('jit', 'off', true)"
@@ -83,15 +84,15 @@ class Depths:
     lanes: int = 0
 
 
-class _Question(NamedTuple):
-    """A statement to run. A *hasty* one can be slowed by dead rows, so it has a short timeout and may yield None."""
+class _Query(NamedTuple):
+    """A statement to run. One that dead rows can slow down has a *short_timeout*, and may yield None."""
 
     name: str
     limit: int
-    hasty: bool
+    short_timeout: bool
 
 
-_Counting: TypeAlias = Generator[_Question, list[FetchedRow] | None, T]
+_Counting: TypeAlias = Generator[_Query, list[FetchedRow] | None, T]
 
 
 class _ByQueue(dict[str, Depth]):
@@ -101,111 +102,124 @@ class _ByQueue(dict[str, Depth]):
 
 async def depths(conn: AsyncConnection, schema: str) -> Depths:
     """Count the jobs of the lanes that are registered, and all dead ones."""
-    counting = _count(MOST_COUNTED, MOST_COUNTED_IN_ALL, running=True)
-    asked = _next(counting, None)
-    while isinstance(asked, _Question):
-        hasty = asked.hasty
+    counting = _count(MOST_COUNTED, MAX_COUNTED_TOTAL, running=True)
+    query = _advance(counting, None)
+    while isinstance(query, _Query):
+        short_timeout = query.short_timeout
         try:
             async with conn.transaction():
-                await conn.execute(hasty_plans() if hasty else PLANS)
-                while isinstance(asked, _Question) and asked.hasty == hasty:
-                    asked = _next(counting, await rows(conn, schema, asked.name, limit=asked.limit))
+                await conn.execute(hasty_plans() if short_timeout else PLANS)
+                while isinstance(query, _Query) and query.short_timeout == short_timeout:
+                    query = _advance(counting, await rows(conn, schema, query.name, limit=query.limit))
         except errors.QueryCanceled:
-            if not hasty or isinstance(asked, Depths):
+            if not short_timeout or isinstance(query, Depths):
                 raise
-            asked = _next(counting, None)
-    return asked
+            query = _advance(counting, None)
+    return query
 
 
 def depths_sync(conn: Connection, schema: str, *, most: int, in_all: int, running: bool) -> Depths:
     """Like `depths`, counting up to *most* jobs per lane and *in_all* in total, and running jobs if *running*."""
     counting = _count(most, in_all, running=running)
-    asked = _next(counting, None)
-    while isinstance(asked, _Question):
-        hasty = asked.hasty
+    query = _advance(counting, None)
+    while isinstance(query, _Query):
+        short_timeout = query.short_timeout
         try:
             with conn.transaction():
-                conn.execute(hasty_plans() if hasty else PLANS)
-                while isinstance(asked, _Question) and asked.hasty == hasty:
-                    asked = _next(counting, rows_sync(conn, schema, asked.name, limit=asked.limit))
+                conn.execute(hasty_plans() if short_timeout else PLANS)
+                while isinstance(query, _Query) and query.short_timeout == short_timeout:
+                    query = _advance(counting, rows_sync(conn, schema, query.name, limit=query.limit))
         except errors.QueryCanceled:
-            if not hasty or isinstance(asked, Depths):
+            if not short_timeout or isinstance(query, Depths):
                 raise
-            asked = _next(counting, None)
-    return asked
+            query = _advance(counting, None)
+    return query
 
 
-def _next(counting: _Counting[Depths], answer: list[FetchedRow] | None) -> _Question | Depths:
+def _advance(counting: _Counting[Depths], result: list[FetchedRow] | None) -> _Query | Depths:
     try:
-        return counting.send(answer)
+        return counting.send(result)
     except StopIteration as end:
         return cast(Depths, end.value)
 
 
-def _count(most: int, in_all: int, *, running: bool) -> _Counting[Depths]:
-    found = _ByQueue()
-    lanes = sum(row[0] for row in (yield _Question("health_lanes", 0, False)) or ())
+def _count(max_per_lane: int, max_total: int, *, running: bool) -> _Counting[Depths]:
+    by_queue = _ByQueue()
+    lanes = sum(row[0] for row in (yield _Query("health_lanes", 0, False)) or ())
 
-    queued, due_limit = yield from _within(
-        "lane_depths", lanes, most, in_all, lambda row, limit: max(row[2:4]) > limit, hasty=False
+    queued, due_limit = yield from _count_within_budget(
+        "lane_depths", lanes, max_per_lane, max_total, lambda row, limit: max(row[2:4]) > limit, short_timeout=False
     )
-    for queue, _, due, later, waited, in_steps, more in queued or ():
-        depth = found[queue]
+    for queue, _, due, later, waited_s, in_steps, has_more in queued or ():
+        depth = by_queue[queue]
         depth.add("due", due, due_limit)
         depth.add("scheduled", later - in_steps, due_limit, more=later > due_limit)
-        depth.add("waiting", in_steps, due_limit, more=more)
-        if waited is not None:
-            depth.oldest_due_s = max(waited, depth.oldest_due_s or 0.0)
+        depth.add("waiting", in_steps, due_limit, more=has_more)
+        if waited_s is not None:
+            depth.oldest_due_s = max(waited_s, depth.oldest_due_s or 0.0)
 
-    if any("due" in depth.at_least for depth in found.values()):
-        for queue, jobs, pages in (yield _Question("sampled_due", _SAMPLED_PAGES, True)) or ():
-            if queue in found and "due" in (depth := found[queue]).at_least and pages >= _LEAST_PAGES:
-                depth.due_estimate, depth.due_margin = max(jobs, depth.due), max(jobs // 100, 2 * jobs // pages)
+    if any("due" in depth.at_least for depth in by_queue.values()):
+        for queue, jobs, pages in (yield _Query("sampled_due", _SAMPLED_PAGES, True)) or ():
+            if queue in by_queue and "due" in (depth := by_queue[queue]).at_least and pages >= _MIN_PAGES:
+                depth.due_estimate = max(jobs, depth.due)
+                depth.due_margin = max(jobs // 100, 2 * jobs // pages)
 
     claimed = None
     if running:
-        claimed, limit = yield from _within("health_running", lanes, MOST_COUNTED, in_all, lambda row, _: row[3])
-        for queue, jobs, ran_s, more in claimed or ():
-            found[queue].add("running", jobs, limit, more=more)
+        claimed, limit = yield from _count_within_budget(
+            "health_running", lanes, MOST_COUNTED, max_total, lambda row, _: row[3]
+        )
+        for queue, jobs, ran_s, has_more in claimed or ():
+            by_queue[queue].add("running", jobs, limit, more=has_more)
             if ran_s is not None:
-                found[queue].oldest_running_s = max(ran_s, found[queue].oldest_running_s or 0.0)
+                by_queue[queue].oldest_running_s = max(ran_s, by_queue[queue].oldest_running_s or 0.0)
 
-    parked, limit = yield from _within("waiting_depths", lanes, most, in_all, lambda row, limit: row[1] > limit)
+    parked, limit = yield from _count_within_budget(
+        "waiting_depths", lanes, max_per_lane, max_total, lambda row, limit: row[1] > limit
+    )
     for queue, jobs in parked or ():
-        found[queue].add("waiting", jobs, limit)
+        by_queue[queue].add("waiting", jobs, limit)
     at_gates = parked
     if parked:  # each of these rows costs several look-ups
-        at_gates, limit = yield from _within(
-            "later_at_gates", len(parked), MOST_COUNTED, in_all // 4, lambda row, _: row[2]
+        at_gates, limit = yield from _count_within_budget(
+            "later_at_gates", len(parked), MOST_COUNTED, max_total // 4, lambda row, _: row[2]
         )
-    for queue, jobs, more in [(queue, 0, True) for queue in found] if at_gates is None else at_gates:
-        found[queue].add("later_at_gates", jobs, limit, more=more)
+    for queue, jobs, has_more in [(queue, 0, True) for queue in by_queue] if at_gates is None else at_gates:
+        by_queue[queue].add("later_at_gates", jobs, limit, more=has_more)
 
     # Queues with dead jobs may have no lane any more, so their number is not known: begin with the least share.
-    dead, limit = yield from _within("dead_depths", in_all, MOST_COUNTED, in_all, lambda row, limit: row[1] > limit)
+    dead, limit = yield from _count_within_budget(
+        "dead_depths", max_total, MOST_COUNTED, max_total, lambda row, limit: row[1] > limit
+    )
     for queue, jobs in dead or ():
-        found[queue].add("dead", jobs, limit)
+        by_queue[queue].add("dead", jobs, limit)
 
-    for depth in found.values():
+    for depth in by_queue.values():
         depth.add("dead", 0, 0, more=dead is None)
         depth.running = None if claimed is None else depth.running
         depth.waiting = None if parked is None else depth.waiting
-    return Depths(tuple(found[queue] for queue in sorted(found)), due_limit, lanes)
+    return Depths(tuple(by_queue[queue] for queue in sorted(by_queue)), due_limit, lanes)
 
 
-def _within(
-    name: str, lanes: int, most: int, in_all: int, is_cut: Callable[[FetchedRow, int], bool], *, hasty: bool = True
+def _count_within_budget(
+    name: str,
+    lanes: int,
+    max_per_lane: int,
+    max_total: int,
+    is_truncated: Callable[[FetchedRow, int], bool],
+    *,
+    short_timeout: bool = True,
 ) -> _Counting[tuple[list[FetchedRow] | None, int]]:
-    """Run the statement *name* within the budget *in_all*. Return its rows, and the limit of each count."""
+    """Run the statement *name* within the budget *max_total*. Return its rows, and the limit of each count."""
 
-    def share(among: int) -> int:
-        return min(most, max(LEAST_COUNTED, in_all // max(1, among)))
+    def share(lane_count: int) -> int:
+        return min(max_per_lane, max(LEAST_COUNTED, max_total // max(1, lane_count)))
 
     limit = share(lanes)
-    answer = yield _Question(name, limit + 1, hasty)
-    cut = sum(is_cut(row, limit) for row in answer or ())
-    if cut and share(cut) >= min(most, 2 * limit) > limit:
-        further = yield _Question(name, share(cut) + 1, hasty)
-        if further is not None:
-            return further, share(cut)
-    return answer, limit
+    result = yield _Query(name, limit + 1, short_timeout)
+    truncated = sum(is_truncated(row, limit) for row in result or ())
+    if truncated and share(truncated) >= min(max_per_lane, 2 * limit) > limit:
+        recount = yield _Query(name, share(truncated) + 1, short_timeout)
+        if recount is not None:
+            return recount, share(truncated)
+    return result, limit

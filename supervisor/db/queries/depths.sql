@@ -79,14 +79,14 @@ select count(*) from {schema}.lane
 -- Index    job_lane from its start. Before a lane's low-water mark there may be many dead rows that an old snapshot
 --          keeps from being vacuumed. They make this count slow, so the caller limits the time.
 select l.queue, x.count, extract(epoch from clock_timestamp() - x.first)::float8,
-       x.seen = %(limit)s and exists (select from {schema}.session s where s.closed_at is null)
+       x.rows_read = %(limit)s and exists (select from {schema}.session s where s.closed_at is null)
   from {schema}.lane l
  cross join lateral (
-       select count(y.lease), min(y.started_at) filter (where y.lease is not null) as first, count(*) as seen
+       select count(y.lease), min(y.started_at) filter (where y.lease is not null) as first, count(*) as rows_read
          from (select j.lease, j.started_at from {schema}.job j
                 where j.queue = l.queue and j.priority = l.priority and j.run_at <= now()
                 order by j.run_at, j.id + 0 limit %(limit)s) y) x
- where x.seen > 0
+ where x.rows_read > 0
 
 
 -- dead_depths: count the dead jobs of each queue.
@@ -95,13 +95,13 @@ select l.queue, x.count, extract(epoch from clock_timestamp() - x.first)::float8
 -- Returns  queue, count. A queue without dead jobs is missing.
 -- Locks    none.
 -- Index    dead_letter_kinds, twice per queue. A migration may still be building it, so the caller limits the time.
-with recursive one as (
+with recursive dead_queues as (
     (select d.queue from {schema}.dead_letter d order by d.queue limit 1)
     union all
     select (select d.queue from {schema}.dead_letter d where d.queue > o.queue order by d.queue limit 1)
-      from one o where o.queue is not null)
+      from dead_queues o where o.queue is not null)
 select o.queue, x.count
-  from one o
+  from dead_queues o
  cross join lateral (
        select count(*) from (
            select from {schema}.dead_letter d where d.queue = o.queue and d.status = 'dead' order by d.kind limit %(limit)s) y) x

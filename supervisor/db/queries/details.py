@@ -23,19 +23,19 @@ if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
 
 _PARAMETER: Final = re.compile(r"%\((\w+)\)s")
-_TIMES: Final = ("_at", "until", "start_by", "finish_by")
-_TEXTS: Final = ("payload", "headers", "result")
+_TIME_SUFFIXES: Final = ("_at", "until", "start_by", "finish_by")
+_JSON_COLUMNS: Final = ("payload", "headers", "result")
 
 
 @cache
-def _text(schema: str) -> str:
+def _details_query(schema: str) -> str:
     job, steps = (
-        _PARAMETER.sub(lambda found: "wanted.job" if found[1] == "id" else "null", statement(name, schema).decode())
+        _PARAMETER.sub(lambda match: "wanted.job" if match[1] == "id" else "null", statement(name, schema).decode())
         for name in ("show_job", "job_steps")
     )
     return (
-        f"select (to_jsonb(j) - array{list(_TEXTS)})::text, (select json_agg(s)::text from ({steps}) s),"
-        f" {', '.join(f'j.{name}::text' for name in _TEXTS)}"
+        f"select (to_jsonb(j) - array{list(_JSON_COLUMNS)})::text, (select json_agg(s)::text from ({steps}) s),"
+        f" {', '.join(f'j.{name}::text' for name in _JSON_COLUMNS)}"
         f" from unnest(%s::bigint[]) with ordinality as wanted (job, place) cross join lateral ({job} offset 0) j"
         " order by wanted.place"
     )
@@ -43,14 +43,14 @@ def _text(schema: str) -> str:
 
 def details(schema: str, ids: Sequence[int]) -> Operation[list[dict[str, Any]]]:
     """The jobs of *ids* that exist, in this order, with their `steps`. Payload, headers and result are JSON texts."""
-    text = yield from permitted(schema, _text(schema))
+    text = yield from permitted(schema, _details_query(schema))
     return [
-        _with_times(json.loads(job))
-        | dict(zip(_TEXTS, texts, strict=True))
-        | {"steps": [_with_times(step) for step in json.loads(steps or "[]")]}
+        _parse_times(json.loads(job))
+        | dict(zip(_JSON_COLUMNS, texts, strict=True))
+        | {"steps": [_parse_times(step) for step in json.loads(steps or "[]")]}
         for job, steps, *texts in (yield from send(schema, text, numbers(ids)))
     ]
 
 
-def _with_times(row: dict[str, Any]) -> dict[str, Any]:
-    return row | {name: moment(text) for name, text in row.items() if name.endswith(_TIMES)}
+def _parse_times(row: dict[str, Any]) -> dict[str, Any]:
+    return row | {name: moment(text) for name, text in row.items() if name.endswith(_TIME_SUFFIXES)}

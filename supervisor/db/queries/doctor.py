@@ -22,7 +22,7 @@ from psycopg.rows import tuple_row
 
 from supervisor.db import fetch
 from supervisor.db.connections.link import answered, connect, first_line, service_conninfo
-from supervisor.db.connections.listener import leads_elsewhere, listen, self_test_payload, unlisten
+from supervisor.db.connections.listener import describe_wrong_database, listen, self_test_payload, unlisten
 from supervisor.db.queries import citus as citus_sql
 from supervisor.db.queries import database_health as health_sql
 from supervisor.db.queries import set_aside as set_aside_sql
@@ -40,12 +40,12 @@ from supervisor.outbox.queries.operator import MOST_PER_PART, OutboxState
 from supervisor.runtime import direct_hosts
 
 LOCK_WAIT_MS: Final = 1000
-HEAR_S: Final = 3.0
-_CLOCK_TRIES: Final = 5
-_LEAST_SAMPLE: Final = 20
-_MOST_SAMPLED: Final = 200_000
-"""The most rows to read from all lanes together. Each lane is still read for _LEAST_SAMPLE rows."""
-_BEGIN: Final = (
+NOTIFICATION_TIMEOUT_S: Final = 3.0
+_CLOCK_SAMPLES: Final = 5
+_MIN_SAMPLE: Final = 20
+_MAX_SAMPLED: Final = 200_000
+"""The most rows to read from all lanes together. Each lane is still read for _MIN_SAMPLE rows."""
+_TRANSACTION_SETTINGS: Final = (
     "select set_config('statement_timeout', %s, true), set_config('lock_timeout', %s, true), "
     "set_config('enable_seqscan', %s, true), set_config('enable_bitmapscan', %s, true), "
     "set_config('enable_sort', %s, true), set_config('jit', 'off', true)"
@@ -79,8 +79,8 @@ class ServerFacts(NamedTuple):
         return int(self.settings.get(name) or 0) / 1000
 
 
-class Lack(NamedTuple):
-    """A privilege that the role lacks."""
+class MissingPrivilege(NamedTuple):
+    """A privilege that the role lacks. *what* is the type of the object: schema, table or function."""
 
     what: str
     name: str
@@ -176,7 +176,7 @@ class Asker:
     def __init__(self, conn: AsyncConnection, schema: str, *, patience_s: float) -> None:
         self._conn = conn
         self._schema = schema
-        self._patience = str(int(patience_s * 1000))
+        self._timeout_ms = str(int(patience_s * 1000))
 
     async def pooled(self) -> bool:
         """Whether the connection leads through a pooler. Then the session's pid differs from the reported one."""
@@ -212,7 +212,7 @@ class Asker:
 
     async def lacks(
         self, rights: Sequence[tuple[str, str]], functions: Sequence[str], role: str | None = None
-    ) -> list[Lack]:
+    ) -> list[MissingPrivilege]:
         """Return those of *rights* (table, right) and *functions* that *role* lacks, by default this one."""
         rows = await self._rows(
             "doctor_rights",
@@ -221,11 +221,11 @@ class Asker:
             functions=list(functions),
             role=role,
         )
-        return [Lack(*row) for row in rows]
+        return [MissingPrivilege(*row) for row in rows]
 
     async def citus(self) -> citus_sql.CitusFacts | None:
         """What Citus means for the queue. None if the database does not have it."""
-        async with self._asking():
+        async with self._transaction():
             return await citus_sql.facts(self._conn, self._schema)
 
     async def citus_copies(self) -> int:
@@ -239,8 +239,8 @@ class Asker:
 
     async def citus_crossing(self) -> list[tuple[str, bool, list[str]]]:
         """For each other server: its address, whether it has answered, and the sessions here that have used it."""
-        async with self._asking():
-            await fetch.rows(self._conn, self._schema, "citus_patience", wait_ms=str(int(self._patience) // 2))
+        async with self._transaction():
+            await fetch.rows(self._conn, self._schema, "citus_patience", wait_ms=str(int(self._timeout_ms) // 2))
             return await fetch.rows(self._conn, self._schema, "citus_crossing")
 
     async def outbox(self) -> OutboxState:
@@ -316,17 +316,17 @@ class Asker:
     async def stray_leases(self, *, late_s: float, limit: int) -> tuple[int, list[int]]:
         """Jobs that are leased, but whose session no longer exists: their number, and some ids."""
         limit = await self._per_lane(limit)
-        [[count, ids]] = await self._rows("doctor_leases", plans=True, late_s=late_s, limit=limit)
+        [[count, ids]] = await self._rows("doctor_leases", pin_plans=True, late_s=late_s, limit=limit)
         return count, ids
 
     async def restarts(self, *, limit: int) -> list[tuple[str, int, list[int]]]:
         """Jobs that keep being interrupted: each kind, the number of its jobs, and some ids."""
-        found = await self._rows("doctor_restarts", plans=True, limit=await self._per_lane(limit))
-        return [(kind, count, ids) for kind, count, ids in found]
+        rows = await self._rows("doctor_restarts", pin_plans=True, limit=await self._per_lane(limit))
+        return [(kind, count, ids) for kind, count, ids in rows]
 
     async def due(self) -> dict[str, float]:
         """For each queue, the seconds that its first due job has waited."""
-        return dict(await self._rows("doctor_due", plans=True))
+        return dict(await self._rows("doctor_due", pin_plans=True))
 
     async def names(self) -> tuple[list[str], list[str]]:
         """The kinds whose handlers have run here, and the queues that these declare or that are in use."""
@@ -343,7 +343,7 @@ class Asker:
         Returns:
             The kind, its jobs, how many of these were put back as unknown, and the ids of keys that workers lacked.
         """
-        rows = await self._rows("doctor_kinds", plans=True, limit=await self._per_lane(limit))
+        rows = await self._rows("doctor_kinds", pin_plans=True, limit=await self._per_lane(limit))
         return [(row[0], row[1], row[2], row[3]) for row in rows]
 
     async def queues(self) -> list[QueueFacts]:
@@ -352,32 +352,36 @@ class Asker:
 
     async def held_keys(self, *, limit: int) -> list[HeldKey]:
         """Ordering keys that dead jobs hold, those with the most waiting jobs first. At most *limit* keys are read."""
-        rows = await self._rows("doctor_keys", plans=True, limit=limit, some=_LEAST_SAMPLE * 50)
+        rows = await self._rows("doctor_keys", pin_plans=True, limit=limit, some=_MIN_SAMPLE * 50)
         return [HeldKey(*row) for row in rows]
 
     async def dead_parents(self, *, limit: int) -> list[DeadParent]:
         """Jobs that are blocked by dead prerequisite jobs. At most *limit* links between jobs are read."""
-        return [DeadParent(*row) for row in await self._rows("doctor_parents", plans=True, limit=limit)]
+        return [DeadParent(*row) for row in await self._rows("doctor_parents", pin_plans=True, limit=limit)]
 
     async def blocking_follow_ups(self, *, older_s: float, limit: int) -> list[BlockingFollowUp]:
         """Failure handlers' jobs that block other jobs. At most *limit* held keys and links between jobs are read."""
-        rows = await self._rows("doctor_follow_ups", plans=True, older_s=older_s, limit=limit)
+        rows = await self._rows("doctor_follow_ups", pin_plans=True, older_s=older_s, limit=limit)
         return [BlockingFollowUp(*row) for row in rows]
 
     async def stranded_workflows(self) -> list[StrandedWorkflows]:
         """The workflows that need a newer version than the deployed one, by kind."""
-        return [StrandedWorkflows(*row) for row in await self._rows("stranded_workflows", plans=True, limit=MOST_HELD)]
+        return [
+            StrandedWorkflows(*row) for row in await self._rows("stranded_workflows", pin_plans=True, limit=MOST_HELD)
+        ]
 
     async def held_compensations(self) -> list[HeldCompensations]:
         """Dead workflows whose compensation waits for a decision, by kind."""
-        return [HeldCompensations(*row) for row in await self._rows("held_compensations", plans=True, limit=MOST_HELD)]
+        return [
+            HeldCompensations(*row) for row in await self._rows("held_compensations", pin_plans=True, limit=MOST_HELD)
+        ]
 
     async def odd_gates(self, *, limit: int) -> dict[str, list[int]]:
         """Ids in inconsistent rows of `gated`. gone: the job no longer exists. stuck: it is blocked by nothing."""
-        found: dict[str, list[int]] = {"gone": [], "stuck": []}
-        for what, job_id in await self._rows("doctor_gated", plans=True, limit=await self._per_lane(limit)):
-            found[what].append(job_id)
-        return found
+        ids_by_problem: dict[str, list[int]] = {"gone": [], "stuck": []}
+        for problem, job_id in await self._rows("doctor_gated", pin_plans=True, limit=await self._per_lane(limit)):
+            ids_by_problem[problem].append(job_id)
+        return ids_by_problem
 
     async def ids(self) -> list[tuple[str, float | None, str, bool]]:
         """Each sequence: its name, the share of its numbers that is used, its type, and whether it cycles."""
@@ -392,19 +396,19 @@ class Asker:
 
     async def health(self) -> health_sql.TableHealth:
         """Sizes of tables, dead rows, old snapshots and replication slots."""
-        async with self._asking():
+        async with self._transaction():
             return await health_sql.table_health(self._conn, self._schema)
 
     async def skew(self) -> Skew:
         """Compare the server's clock with this host's clock several times. Return the most exact result."""
         best = Skew(0.0, float("inf"))
-        for _ in range(_CLOCK_TRIES):
-            async with self._asking(), self._conn.cursor(row_factory=tuple_row) as cur:
-                before, began = time.time(), time.monotonic()
+        for _ in range(_CLOCK_SAMPLES):
+            async with self._transaction(), self._conn.cursor(row_factory=tuple_row) as cur:
+                wall_time, started_at = time.time(), time.monotonic()
                 row = await (await cur.execute(statement("now", self._schema))).fetchone()
-                took = time.monotonic() - began
-            if row is not None and took / 2 < best.bound_s:
-                best = Skew(float(row[0]) - (before + took / 2), took / 2)
+                round_trip_s = time.monotonic() - started_at
+            if row is not None and round_trip_s / 2 < best.bound_s:
+                best = Skew(float(row[0]) - (wall_time + round_trip_s / 2), round_trip_s / 2)
         return best
 
     async def stuck_jobs(self) -> list[stuck_sql.StuckJob]:
@@ -422,18 +426,20 @@ class Asker:
     async def _per_lane(self, limit: int) -> int:
         """*limit*, or less if there are many lanes."""
         [[lanes]] = await self._rows("health_lanes")
-        return max(_LEAST_SAMPLE, min(limit, _MOST_SAMPLED // max(1, int(lanes))))
+        return max(_MIN_SAMPLE, min(limit, _MAX_SAMPLED // max(1, int(lanes))))
 
     @asynccontextmanager
-    async def _asking(self, *, plans: bool = False) -> AsyncIterator[None]:
-        off = "off" if plans else "on"
+    async def _transaction(self, *, pin_plans: bool = False) -> AsyncIterator[None]:
+        scans = "off" if pin_plans else "on"
         async with self._conn.transaction():
             # Do not prepare statements: behind a pooler they would stay in a session that others use.
-            await self._conn.execute(_BEGIN, (self._patience, str(LOCK_WAIT_MS), off, off, off), prepare=False)
+            await self._conn.execute(
+                _TRANSACTION_SETTINGS, (self._timeout_ms, str(LOCK_WAIT_MS), scans, scans, scans), prepare=False
+            )
             yield
 
-    async def _rows(self, name: str, *, plans: bool = False, **params: Any) -> list[Any]:
-        async with self._asking(plans=plans), self._conn.cursor(row_factory=tuple_row) as cur:
+    async def _rows(self, name: str, *, pin_plans: bool = False, **params: Any) -> list[Any]:
+        async with self._transaction(pin_plans=pin_plans), self._conn.cursor(row_factory=tuple_row) as cur:
             await cur.execute(statement(name, self._schema), params or None, prepare=False)
             return await cur.fetchall()
 
@@ -449,12 +455,12 @@ async def asking(
     Raises:
         DatabaseUnavailable: No server can be reached.
     """
-    made = service_conninfo(conninfo, name, connect_timeout_s)
+    full_conninfo = service_conninfo(conninfo, name, connect_timeout_s)
     try:
-        conn = await connect(made, statement_timeout_s=patience_s, connect_timeout_s=connect_timeout_s)
+        conn = await connect(full_conninfo, statement_timeout_s=patience_s, connect_timeout_s=connect_timeout_s)
     except DatabaseUnavailable:
-        made = psycopg.conninfo.make_conninfo(made, target_session_attrs="any")
-        conn = await connect(made, statement_timeout_s=patience_s, connect_timeout_s=connect_timeout_s)
+        full_conninfo = psycopg.conninfo.make_conninfo(full_conninfo, target_session_attrs="any")
+        conn = await connect(full_conninfo, statement_timeout_s=patience_s, connect_timeout_s=connect_timeout_s)
     async with conn:
         yield conn
 
@@ -473,23 +479,26 @@ async def hears(conninfo: str, schema: str, *, queue_at: str, connect_timeout_s:
         DatabaseUnavailable: One of the connections cannot be opened, or does not answer.
     """
     nonce = self_test_payload()
-    made, sender = (
+    listen_url, notify_url = (
         service_conninfo(address, "pg-supervisor doctor", connect_timeout_s) for address in (conninfo, queue_at)
     )
-    opening = {"statement_timeout_s": HEAR_S, "connect_timeout_s": connect_timeout_s}
+    timeouts = {"statement_timeout_s": NOTIFICATION_TIMEOUT_S, "connect_timeout_s": connect_timeout_s}
     try:
-        async with await connect(made, **opening) as conn, await connect(sender, **opening) as other:
-            if made != sender and (elsewhere := await leads_elsewhere(conn, other, schema)):
+        async with await connect(listen_url, **timeouts) as conn, await connect(notify_url, **timeouts) as sender:
+            if listen_url != notify_url and (elsewhere := await describe_wrong_database(conn, sender, schema)):
                 return Hearing(False, elsewhere)
-            session = await answered(conn, listen(conn, channel(schema)), HEAR_S)
-            await answered(other, other.execute("select pg_notify(%s, %s)", (channel(schema), nonce)), HEAR_S)
-            heard, until = False, time.monotonic() + HEAR_S
-            while not heard and time.monotonic() < until:
-                async for notice in conn.notifies(timeout=max(0.0, until - time.monotonic()), stop_after=1):
-                    heard = notice.payload == nonce
-            if not heard:
-                await answered(conn, unlisten(conn, channel(schema), session), HEAR_S)
-            return Hearing(heard)
+            session = await answered(conn, listen(conn, channel(schema)), NOTIFICATION_TIMEOUT_S)
+            await answered(
+                sender, sender.execute("select pg_notify(%s, %s)", (channel(schema), nonce)), NOTIFICATION_TIMEOUT_S
+            )
+            received = False
+            deadline = time.monotonic() + NOTIFICATION_TIMEOUT_S
+            while not received and time.monotonic() < deadline:
+                async for notice in conn.notifies(timeout=max(0.0, deadline - time.monotonic()), stop_after=1):
+                    received = notice.payload == nonce
+            if not received:
+                await answered(conn, unlisten(conn, channel(schema), session), NOTIFICATION_TIMEOUT_S)
+            return Hearing(received)
     except (psycopg.Error, TimeoutError) as error:
         raise DatabaseUnavailable(first_line(error) or "no answer in time", unsure=False) from error
 

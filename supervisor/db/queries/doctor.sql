@@ -275,12 +275,12 @@ select coalesce(bool_and(pg_catalog.has_function_privilege('public', p.oid, 'exe
 --
 -- Returns  one row; null if no such roles have rights. The table `migration` has the prefix too, but the role that asks
 --          may lack the right to read it. So this reads the catalog.
-select (select pg_catalog.left(r.rolname, -7)
+select (select pg_catalog.left(r.rolname, -pg_catalog.length('_worker'))
           from pg_catalog.pg_namespace n
          cross join lateral pg_catalog.aclexplode(n.nspacl) a
           join pg_catalog.pg_roles r on r.oid = a.grantee
          where n.nspname = {schema_literal} and r.rolname ~ '_worker$'
-           and exists (select from pg_catalog.pg_roles o where o.rolname = pg_catalog.left(r.rolname, -7) || '_producer')
+           and exists (select from pg_catalog.pg_roles o where o.rolname = pg_catalog.left(r.rolname, -pg_catalog.length('_worker')) || '_producer')
          order by 1 limit 1)
 
 
@@ -369,7 +369,7 @@ select pg_catalog.current_setting('server_version_num')::integer,
 -- doctor_unidentified: find tables without a replica identity whose updates or deletes are published.
 --
 -- Returns  per table: its name, those publications, and whether it has a primary key.
-with nameless as materialized (
+with without_identity as materialized (
     select c.oid, c.relname, exists (select from pg_catalog.pg_index i where i.indrelid = c.oid and i.indisprimary) as keyed
       from pg_catalog.pg_class c join pg_catalog.pg_namespace n on n.oid = c.relnamespace
      where n.nspname = {schema_literal} and c.relkind = 'r' and c.relreplident <> 'f'
@@ -377,7 +377,7 @@ with nameless as materialized (
            select from pg_catalog.pg_index i
             where i.indrelid = c.oid and case c.relreplident when 'd' then i.indisprimary else i.indisreplident end))
 select c.relname::text, string_agg(distinct p.pubname::text, ', '), c.keyed
-  from nameless c
+  from without_identity c
   join pg_catalog.pg_class root on root.oid = coalesce(pg_partition_root(c.oid), c.oid)
   join pg_catalog.pg_publication_tables t on t.schemaname = {schema_literal} and t.tablename in (c.relname, root.relname)
   join pg_catalog.pg_publication p on p.pubname = t.pubname and (p.pubupdate or p.pubdelete)

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from supervisor.db.fetch import FetchedRow
     from supervisor.runtime.encryption import Keyring
 
-_PAGES: Final = 128
+_PAGES_PER_SCAN: Final = 128
 _BATCH_ROWS: Final = 200
 _BATCH_BYTES: Final = 8 * 2**20
 
@@ -52,8 +52,8 @@ def of_services(conn: Connection, schema: str) -> list[tuple[str, list[str] | No
     return [(name, keys) for name, keys in rows_sync(conn, schema, "keys_of_services")]
 
 
-def encrypt_anew(conn: Connection, schema: str, store: str, ring: Keyring, old: Collection[str]) -> int:
-    """Re-encrypt the values in *store* that use the keys *old*, in one pass. Return how many rows changed."""
+def encrypt_anew(conn: Connection, schema: str, store: str, keyring: Keyring, old_keys: Collection[str]) -> int:
+    """Re-encrypt the values in *store* that use the keys *old_keys*, in one pass. Return how many rows changed."""
 
     def send(name: str, **parameters: object) -> list[FetchedRow]:
         text = Template(statement(name, schema).decode()).substitute(ENCRYPTED[store]._asdict()).encode()
@@ -61,36 +61,40 @@ def encrypt_anew(conn: Connection, schema: str, store: str, ring: Keyring, old: 
 
     [(pages,)] = send("store_pages")
     changed = 0
-    for page in range(0, pages, _PAGES):
-        found = send("rows_with_keys", low=f"({page},0)", high=f"({page + _PAGES},0)", keys=list(old))
-        for relation, places in _batches(found):
-            values = list(_renewed(send("values_at", relation=relation, places=places), ring))
+    for page in range(0, pages, _PAGES_PER_SCAN):
+        candidates = send(
+            "rows_with_keys", low=f"({page},0)", high=f"({page + _PAGES_PER_SCAN},0)", keys=list(old_keys)
+        )
+        for relation, tids in _batches(candidates):
+            values = list(_reencrypt_values(send("values_at", relation=relation, places=tids), keyring))
             if values:
-                at, olds, news = map(list, zip(*values, strict=True))
-                changed += len(send("replace_values", relation=relation, places=at, olds=olds, news=news))
+                changed_tids, old_texts, new_texts = map(list, zip(*values, strict=True))
+                changed += len(
+                    send("replace_values", relation=relation, places=changed_tids, olds=old_texts, news=new_texts)
+                )
     return changed
 
 
-def _batches(found: list[FetchedRow]) -> Iterator[tuple[int, list[str]]]:
-    """Group the ctids in *found* into batches that belong to one table or partition and fit in memory."""
-    for relation, rows in groupby(found, lambda row: row[0]):
-        places: list[str] = []
+def _batches(candidates: list[FetchedRow]) -> Iterator[tuple[int, list[str]]]:
+    """Group the ctids in *candidates* into batches that belong to one table or partition and fit in memory."""
+    for relation, rows in groupby(candidates, lambda row: row[0]):
+        tids: list[str] = []
         total = 0
-        for _, place, size in rows:
-            if places and (len(places) == _BATCH_ROWS or total + size > _BATCH_BYTES):
-                yield relation, places
-                places, total = [], 0
-            places.append(place)
+        for _, tid, size in rows:
+            if tids and (len(tids) == _BATCH_ROWS or total + size > _BATCH_BYTES):
+                yield relation, tids
+                tids, total = [], 0
+            tids.append(tid)
             total += size
-        yield relation, places
+        yield relation, tids
 
 
-def _renewed(values: list[FetchedRow], ring: Keyring) -> Iterator[tuple[str, str, str]]:
+def _reencrypt_values(values: list[FetchedRow], keyring: Keyring) -> Iterator[tuple[str, str, str]]:
     """Yield the ctid, the old text and the new text of each value that changes."""
-    for place, old in values:
+    for tid, old in values:
         try:
-            new = ring.renewed(old)
+            new = keyring.renewed(old)
         except CannotDecrypt:
             continue  # it stays as it is, and the next count shows it
         if new != old:
-            yield place, old, new
+            yield tid, old, new

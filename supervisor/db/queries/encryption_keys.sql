@@ -41,14 +41,14 @@ select t.ctid::text, t.$column::text
 -- Params   relation, places: as for values_at. olds, news: a text for each place.
 -- Returns  one row for each row that was changed.
 -- Locks    these rows, for this one statement. It skips those that are locked, so it never waits for a worker.
-with free as materialized (
+with locked_rows as materialized (
     select t.ctid as place, array_position(%(places)s::tid[], t.ctid) as number
       from {schema}.$table t
      where t.tableoid = %(relation)s::oid and t.ctid = any (%(places)s::tid[])
        for no key update skip locked)
-update {schema}.$table t set $column = given.new::$type
-  from free
-  join unnest(%(olds)b::text[], %(news)b::text[]) with ordinality as given (old, new, number) using (number)
- where t.tableoid = %(relation)s::oid and t.ctid = any (%(places)s::tid[]) and t.ctid = free.place
-   and t.$column::text = given.old
+update {schema}.$table t set $column = replacement.new::$type
+  from locked_rows
+  join unnest(%(olds)b::text[], %(news)b::text[]) with ordinality as replacement (old, new, number) using (number)
+ where t.tableoid = %(relation)s::oid and t.ctid = any (%(places)s::tid[]) and t.ctid = locked_rows.place
+   and t.$column::text = replacement.old
 returning true

@@ -16,7 +16,7 @@ sending (supervisor/adapters); the SQL functions (functions/030_enqueue.sql, 031
 from __future__ import annotations
 
 import json
-from array import array as packed
+from array import array as packed_array
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -39,11 +39,11 @@ EnqueueAnswer: TypeAlias = "tuple[int, bool]"
 T = TypeVar("T")
 
 #: Default values are inlined in the statement's text, which is as cheap as omitting them.
-_USUAL_TEXT: Final = {name: f"'{usual}'" if isinstance(usual, str) else f"{usual}" for name, usual in USUAL.items()} | {
-    "as_given": "true"
-}
+_DEFAULT_LITERALS: Final = {
+    name: f"'{value}'" if isinstance(value, str) else f"{value}" for name, value in USUAL.items()
+} | {"as_given": "true"}
 
-_ONE: Final = "select id, created from {{schema}}.enqueue(%s::text, %s::jsonb{options})"
+_ENQUEUE_ONE: Final = "select id, created from {{schema}}.enqueue(%s::text, %s::jsonb{options})"
 
 #: The options of a job, as arguments of the function `enqueue`.
 _SECONDS: Final = "make_interval(secs => %s::float8)"
@@ -53,17 +53,17 @@ _OPTIONS: Final = {
 #: The function has no parameter for a batch window, so the statement rounds the due time as `window_end` does.
 _WINDOW_END: Final = f"run_at => (select date_bin(w, clock_timestamp(), 'epoch') + w from {_SECONDS} w)"
 
-LAST: Final = "select id, created from {schema}.enqueue_batch('[]', %s::jsonb, %s::bigint[])"
+ENQUEUE_LAST: Final = "select id, created from {schema}.enqueue_batch('[]', %s::jsonb, %s::bigint[])"
 
-ASK: Final = "select ord, problem from {schema}.after_problem(%s::jsonb) limit 1"
+CHECK_PREREQUISITES: Final = "select ord, problem from {schema}.after_problem(%s::jsonb) limit 1"
 
-MANY: Final = "select id, created from {schema}.enqueue_many(%s::jsonb) order by ord"
+ENQUEUE_MANY: Final = "select id, created from {schema}.enqueue_many(%s::jsonb) order by ord"
 
 _RESERVE_IDS: Final = "select to_json(ids)::text, to_json(at) #>> '{}' from {schema}.reserve_ids(%s::int, %s::boolean)"
 
 _ORDER_TURNS: Final = "select {schema}.order_turns(%s::bigint, %s::bigint, %s::timestamptz)"
 
-#: The limits of one MANY. The server needs up to 3 kB for each job, and up to 130 times the size of the JSON text.
+#: The limits of one ENQUEUE_MANY. The server needs up to 3 kB per job, and up to 130 times the size of the JSON text.
 PART_JOBS: Final = 5000
 PART_BYTES: Final = 512 * 1024
 
@@ -109,43 +109,47 @@ class Reservation:
         return Reservation([self.ids[position] for position in positions], self.at)
 
 
-def one(schema: str, like: NewJob, payload: JsonText, on_conflict: str) -> Operation[EnqueueAnswer]:
-    """Insert one job with the options of *like* and with *payload*. Return (id, created)."""
-    if "after" in like.more:
-        refuse((yield from send(schema, ASK, question([like], on_conflict))), ("",))
-    text, args = single(like, payload, on_conflict)
-    return answer((yield from send(schema, text, *args, often=True)))
+def one(schema: str, template: NewJob, payload: JsonText, on_conflict: str) -> Operation[EnqueueAnswer]:
+    """Insert one job with the options of *template* and with *payload*. Return (id, created)."""
+    if "after" in template.more:
+        raise_first_problem(
+            (yield from send(schema, CHECK_PREREQUISITES, prerequisites_document([template], on_conflict))), ("",)
+        )
+    text, args = single(template, payload, on_conflict)
+    return parse_answer((yield from send(schema, text, *args, often=True)))
 
 
 def check_prerequisites(schema: str, jobs: Sequence[NewJob], last: NewJob | None, on_conflict: str) -> Operation[None]:
     """Raise InvalidJob if one of *jobs*, or *last*, cannot wait for its prerequisite jobs."""
     for start in range(0, len(jobs) + 1, PART_JOBS):
-        some = list(jobs[start : start + PART_JOBS])
-        fields = [f"jobs[{start + index}]." for index in range(len(some))]
-        if last is not None and len(some) < PART_JOBS:
-            some, fields = [*some, last], [*fields, "then."]
-        if (asked := question(some, on_conflict)) is not None:
-            refuse((yield from send(schema, ASK, asked)), fields)
+        part = list(jobs[start : start + PART_JOBS])
+        fields = [f"jobs[{start + index}]." for index in range(len(part))]
+        if last is not None and len(part) < PART_JOBS:
+            part = [*part, last]
+            fields = [*fields, "then."]
+        if (document := prerequisites_document(part, on_conflict)) is not None:
+            raise_first_problem((yield from send(schema, CHECK_PREREQUISITES, document)), fields)
 
 
 def many(schema: str, document: str, reserved: Reservation | None) -> Operation[list[EnqueueAnswer]]:
     """Insert the jobs of *document*, an argument of the function `enqueue_many`. Return (id, created) for each."""
     if reserved is not None:
         document = f'{{"part":{document},"ids":{json.dumps(reserved.ids)},"at":"{reserved.at}"}}'
-    return [(row[0], row[1]) for row in (yield from send(schema, MANY, document))]
+    return [(row[0], row[1]) for row in (yield from send(schema, ENQUEUE_MANY, document))]
 
 
-def after_all(schema: str, element: str, others: Sequence[EnqueueAnswer]) -> Operation[EnqueueAnswer]:
-    """Insert the job *element*, which runs after all *others*."""
-    return answer((yield from send(schema, LAST, element, id_array(others))))
+def after_all(schema: str, element: str, prerequisites: Sequence[EnqueueAnswer]) -> Operation[EnqueueAnswer]:
+    """Insert the job *element*, which runs after all *prerequisites*."""
+    return parse_answer((yield from send(schema, ENQUEUE_LAST, element, id_array(prerequisites))))
 
 
 def reserve(schema: str, count: int, *, relinks: bool) -> Operation[Reservation]:
     """Reserve ids for *count* jobs. *relinks*: a job with prerequisites may replace an existing job."""
-    ids, at = packed("q"), ""
+    ids = packed_array("q")
+    at = ""
     while len(ids) < count:
-        [(taken, at)] = yield from send(schema, _RESERVE_IDS, min(count - len(ids), _COPY_JOBS), relinks)
-        ids.extend(json.loads(taken))
+        [(ids_json, at)] = yield from send(schema, _RESERVE_IDS, min(count - len(ids), _COPY_JOBS), relinks)
+        ids.extend(json.loads(ids_json))
     return Reservation(ids, at)
 
 
@@ -161,27 +165,27 @@ def order_turns(schema: str, reserved: Reservation, *, without_timeout: bool = F
     yield from send(schema, _ORDER_TURNS, reserved.ids[0], reserved.ids[-1], reserved.at)
 
 
-def copied(schema: str, jobs: Sequence[NewJob], judge: Callable[[Sequence[int]], T]) -> Operation[T | None]:
-    """Insert plain *jobs* with COPY, and return `judge(ids)`.
+def copied(schema: str, jobs: Sequence[NewJob], make_result: Callable[[Sequence[int]], T]) -> Operation[T | None]:
+    """Insert plain *jobs* with COPY, and return `make_result(ids)`.
 
-    Returns None, and does nothing, if COPY is not possible here (see `_Reserved.of`). Rows are generated while they are
-    sent. *judge* runs while the server stores the last rows.
+    Returns None, and does nothing, if COPY is not possible here (see `_CopyPlan.of`). Rows are generated while they are
+    sent. *make_result* runs while the server stores the last rows.
     """
-    text, args = _reserve(jobs)
-    reserved = _Reserved.of((yield from send(schema, text, *args)), len(jobs))
-    if reserved is None:
+    text, args = _reserve_statement(jobs)
+    plan = _CopyPlan.of((yield from send(schema, text, *args)), len(jobs))
+    if plan is None:
         return None
-    columns, pieces = reserved.rows(jobs)
+    columns, pieces = plan.rows(jobs)
     results: list[T] = []
 
-    def sent() -> Iterator[str]:
+    def last_pieces() -> Iterator[str]:
         yield from pieces
-        results.append(judge(reserved.ids))
+        results.append(make_result(plan.ids))
 
     def statements() -> Operation[None]:
         for _ in range(_COPY_JOBS, len(jobs), _COPY_JOBS):
             yield from copy(schema, _COPY.format(options=columns), islice(pieces, _COPY_JOBS // _COPY_ROWS))
-        yield from copy(schema, _COPY.format(options=columns), sent())
+        yield from copy(schema, _COPY.format(options=columns), last_pieces())
 
     if len(jobs) > _COPY_JOBS:
         yield Block(statements())
@@ -207,11 +211,11 @@ def readable_keys(schema: str, jobs: Sequence[NewJob]) -> Operation[Sequence[New
     kinds = () if encryption.keyring() is None else {job.kind for job in variants(jobs) if not job.as_given}
     if not kinds:
         return jobs
-    found = yield from declared(schema, kinds)
-    return [job.filled(found.get(job.kind, {})) for job in jobs]
+    declarations = yield from declared(schema, kinds)
+    return [job.filled(declarations.get(job.kind, {})) for job in jobs]
 
 
-def _reserve(jobs: Sequence[NewJob]) -> tuple[str, tuple[object, ...]]:
+def _reserve_statement(jobs: Sequence[NewJob]) -> tuple[str, tuple[object, ...]]:
     """The statement that reserves ids for *jobs*. For jobs by name, it also reads what handlers declare."""
     kinds = {job.kind for job in variants(jobs) if not job.as_given}
     if not kinds:
@@ -220,7 +224,7 @@ def _reserve(jobs: Sequence[NewJob]) -> tuple[str, tuple[object, ...]]:
 
 
 @dataclass(frozen=True, slots=True)
-class _Reserved:
+class _CopyPlan:
     """The ids for a COPY, and the database's clock at that time, in microseconds since 1970.
 
     *declared* has, for each kind, the options for which its handler declares another value than USUAL.
@@ -231,7 +235,7 @@ class _Reserved:
     declared: Mapping[str, Mapping[str, object]]
 
     @classmethod
-    def of(cls, rows: Sequence[Row], count: int) -> _Reserved | None:
+    def of(cls, rows: Sequence[Row], count: int) -> _CopyPlan | None:
         """Parse the result. None if the role may not insert rows, or a handler declares options that COPY lacks."""
         [row] = rows
         if row[0] is None:
@@ -250,38 +254,40 @@ class _Reserved:
         value.
         """
         keys = [self._row_key(job) for job in variants(jobs)]
-        made = dict(zip(keys, variants(jobs), strict=True))
-        options = {key: self._options(job) for key, job in made.items()}
+        job_by_key = dict(zip(keys, variants(jobs), strict=True))
+        options = {key: self._options(job) for key, job in job_by_key.items()}
         names = [
-            name for name, usual in _USUAL_ROW.items() if any(values[name] != usual for values in options.values())
+            name
+            for name, default in _DEFAULT_ROW.items()
+            if any(values[name] != default for values in options.values())
         ]
-        now = _at(self.now_us)
+        now = _format_timestamp(self.now_us)
         tails = {key: "".join(f"\t{values[name] or now}" for name in names) for key, values in options.items()}
         rows: Iterable[str]
         if isinstance(jobs, SimilarJobs):
-            kind, tail = _escaped(jobs.first.kind), tails[keys[0]]
+            kind, tail = _escape_for_copy(jobs.first.kind), tails[keys[0]]
             rows = (
-                f"{job_id}\t{kind}\t{_escaped(payload)}{tail}\n"
+                f"{job_id}\t{kind}\t{_escape_for_copy(payload)}{tail}\n"
                 for job_id, payload in zip(self.ids, jobs.texts(), strict=True)
             )
         else:
             rows = (
-                f"{job_id}\t{_escaped(job.kind)}\t{_escaped(job.payload_json)}{tails[key]}\n"
+                f"{job_id}\t{_escape_for_copy(job.kind)}\t{_escape_for_copy(job.payload_json)}{tails[key]}\n"
                 for job_id, job, key in zip(self.ids, jobs, keys, strict=True)
             )
-        return "".join(f", {name}" for name in names), _pieces(rows)
+        return "".join(f", {name}" for name in names), _join_into_pieces(rows)
 
     def _options(self, job: NewJob) -> dict[str, str]:
-        """The values of *job* for the columns of _USUAL_ROW."""
-        settled = {**USUAL, **self.declared.get(job.kind, {}), **job.decided}
+        """The values of *job* for the columns of _DEFAULT_ROW."""
+        options = {**USUAL, **self.declared.get(job.kind, {}), **job.decided}
         return {
-            "queue": _escaped(str(settled["queue"])),
-            "priority": str(settled["priority"]),
-            "run_at": "" if job.run_at is None and not job.delay_s else _at(self._due_us(job)),
-            "max_attempts": str(settled["max_attempts"]),
-            "max_crashes": str(settled["max_crashes"]),
+            "queue": _escape_for_copy(str(options["queue"])),
+            "priority": str(options["priority"]),
+            "run_at": "" if job.run_at is None and not job.delay_s else _format_timestamp(self._due_us(job)),
+            "max_attempts": str(options["max_attempts"]),
+            "max_crashes": str(options["max_crashes"]),
             "timeout": _NULL if job.timeout_s is None else f"{job.timeout_s:.6f} seconds",
-            "headers": _escaped(job.headers_json),
+            "headers": _escape_for_copy(job.headers_json),
         }
 
     def _due_us(self, job: NewJob) -> int:
@@ -290,18 +296,18 @@ class _Reserved:
         return min(self.now_us + round((job.delay_s or 0.0) * 1_000_000), _INFINITE_US)
 
     def _row_key(self, job: NewJob) -> tuple[object, ...]:
-        """A key for the columns of _USUAL_ROW. Jobs with equal keys have equal values in all of them."""
-        left = (job.kind, *job.decided) if job.kind in self.declared else ()
+        """A key for the columns of _DEFAULT_ROW. Jobs with equal keys have equal values in all of them."""
+        declaration_key = (job.kind, *job.decided) if job.kind in self.declared else ()
         return (
             job.queue, job.priority, job.run_at, job.delay_s, job.max_attempts, job.max_crashes, job.timeout_s,
-            job.headers_json, left,
+            job.headers_json, declaration_key,
         )  # fmt: skip
 
 
 _NULL: Final = "\\N"
 
 #: The usual values of a plain job. If all jobs have them in a column, COPY leaves it out. An empty run_at means now.
-_USUAL_ROW: Final[Mapping[str, str]] = {
+_DEFAULT_ROW: Final[Mapping[str, str]] = {
     "queue": str(USUAL["queue"]),
     "priority": str(USUAL["priority"]),
     "run_at": "",
@@ -312,51 +318,53 @@ _USUAL_ROW: Final[Mapping[str, str]] = {
 }
 
 
-def _escaped(text: str) -> str:
+def _escape_for_copy(text: str) -> str:
     """Escape *text* for COPY. It is a name or JSON, so it has no raw control characters."""
     return text.replace("\\", "\\\\")
 
 
-def _pieces(rows: Iterable[str]) -> Iterator[str]:
+def _join_into_pieces(rows: Iterable[str]) -> Iterator[str]:
     """Join *rows* into pieces of some hundreds, because the driver needs a call for each piece."""
-    coming = iter(rows)
-    while piece := "".join(islice(coming, _COPY_ROWS)):
+    iterator = iter(rows)
+    while piece := "".join(islice(iterator, _COPY_ROWS)):
         yield piece
 
 
-def _at(microseconds: int) -> str:
+def _format_timestamp(microseconds: int) -> str:
     return (_EPOCH + timedelta(microseconds=microseconds)).isoformat()
 
 
-def single(like: NewJob, payload: JsonText, on_conflict: str) -> tuple[str, tuple[object, ...]]:
-    """Return the statement that inserts a job like *like* with *payload*, and its arguments."""
-    text, options = like.memo.get(on_conflict) or like.memo.setdefault(on_conflict, _options_of(like, on_conflict))
-    return text, (like.kind, str(payload), *options)  # psycopg needs 10 us more for a subclass of str
+def single(template: NewJob, payload: JsonText, on_conflict: str) -> tuple[str, tuple[object, ...]]:
+    """Return the statement that inserts a job like *template* with *payload*, and its arguments."""
+    text, options = template.memo.get(on_conflict) or template.memo.setdefault(
+        on_conflict, _statement_and_options(template, on_conflict)
+    )
+    return text, (template.kind, str(payload), *options)  # psycopg needs 10 us more for a subclass of str
 
 
-def _options_of(like: NewJob, on_conflict: str) -> tuple[str, list[object]]:
-    chosen = like.chosen(on_conflict)
-    if like.headers_json != EMPTY:
-        chosen["headers"] = like.headers_json
-    if "run_at" in chosen or "delay" in chosen:
-        chosen.pop("batch_window", None)
-    usual = tuple(name for name in chosen if name == "as_given" or (name in USUAL and chosen[name] == USUAL[name]))
+def _statement_and_options(template: NewJob, on_conflict: str) -> tuple[str, list[object]]:
+    options = template.chosen(on_conflict)
+    if template.headers_json != EMPTY:
+        options["headers"] = template.headers_json
+    if "run_at" in options or "delay" in options:
+        options.pop("batch_window", None)
+    inlined = tuple(name for name in options if name == "as_given" or (name in USUAL and options[name] == USUAL[name]))
     args = [
-        _literal(value) if isinstance(value, list) else value for name, value in chosen.items() if name not in usual
+        _literal(value) if isinstance(value, list) else value for name, value in options.items() if name not in inlined
     ]
-    return _one(tuple(chosen), usual), args
+    return _enqueue_statement(tuple(options), inlined), args
 
 
 @cache
-def _one(names: tuple[str, ...], usual: tuple[str, ...]) -> str:
-    """The statement for the options *names*. The values of those in *usual* are written into its text."""
-    values = ((name, _USUAL_TEXT[name] if name in usual else _OPTIONS[name]) for name in names)
+def _enqueue_statement(names: tuple[str, ...], inlined: tuple[str, ...]) -> str:
+    """The statement for the options *names*. The values of those in *inlined* are written into its text."""
+    values = ((name, _DEFAULT_LITERALS[name] if name in inlined else _OPTIONS[name]) for name in names)
     arguments = (_WINDOW_END if name == "batch_window" else f"{name} => {value}" for name, value in values)
-    return _ONE.format(options="".join(f", {argument}" for argument in arguments))
+    return _ENQUEUE_ONE.format(options="".join(f", {argument}" for argument in arguments))
 
 
-def question(jobs: Sequence[NewJob], on_conflict: str) -> str | None:
-    """Return the argument of ASK, which checks the prerequisites of *jobs*. None if no job has any."""
+def prerequisites_document(jobs: Sequence[NewJob], on_conflict: str) -> str | None:
+    """Return the argument of CHECK_PREREQUISITES for *jobs*. None if no job has any."""
     if not any("after" in job.more for job in jobs):
         return None
     return json.dumps(
@@ -369,8 +377,8 @@ def question(jobs: Sequence[NewJob], on_conflict: str) -> str | None:
     )
 
 
-def refuse(rows: Sequence[Sequence[Any]], fields: Sequence[str]) -> None:
-    """Raise InvalidJob for the first problem in the answer of ASK, if there is one."""
+def raise_first_problem(rows: Sequence[Sequence[Any]], fields: Sequence[str]) -> None:
+    """Raise InvalidJob for the first problem in the answer of CHECK_PREREQUISITES, if there is one."""
     for row in rows:
         field, _, reason = str(row[1]).partition(": ")
         raise InvalidJob(f"{fields[int(row[0]) - 1]}{field}", reason)
@@ -385,7 +393,7 @@ def _literal(values: Sequence[int | str]) -> str:
     return array(map(str, values))
 
 
-def answer(rows: Sequence[Row]) -> EnqueueAnswer:
+def parse_answer(rows: Sequence[Row]) -> EnqueueAnswer:
     """Read the one row that the function `enqueue` returns."""
     if not rows:
         raise RuntimeError("the database's function enqueue returned no row")

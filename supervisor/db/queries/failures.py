@@ -26,8 +26,8 @@ MOST_COUNTED: Final = 10_000
 """The most jobs that are counted per failure."""
 _QUIET_S: Final = 120
 _QUIET_GAPS: Final = 5
-_MOST_KINDS: Final = 10_000
-_NUMBERS: Final = "[[:alnum:]_]*[0-9][[:alnum:]_.:+-]*"  # as in failure_of
+_MOST_KINDS: Final = 10_000  # the maximum number of distinct failures to read
+_WORD_WITH_DIGIT: Final = "[[:alnum:]_]*[0-9][[:alnum:]_.:+-]*"  # as in failure_of
 _ID: Final = re.compile("[0-9a-f]{12}")
 
 
@@ -124,6 +124,6 @@ def _parameters(limit: int, text: str | None, within_s: int | None) -> dict[str,
         "kinds": _MOST_KINDS,
         "limit": limit,
         "text": text,
-        "numbers": _NUMBERS,
+        "numbers": _WORD_WITH_DIGIT,
         "within_s": within_s,
     }

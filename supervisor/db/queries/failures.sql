@@ -11,12 +11,12 @@
 -- Locks    none.
 -- Index    failed_job_last, once per kind of failure, then failed_job_first and failed_job_dead. At most 4 * most entries
 --          per row returned. With too many kinds also failed_job_old, dead_letter_status and failed_job_pkey.
-with recursive one as (
+with recursive failure_ids as (
     (select f.failure from {schema}.failed_job f order by f.failure limit 1)
     union all
     select (select f.failure from {schema}.failed_job f where f.failure > o.failure order by f.failure limit 1)
-      from one o where o.failure is not null),
-by_id as materialized (select o.failure from one o where o.failure is not null limit %(kinds)s),
+      from failure_ids o where o.failure is not null),
+by_id as materialized (select o.failure from failure_ids o where o.failure is not null limit %(kinds)s),
 -- No index sorts all failures by time. If there are too many to read, those of the latest jobs are added.
 by_time as (
     (select f.failure from {schema}.failed_job f where not f.dead order by f.at desc limit %(kinds)s)
@@ -28,10 +28,10 @@ latest as (
       from (table by_id union select t.failure from by_time t where (select count(*) from by_id) = %(kinds)s) o
      cross join lateral (select f.failure, f.type, f.message, f.place, f.kind, f.job_id, f.at
                            from {schema}.failed_job f where f.failure = o.failure order by f.at desc limit 1) l
-     cross join lower(concat(l.type, ': ', l.message, ' ', l.place, ' ', l.kind collate "default")) as words
+     cross join lower(concat(l.type, ': ', l.message, ' ', l.place, ' ', l.kind collate "default")) as search_text
      where (%(within_s)s::integer is null or l.at >= now() - make_interval(secs => %(within_s)s::integer))
-       and (%(text)s::text is null or strpos(words, lower(%(text)s::text)) > 0
-            or strpos(regexp_replace(words, %(numbers)s::text, '#', 'g'),
+       and (%(text)s::text is null or strpos(search_text, lower(%(text)s::text)) > 0
+            or strpos(regexp_replace(search_text, %(numbers)s::text, '#', 'g'),
                       nullif(left(regexp_replace(lower(%(text)s::text), %(numbers)s::text, '#', 'g'), 200), '#')) > 0)
      order by l.at desc limit %(limit)s)
 select l.failure, l.type, l.message, l.place, l.kind, l.job_id,

@@ -25,77 +25,79 @@ from supervisor.outbox.queries import operator as outbox_sql
 T = TypeVar("T")
 
 COSTLY_ROWS: Final = 5_000
-_ROWS_OF_A_LANE: Final = 25  # what the look-ups for an empty lane cost
-_MOST_FAILURES: Final = 100
-_LONGEST_S: Final = 60.0
+_ROWS_PER_LANE: Final = 25  # what the look-ups for an empty lane cost
+_MAX_FAILURES: Final = 100
+_MAX_AGE_S: Final = 60.0
 
 
 @dataclass(frozen=True)
 class SharedFigure(Generic[T]):
-    """A cacheable count. *form* is the type of its result, and *cost* estimates the rows that were read for it."""
+    """A cacheable count. *cost* estimates the rows that were read for a result."""
 
     name: str
-    form: Any
+    result_type: Any
     count: Callable[[AsyncConnection, str], Awaitable[T]]
     cost: Callable[[T], int]
 
     @cached_property
     def _json(self) -> TypeAdapter[T]:
-        return TypeAdapter(self.form)
+        return TypeAdapter(self.result_type)
 
     def shared(self, conn: Connection, schema: str) -> tuple[T, float] | None:
         """Return the cached value and its age in seconds, or None if the caller must count."""
-        return self._read(rows_sync(conn, schema, "figure", name=self.name))
+        return self._parse(rows_sync(conn, schema, "figure", name=self.name))
 
     async def shared_or_turn(self, conn: AsyncConnection, schema: str, every_s: float) -> tuple[T, float] | None:
         """Like `shared`, for a supervisor that polls about *every_s*. After None, it must count and call `share`."""
-        found = await rows(conn, schema, "figure_or_turn", name=self.name, every_s=0.8 * every_s, good_s=2 * every_s)
-        return self._read(found)
+        figure_rows = await rows(
+            conn, schema, "figure_or_turn", name=self.name, every_s=0.8 * every_s, good_s=2 * every_s
+        )
+        return self._parse(figure_rows)
 
-    async def share(self, conn: AsyncConnection, schema: str, counted: T, good_s: float) -> None:
-        """Store what was *counted* if it is costly. Otherwise remove the earlier figure."""
-        value = self._json.dump_json(counted).decode() if self.is_costly(counted) else None
-        parameters = {"name": self.name, "value": value, "good_s": min(good_s, _LONGEST_S)}
+    async def share(self, conn: AsyncConnection, schema: str, result: T, good_s: float) -> None:
+        """Store *result* if it is costly. Otherwise remove the earlier figure."""
+        value = self._json.dump_json(result).decode() if self.is_costly(result) else None
+        parameters = {"name": self.name, "value": value, "good_s": min(good_s, _MAX_AGE_S)}
         await execute(conn, schema, "share_figure", **parameters)
 
-    def is_costly(self, counted: T) -> bool:
+    def is_costly(self, result: T) -> bool:
         """Whether the count is expensive enough to cache."""
-        return self.cost(counted) >= COSTLY_ROWS
+        return self.cost(result) >= COSTLY_ROWS
 
-    def _read(self, found: list[FetchedRow]) -> tuple[T, float] | None:
+    def _parse(self, figure_rows: list[FetchedRow]) -> tuple[T, float] | None:
         try:
-            return (self._json.validate_json(found[0][0]), found[0][1]) if found else None
+            return (self._json.validate_json(figure_rows[0][0]), figure_rows[0][1]) if figure_rows else None
         except ValidationError:  # another release has stored a different format
             return None
 
 
-def _cost_of_depths(found: depths.Depths) -> int:
-    return _ROWS_OF_A_LANE * found.lanes + sum(
+def _cost_of_depths(counts: depths.Depths) -> int:
+    return _ROWS_PER_LANE * counts.lanes + sum(
         COSTLY_ROWS
         if depth.waiting is None or depth.running is None
         else depth.due + depth.scheduled + depth.waiting + depth.dead
-        for depth in found.queues
+        for depth in counts.queues
     )
 
 
-def _cost_of_gates(found: gates.Gates | None) -> int:
-    return COSTLY_ROWS if found is None else sum(gate.jobs for gate in (found.by_gate | found.by_step).values())
+def _cost_of_gates(counts: gates.Gates | None) -> int:
+    return COSTLY_ROWS if counts is None else sum(gate.jobs for gate in (counts.by_gate | counts.by_step).values())
 
 
 async def _count_failures(conn: AsyncConnection, schema: str) -> list[failures.Failure]:
     """Return the failures without their texts, which must not stay in the database after their jobs are deleted."""
-    found = await failures.failures_async(conn, schema, limit=_MOST_FAILURES)
-    return [failure._replace(message="", place="") for failure in found]
+    latest = await failures.failures_async(conn, schema, limit=_MAX_FAILURES)
+    return [failure._replace(message="", place="") for failure in latest]
 
 
 DEPTHS: Final = SharedFigure("depths", depths.Depths, depths.depths, _cost_of_depths)
 GATES: Final = SharedFigure("gates", gates.Gates | None, gates.waiting_async, _cost_of_gates)
 OUTBOX: Final = SharedFigure(
-    "outbox", outbox_sql.OutboxState, outbox_sql.state_async, lambda found: found.pending + found.parked
+    "outbox", outbox_sql.OutboxState, outbox_sql.state_async, lambda result: result.pending + result.parked
 )
 FAILURES: Final = SharedFigure(
     "failures",
     list[failures.Failure],
     _count_failures,
-    lambda found: sum(failure.dead + failure.retried for failure in found),
+    lambda result: sum(failure.dead + failure.retried for failure in result),
 )

@@ -26,7 +26,7 @@ select f.value, extract(epoch from clock_timestamp() - f.counted_at)::float8
 --
 -- Params   name. value: JSON text; null removes the figure. good_s: for how long it may be shown.
 -- Locks    the row.
-with gone as (delete from {schema}.figure f where f.name = %(name)s and %(value)s::text is null)
+with deleted as (delete from {schema}.figure f where f.name = %(name)s and %(value)s::text is null)
 insert into {schema}.figure (name, value, counted_at, good_until, turn_at)
 select %(name)s, %(value)s::text, now(), now() + make_interval(secs => %(good_s)s), now() where %(value)s::text is not null
     on conflict (name) do update set value = excluded.value, counted_at = excluded.counted_at, good_until = excluded.good_until

@@ -66,7 +66,7 @@ class Look(NamedTuple):
 
 def find(
     schema: str,
-    wanted: Mapping[str, object],
+    conditions: Mapping[str, object],
     *,
     after: int | None,
     upto: int | None,
@@ -83,10 +83,10 @@ def find(
         among: Read only these ids. They must be in scan order, and at most *window*.
         whole: Return the rows too.
     """
-    [(ids, edge, looked, rows)] = yield from ask(
+    [(ids, edge, rows_read, rows)] = yield from ask(
         schema,
         "find_jobs",
-        filter=json.dumps(wanted, ensure_ascii=False),
+        filter=json.dumps(conditions, ensure_ascii=False),
         after=after,
         upto=upto,
         among=None if among is None else numbers(among),
@@ -94,7 +94,7 @@ def find(
         most=most,
         whole=whole,
     )
-    return Look(list(ids), edge, looked, [_row(row) for row in json.loads(rows or "[]")])
+    return Look(list(ids), edge, rows_read, [_row(row) for row in json.loads(rows or "[]")])
 
 
 def _row(values: dict[str, Any]) -> JobRow:

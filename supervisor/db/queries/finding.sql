@@ -30,12 +30,12 @@ select greatest((select max(id) from {schema}.job), (select max(id) from {schema
 -- Returns  one row: the ids, and how many rows were read.
 -- Locks    none.
 -- Index    job_lane from each lane's start.
-with said as (
-    select (one.job ->> 'id')::bigint as id
+with reported as (
+    select (entry.job ->> 'id')::bigint as id
       from {schema}.session s
      cross join lateral jsonb_array_elements(
-           case when jsonb_typeof(s.doing -> 'jobs') = 'array' then s.doing -> 'jobs' else '[]' end) as one (job)
-     where s.closed_at is null and one.job ->> 'id' ~ '^[0-9]{1,18}$'),
+           case when jsonb_typeof(s.doing -> 'jobs') = 'array' then s.doing -> 'jobs' else '[]' end) as entry (job)
+     where s.closed_at is null and entry.job ->> 'id' ~ '^[0-9]{1,18}$'),
 front as materialized (
     select x.id, x.lease
       from (select l.queue, l.priority from {schema}.lane l
@@ -46,8 +46,8 @@ front as materialized (
             where j.queue = l.queue and j.priority = l.priority and j.run_at <= now()
             order by j.run_at, j.id + 0
             limit (select greatest(50, least(1000, %(rows)s::integer / greatest(1, count(*)))) from {schema}.lane)) x)
-select array(select id from said union select id from front where lease is not null),
-       (select count(*) from front) + (select count(*) from said)
+select array(select id from reported union select id from front where lease is not null),
+       (select count(*) from front) + (select count(*) from reported)
 
 
 -- names_in_use: list the kinds and the queues that a filter can suggest.
@@ -75,18 +75,18 @@ dead_queues (name) as (
      union all
     select (select d.queue collate "POSIX" from {schema}.dead_letter d where d.queue collate "POSIX" > q.name order by 1 limit 1)
       from dead_queues q where q.name is not null),
-ran as (
+in_stats as (
     select distinct nullif(s.kind, %(other)s::text) as kind, nullif(s.queue, %(other)s::text) as queue
       from (select kind, queue from {schema}.run_stats where period_s = %(period_s)s::integer
              order by at desc limit %(stats)s::integer) s)
 select array(select name
                from ((select name from queued_kinds limit %(most)s::integer + 1)
                      union (select name from dead_kinds limit %(most)s::integer + 1)
-                     union select kind collate "POSIX" from ran
+                     union select kind collate "POSIX" from in_stats
                      union select jsonb_object_keys(kinds) from {schema}.handler_version) k
               where name <> '' order by name limit %(most)s::integer),
        array(select name
                from ((select name from dead_queues limit %(most)s::integer + 1)
-                     union select queue collate "POSIX" from ran
+                     union select queue collate "POSIX" from in_stats
                      union select queue collate "POSIX" from {schema}.lane) q
               where name <> '' order by name limit %(most)s::integer)

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
 
 # PostgreSQL 17 is the first to have transaction_timeout.
-_PATIENT: Final = """
+_DISABLE_TIMEOUTS: Final = """
 select set_config(s.name, '0', true) from pg_settings s
  where s.name in ('statement_timeout', 'idle_in_transaction_session_timeout', 'transaction_timeout')
 """
@@ -31,7 +31,7 @@ select s.name, s.signal, extract(epoch from s.until - clock_timestamp())::float8
 """
 
 # A gathered job without the header already existed under the same unique key.
-_OWN_MEMBERS: Final = """
+_OWN_CHILD_JOBS: Final = """
 select j.id
   from {schema}.step s
   join {schema}.job j on j.id = any (s.jobs)
@@ -39,14 +39,14 @@ select j.id
  order by j.id
 """
 
-_HAND_SIGNAL: Final = """
+_DELIVER_SIGNAL: Final = """
 update {schema}.step s
    set value = %s::text::json, ended_at = least(clock_timestamp(), s.until)
  where s.job_id = %s and s.signal = %s and s.state = 'waiting' and s.value is null
 returning s.name
 """
 
-_SKIP: Final = """
+_SKIP_TIME: Final = """
 update {schema}.step s
    set until = greatest(clock_timestamp(), s.until - make_interval(secs => %s::float8))
  where s.job_id = %s and s.state in ('waiting', 'begun') and s.until > clock_timestamp()
@@ -88,7 +88,7 @@ class StepWait(NamedTuple):
 
 def be_patient() -> Operation[None]:
     """Disable this transaction's timeouts, so that it survives a pause at a breakpoint."""
-    yield Statement(_PATIENT)
+    yield Statement(_DISABLE_TIMEOUTS)
 
 
 def set_kind(schema: str, job_id: int, kind: str) -> Operation[None]:
@@ -103,17 +103,17 @@ def waits(schema: str, job_id: int) -> Operation[list[StepWait]]:
 
 def own_members(schema: str, job_id: int) -> Operation[list[int]]:
     """The jobs that the job has enqueued and waits for."""
-    return [row[0] for row in (yield from send(schema, _OWN_MEMBERS, job_id, PARENT_HEADER))]
+    return [row[0] for row in (yield from send(schema, _OWN_CHILD_JOBS, job_id, PARENT_HEADER))]
 
 
 def hand_signal(schema: str, job_id: int, name: str, value: str) -> Operation[bool]:
     """Deliver the signal to this job only. Return False if the job already has it."""
-    return bool((yield from send(schema, _HAND_SIGNAL, value, job_id, name)))
+    return bool((yield from send(schema, _DELIVER_SIGNAL, value, job_id, name)))
 
 
 def skip(schema: str, job_id: int, seconds: float) -> Operation[None]:
     """Let *seconds* pass for the steps of the job."""
-    yield from send(schema, _SKIP, seconds, job_id)
+    yield from send(schema, _SKIP_TIME, seconds, job_id)
 
 
 def backend() -> Operation[int]:

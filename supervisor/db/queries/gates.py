@@ -25,8 +25,8 @@ from supervisor.runtime.formatting import count, rate
 MOST_COUNTED: Final = 10_000
 """The most jobs that are counted per gate, and per kind of step."""
 PATIENCE_S: Final = 1.0
-_MOST_AHEAD: Final = 1_000
-_SOME: Final = 10
+_MAX_PER_COUNT: Final = 1_000
+_MAX_LISTED: Final = 10
 
 
 class Gate(NamedTuple):
@@ -74,33 +74,33 @@ class JobGate(NamedTuple):
     @property
     def words(self) -> str | None:
         """What the job waits for, as text without ids. None if it waits at no gate."""
-        before = "no job is ahead of it" if not self.ahead else f"{_count(self.ahead)} ahead of it"
+        position = "no job is ahead of it" if not self.ahead else f"{_format_count(self.ahead)} ahead of it"
         if self.gate == "parents":
             return ("its prerequisite jobs") + (
                 "" if self.parents else (": all have finished, and it will be unblocked soon")
             )
         if self.gate == "order":
-            return f"its ordering key: {before}"
+            return f"its ordering key: {position}"
         if self.gate == "concurrency":
-            taken = f"{_count(self.taken or 0)} of {self.concurrency_limit} permits are in use"
-            return f"a free slot in its concurrency limit: {taken}, {before}"
+            permits = f"{_format_count(self.taken or 0)} of {self.concurrency_limit} permits are in use"
+            return f"a free slot in its concurrency limit: {permits}, {position}"
         if self.gate == "rate":
-            return f"its rate limit, {rate(self.rate_limit, self.rate_period_s)}: {before}"
+            return f"its rate limit, {rate(self.rate_limit, self.rate_period_s)}: {position}"
         return None
 
     @property
     def whom(self) -> str | None:
         """The jobs that block this job, as text. None if none is known."""
         if self.parents:
-            named = ", ".join(f"job {parent_id} ({status})" for parent_id, status, _ in self.parents)
-            more = (self.parents_all or 0) - len(self.parents)
-            return f"{named} and {_count(more)} more" if more > 0 else named
-        held = ", ".join(f"job {holder_id}" for holder_id in self.holders)
-        return f"{held} {'has' if len(self.holders) == 1 else 'have'} the key" if held else None
+            listed = ", ".join(f"job {parent_id} ({status})" for parent_id, status, _ in self.parents)
+            unlisted_count = (self.parents_all or 0) - len(self.parents)
+            return f"{listed} and {_format_count(unlisted_count)} more" if unlisted_count > 0 else listed
+        holders = ", ".join(f"job {holder_id}" for holder_id in self.holders)
+        return f"{holders} {'has' if len(self.holders) == 1 else 'have'} the key" if holders else None
 
 
-def _count(number: int) -> str:
-    return count(number, number >= _MOST_AHEAD)
+def _format_count(number: int) -> str:
+    return count(number, number >= _MAX_PER_COUNT)
 
 
 def waiting(conn: Connection, schema: str, *, patience_s: float = PATIENCE_S) -> Gates | None:
@@ -108,7 +108,7 @@ def waiting(conn: Connection, schema: str, *, patience_s: float = PATIENCE_S) ->
     try:
         with conn.transaction():
             conn.execute(hasty_plans(patience_s))
-            return _gates(rows_sync(conn, schema, "gates", limit=MOST_COUNTED))
+            return _parse_gates(rows_sync(conn, schema, "gates", limit=MOST_COUNTED))
     except errors.QueryCanceled:
         return None
 
@@ -118,7 +118,7 @@ async def waiting_async(conn: AsyncConnection, schema: str, *, patience_s: float
     try:
         async with conn.transaction():
             await conn.execute(hasty_plans(patience_s))
-            return _gates(await rows(conn, schema, "gates", limit=MOST_COUNTED))
+            return _parse_gates(await rows(conn, schema, "gates", limit=MOST_COUNTED))
     except errors.QueryCanceled:
         return None
 
@@ -126,10 +126,12 @@ async def waiting_async(conn: AsyncConnection, schema: str, *, patience_s: float
 def of_job(conn: Connection, schema: str, job_id: int) -> JobGate | None:
     """What the job waits for. None if it has no gates and no other job waits for it."""
     with conn.cursor(row_factory=class_row(JobGate)) as cur:
-        parameters = {"id": job_id, "most": _MOST_AHEAD, "some": _SOME}
+        parameters = {"id": job_id, "most": _MAX_PER_COUNT, "some": _MAX_LISTED}
         return cur.execute(statement("job_gate", schema), parameters).fetchone()
 
 
-def _gates(answer: list[FetchedRow]) -> Gates:
-    found = {name: Gate(jobs, age or 0.0, more) for name, jobs, age, more in answer}
-    return Gates({gate: found[gate] for gate in GATES}, {kind: found[kind] for kind in WAITS}, found["notes"].oldest_s)
+def _parse_gates(gate_rows: list[FetchedRow]) -> Gates:
+    by_name = {name: Gate(jobs, age or 0.0, has_more) for name, jobs, age, has_more in gate_rows}
+    return Gates(
+        {gate: by_name[gate] for gate in GATES}, {kind: by_name[kind] for kind in WAITS}, by_name["notes"].oldest_s
+    )

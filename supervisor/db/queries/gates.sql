@@ -58,7 +58,7 @@ select 'notes', 0, extract(epoch from clock_timestamp() - min(x.at))::float8, fa
 -- Locks    none.
 -- Index    gated_pkey, gated_*_held, gated_*_waiting, job_after_pkey, job_after_child; job_pkey and dead_letter_pkey
 --          once per parent named.
-with mine as materialized (
+with own_gate as materialized (
     select g.* from {schema}.gated g where g.job_id = %(id)s::bigint),
 children as materialized (
     select l.child from {schema}.job_after l where l.parent = %(id)s::bigint order by l.child limit %(some)s)
@@ -114,6 +114,6 @@ select case when not (g.gate in ({concurrency_gate}, {rate_gate}) and {in_step})
        case when g.gate = {parents_gate} then (select count(*) from (
            select from {schema}.job_after l where l.child = g.job_id limit %(most)s) x) end as parents_all,
        array(select c.child from children c) as children
-  from (select) one
-  left join mine g on true
+  from (select) single_row
+  left join own_gate g on true
  where g.job_id is not null or exists (select from children)

@@ -24,12 +24,12 @@ class HeldCompensations(NamedTuple):
     @property
     def words(self) -> str:
         """What has happened, as a sentence without its full stop."""
-        which = (
+        subject = (
             f"Workflow {self.first} ({self.kind}) is"
             if self.jobs == 1
             else f"{self.jobs:,} workflows ({self.kind}) are"
         )
-        return f"{which} dead because the deployed code cannot continue, and nothing has been compensated yet"
+        return f"{subject} dead because the deployed code cannot continue, and nothing has been compensated yet"
 
 
 def held(schema: str) -> Operation[list[HeldCompensations]]:
@@ -48,8 +48,8 @@ class StrandedWorkflows(NamedTuple):
     @property
     def words(self) -> str:
         """What has happened, as a sentence without its full stop."""
-        which = f"Workflow {self.first}" if self.jobs == 1 else f"{self.jobs:,} workflows such as job {self.first}"
-        return f"{which} ({self.kind}) started under version {self.version}, and cannot resume on older code"
+        subject = f"Workflow {self.first}" if self.jobs == 1 else f"{self.jobs:,} workflows such as job {self.first}"
+        return f"{subject} ({self.kind}) started under version {self.version}, and cannot resume on older code"
 
 
 def stranded(schema: str) -> Operation[list[StrandedWorkflows]]:

@@ -55,7 +55,7 @@ async def waiting_line(
     conn: AsyncConnection, schema: str, *, lanes: Mapping[Lane, Mark], kinds: Iterable[str], most_rows: int
 ) -> list[WaitingKind]:
     """Return those of *kinds* that have jobs near the front of *lanes*, in the order of their first jobs."""
-    found = await rows(
+    result = await rows(
         conn,
         schema,
         "waiting_line",
@@ -66,11 +66,11 @@ async def waiting_line(
         kinds=texts(kinds),
         rows=most_rows,
     )
-    line: dict[str, WaitingKind] = {}
-    for kind, jobs, is_limited, priority in found:
-        before = line.get(kind, WaitingKind(kind, 0, True, priority))
-        line[kind] = before._replace(jobs=before.jobs + jobs, is_limited=before.is_limited and is_limited)
-    return list(line.values())
+    by_kind: dict[str, WaitingKind] = {}
+    for kind, jobs, is_limited, priority in result:
+        previous = by_kind.get(kind, WaitingKind(kind, 0, True, priority))
+        by_kind[kind] = previous._replace(jobs=previous.jobs + jobs, is_limited=previous.is_limited and is_limited)
+    return list(by_kind.values())
 
 
 async def suspect_kinds(conn: AsyncConnection, schema: str) -> set[str]:

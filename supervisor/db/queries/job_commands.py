@@ -65,17 +65,17 @@ def retry(schema: str, ids: Sequence[int], start: Start = _RESUME) -> Operation[
         was not dead or cancelled.
     """
     try:
-        back: list[int] = yield Block(put_back(schema, ids, start))
-        return back, []
+        requeued: list[int] = yield Block(put_back(schema, ids, start))
+        return requeued, []
     except Exception as error:
         if sqlstate(error) != _KEY_TAKEN:
             raise
     if len(ids) == 1:
         return [], list(ids)
     middle = len(ids) // 2
-    back, taken = yield from retry(schema, ids[:middle], start)
-    more_back, more_taken = yield from retry(schema, ids[middle:], start)
-    return back + more_back, taken + more_taken
+    requeued, conflicts = yield from retry(schema, ids[:middle], start)
+    other_requeued, other_conflicts = yield from retry(schema, ids[middle:], start)
+    return requeued + other_requeued, conflicts + other_conflicts
 
 
 def put_back(schema: str, ids: Sequence[int], start: Start = _RESUME) -> Operation[list[int]]:
@@ -84,15 +84,15 @@ def put_back(schema: str, ids: Sequence[int], start: Start = _RESUME) -> Operati
     Raises InvalidJob if one of them has no such step.
     """
     if start.dependent is not None:
-        back = yield from _of_step(ask(schema, "retry_workflows", ids=numbers(ids), **start._asdict()))
+        rows = yield from _run_step_command(ask(schema, "retry_workflows", ids=numbers(ids), **start._asdict()))
     elif start == _RESUME:
-        back = yield from ask(schema, "retry_job", ids=numbers(ids))
+        rows = yield from ask(schema, "retry_job", ids=numbers(ids))
     else:  # a workflow goes first, or it would cancel a child job that has just been retried
-        in_order = numbers(sorted(set(ids)))
-        back = yield from _of_step(
-            ask(schema, "retry_job_from", ids=in_order, step=start.step, new_keys=start.new_keys)
+        sorted_ids = numbers(sorted(set(ids)))
+        rows = yield from _run_step_command(
+            ask(schema, "retry_job_from", ids=sorted_ids, step=start.step, new_keys=start.new_keys)
         )
-    return [row[0] for row in back]
+    return [row[0] for row in rows]
 
 
 def committed(schema: str, ids: Sequence[int]) -> Operation[list[int]]:
@@ -128,18 +128,18 @@ def answer_step(schema: str, job_id: int, step: str, value: str | None) -> Opera
     """
     return bool(
         (
-            yield from _of_step(
+            yield from _run_step_command(
                 ask(schema, "answer_step", id=job_id, step=step, value=None if value is None else seal(value))
             )
         )
     )
 
 
-def _of_step(operation: Operation[T]) -> Operation[T]:
+def _run_step_command(operation: Operation[T]) -> Operation[T]:
     """Run *operation*. If the job has no such step, raise InvalidJob, and leave the caller's transaction usable."""
     try:
-        answer: T = yield Block(operation)
-        return answer
+        result: T = yield Block(operation)
+        return result
     except Exception as error:
         if sqlstate(error) != _NO_STEP:
             raise
@@ -173,6 +173,8 @@ def reschedule(
     Returns:
         The new time of each job. An id is missing if the job was not queued: it runs, has ended, or never existed.
     """
-    when = None if at is None else at.isoformat()
-    rows = yield from beside_claims(lambda: ask(schema, "reschedule_job", ids=numbers(ids), at=when, delay_s=delay_s))
+    at_text = None if at is None else at.isoformat()
+    rows = yield from beside_claims(
+        lambda: ask(schema, "reschedule_job", ids=numbers(ids), at=at_text, delay_s=delay_s)
+    )
     return {row[0]: Moved(datetime.fromisoformat(row[1]), row[2]) for row in rows}

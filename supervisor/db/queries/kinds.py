@@ -22,8 +22,8 @@ async def declare(
         digest under which the set is stored.
     """
     document = "{" + ",".join(f"{json.dumps(kind)}:{options}" for kind, options in kinds.items()) + "}"
-    [(others, is_new, digest)] = await rows(conn, schema, "declare_kinds", kinds=document, ttl_s=ttl_s)
-    return tuple(others), is_new, digest
+    [(foreign_kinds, is_new, digest)] = await rows(conn, schema, "declare_kinds", kinds=document, ttl_s=ttl_s)
+    return tuple(foreign_kinds), is_new, digest
 
 
 async def catch_up_follow_ups(conn: AsyncConnection, schema: str, kinds: Iterable[str], seconds: float) -> None:

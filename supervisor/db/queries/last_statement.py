@@ -17,7 +17,7 @@ from supervisor.db.fetch import rows, rows_sync
 from supervisor.db.queries.sessions import SESSION_CLOSED
 from supervisor.db.statements import render, statement
 
-_NOT_HELD: Final = (SESSION_CLOSED, "QS004")
+_LEASE_LOST_SQLSTATES: Final = (SESSION_CLOSED, "QS004")
 
 
 class LastStatement(NamedTuple):
@@ -43,9 +43,9 @@ async def send_last(conn: AsyncConnection[Any], schema: str, last: LastStatement
     try:
         if not isinstance(conn, AsyncLentConnection):
             return last.expected in (len(await rows(conn, schema, last.name, **last.parameters)), None)
-        await conn.commit_after(*_failing(last, schema), schema)
+        await conn.commit_after(*_with_lease_check(last, schema), schema)
     except psycopg.Error as error:
-        if error.sqlstate in _NOT_HELD:
+        if error.sqlstate in _LEASE_LOST_SQLSTATES:
             return False
         raise
     return True
@@ -56,30 +56,30 @@ def send_last_sync(conn: Connection[Any], schema: str, last: LastStatement) -> b
     try:
         if not isinstance(conn, LentConnection):
             return last.expected in (len(rows_sync(conn, schema, last.name, **last.parameters)), None)
-        conn.commit_after(*_failing(last, schema), schema)
+        conn.commit_after(*_with_lease_check(last, schema), schema)
     except psycopg.Error as error:
-        if error.sqlstate in _NOT_HELD:
+        if error.sqlstate in _LEASE_LOST_SQLSTATES:
             return False
         raise
     return True
 
 
-def _failing(last: LastStatement, schema: str) -> tuple[Prepared, dict[str, object]]:
+def _with_lease_check(last: LastStatement, schema: str) -> tuple[Prepared, dict[str, object]]:
     """Rewrite *last* to raise an SQL error if a run has lost its lease. Return it with its parameters."""
     if last.expected is None:
-        return Prepared(last.name, (_bare(statement(last.name, schema)) % last.parameters).encode(), ()), {}
-    return _counted(last.name, schema), {**last.parameters, "expected": last.expected}
+        return Prepared(last.name, (_strip_comments(statement(last.name, schema)) % last.parameters).encode(), ()), {}
+    return _with_row_count_check(last.name, schema), {**last.parameters, "expected": last.expected}
 
 
 @cache
-def _counted(name: str, schema: str) -> Prepared:
+def _with_row_count_check(name: str, schema: str) -> Prepared:
     plain = prepared(name, schema)
     refuse = render("{schema}.refuse_commit()", schema)
-    text = f"select {refuse} from ({_bare(plain.text)}) s having count(*) <> ${len(plain.parameters) + 1}"
+    text = f"select {refuse} from ({_strip_comments(plain.text)}) s having count(*) <> ${len(plain.parameters) + 1}"
     return Prepared(plain.name, text.encode(), (*plain.parameters, "expected"))
 
 
 @cache
-def _bare(text: bytes) -> str:
+def _strip_comments(text: bytes) -> str:
     """A statement without its header, which the server would have to read each time."""
     return "\n".join(line for line in text.decode().splitlines() if not line.startswith("--"))

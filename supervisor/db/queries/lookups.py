@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation, Rows
 
 _MAY_CALL: Final = "select has_function_privilege('{schema}.done_at(bigint[])', 'execute')"
-_PLAIN: Final = {
+_PLAIN_QUERIES: Final = {
     "jobs_of": "select * from {schema}.jobs where id = any (ARGUMENTS)",
     "done_jobs": "select * from {schema}.history where id = any (ARGUMENTS)",
     "done_lately": """
@@ -27,7 +27,7 @@ _PLAIN: Final = {
          where h.finished_at >= p.since and h.finished_at < p.before and h.started_at is not null
            and h.ctid >= ('(' || p.page || ',0)')::tid""",
 }
-_CALL: Final = re.compile(rf'"\w+"\.({"|".join(_PLAIN)})\((.+?)\)(?= \w)', re.DOTALL)  # an alias follows it
+_CALL: Final = re.compile(rf'"\w+"\.({"|".join(_PLAIN_QUERIES)})\((.+?)\)(?= \w)', re.DOTALL)  # an alias follows it
 
 
 def permitted(schema: str, text: str) -> Operation[str]:
@@ -35,7 +35,7 @@ def permitted(schema: str, text: str) -> Operation[str]:
     [(may_call,)] = yield from send(schema, _MAY_CALL, often=True)
     if may_call:
         return text
-    return render(_CALL.sub(lambda call: f"({_PLAIN[call[1]].replace('ARGUMENTS', call[2])})", text), schema)
+    return render(_CALL.sub(lambda call: f"({_PLAIN_QUERIES[call[1]].replace('ARGUMENTS', call[2])})", text), schema)
 
 
 def look_up(schema: str, name: str, /, **arguments: Any) -> Operation[Rows]:

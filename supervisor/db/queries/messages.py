@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from supervisor.adapters.operation import Operation
 
-_MOST_SHOWN: Final = 100
+_MAX_SHOWN: Final = 100
 
 
 class WaitingMessage(NamedTuple):
@@ -67,13 +67,13 @@ def send_or_start(schema: str, job: str, topic: str, value: str) -> Operation[tu
     return job_id, created
 
 
-def hand_on(schema: str, ended: int, to: int) -> Operation[int]:
-    """Move the messages that the job *ended* has left, and return their number. Raises InvalidJob, MessageRefused."""
-    [(moved, refusal)] = yield from ask(schema, "hand_on_messages", ended=ended, to=to)
+def hand_on(schema: str, source_id: int, target_id: int) -> Operation[int]:
+    """Move the messages that job *source_id* has left, and return their number. Raises InvalidJob, MessageRefused."""
+    [(moved, refusal)] = yield from ask(schema, "hand_on_messages", ended=source_id, to=target_id)
     if refusal == "living":
-        raise InvalidJob("job", f"{ended} has not finished, and may still receive its messages: cancel it first")
+        raise InvalidJob("job", f"{source_id} has not finished, and may still receive its messages: cancel it first")
     if refusal is not None:
-        raise MessageRefused(to, refusal, MAX_MESSAGES)
+        raise MessageRefused(target_id, refusal, MAX_MESSAGES)
     return int(moved)
 
 
@@ -100,13 +100,16 @@ def discard(conn: Connection[Any], schema: str, job_id: int, message: int) -> tu
     return outcome, step
 
 
-def unreceived(conn: Connection[Any], schema: str, most: int) -> list[Unreceived]:
+def unreceived(conn: Connection[Any], schema: str, limit: int) -> list[Unreceived]:
     """List the unreceived messages of finished jobs, the latest job first."""
-    return [Unreceived(*row) for row in rows_sync(conn, schema, "unreceived_messages", most=most)]
+    return [Unreceived(*row) for row in rows_sync(conn, schema, "unreceived_messages", most=limit)]
 
 
 def waiting(conn: Connection[Any], schema: str, job_id: int, *, chars: int | None = None) -> Mailbox:
     """The messages that a job has not received, with up to *chars* characters of each value."""
-    found = rows_sync(conn, schema, "waiting_messages", id=job_id, most=_MOST_SHOWN, chars=chars)
-    first = [WaitingMessage(topic, datetime.fromisoformat(at), value, cut) for topic, at, value, cut, _ in found]
-    return Mailbox(first, found[0][-1] if found else 0)
+    rows = rows_sync(conn, schema, "waiting_messages", id=job_id, most=_MAX_SHOWN, chars=chars)
+    first = [
+        WaitingMessage(topic, datetime.fromisoformat(at), value, is_truncated)
+        for topic, at, value, is_truncated, _ in rows
+    ]
+    return Mailbox(first, rows[0][-1] if rows else 0)

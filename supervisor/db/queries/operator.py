@@ -71,8 +71,8 @@ def connect(
         SettingsInvalid: The database has another name than *name*.
         StatementRefused: The server refused a statement.
     """
-    made = service_conninfo(conninfo, "pg-supervisor command", connect_timeout_s)
-    with refusals(schema), connect_sync(made, statement_timeout_s=statement_timeout_s) as conn:
+    full_conninfo = service_conninfo(conninfo, "pg-supervisor command", connect_timeout_s)
+    with refusals(schema), connect_sync(full_conninfo, statement_timeout_s=statement_timeout_s) as conn:
         if name is not None:
             naming.identity(conn, schema).require(name, schema)
         yield conn

@@ -57,7 +57,7 @@ select id, kind, status, run_at, started_at, finished_at, reason, {row_is_waitin
 --          A past step is undone, or superseded: it has followed from an undone one. item: null if it is encrypted.
 -- Locks    none.
 -- Index    step_pkey, history_id.
-with known as (
+with all_steps as (
     select s.place, s.name, s.number, s.kind, s.state, s.value, s.failures, s.last_error, s.began_at, s.ended_at,
            s.until, s.signal, s.jobs, s.seen, s.again, null::bigint as follow_up, null::timestamptz as undone_at,
            case when s.item is not null then s.identity ->> 'item' end as item
@@ -74,8 +74,8 @@ with known as (
            name text, number integer, kind text, state text, value json, failures integer, last_error text,
            began_at timestamptz, ended_at timestamptz, jobs bigint[], seen integer, follow_up bigint, undone_at timestamptz,
            item text)) with ordinality as e),
-chosen as materialized (
-    select k.*, k.state = 'failed' and k.last_error is not null as erred, count(*) over () as steps_all from known k
+shown_steps as materialized (
+    select k.*, k.state = 'failed' and k.last_error is not null as has_error, count(*) over () as steps_all from all_steps k
      order by (k.ended_at is null and k.seen is distinct from 0 or k.again = 'answer') is true desc, k.place desc
      limit %(most)s::integer)
 select c.name, c.number, c.kind,
@@ -83,16 +83,16 @@ select c.name, c.number, c.kind,
             when c.seen = 0 and c.again is distinct from 'answer' then 'cancelled' else c.state end as state,
        c.again is not distinct from 'answer' as needs_answer,
        left(v.text, coalesce(%(chars)s::integer, length(v.text))) as value,
-       c.value is not null and not c.erred and (v.text is null or length(v.text) > %(chars)s::integer) is true as cut, c.failures,
+       c.value is not null and not c.has_error and (v.text is null or length(v.text) > %(chars)s::integer) is true as cut, c.failures,
        c.last_error, c.began_at, c.ended_at, nullif(c.until, {parked_at}) as until, c.signal,
        case when %(most)s::integer is null then c.jobs else c.jobs[:10] end as jobs, cardinality(c.jobs) as jobs_all,
        case when c.kind = 'jobs' and c.state = 'failed' and json_typeof(c.value -> 'failed') = 'array' then (
            select json_build_object('count', json_array_length(c.value -> 'failed'), 'total', c.value -> 'total', 'jobs',
-                                    json_agg(json_build_array(f.one -> 0, f.one -> 1, f.one -> 2)))
-             from (select e.one from json_array_elements(c.value -> 'failed') as e (one) limit 10) f) end as failed,
+                                    json_agg(json_build_array(f.child -> 0, f.child -> 1, f.child -> 2)))
+             from (select e.child from json_array_elements(c.value -> 'failed') as e (child) limit 10) f) end as failed,
        c.steps_all, c.item, c.follow_up, c.undone_at
-  from chosen c
+  from shown_steps c
  cross join lateral (
-       select case when not c.erred and (%(chars)s::integer is null or pg_column_size(c.value) <= 8192) then c.value::text end as text
+       select case when not c.has_error and (%(chars)s::integer is null or pg_column_size(c.value) <= 8192) then c.value::text end as text
        offset 0) v
  order by c.place, c.began_at, c.name, c.number

@@ -19,7 +19,7 @@ from supervisor.db.queries.set_aside import timer_name
 from supervisor.db.schema.migrate import Installed
 from supervisor.model.claims import Lane, Mark
 
-_MOST_LEASED: Final = 2000
+_MAX_LEASED_ROWS: Final = 2000
 
 
 class LowWater(NamedTuple):
@@ -32,7 +32,7 @@ class LowWater(NamedTuple):
     cost_ms: float
 
 
-class Swept(NamedTuple):
+class SweptJob(NamedTuple):
     """One job that a sweep has changed. `what` is moved, released, crashed or suspect."""
 
     lane: Lane
@@ -66,8 +66,8 @@ async def cancels_of(
     Each comes with the seconds until its worker may be killed, and with whether its `finish_within` has passed.
     """
     ids, claims = numbers(run[0] for run in runs), numbers(run[1] for run in runs)
-    found = await rows(conn, schema, "cancels_of", ids=ids, claims=claims)
-    return [(row[0], row[1], row[2], bool(row[3])) for row in found]
+    result = await rows(conn, schema, "cancels_of", ids=ids, claims=claims)
+    return [(row[0], row[1], row[2], bool(row[3])) for row in result]
 
 
 async def leased_of(
@@ -79,10 +79,10 @@ async def leased_of(
     """
     # Wrong statistics must not make the server scan and sort each lane.
     await conn.execute("select set_config('enable_seqscan', 'off', true), set_config('enable_sort', 'off', true)")
-    found = await rows(
-        conn, schema, "leased_of", sessions=numbers(sessions), most=_MOST_LEASED, foreign=quoted(foreign)
+    result = await rows(
+        conn, schema, "leased_of", sessions=numbers(sessions), most=_MAX_LEASED_ROWS, foreign=quoted(foreign)
     )
-    return [(row[0], row[1]) for row in found]
+    return [(row[0], row[1]) for row in result]
 
 
 async def look(conn: AsyncConnection, schema: str) -> datetime | None:
@@ -104,8 +104,8 @@ async def reap(
         gone: Supervisors whose processes are known to be dead. All of their sessions are closed.
         living: Sessions that stay open in any case.
     """
-    found = await rows(conn, schema, "reap", at=at, gone=numbers(gone), living=numbers(living))
-    return [(row[0], row[1]) for row in found]
+    result = await rows(conn, schema, "reap", at=at, gone=numbers(gone), living=numbers(living))
+    return [(row[0], row[1]) for row in result]
 
 
 async def discover(conn: AsyncConnection, schema: str) -> int:
@@ -115,8 +115,8 @@ async def discover(conn: AsyncConnection, schema: str) -> int:
 
 async def lanes(conn: AsyncConnection, schema: str) -> dict[Lane, Mark]:
     """Every known lane with its published mark."""
-    found = await rows(conn, schema, "lanes")
-    return {Lane(row[0], row[1]): Mark(row[2], row[3]) for row in found}
+    result = await rows(conn, schema, "lanes")
+    return {Lane(row[0], row[1]): Mark(row[2], row[3]) for row in result}
 
 
 async def add_lanes(conn: AsyncConnection, schema: str, new: Sequence[Lane]) -> None:
@@ -131,23 +131,28 @@ async def add_lanes(conn: AsyncConnection, schema: str, new: Sequence[Lane]) -> 
 
 
 async def low_water_of_all(
-    conn: AsyncConnection, schema: str, more: Mapping[Lane, Mark], *, lookback_s: float, foreign: Iterable[str] = ()
+    conn: AsyncConnection,
+    schema: str,
+    extra_marks: Mapping[Lane, Mark],
+    *,
+    lookback_s: float,
+    foreign: Iterable[str] = (),
 ) -> list[LowWater]:
     """Find the low-water mark of every known lane. The search starts at the lane's published mark.
 
     Args:
-        more: Lanes that may not be known yet, or whose marks are higher than the published ones.
+        extra_marks: Lanes that may not be known yet, or whose marks are higher than the published ones.
         foreign: Kinds that only other supervisors run. Their jobs are skipped.
     """
-    found = await rows(
+    result = await rows(
         conn,
         schema,
         "low_water_of_all",
-        **_by_lane(more.items()),
+        **_lane_parameters(extra_marks.items()),
         lookback_s=lookback_s,
         foreign=quoted(foreign),
     )
-    return [LowWater(Lane(row[0], row[1]), Mark(row[2], row[3]), row[4], row[5], row[6]) for row in found]
+    return [LowWater(Lane(row[0], row[1]), Mark(row[2], row[3]), row[4], row[5], row[6]) for row in result]
 
 
 async def next_lapse(conn: AsyncConnection, schema: str, *, parent: int) -> float | None:
@@ -168,15 +173,15 @@ async def low_water(
 
     *foreign* is as in `low_water_of_all`.
     """
-    found = await rows(
+    result = await rows(
         conn,
         schema,
         "low_water",
-        **_by_lane(marks),
+        **_lane_parameters(marks),
         lookback_s=lookback_s,
         foreign=quoted(foreign),
     )
-    return [LowWater(marks[row[0] - 1][0], Mark(row[1], row[2]), row[3], row[4], row[5]) for row in found]
+    return [LowWater(marks[row[0] - 1][0], Mark(row[1], row[2]), row[3], row[4], row[5]) for row in result]
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,21 +197,21 @@ class SweepRange:
 async def lane_cuts(conn: AsyncConnection, schema: str, starts: Mapping[Lane, Mark], *, most: int) -> dict[Lane, Mark]:
     """Return the mark *most* jobs after each of *starts*, for lanes that have more jobs than that, except parked."""
     lanes = list(starts)
-    found = await rows(
+    result = await rows(
         conn,
         schema,
         "lane_cuts",
-        **_by_lane(starts.items()),
+        **_lane_parameters(starts.items()),
         most=most,
     )
-    return {lanes[position - 1]: Mark(at, job_id) for position, at, job_id in found}
+    return {lanes[position - 1]: Mark(at, job_id) for position, at, job_id in result}
 
 
 async def sweep(
     conn: AsyncConnection, schema: str, ranges: Sequence[SweepRange], *, base_s: float, cap_s: float, limit: int = 1000
-) -> list[Swept]:
+) -> list[SweptJob]:
     """Sweep *ranges*, at most *limit* rows of each. Return the jobs that were changed."""
-    found = await rows(
+    result = await rows(
         conn,
         schema,
         "sweep_lanes",
@@ -221,7 +226,7 @@ async def sweep(
         cap_s=cap_s,
         limit=limit,
     )
-    return [Swept(ranges[row[0] - 1].lane, *row[1:]) for row in found]
+    return [SweptJob(ranges[row[0] - 1].lane, *row[1:]) for row in result]
 
 
 async def sweep_ended(
@@ -240,23 +245,23 @@ async def sweep_ended(
         foreign: Kinds that its workers have left to other supervisors.
         since: `asked_at` of the first answer. None in the first call.
     """
-    found = await rows(
+    result = await rows(
         conn,
         schema,
         "sweep_ended",
         parent=parent,
-        **_by_lane(marks),
+        **_lane_parameters(marks),
         reach=reach,
         since=since,
         foreign=quoted(foreign),
     )
-    return SweptSessions(*found[0])
+    return SweptSessions(*result[0])
 
 
 async def publish_marks(conn: AsyncConnection, schema: str, marks: Mapping[Lane, Mark], *, lower: bool = False) -> None:
     """Advance the published *marks*. A mark moves back only with *lower*, or if it is in the future."""
     if marks:
-        await execute(conn, schema, "publish_marks", **_by_lane(marks.items()), lower=lower)
+        await execute(conn, schema, "publish_marks", **_lane_parameters(marks.items()), lower=lower)
 
 
 async def beat(
@@ -296,8 +301,8 @@ async def say_doing(conn: AsyncConnection, schema: str, doing: Mapping[int, str]
 
 async def version(conn: AsyncConnection, schema: str) -> Installed:
     """The installed version of the schema. Raises psycopg.errors.UndefinedTable if there is none."""
-    found = await rows(conn, schema, "version")
-    return Installed(*found[0]) if found else Installed(None)
+    result = await rows(conn, schema, "version")
+    return Installed(*result[0]) if result else Installed(None)
 
 
 class Passed(NamedTuple):
@@ -327,8 +332,8 @@ class Passed(NamedTuple):
 
 async def pass_gates(conn: AsyncConnection, schema: str, *, since: float, most: int) -> Passed:
     """Process up to *most* timers, starting at *since* (epoch seconds), and admit the jobs that may run."""
-    [passed] = await rows(conn, schema, "pass_gates", since=since, most=most)
-    return Passed(*passed)
+    [row] = await rows(conn, schema, "pass_gates", since=since, most=most)
+    return Passed(*row)
 
 
 async def set_note_aside(conn: AsyncConnection, schema: str, *, since: float) -> str | None:
@@ -362,19 +367,19 @@ async def vacuum(conn: AsyncConnection, schema: str, table: str) -> bool:
 
     The vacuum uses one process. It does not truncate the file, which would block all other sessions for a moment.
     """
-    warned: list[str | None] = []
+    warnings: list[str | None] = []
 
-    def note(notice: Diagnostic) -> None:
+    def on_notice(notice: Diagnostic) -> None:
         if notice.severity_nonlocalized == "WARNING":
-            warned.append(notice.sqlstate)
+            warnings.append(notice.sqlstate)
 
-    conn.add_notice_handler(note)
+    conn.add_notice_handler(on_notice)
     try:
-        words = sql.SQL("vacuum (skip_locked, truncate off, parallel 0) {}.{}")
-        await conn.execute(words.format(sql.Identifier(schema), sql.Identifier(table)))
+        template = sql.SQL("vacuum (skip_locked, truncate off, parallel 0) {}.{}")
+        await conn.execute(template.format(sql.Identifier(schema), sql.Identifier(table)))
     finally:
-        conn.remove_notice_handler(note)
-    return not warned
+        conn.remove_notice_handler(on_notice)
+    return not warnings
 
 
 TallyRow: TypeAlias = tuple[int, str, str]
@@ -401,11 +406,11 @@ async def transaction_id(conn: AsyncConnection, schema: str) -> str:
 
 async def transaction_fate(conn: AsyncConnection, schema: str, xid: str) -> str | None:
     """The state of the transaction *xid*: committed, aborted or in progress. None if the server no longer knows it."""
-    fate: str | None = await value(conn, schema, "transaction_fate", xid=xid)
-    return fate
+    status: str | None = await value(conn, schema, "transaction_fate", xid=xid)
+    return status
 
 
-def _by_lane(marks: Collection[tuple[Lane, Mark]]) -> dict[str, str]:
+def _lane_parameters(marks: Collection[tuple[Lane, Mark]]) -> dict[str, str]:
     """The four arrays in which a statement takes lanes with their marks."""
     return {
         "queues": quoted(lane.queue for lane, _ in marks),

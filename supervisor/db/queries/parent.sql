@@ -4,22 +4,22 @@
 --          waiting: whether it wants wake-ups.
 -- Returns  how many jobs each worker runs at a time, if an operator has set that; else null.
 -- Locks    the supervisor's own two rows.
-with me as (
+with heartbeat as (
     insert into {schema}.parent as p (id, name, host, pid, version, state, detail, expires_at)
     values (%(id)s, %(name)s, %(host)s, %(pid)s, %(version)s, %(state)s, %(detail)s::jsonb,
             clock_timestamp() + make_interval(secs => %(ttl_s)s))
         on conflict (id) do update
        set state = excluded.state, detail = excluded.detail, expires_at = excluded.expires_at
     returning p.slots),
-asked as (
+subscribed as (
     insert into {schema}.waiting (parent) select %(id)s where %(waiting)s on conflict do nothing),
-silent as (
+unsubscribed as (
     delete from {schema}.waiting where parent = %(id)s and not %(waiting)s)
-select me.slots from me
+select heartbeat.slots from heartbeat
 
 
 -- parent_gone: report that this supervisor has stopped.
-with silent as (delete from {schema}.waiting where parent = %(id)s)
+with unsubscribed as (delete from {schema}.waiting where parent = %(id)s)
 delete from {schema}.parent where id = %(id)s
 
 
@@ -29,9 +29,9 @@ delete from {schema}.parent where id = %(id)s
 -- Locks    each session's row, in the order of ids, as renew does. Closed sessions are skipped.
 update {schema}.session s
    set doing = live.doing, seen_at = clock_timestamp()
-  from (select x.id, said.doing
-          from unnest(%(ids)s::bigint[], %(doing)s::jsonb[]) as said (id, doing)
-          join {schema}.session x on x.id = said.id
+  from (select x.id, reported.doing
+          from unnest(%(ids)s::bigint[], %(doing)s::jsonb[]) as reported (id, doing)
+          join {schema}.session x on x.id = reported.id
          where x.closed_at is null
          order by x.id for no key update of x) live
  where s.id = live.id
@@ -63,7 +63,7 @@ select ord, to_char(mark_at at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS.US"+00"')
 -- Params   queues, priorities, mark_at, mark_id: lanes that may not be in the table yet, or whose marks are higher than
 --          the published ones. lookback_s. foreign: kinds that are left to other supervisors.
 -- Returns  queue, priority, then the columns of low_water. No row if there is no lane.
-select asked.queues[water.ord], asked.priorities[water.ord],
+select all_lanes.queues[water.ord], all_lanes.priorities[water.ord],
        to_char(water.mark_at at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS.US"+00"'), water.mark_id, water.due, water.next_s, water.cost_ms
   from (select coalesce(array_agg(l.queue), '{}') as queues, coalesce(array_agg(l.priority), '{}') as priorities,
                coalesce(array_agg(l.mark_at), '{}') as mark_at, coalesce(array_agg(l.mark_id), '{}') as mark_id
@@ -72,8 +72,8 @@ select asked.queues[water.ord], asked.priorities[water.ord],
                         union all
                         select * from unnest(%(queues)s::text[], %(priorities)s::smallint[], %(mark_at)s::timestamptz[],
                                              %(mark_id)s::bigint[])) x
-                 order by x.queue, x.priority, x.mark_at desc, x.mark_id desc) l) asked
- cross join lateral {schema}.low_water(asked.queues, asked.priorities, asked.mark_at, asked.mark_id,
+                 order by x.queue, x.priority, x.mark_at desc, x.mark_id desc) l) all_lanes
+ cross join lateral {schema}.low_water(all_lanes.queues, all_lanes.priorities, all_lanes.mark_at, all_lanes.mark_id,
                                        make_interval(secs => %(lookback_s)s), %(foreign)s::text[]) water
 
 

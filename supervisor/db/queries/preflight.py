@@ -16,23 +16,26 @@ from psycopg import Connection
 from supervisor.db.statements import render
 from supervisor.model.claims import ClaimedJob
 
-_PAGE: Final = 500
-_WANTED: Final = "(%(queues)s::text[] = '{}' or x.queue = any (%(queues)s)) and x.kind <> all (%(ignored)s::text[])"
+_PAGE_SIZE: Final = 500
+_JOB_FILTER: Final = "(%(queues)s::text[] = '{}' or x.queue = any (%(queues)s)) and x.kind <> all (%(ignored)s::text[])"
 
 _COLUMNS: Final = """
 select a.attname::text from pg_catalog.pg_attribute a
  where a.attrelid = to_regclass(format('%%I.%%I', {schema_literal}, %(table)s::text)) and not a.attisdropped
 """
-_OWN: Final = "id, claims, kind, queue, payload, headers, attempts, max_attempts, crashes, created_at"
-_ALL: Final = f"(select {_OWN} from {{schema}}.job union all select {_OWN} from {{schema}}.dead_letter where %(dead)s)"
-_EXTENT: Final = f"select count(*), coalesce(max(x.id), 0) from {_ALL} x where {_WANTED}"
+_JOB_COLUMNS: Final = "id, claims, kind, queue, payload, headers, attempts, max_attempts, crashes, created_at"
+_ALL_JOBS: Final = (
+    f"(select {_JOB_COLUMNS} from {{schema}}.job"
+    f" union all select {_JOB_COLUMNS} from {{schema}}.dead_letter where %(dead)s)"
+)
+_EXTENT: Final = f"select count(*), coalesce(max(x.id), 0) from {_ALL_JOBS} x where {_JOB_FILTER}"
 _JOBS: Final = f"""
 select x.id, x.claims + 1, x.kind, x.queue, 0, x.payload::text, x.headers::text,
        x.attempts + 1, x.max_attempts, x.crashes, false, null, extract(epoch from x.created_at)::float8,
        extract(epoch from now())::float8
-  from {_ALL} x
- where x.id > %(after)s and x.id <= %(last_id)s and (hashint8(x.id) & 1023) %% %(of)s = %(number)s and {_WANTED}
- order by x.id limit {_PAGE}
+  from {_ALL_JOBS} x
+ where x.id > %(after)s and x.id <= %(last_id)s and (hashint8(x.id) & 1023) %% %(of)s = %(number)s and {_JOB_FILTER}
+ order by x.id limit {_PAGE_SIZE}
 """
 # As read_journals, but no wait has ended.
 _STEPS: Final = """
@@ -47,7 +50,7 @@ select s.job_id, s.name, s.number, s.place, s.kind, s.state,
 _LATER_COLUMNS: Final = {"origin": "text", "seen": "int", "again": "text", "identity": "json"}
 _SCHEDULES: Final = f"""
 select x.name, x.kind, x.payload::text from {{schema}}.schedule x
- where x.added_at is not null and x.retired_at is null and {_WANTED} order by x.name
+ where x.added_at is not null and x.retired_at is null and {_JOB_FILTER} order by x.name
 """
 
 
@@ -85,28 +88,29 @@ def _columns(conn: Connection, schema: str, table: str) -> set[str]:
     return {row[0] for row in _rows(conn, schema, _COLUMNS, table=table)}
 
 
-def extent(conn: Connection, schema: str, wanted: Wanted) -> tuple[int, int]:
+def extent(conn: Connection, schema: str, selection: Wanted) -> tuple[int, int]:
     """How many jobs there are to check, and the highest of their ids."""
-    [(count, last_id)] = _rows(conn, schema, _EXTENT, **wanted._asdict())
+    [(count, last_id)] = _rows(conn, schema, _EXTENT, **selection._asdict())
     return count, last_id
 
 
 def pages(conn: Connection, schema: str, share: Share) -> Iterator[list[StoredJob]]:
     """The jobs of *share*. Each page is read in one short snapshot."""
-    columns, after = _columns(conn, schema, "step"), 0
+    columns = _columns(conn, schema, "step")
+    after_id = 0
     missing = (f", null::{type_} as {name}" for name, type_ in _LATER_COLUMNS.items() if name not in columns)
     text = _STEPS.replace("$journal", "".join(missing))
     while True:
         steps: defaultdict[int, list[list[Any]]] = defaultdict(list)
         with conn.transaction():
             conn.execute("set transaction isolation level repeatable read, read only")
-            jobs = [ClaimedJob(*row) for row in _rows(conn, schema, _JOBS, after=after, **share._asdict())]
+            jobs = [ClaimedJob(*row) for row in _rows(conn, schema, _JOBS, after=after_id, **share._asdict())]
             for job_id, *row in _rows(conn, schema, text, ids=[job.id for job in jobs]) if jobs and columns else ():
                 steps[job_id].append(row)
         if not jobs:
             return
         yield [StoredJob(job, steps[job.id]) for job in jobs]
-        after = jobs[-1].id
+        after_id = jobs[-1].id
 
 
 def added_schedules(conn: Connection, schema: str, share: Share) -> list[tuple[str, str, str]]:

@@ -20,12 +20,12 @@ from psycopg import AsyncConnection, errors, sql
 from supervisor.db.connections.link import connect, is_pooled, service_conninfo
 from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.fetch import execute, rows
-from supervisor.db.queries.database_health import OURS, IndexFigures, indexes
+from supervisor.db.queries.database_health import APPLICATION_NAME, IndexFigures, indexes
 from supervisor.db.schema.rights import TABLES
 
-_LEFT: Final = re.compile(r"(.+)_cc(?:new|old)\d*")
+_LEFTOVER_NAME: Final = re.compile(r"(.+)_cc(?:new|old)\d*")
 # In PostgreSQL 14.0 to 14.3 a concurrent build could leave rows out of the index.
-_CORRUPTING: Final = range(14_00_00, 14_00_04)
+_CORRUPTING_VERSIONS: Final = range(14_00_00, 14_00_04)
 
 
 class Past(NamedTuple):
@@ -58,7 +58,7 @@ class Rights(NamedTuple):
     @property
     def corrupting(self) -> bool:
         """Whether a concurrent build on this server may leave rows out of the index."""
-        return self.version in _CORRUPTING
+        return self.version in _CORRUPTING_VERSIONS
 
 
 class Obstacle(NamedTuple):
@@ -88,14 +88,14 @@ class IndexInventory(NamedTuple):
 
 async def state(conn: AsyncConnection, schema: str) -> IndexInventory:
     """Read the indexes. A rebuild that still runs looks like one that failed; `obstacles` tells the two apart."""
-    ours = [index for index in await indexes(conn, schema) if index.table in TABLES]
-    valid = {(index.table, index.name) for index in ours if index.valid}
-    left = [
+    queue_indexes = [index for index in await indexes(conn, schema) if index.table in TABLES]
+    valid = {(index.table, index.name) for index in queue_indexes if index.valid}
+    leftovers = [
         (index, name[1])
-        for index in ours
-        if not index.valid and (name := _LEFT.fullmatch(index.name)) and (index.table, name[1]) in valid
+        for index in queue_indexes
+        if not index.valid and (name := _LEFTOVER_NAME.fullmatch(index.name)) and (index.table, name[1]) in valid
     ]
-    return IndexInventory(tuple(index for index in ours if index.valid), tuple(left))
+    return IndexInventory(tuple(index for index in queue_indexes if index.valid), tuple(leftovers))
 
 
 @asynccontextmanager
@@ -115,20 +115,20 @@ async def opened(
         Pooled: The address leads through a transaction pooler.
     """
     conn = await connect(
-        service_conninfo(conninfo, f"{OURS} rebuild", connect_timeout_s),
+        service_conninfo(conninfo, f"{APPLICATION_NAME} rebuild", connect_timeout_s),
         statement_timeout_s=connect_timeout_s,
         connect_timeout_s=connect_timeout_s,
     )
     try:
         if is_pooled(conn):
             raise Pooled
-        [[leads]] = await rows(conn, schema, "rebuild_lead")
-        if leads:
+        [[has_lock]] = await rows(conn, schema, "rebuild_lead")
+        if has_lock:
             with suppress(errors.InvalidParameterValue):  # not possible on this system: only the time limit applies
                 await execute(conn, schema, "rebuild_watch")
             limits = {"lock_ms": int(lock_s * 1000), "work_ms": int(work_s * 1000)}
             await execute(conn, schema, "rebuild_limits", **limits)
-        yield conn if leads else None
+        yield conn if has_lock else None
     finally:
         await conn.close()
 
@@ -145,8 +145,8 @@ class Pooled(Exception):
 
 async def rights(conn: AsyncConnection, schema: str, table: str) -> Rights | None:
     """Whether this role may rebuild the indexes of *table* on this server. None if the table no longer exists."""
-    found = await rows(conn, schema, "rebuild_rights", table_name=table)
-    return Rights(*found[0]) if found else None
+    result = await rows(conn, schema, "rebuild_rights", table_name=table)
+    return Rights(*result[0]) if result else None
 
 
 async def past(conn: AsyncConnection, schema: str) -> dict[str, Past]:
@@ -161,8 +161,8 @@ async def obstacles(conn: AsyncConnection, schema: str, table: str) -> list[Obst
 
 async def waiter(conn: AsyncConnection, schema: str, table: str, pid: int) -> tuple[str, int] | None:
     """The name and pid of a session that waits for *table* because the session *pid* has locked it, or None."""
-    found = await rows(conn, schema, "rebuild_waiters", table_name=table, pid=pid)
-    return (found[0][0], found[0][1]) if found else None
+    result = await rows(conn, schema, "rebuild_waiters", table_name=table, pid=pid)
+    return (result[0][0], result[0][1]) if result else None
 
 
 async def note(

@@ -23,8 +23,8 @@ async def make_partitions(conn: AsyncConnection, schema: str, *, days_ahead: int
 
 async def drop_partitions(conn: AsyncConnection, schema: str, *, keep_s: float) -> list[str]:
     """Drop the oldest partition of history that ended more than *keep_s* seconds ago. Return its name, if any."""
-    found = await rows(conn, schema, "drop_partitions", keep_s=keep_s)
-    return [row[0] for row in found]
+    result = await rows(conn, schema, "drop_partitions", keep_s=keep_s)
+    return [row[0] for row in result]
 
 
 async def compact_partition(conn: AsyncConnection, schema: str) -> list[str]:
@@ -44,8 +44,8 @@ async def index_day(conn: AsyncConnection, schema: str) -> bool:
 
 async def prune(conn: AsyncConnection, schema: str, chores: Sequence[str], *, keep: Keep, limit: int) -> list[int]:
     """Run one piece of each chore. Return the rows that each processed, or -1 if another supervisor is running it."""
-    found = await rows(conn, schema, "prune", chores=quoted(chores), keep=json.dumps(keep), limit=limit)
-    return [row[0] for row in found]
+    result = await rows(conn, schema, "prune", chores=quoted(chores), keep=json.dumps(keep), limit=limit)
+    return [row[0] for row in result]
 
 
 async def set_dead_aside(conn: AsyncConnection, schema: str, *, keep: Keep) -> str | None:

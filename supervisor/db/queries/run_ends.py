@@ -29,8 +29,8 @@ async def settle(
     unknown_limit_s: float,
 ) -> list[SettledJob]:
     """Store unsuccessful outcomes, or release jobs. A job that is missing from the result has lost its lease."""
-    found = await rows(conn, schema, "settle", **_settling(session, settlements, keep, unknown_limit_s))
-    return [SettledJob(*row) for row in found]
+    settled_rows = await rows(conn, schema, "settle", **_settle_parameters(session, settlements, keep, unknown_limit_s))
+    return [SettledJob(*row) for row in settled_rows]
 
 
 async def settle_prepared(
@@ -43,11 +43,15 @@ async def settle_prepared(
     unknown_limit_s: float,
 ) -> list[SettledJob]:
     """Do what `settle` does, outside of a transaction and without a cursor."""
-    found = await conn.fetch(prepared("settle", schema), _settling(session, settlements, keep, unknown_limit_s))
-    return [SettledJob(*row) for row in found]
+    settled_rows = await conn.fetch(
+        prepared("settle", schema), _settle_parameters(session, settlements, keep, unknown_limit_s)
+    )
+    return [SettledJob(*row) for row in settled_rows]
 
 
-def _settling(session: int, settlements: Sequence[Settlement], keep: int, unknown_limit_s: float) -> dict[str, object]:
+def _settle_parameters(
+    session: int, settlements: Sequence[Settlement], keep: int, unknown_limit_s: float
+) -> dict[str, object]:
     outcomes = [item.outcome for item in settlements]
     return {
         "session": session,
@@ -80,27 +84,27 @@ async def finish_with_results(
         psycopg.Error QS001: The session is closed. Nothing was acknowledged.
     """
     kept = list({result[0].id: result for result in sorted(kept, key=lambda result: result[0])}.values())
-    found = await conn.fetch(prepared("finish_with_results", schema), with_results(session, kept, keep))
-    return {row[0] for row in found}
+    acknowledged = await conn.fetch(prepared("finish_with_results", schema), with_results(session, kept, keep))
+    return {row[0] for row in acknowledged}
 
 
 def burial(job: ClaimedJob, error: str | None, keep: int) -> dict[str, object]:
     """The parameters of bury_finished."""
-    known = {name: getattr(job, name) for name in ("id", "kind", "queue", "priority", "max_attempts", "crashes")}
-    known |= {"claims": job.token, "attempts": job.attempt, "last_error": error}
-    return {"job": json.dumps(known), "payload": job.payload, "headers": job.headers, "keep": keep}
+    columns = {name: getattr(job, name) for name in ("id", "kind", "queue", "priority", "max_attempts", "crashes")}
+    columns |= {"claims": job.token, "attempts": job.attempt, "last_error": error}
+    return {"job": json.dumps(columns), "payload": job.payload, "headers": job.headers, "keep": keep}
 
 
-def with_results(session: int, kept: Sequence[End], keep: int) -> dict[str, object]:
+def with_results(session: int, ends: Sequence[End], keep: int) -> dict[str, object]:
     """The parameters of finish_with_results."""
     return {
         "session": session,
-        "ids": numbers([ack.id for ack, _, _ in kept]),
-        "claims": numbers([ack.token for ack, _, _ in kept]),
-        "took": numbers([ack.took_s for ack, _, _ in kept]),
+        "ids": numbers([ack.id for ack, _, _ in ends]),
+        "claims": numbers([ack.token for ack, _, _ in ends]),
+        "took": numbers([ack.took_s for ack, _, _ in ends]),
         "keep": keep,
-        "results": quoted([value for _, value, _ in kept]),
-        "for_s": numbers([None if value is None else kept_s for _, value, kept_s in kept]),
+        "results": quoted([value for _, value, _ in ends]),
+        "for_s": numbers([None if value is None else kept_s for _, value, kept_s in ends]),
     }
 
 
@@ -109,8 +113,14 @@ def finishing(session: int, ends: Sequence[End], keep: int) -> LastStatement:
     ack, result, _ = ends[0]
     if len(ends) > 1 or result is not None:
         return LastStatement("finish_with_results", with_results(session, ends, keep), len(ends))
-    given: dict[str, object] = {"session": session, "id": ack.id, "claims": ack.token, "took": ack.took_s, "keep": keep}
-    return LastStatement("finish_job", given, None)
+    parameters: dict[str, object] = {
+        "session": session,
+        "id": ack.id,
+        "claims": ack.token,
+        "took": ack.took_s,
+        "keep": keep,
+    }
+    return LastStatement("finish_job", parameters, None)
 
 
 async def say_progress(
@@ -120,16 +130,16 @@ async def say_progress(
 
     Jobs that the session no longer holds are skipped. If a job has several runs, only the latest one is sent.
     """
-    words = list({word[0]: word for word in sorted(words, key=lambda word: word[:2])}.values())
+    words = list({report[0]: report for report in sorted(words, key=lambda report: report[:2])}.values())
     await execute(
         conn,
         schema,
         "say_progress",
         session=session,
-        ids=numbers([word[0] for word in words]),
-        claims=numbers([word[1] for word in words]),
-        shares=numbers([word[2] for word in words]),
-        notes=texts(word[3] for word in words),
+        ids=numbers([report[0] for report in words]),
+        claims=numbers([report[1] for report in words]),
+        shares=numbers([report[2] for report in words]),
+        notes=texts(report[3] for report in words),
     )
 
 
@@ -140,15 +150,15 @@ Cost: TypeAlias = tuple[int, int, int]
 async def note_spent(conn: AsyncConnection[Any], schema: str, session: int, costs: Sequence[Cost]) -> None:
     """Store the actual costs of runs. Call this before storing their outcomes. Runs without a lease are skipped."""
     if costs:
-        await rows(conn, schema, "note_spent", **_spent(session, costs))
+        await rows(conn, schema, "note_spent", **_cost_parameters(session, costs))
 
 
 def note_spent_sync(conn: SyncConnection[Any], schema: str, session: int, costs: Sequence[Cost]) -> None:
     """Do what `note_spent` does, on a sync connection."""
     if costs:
-        rows_sync(conn, schema, "note_spent", **_spent(session, costs))
+        rows_sync(conn, schema, "note_spent", **_cost_parameters(session, costs))
 
 
-def _spent(session: int, costs: Sequence[Cost]) -> dict[str, object]:
+def _cost_parameters(session: int, costs: Sequence[Cost]) -> dict[str, object]:
     ids, tokens, spent = (numbers(column) for column in zip(*costs, strict=True))
     return {"session": session, "ids": ids, "claims": tokens, "spent": spent}

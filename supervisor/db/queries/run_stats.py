@@ -32,8 +32,8 @@ PERIODS_S: Final = (MINUTE_S, QUARTER_S, SIX_HOURS_S)
 ENDS: Final = ("done", "failed", "crashed", "dead")
 _RUN_BOUNDS: Final = (*RUN_SECONDS, inf)
 _WAIT_BOUNDS: Final = (*WAIT_SECONDS, inf)
-_BY_SUPERVISOR: Final = ("crashes", "log_lines_dropped")
-_MOST_DEAD: Final = 2_000
+_PER_SUPERVISOR_EVENTS: Final = ("crashes", "log_lines_dropped")
+_MAX_DEAD_JOBS: Final = 2_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,11 +52,14 @@ class Times:
     def within_s(self, percent: int) -> float | None:
         """The lowest bound that *percent* of the durations do not exceed; it may be inf. None if there are none."""
         bounds = sorted(self.buckets)
-        below = list(accumulate(self.buckets[bound] for bound in bounds))
-        return next((b for b, n in zip(bounds, below, strict=True) if n and 100 * n >= percent * below[-1]), None)
+        cumulative = list(accumulate(self.buckets[bound] for bound in bounds))
+        for bound, count in zip(bounds, cumulative, strict=True):
+            if count and 100 * count >= percent * cumulative[-1]:
+                return bound
+        return None
 
     def __add__(self, other: "Times") -> "Times":
-        return Times(self.total_s + other.total_s, _added(self.buckets, other.buckets))
+        return Times(self.total_s + other.total_s, _sum_counts(self.buckets, other.buckets))
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,18 +74,21 @@ class Stats:
 
     def __add__(self, other: "Stats") -> "Stats":
         return Stats(
-            _added(self.ends, other.ends), self.run + other.run, self.wait + other.wait, _added(self.rare, other.rare)
+            _sum_counts(self.ends, other.ends),
+            self.run + other.run,
+            self.wait + other.wait,
+            _sum_counts(self.rare, other.rare),
         )
 
 
-def _added(one: Mapping[Any, int], other: Mapping[Any, int]) -> dict[Any, int]:
-    return {**one, **{key: one.get(key, 0) + count for key, count in other.items()}}
+def _sum_counts(first: Mapping[Any, int], second: Mapping[Any, int]) -> dict[Any, int]:
+    return {**first, **{key: first.get(key, 0) + count for key, count in second.items()}}
 
 
-async def add(conn: AsyncConnection, schema: str, counted: Mapping[tuple[int, str, str], Stats]) -> None:
+async def add(conn: AsyncConnection, schema: str, stats_by_key: Mapping[tuple[int, str, str], Stats]) -> None:
     """Add runs to the rows of every period. They are given by time (in seconds since 1970), queue and kind."""
     merged: dict[tuple[int, int, str, str], Stats] = defaultdict(Stats)
-    for (at, queue, kind), stats in counted.items():
+    for (at, queue, kind), stats in stats_by_key.items():
         if stats.run != Times() or stats.wait != Times() or stats.ends.keys() & ENDS:
             for period_s in PERIODS_S:
                 merged[period_s, at - at % period_s, queue, kind] += stats
@@ -112,32 +118,34 @@ class StatsSelection(NamedTuple):
     kind: str | None = None
 
 
-def sums(conn: Connection, schema: str, chosen: StatsSelection) -> tuple[list[Stats], dict[str, Stats]]:
+def sums(conn: Connection, schema: str, selection: StatsSelection) -> tuple[list[Stats], dict[str, Stats]]:
     """The runs of each period, the oldest first, and those of each queue or kind."""
-    periods = [Stats()] * chosen.points
-    named = {}
-    for at, name, *ends, run_s, runs, wait_s, waits in rows_sync(conn, schema, "run_sums", **chosen._asdict()):
+    periods = [Stats()] * selection.points
+    by_name = {}
+    for at, name, *ends, run_s, runs, wait_s, waits in rows_sync(conn, schema, "run_sums", **selection._asdict()):
         stats = Stats(
             dict(zip(ENDS, ends, strict=True)),
             Times(run_s, dict(zip(_RUN_BOUNDS, runs, strict=True))),
             Times(wait_s, dict(zip(_WAIT_BOUNDS, waits, strict=True))),
         )
         if at is None:
-            named[name] = stats
+            by_name[name] = stats
         else:
-            periods[(at - chosen.first) // chosen.period_s] = stats
-    return periods, named
+            periods[(at - selection.first) // selection.period_s] = stats
+    return periods, by_name
 
 
 def lines(
-    conn: Connection, schema: str, chosen: StatsSelection, names: Sequence[str], *, bars: int
+    conn: Connection, schema: str, selection: StatsSelection, names: Sequence[str], *, bars: int
 ) -> dict[str, tuple[list[int], list[int]]]:
     """Count the done and the unsuccessful runs of each of *names* over time. *bars* must divide the period count."""
-    found = {name: ([0] * bars, [0] * bars) for name in names}
-    bar_s = chosen.points // bars * chosen.period_s
-    for name, bar, done, bad in rows_sync(conn, schema, "run_lines", **chosen._asdict(), names=[*names], bar_s=bar_s):
-        found[name][0][bar], found[name][1][bar] = done, bad
-    return found
+    series = {name: ([0] * bars, [0] * bars) for name in names}
+    bar_s = selection.points // bars * selection.period_s
+    for name, bar, done, unsuccessful in rows_sync(
+        conn, schema, "run_lines", **selection._asdict(), names=[*names], bar_s=bar_s
+    ):
+        series[name][0][bar], series[name][1][bar] = done, unsuccessful
+    return series
 
 
 class RecentCount(NamedTuple):
@@ -151,14 +159,19 @@ class RecentCount(NamedTuple):
 
 async def add_rare(conn: AsyncConnection, schema: str, supervisor: str, counts: Mapping[tuple[str, str], int]) -> None:
     """Add the *counts* of one *supervisor*, which are given by event and detail."""
-    added = [
-        {"event": event, "supervisor": supervisor if event in _BY_SUPERVISOR else "", "detail": detail, "n": count}
+    rows = [
+        {
+            "event": event,
+            "supervisor": supervisor if event in _PER_SUPERVISOR_EVENTS else "",
+            "detail": detail,
+            "n": count,
+        }
         for (event, detail), count in counts.items()
     ]
-    if added:
-        await execute(conn, schema, "add_rare_events", rows=json.dumps(added))
+    if rows:
+        await execute(conn, schema, "add_rare_events", rows=json.dumps(rows))
 
 
 async def recent_events(conn: AsyncConnection, schema: str) -> list[RecentCount]:
     """The recent counts of all supervisors, and the jobs that have died recently."""
-    return [RecentCount(*row) for row in await fetch_rows(conn, schema, "recent_events", most=_MOST_DEAD)]
+    return [RecentCount(*row) for row in await fetch_rows(conn, schema, "recent_events", most=_MAX_DEAD_JOBS)]

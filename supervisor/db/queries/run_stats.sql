@@ -12,8 +12,8 @@ select r.period_s, to_timestamp(r.at), r.queue, r.kind, r.done, r.failed, r.cras
     on conflict (period_s, at, queue, kind) do update
    set done = s.done + excluded.done, failed = s.failed + excluded.failed, crashed = s.crashed + excluded.crashed,
        dead = s.dead + excluded.dead, run_s = s.run_s + excluded.run_s, wait_s = s.wait_s + excluded.wait_s,
-       runs = array(select b.had + b.more from unnest(s.runs, excluded.runs) as b (had, more)),
-       waits = array(select b.had + b.more from unnest(s.waits, excluded.waits) as b (had, more))
+       runs = array(select b.old_count + b.added_count from unnest(s.runs, excluded.runs) as b (old_count, added_count)),
+       waits = array(select b.old_count + b.added_count from unnest(s.waits, excluded.waits) as b (old_count, added_count))
 
 
 -- run_sums: add up a range of time, once for each period and once for each queue or kind.

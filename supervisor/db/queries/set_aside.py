@@ -47,10 +47,10 @@ def timer_name(gate: int, key: str) -> str:
     return f"job {key.partition(':')[0]}" if name in ("parents", "start", "turn") else f"{name} {key}"
 
 
-def among(found: Iterable[FetchedRow]) -> list[ItemAside]:
+def among(item_rows: Iterable[FetchedRow]) -> list[ItemAside]:
     """Turn the rows of the statement items_set_aside into items."""
     items = []
-    for chore, item, pause_s, left_s in found:
+    for chore, item, pause_s, left_s in item_rows:
         gate, _, key = item.partition(" ")
         name = timer_name(int(gate), key) if chore == "gates" else f"job {item}"
         items.append(ItemAside(name, chore == "gates", pause_s, left_s))

@@ -18,8 +18,8 @@ def signal(schema: str, name: str, value: str, keep_s: float) -> Operation[bool]
 
 def signal_many(schema: str, values: dict[str, str], keep_s: float) -> Operation[set[str]]:
     """Send a signal for each name in *values*. Return the names that had none yet."""
-    found = yield from ask(schema, "signal_many", names=array(values), vals=array(values.values()), keep_s=keep_s)
-    return {row[0] for row in found}
+    rows = yield from ask(schema, "signal_many", names=array(values), vals=array(values.values()), keep_s=keep_s)
+    return {row[0] for row in rows}
 
 
 def remove(schema: str, name: str) -> Operation[bool]:

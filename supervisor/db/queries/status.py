@@ -17,7 +17,7 @@ from psycopg.rows import class_row
 
 from supervisor.db.fetch import rows_sync
 from supervisor.db.queries import figures
-from supervisor.db.queries.depths import MOST_COUNTED, MOST_COUNTED_IN_ALL, PLANS, Depth, depths_sync
+from supervisor.db.queries.depths import MAX_COUNTED_TOTAL, MOST_COUNTED, PLANS, Depth, depths_sync
 from supervisor.db.statements import statement
 from supervisor.features.queue_limits import queries as queues_sql
 
@@ -116,7 +116,7 @@ def depths(
     schema: str,
     *,
     most: int = MOST_COUNTED,
-    in_all: int = MOST_COUNTED_IN_ALL,
+    in_all: int = MAX_COUNTED_TOTAL,
     running: bool = True,
     fresh: bool = False,
 ) -> list[QueueDepth]:
@@ -127,34 +127,34 @@ def depths(
         running: Whether running jobs are needed too. Otherwise their number may be None.
         fresh: Count in any case, and up to *most* in each lane.
     """
-    shared = None if fresh else figures.DEPTHS.shared(conn, schema)
-    if shared is None:
+    cached = None if fresh else figures.DEPTHS.shared(conn, schema)
+    if cached is None:
         register_lanes(conn, schema)
-        counted = depths_sync(conn, schema, most=most, in_all=sys.maxsize if fresh else in_all, running=running)
-        found = {depth.queue: _shown(depth, None) for depth in counted.queues}
+        counts = depths_sync(conn, schema, most=most, in_all=sys.maxsize if fresh else in_all, running=running)
+        by_queue = {depth.queue: _to_queue_depth(depth, None) for depth in counts.queues}
     else:
-        found = {depth.queue: _shown(depth, shared[1]) for depth in shared[0].queues}
-    for stored in queues_sql.settings(conn, schema):
-        depth = found.setdefault(stored.name, QueueDepth(stored.name))
-        depth.paused = stored.paused
-        depth.max_running = stored.max_running
-        depth.rate_limit, depth.rate_period_s = stored.rate_limit, stored.rate_period_s
-    return [found[queue] for queue in sorted(found)]
+        by_queue = {depth.queue: _to_queue_depth(depth, cached[1]) for depth in cached[0].queues}
+    for settings in queues_sql.settings(conn, schema):
+        depth = by_queue.setdefault(settings.name, QueueDepth(settings.name))
+        depth.paused = settings.paused
+        depth.max_running = settings.max_running
+        depth.rate_limit, depth.rate_period_s = settings.rate_limit, settings.rate_period_s
+    return [by_queue[queue] for queue in sorted(by_queue)]
 
 
-def _shown(one: Depth, age_s: float | None) -> QueueDepth:
+def _to_queue_depth(depth: Depth, age_s: float | None) -> QueueDepth:
     return QueueDepth(
-        one.queue,
-        due=one.due,
-        scheduled=one.scheduled + one.later_at_gates,
-        waiting=one.waiting,
-        running=one.running,
-        dead=one.dead,
-        oldest_due_s=one.oldest_due_s,
-        at_least=list(dict.fromkeys("scheduled" if name == "later_at_gates" else name for name in one.at_least)),
+        depth.queue,
+        due=depth.due,
+        scheduled=depth.scheduled + depth.later_at_gates,
+        waiting=depth.waiting,
+        running=depth.running,
+        dead=depth.dead,
+        oldest_due_s=depth.oldest_due_s,
+        at_least=list(dict.fromkeys("scheduled" if name == "later_at_gates" else name for name in depth.at_least)),
         counted_s_ago=age_s,
-        due_estimate=one.due_estimate,
-        due_margin=one.due_margin,
+        due_estimate=depth.due_estimate,
+        due_margin=depth.due_margin,
     )
 
 
@@ -169,15 +169,15 @@ def register_lanes(conn: Connection, schema: str) -> None:
 
 def ended(conn: Connection, schema: str) -> EndedCounts:
     """Count the jobs that have ended. Every count has a limit."""
-    found = EndedCounts()
+    totals = EndedCounts()
     with conn.transaction():
         conn.execute(PLANS)
         [counts] = rows_sync(conn, schema, "ended_depths", limit=MOST_COUNTED + 1)
     for name, count in zip(("dead", "cancelled", "done"), counts, strict=True):
-        setattr(found, name, min(count, MOST_COUNTED))
+        setattr(totals, name, min(count, MOST_COUNTED))
         if count > MOST_COUNTED:
-            found.at_least.append(name)
-    return found
+            totals.at_least.append(name)
+    return totals
 
 
 def parents(conn: Connection, schema: str) -> list[ParentRow]:

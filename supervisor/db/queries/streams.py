@@ -38,8 +38,8 @@ if TYPE_CHECKING:
     from supervisor.adapters import Adapter
     from supervisor.adapters.operation import Operation, Rows
 
-_MOST_EVENTS: Final = 500
-_MOST_READERS: Final = 50
+_MAX_EVENTS: Final = 500
+_MAX_READERS: Final = 50
 _PAUSE_S: Final = (0.02, 1.0)
 
 
@@ -60,23 +60,23 @@ def write_streams(
 ) -> Operation[bool | None]:
     """Store *changes* of a run. None if it has lost its job."""
     groups = [list(group) for _, group in groupby(changes, lambda change: change[:5])]
-    whats, nths, streams, names, uses, befores, _ = zip(*(group[0] for group in groups), strict=True)
-    [(holds,)] = yield from ask(
+    actions, part_numbers, streams, names, step_numbers, befores, _ = zip(*(group[0] for group in groups), strict=True)
+    [(has_lease,)] = yield from ask(
         schema,
         "write_streams",
         session=session,
         id=job_id,
         claims=token,
-        whats=array(whats),
-        nths=numbers(nths),
+        whats=array(actions),
+        nths=numbers(part_numbers),
         streams=array(streams),
         names=array(names),
-        numbers=numbers(uses),
+        numbers=numbers(step_numbers),
         befores=numbers(befores),
         counts=numbers(map(len, groups)),
         vals=array(seal(change.value) for change in changes if change.value is not None),
     )
-    return True if holds else None
+    return True if has_lease else None
 
 
 def names_of(schema: str, job_id: int) -> Operation[list[str]]:
@@ -94,10 +94,10 @@ def checksum(event: StreamEvent) -> str:
     return f"{zlib.crc32(ascii(event).encode()):08x}"
 
 
-def _event(offset: int, part: int, what: str, value: str) -> Chunk | PartKept | TakenBack:
-    if what == "chunk":
+def _event(offset: int, part: int, event_type: str, value: str) -> Chunk | PartKept | TakenBack:
+    if event_type == "chunk":
         return Chunk(offset, part, json.loads(open_(value)))
-    return PartKept(offset, part) if what == "kept" else TakenBack(offset, part)
+    return PartKept(offset, part) if event_type == "kept" else TakenBack(offset, part)
 
 
 class StreamReader:
@@ -116,17 +116,17 @@ class StreamReader:
         self.ended = False
         self.waiter = _new_waiter(schema)
         self._events: list[StreamEvent] = []
-        self._lived = False
-        self._news_at = time.monotonic()
+        self._job_existed = False
+        self._last_event_at = time.monotonic()
         self._verifies = False
         self._checksum: str | None = None  # of the event at `after`
 
-    def verify(self, latest: str | None) -> None:
-        """Make each query verify the last event that was read. *latest* is its checksum, if known.
+    def verify(self, last_checksum: str | None) -> None:
+        """Make each query verify the last event that was read. *last_checksum* is its checksum, if known.
 
         After a failover that has lost commits, new events reuse the offsets of the lost ones.
         """
-        self._verifies, self._checksum = True, latest
+        self._verifies, self._checksum = True, last_checksum
 
     @property
     def asks_after(self) -> int:
@@ -141,40 +141,44 @@ class StreamReader:
     @property
     def pause_s(self) -> float:
         """How long to wait for a notification before the next query."""
-        least, most = _PAUSE_S
-        return min(most, max(least, (time.monotonic() - self._news_at) / 2))
+        min_s, max_s = _PAUSE_S
+        return min(max_s, max(min_s, (time.monotonic() - self._last_event_at) / 2))
 
-    def learn(self, found: Rows) -> bool:
+    def learn(self, event_rows: Rows) -> bool:
         """Process this reader's rows from read_streams. Return whether `take` has events.
 
         Raises:
             JobUnknown, StreamGone, CannotDecrypt; InvalidJob if the reader's offset does not match the stream.
         """
-        _, status, last, *_ = found[0]
-        if status == "gone" or (status is None and self._lived and self.after):
+        _, status, last_offset, *_ = event_rows[0]
+        if status == "gone" or (status is None and self._job_existed and self.after):
             raise StreamGone(self.job_id, KEPT_HOURS)
-        if status is None and not self._lived:
+        if status is None and not self._job_existed:
             raise JobUnknown(self.job_id)
-        if self.after > last:
+        if self.after > last_offset:
             raise InvalidJob(
-                "after", f"is {self.after}, but stream {self.stream!r} of job {self.job_id} ends at {last}"
+                "after", f"is {self.after}, but stream {self.stream!r} of job {self.job_id} ends at {last_offset}"
             )
-        self._lived, before = True, self.after
-        for *_, offset, part, what, value in found:
+        self._job_existed = True
+        previous_offset = self.after
+        for *_, offset, part, event_type, value in event_rows:
             if offset is None:
                 continue
-            event = _event(offset, part, what, value)
-            if offset == before:
+            event = _event(offset, part, event_type, value)
+            if offset == previous_offset:
                 if checksum(event) != self._checksum:
-                    raise InvalidJob("after", f"is {before}, but job {self.job_id} now has another event there")
-            elif what != "taken_back" or part <= before:  # otherwise this reader never saw the part's chunks
+                    raise InvalidJob(
+                        "after", f"is {previous_offset}, but job {self.job_id} now has another event there"
+                    )
+            elif event_type != "taken_back" or part <= previous_offset:  # otherwise it never saw those chunks
                 self._events.append(event)
-            self.after, self._checksum = offset, checksum(event) if self._verifies else None
-        if status != "living" and self.after == last:
+            self.after = offset
+            self._checksum = checksum(event) if self._verifies else None
+        if status != "living" and self.after == last_offset:
             self.ended = True
-            self._events.append(StreamEnd(last, status or "done"))  # None: done, and history is disabled
-        if self.after != before:
-            self._news_at = time.monotonic()
+            self._events.append(StreamEnd(last_offset, status or "done"))  # None: done, and history is disabled
+        if self.after != previous_offset:
+            self._last_event_at = time.monotonic()
         return bool(self._events)
 
 
@@ -184,33 +188,34 @@ def _parameters(waiter: str | None, readers: Sequence[StreamReader]) -> dict[str
         "ids": numbers(reader.job_id for reader in readers),
         "streams": array(reader.stream for reader in readers),
         "afters": numbers(reader.asks_after for reader in readers),
-        "most": _MOST_EVENTS,
+        "most": _MAX_EVENTS,
     }
 
 
 def _read(reader: StreamReader, waiter: str | None) -> Operation[bool]:
     """Fetch until there are events to take or no more rows. Return whether there are events."""
     while True:
-        before = reader.after
+        previous_offset = reader.after
         has_events = reader.learn((yield from ask(reader.schema, "read_streams", **_parameters(waiter, [reader]))))
-        if has_events or reader.after == before:
+        if has_events or reader.after == previous_offset:
             return has_events
 
 
 def fill(adapter: Adapter, reader: StreamReader, seconds: float) -> Operation[None]:
     """Fetch the next events of *reader*, and wait up to *seconds* for them. Raises as `learn` does, and CannotWait."""
-    deaf = "this connection cannot listen" if adapter.listener is None else adapter.deaf
-    if deaf is not None or not seconds:
+    cannot_listen = "this connection cannot listen" if adapter.listener is None else adapter.deaf
+    if cannot_listen is not None or not seconds:
         if not (yield from _read(reader, None)) and seconds:
             raise CannotWait(
-                f"job {reader.job_id} has not finished, and {deaf}. Pass a Results, a pool or a connection string"
+                f"job {reader.job_id} has not finished, and {cannot_listen}. "
+                "Pass a Results, a pool or a connection string"
             )
         return
-    until = time.monotonic() + seconds
+    deadline = time.monotonic() + seconds
 
     def wait(_: bool) -> Operation[None]:
-        while not (yield from _read(reader, reader.waiter)) and (left := until - time.monotonic()) > 0:
-            yield AwaitNotification(min(left, reader.pause_s))
+        while not (yield from _read(reader, reader.waiter)) and (remaining_s := deadline - time.monotonic()) > 0:
+            yield AwaitNotification(min(remaining_s, reader.pause_s))
 
     yield from while_listening(reader.waiter, wait)
 
@@ -226,28 +231,30 @@ class StreamHub(Listening):
     async def fill(self, reader: StreamReader, seconds: float) -> None:
         """Like the function `fill`. Even if *seconds* is 0, this waits for one query."""
         self._check_open()
-        filled: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._readers[filled], self._due[filled] = reader, 0.0
+        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._readers[future] = reader
+        self._due[future] = 0.0
         self._news.set()
         try:
-            await asyncio.wait([filled], timeout=None if seconds == math.inf else seconds)
-            while not filled.done() and not self._due[filled] and self._trouble in (None, self.NOT_YET):
-                await asyncio.wait([filled], timeout=_PAUSE_S[0])
+            await asyncio.wait([future], timeout=None if seconds == math.inf else seconds)
+            while not future.done() and not self._due[future] and self._trouble in (None, self.NOT_YET):
+                await asyncio.wait([future], timeout=_PAUSE_S[0])
         finally:
-            del self._readers[filled], self._due[filled]
-        if filled.done():
-            filled.result()
+            del self._readers[future], self._due[future]
+        if future.done():
+            future.result()
 
     async def _serve(self, conn: AsyncConnection) -> None:
         while True:
-            now, wanted, self._wanted = time.monotonic(), self._wanted, set()
+            now = time.monotonic()
+            notified_ids, self._wanted = self._wanted, set()
             due = [
                 waiter
                 for waiter, reader in self._readers.items()
-                if self._due[waiter] <= now or reader.job_id in wanted
+                if self._due[waiter] <= now or reader.job_id in notified_ids
             ]
-            for start in range(0, len(due), _MOST_READERS):
-                await self._read(conn, due[start : start + _MOST_READERS])
+            for start in range(0, len(due), _MAX_READERS):
+                await self._read(conn, due[start : start + _MAX_READERS])
             next_at = min((at for waiter, at in self._due.items() if not waiter.done()), default=now + PATIENCE_S)
             await self._listen(conn, 0.0 if self._wanted else next_at - time.monotonic())
 
@@ -255,24 +262,24 @@ class StreamHub(Listening):
         if not (due := [waiter for waiter in due if waiter in self._readers and not waiter.done()]):
             return
         parameters = _parameters(self._waiter, [self._readers[waiter] for waiter in due])
-        found = await answered(conn, rows(conn, self._schema, "read_streams", **parameters), PATIENCE_S)
-        for nth, of_one in groupby(found, lambda row: row[0]):
-            filled = due[nth - 1]
-            if (reader := self._readers.get(filled)) is None:
+        event_rows = await answered(conn, rows(conn, self._schema, "read_streams", **parameters), PATIENCE_S)
+        for position, reader_rows in groupby(event_rows, lambda row: row[0]):
+            future = due[position - 1]
+            if (reader := self._readers.get(future)) is None:
                 continue  # it has stopped waiting, and another thread may be using it
-            before = reader.after
+            previous_offset = reader.after
             try:
-                if reader.learn(list(of_one)):
-                    filled.set_result(None)
+                if reader.learn(list(reader_rows)):
+                    future.set_result(None)
             except SupervisorError as error:
-                filled.set_exception(error)
-            self._due[filled] = time.monotonic() + reader.pause_s if reader.after == before else 0.0
+                future.set_exception(error)
+            self._due[future] = time.monotonic() + reader.pause_s if reader.after == previous_offset else 0.0
 
     def _fail(self, error: SupervisorError) -> None:
-        for filled in self._readers:
-            if not filled.done():
-                filled.set_exception(error)
+        for future in self._readers:
+            if not future.done():
+                future.set_exception(error)
 
     def _cancel(self) -> None:
-        for filled in self._readers:
-            filled.cancel()
+        for future in self._readers:
+            future.cancel()

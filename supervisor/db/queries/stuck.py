@@ -17,10 +17,10 @@ from supervisor.db.queries.depths import PLANS
 from supervisor.metrics.counters import RUN_SECONDS
 from supervisor.runtime.formatting import length
 
-_LEAST_S: Final = 60.0
-_TIMES_USUAL: Final = 3
+_MIN_SILENCE_S: Final = 60.0
+_USUAL_TIME_FACTOR: Final = 3
 _WITHOUT_HISTORY_S: Final = 300.0
-PARAMETERS: Final[dict[str, Any]] = {"least_s": _LEAST_S, "most": 2_000}
+PARAMETERS: Final[dict[str, Any]] = {"least_s": _MIN_SILENCE_S, "most": 2_000}
 """The parameters of the statement silent_jobs."""
 
 
@@ -63,13 +63,15 @@ async def stuck_jobs_async(conn: AsyncConnection, schema: str) -> list[StuckJob]
         return among(await rows(conn, schema, "silent_jobs", **PARAMETERS))
 
 
-def among(silent: Iterable[FetchedRow]) -> list[StuckJob]:
+def among(silent_rows: Iterable[FetchedRow]) -> list[StuckJob]:
     """The stuck jobs among the rows of the statement silent_jobs."""
     stuck = []
-    for *job, timeout_s, has_steps, history in silent:
-        one = StuckJob._make((*job, _usual_s([_Period(*row) for row in json.loads(history or "[]")], has_steps)))
-        if one.silent_s > (_TIMES_USUAL * one.usual_s if one.usual_s else max(_WITHOUT_HISTORY_S, timeout_s or 0.0)):
-            stuck.append(one)
+    for *columns, timeout_s, has_steps, history in silent_rows:
+        job = StuckJob._make((*columns, _usual_s([_Period(*row) for row in json.loads(history or "[]")], has_steps)))
+        if job.silent_s > (
+            _USUAL_TIME_FACTOR * job.usual_s if job.usual_s else max(_WITHOUT_HISTORY_S, timeout_s or 0.0)
+        ):
+            stuck.append(job)
     return stuck
 
 
@@ -82,32 +84,33 @@ class _Period(NamedTuple):
     failed: int
 
     @property
-    def others(self) -> int:
+    def other_runs(self) -> int:
         """How many runs were cancelled, or have ended in a wait or a snooze. The statistics do not say which."""
         return max(0, sum(self.buckets) - self.done - self.failed)
 
-    def successful(self, *, with_others: bool) -> list[int]:
+    def successful(self, *, with_other_runs: bool) -> list[int]:
         """Estimate the buckets of the successful runs. Only their count is known, so assume they were the fastest."""
-        good = self.done + (self.others if with_others else 0)
-        within = [*accumulate(self.buckets)]
-        fast = next((runs for runs in within if runs >= good), good)
-        if 0 < good < fast <= within[-1] - good:  # some runs have failed fast, so the successes may be the slow ones
+        successes = self.done + (self.other_runs if with_other_runs else 0)
+        cumulative = [*accumulate(self.buckets)]
+        fastest_runs = next((runs for runs in cumulative if runs >= successes), successes)
+        if 0 < successes < fastest_runs <= cumulative[-1] - successes:
+            # Some runs have failed fast, so the successes may be the slow ones.
             return self.buckets
-        return [min(after, good) - min(before, good) for before, after in pairwise([0, *within])]
+        return [min(after, successes) - min(before, successes) for before, after in pairwise([0, *cumulative])]
 
 
 def _usual_s(periods: list[_Period], has_steps: bool) -> float | None:
     """An upper bound of the times of successful runs. The slowest 1% are left out, because they may have hung too."""
-    # A workflow that waits has at least one run in `others` for each run that is done.
-    waits = has_steps and sum(period.others for period in periods) >= sum(period.done for period in periods) > 0
+    # A workflow that waits has at least one run in `other_runs` for each run that is done.
+    waits = has_steps and sum(period.other_runs for period in periods) >= sum(period.done for period in periods) > 0
     buckets = [
-        sum(bucket) for bucket in zip(*(period.successful(with_others=waits) for period in periods), strict=True)
+        sum(bucket) for bucket in zip(*(period.successful(with_other_runs=waits) for period in periods), strict=True)
     ]
     if not (runs := sum(buckets)):
         return None
-    ordinary = runs - (max(1, runs // 100) if runs >= 10 else 0)
-    for bound, within in zip(RUN_SECONDS, accumulate(buckets), strict=False):
-        if within >= ordinary:
+    ordinary_runs = runs - (max(1, runs // 100) if runs >= 10 else 0)
+    for bound, cumulative in zip(RUN_SECONDS, accumulate(buckets), strict=False):
+        if cumulative >= ordinary_runs:
             return bound
     # The last bucket has no upper bound. This is at least the mean of its runs.
     return sum(period.seconds for period in periods) / sum(period.buckets[-1] for period in periods)

@@ -10,12 +10,12 @@
 -- Index    job_pkey for the jobs that supervisors report, so no lane is read. step_pkey and run_stats_pkey only for jobs
 --          that are silent.
 with reported as materialized (
-    select s.id as session, (one.job ->> 'id')::bigint as id
+    select s.id as session, (entry.job ->> 'id')::bigint as id
       from {schema}.session s
      cross join lateral jsonb_array_elements(
-           case when jsonb_typeof(s.doing -> 'jobs') = 'array' then s.doing -> 'jobs' else '[]' end) as one (job)
-     where s.closed_at is null and s.expires_at > now() and one.job ->> 'id' ~ '^[0-9]{1,18}$'
-     order by one.job -> 'started' limit %(most)s),
+           case when jsonb_typeof(s.doing -> 'jobs') = 'array' then s.doing -> 'jobs' else '[]' end) as entry (job)
+     where s.closed_at is null and s.expires_at > now() and entry.job ->> 'id' ~ '^[0-9]{1,18}$'
+     order by entry.job -> 'started' limit %(most)s),
 silent as materialized (
     select j.id, j.kind, j.queue, j.started_at, greatest(j.started_at, j.progress_at, step.at) as since, j.timeout,
            step.at is not null as has_steps
@@ -25,25 +25,25 @@ silent as materialized (
             where j.id = r.id and j.lease = r.session
               and greatest(j.started_at, j.progress_at) < now() - make_interval(secs => %(least_s)s) offset 0) j
      cross join lateral (select max(greatest(s.began_at, s.ended_at)) from {schema}.step s where s.job_id = j.id) as step (at)),
-usual as materialized (
+kind_stats as materialized (
     select k.queue, k.kind,
            (select max((v.kinds -> k.kind -> 'diagnostics' ->> 'timeout_s')::float8)
               from {schema}.handler_version v where v.expires_at > now()) as timeout_s,
-           (select found.runs from unnest(array[k.kind, 'other']) as named (kind)
+           (select history.runs from unnest(array[k.kind, 'other']) as candidate (kind)
              cross join lateral (
                    select json_agg(json_build_array(x.run_s, x.runs, x.done, x.failed)) from (
-                       select t.* from generate_series(0, 143) as back
+                       select t.* from generate_series(0, 143) as periods_ago
                         cross join lateral (
                               select t.run_s, t.runs, t.done, t.failed + t.dead as failed from {schema}.run_stats t
-                               where t.period_s = 21600 and t.queue = any (array[k.queue, 'other']) and t.kind = named.kind
-                                 and t.at = date_bin('6 hours', now(), 'epoch') - back * interval '6 hours'
+                               where t.period_s = 21600 and t.queue = any (array[k.queue, 'other']) and t.kind = candidate.kind
+                                 and t.at = date_bin('6 hours', now(), 'epoch') - periods_ago * interval '6 hours'
                                  and t.run_s > 0 offset 0) t
-                        limit 28) x) as found (runs)
-             where found.runs is not null limit 1) as runs
+                        limit 28) x) as history (runs)
+             where history.runs is not null limit 1) as runs
       from (select distinct queue, kind from silent) k)
 select s.id, s.kind, s.queue, extract(epoch from now() - s.started_at)::float8, extract(epoch from now() - s.since)::float8,
        coalesce(extract(epoch from s.timeout)::float8, u.timeout_s), s.has_steps, u.runs::text
   from silent s
-  join usual u using (queue, kind)
+  join kind_stats u using (queue, kind)
  where s.since < now() - make_interval(secs => %(least_s)s)
  order by s.since, s.id

@@ -25,11 +25,11 @@ def job(schema: str, job_id: int) -> Operation[dict[str, Any] | None]:
     rows = yield from look_up(schema, "task_job", id=job_id)
     if not rows:
         return None
-    found: dict[str, Any] = json.loads(rows[0][0])
+    columns: dict[str, Any] = json.loads(rows[0][0])
     for name in ("payload", "value"):
-        if key_of(found[name]) is not None:
-            found[name] = json.loads(open_(json.dumps(found[name])))
-    return found
+        if key_of(columns[name]) is not None:
+            columns[name] = json.loads(open_(json.dumps(columns[name])))
+    return columns
 
 
 def may_read(schema: str) -> Operation[bool]:

@@ -5,8 +5,8 @@
 --          returned; null if that is not kept. No row if there is no such job.
 -- Locks    none.
 -- Index    job_pkey, dead_letter_pkey, history_id, result_pkey.
-select row_to_json(found)::text
+select row_to_json(task)::text
   from (select j.id, j.status, j.kind, j.queue, j.priority, j.attempts, j.created_at, j.run_at, j.started_at, j.finished_at,
                j.locked_by, j.waits_for, j.last_error, j.errors, j.payload,
                (select r.value from {schema}.result r where r.job_id = j.id and r.expires_at > now()) as value
-          from {schema}.jobs_of(array[%(id)s::bigint]) j) found
+          from {schema}.jobs_of(array[%(id)s::bigint]) j) task

@@ -49,7 +49,7 @@ select distinct j.queue, j.priority
 """
 
 # A job that is due before its waits end is due for a retry: another branch has failed.
-_FORWARD: Final = """
+_ADVANCE_JOBS: Final = """
 update {schema}.job j
    set run_at = clock_timestamp(), finish_by = j.finish_by - (j.run_at - clock_timestamp())
  where j.lease is null and j.run_at > clock_timestamp()
@@ -60,7 +60,7 @@ update {schema}.job j
                            or s.state = 'begun' and s.until > clock_timestamp()))
 """
 
-_GATES_FORWARD: Final = """
+_ADVANCE_GATES: Final = """
 with due as (
     update {schema}.gated g
        set due_at = clock_timestamp()
@@ -74,7 +74,7 @@ update {schema}.gate_note n
  where n.at > clock_timestamp() and n.at <= clock_timestamp() + make_interval(secs => %s::float8)
 """
 
-_NEEDS_FORWARD: Final = """
+_ADVANCE_NEEDS: Final = """
 with waits as (
     update {schema}.need_job w set since = w.since - d.time, not_before = w.not_before - d.time
       from (select make_interval(secs => %s::float8) as time) d
@@ -84,7 +84,7 @@ update {schema}.need n set stage_at = n.stage_at - d.time, held_until = n.held_u
 """
 
 # Forget earlier starts, so that jobs with a rate_key can run at once.
-_UNPACED: Final = """
+_RESET_RATES: Final = """
 with started as (delete from {schema}.rate s)
 update {schema}.gate_note n
    set at = clock_timestamp()
@@ -103,6 +103,7 @@ select extract(epoch from min(e.at) - clock_timestamp())::float8
    and (%s::text is null or j.queue = %s::text)
 """
 
+# Lets time pass for the waits in steps, and for the due times of their jobs.
 _LATER: Final = """
 with moved as (
     update {schema}.step s
@@ -123,7 +124,7 @@ update {schema}.job j
  where j.id = due.job_id and due.earlier is null
 """
 
-_DEADLINES_LATER: Final = """
+_ADVANCE_DEADLINES: Final = """
 with moved as (
     update {schema}.job j
        set finish_by = j.finish_by - make_interval(secs => %s::float8)
@@ -134,10 +135,10 @@ with moved as (
 insert into {schema}.gate_note (at, gate, key) select m.finish_by, {start_gate}, m.id from moved m
 """
 
-_LET_IN: Final = "select looked from {schema}.pass_notes('-infinity', 1000)"
+_ADMIT: Final = "select looked from {schema}.pass_notes('-infinity', 1000)"
 
 # The job then holds no keys, so its end does not affect the jobs that wait for those keys.
-_WITHOUT_KEYS: Final = """
+_CLEAR_KEYS: Final = """
 update {schema}.gated g
    set gate = null, ordering_key = null, concurrency_key = null, concurrency_limit = null,
        rate_key = null, rate_limit = null, rate_period = null, rate_cost = null
@@ -154,7 +155,7 @@ returning j.id, j.claims, j.kind, j.queue, j.priority::int, j.payload::text, j.h
           extract(epoch from j.created_at)::float8, extract(epoch from j.run_at)::float8
 """
 
-_LISTED: Final = """
+_LIST_JOBS: Final = """
 select j.id, j.kind, j.queue, j.priority::int, j.payload::text, j.headers::text, coalesce(j.unique_key, h.unique_key),
        to_json(case when g.gate is null then j.run_at else g.due_at end) #>> '{}',
        g.ordering_key, g.concurrency_key, g.rate_key,
@@ -180,9 +181,9 @@ def end(schema: str, session: int) -> Operation[None]:
 
 def bring_forward(schema: str, seconds: float, queue: str | None) -> Operation[None]:
     """Make jobs due now that would be due within *seconds*."""
-    yield from send(schema, _FORWARD, seconds, queue, queue)
-    yield from send(schema, _GATES_FORWARD, seconds, seconds)
-    yield from send(schema, _NEEDS_FORWARD, seconds, seconds)
+    yield from send(schema, _ADVANCE_JOBS, seconds, queue, queue)
+    yield from send(schema, _ADVANCE_GATES, seconds, seconds)
+    yield from send(schema, _ADVANCE_NEEDS, seconds, seconds)
 
 
 def next_wait(schema: str, queue: str | None) -> Operation[float | None]:
@@ -197,19 +198,19 @@ def pass_time(schema: str, seconds: float, queue: str | None) -> Operation[float
 
     Returns the seconds that were skipped, or 0 if no wait ends in that time.
     """
-    passed = yield from next_wait(schema, queue)
-    if passed is None or passed > seconds:
+    skipped_s = yield from next_wait(schema, queue)
+    if skipped_s is None or skipped_s > seconds:
         return 0.0
-    yield from send(schema, _LATER, passed, queue, queue)
-    yield from send(schema, _DEADLINES_LATER, passed, queue, queue)
-    return passed
+    yield from send(schema, _LATER, skipped_s, queue, queue)
+    yield from send(schema, _ADVANCE_DEADLINES, skipped_s, queue, queue)
+    return skipped_s
 
 
 def let_in(schema: str) -> Operation[None]:
     """Admit all jobs that may pass their gates now."""
-    yield from send(schema, _UNPACED)
+    yield from send(schema, _RESET_RATES)
     while True:
-        rows = yield from send(schema, _LET_IN)
+        rows = yield from send(schema, _ADMIT)
         if not rows[0][0]:
             return
 
@@ -223,8 +224,8 @@ def lanes(schema: str, queue: str | None) -> Operation[list[Lane]]:
 def claim(schema: str, session: int, queue: str | None) -> Operation[ClaimedJob | None]:
     """Claim the next due job. None if there is none."""
     yield from let_in(schema)
-    found = yield from lanes(schema, queue)
-    if not found:
+    due_lanes = yield from lanes(schema, queue)
+    if not due_lanes:
         return None
     rows = yield from ask(
         schema,
@@ -234,10 +235,10 @@ def claim(schema: str, session: int, queue: str | None) -> Operation[ClaimedJob 
         claims="{}",
         took="{}",
         keep=KEEP_ALL,
-        queues=array(lane.queue for lane in found),
-        priorities=numbers(lane.priority for lane in found),
-        mark_at=array(EPOCH for _ in found),
-        mark_id=numbers(0 for _ in found),
+        queues=array(lane.queue for lane in due_lanes),
+        priorities=numbers(lane.priority for lane in due_lanes),
+        mark_at=array(EPOCH for _ in due_lanes),
+        mark_id=numbers(0 for _ in due_lanes),
         limit=1,
         lookback_s=0.0,
         hands=1,
@@ -250,7 +251,7 @@ def claim(schema: str, session: int, queue: str | None) -> Operation[ClaimedJob 
     )
     for row in rows:
         if row[0] is not None:
-            lane = found[row[0] - 1]
+            lane = due_lanes[row[0] - 1]
             return ClaimedJob(
                 row[1], row[2], row[3], lane.queue, lane.priority, row[4], row[5], row[6], row[7], row[8], row[9],
                 row[10], row[11], row[12],
@@ -268,7 +269,7 @@ def claim_dead(schema: str, session: int, job_id: int) -> Operation[ClaimedJob |
 
 def claim_now(schema: str, session: int, job_id: int) -> Operation[ClaimedJob]:
     """Claim a queued job, ignoring whatever would block it."""
-    yield from send(schema, _WITHOUT_KEYS, job_id)
+    yield from send(schema, _CLEAR_KEYS, job_id)
     [row] = yield from send(schema, _CLAIM_ONE, session, job_id)
     return ClaimedJob(*row)
 
@@ -290,21 +291,21 @@ def error_of_paused_step(schema: str, job_id: int) -> Operation[str | None]:
     return str(rows[0][0]) if rows else None
 
 
-def settle(schema: str, session: int, item: Settlement) -> Operation[SettledJob | None]:
+def settle(schema: str, session: int, settlement: Settlement) -> Operation[SettledJob | None]:
     """Store how a run ended. None if the session no longer holds the job."""
-    outcome = item.outcome
+    outcome = settlement.outcome
     rows = yield from ask(
         schema,
         "settle",
         session=session,
-        ids=numbers([item.id]),
-        claims=numbers([item.token]),
+        ids=numbers([settlement.id]),
+        claims=numbers([settlement.token]),
         events=array([outcome.event]),
         errors=array([outcome.error]),
         reasons=array([outcome.sent_reason]),
         delays_s=numbers([outcome.delay]),
-        bases_s=numbers([item.base_s]),
-        caps_s=numbers([item.cap_s]),
+        bases_s=numbers([settlement.base_s]),
+        caps_s=numbers([settlement.cap_s]),
         keep=KEEP_ALL,
         limit_s=_UNKNOWN_LIMIT_S,
     )
@@ -313,8 +314,8 @@ def settle(schema: str, session: int, item: Settlement) -> Operation[SettledJob 
 
 def finish(schema: str, session: int, ack: Ack, result: str | None, kept_s: float) -> Operation[bool]:
     """Acknowledge a successful run and store its result. False if the session no longer holds the job."""
-    given = with_results(session, [(ack, result, kept_s)], KEEP_ALL)
-    return bool((yield from ask(schema, "finish_with_results", **given)))
+    parameters = with_results(session, [(ack, result, kept_s)], KEEP_ALL)
+    return bool((yield from ask(schema, "finish_with_results", **parameters)))
 
 
 def store_steps(schema: str, session: int, notes: Sequence[StepNote]) -> Operation[bool]:
@@ -324,8 +325,8 @@ def store_steps(schema: str, session: int, notes: Sequence[StepNote]) -> Operati
 
 def gathered(schema: str, ids: Sequence[int]) -> Operation[list[EndOfJob]]:
     """How the jobs *ids* have ended, in this order."""
-    found = {row[0]: readable(EndOfJob(*row)) for row in (yield from ask(schema, "gathered", ids=numbers(ids)))}
-    return [found[job_id] for job_id in ids]
+    ends_by_id = {row[0]: readable(EndOfJob(*row)) for row in (yield from ask(schema, "gathered", ids=numbers(ids)))}
+    return [ends_by_id[job_id] for job_id in ids]
 
 
 def guard(adapter: Adapter) -> Operation[bool]:
@@ -392,4 +393,4 @@ def forget_signals(schema: str, names: Iterable[str]) -> Operation[None]:
 
 def listed(schema: str) -> Operation[Rows]:
     """Every job that is queued or running. Each row has the fields of EnqueuedJob (testing/assertions.py), in order."""
-    return (yield from send(schema, _LISTED))
+    return (yield from send(schema, _LIST_JOBS))

@@ -71,18 +71,18 @@ async def work(
     Raises:
         psycopg.Error QS001: The session is closed. Nothing was acknowledged or claimed.
     """
-    ids, tokens, took, tids = zip(*sorted(acks), strict=True) if acks else ((), (), (), ())
+    ids, tokens, durations, tids = zip(*sorted(acks), strict=True) if acks else ((), (), (), ())
     if len(set(ids)) < len(ids):
-        ids, tokens, took, tids = zip(*{ack[0]: ack for ack in sorted(acks)}.values(), strict=True)
+        ids, tokens, durations, tids = zip(*{ack[0]: ack for ack in sorted(acks)}.values(), strict=True)
     queues, priorities = zip(*lanes, strict=True) if lanes else ((), ())
     mark_at, mark_id = zip(*marks, strict=True) if marks else ((), ())
-    found = await conn.fetch(
+    result = await conn.fetch(
         prepared("work", schema),
         {
             "session": session,
             "ids": raw_numbers(ids),
             "claims": raw_numbers(tokens),
-            "took": raw_numbers(took),
+            "took": raw_numbers(durations),
             "keep": keep,
             "queues": raw_quoted(queues),
             "priorities": raw_numbers(priorities),
@@ -99,27 +99,27 @@ async def work(
             "since": backlog and backlog.since,
         },
     )
-    control = from_json(found.pop()[4])
+    control = from_json(result.pop()[4])
     claimed: list[ClaimedJob] = []
-    for position, of_lane in groupby(found, _LANE):
+    for position, lane_rows in groupby(result, _LANE):
         lane = lanes[position - 1]
         queue, priority = lane.queue, lane.priority - SUSPECTS * lane.suspects
         claimed += [
             ClaimedJob(
-                id_, token, kind, queue, priority, payload, headers, attempt, most, crashes, suspect, timeout, created,
-                due, tid,
+                id_, token, kind, queue, priority, payload, headers, attempt, max_attempts, crashes, suspect, timeout,
+                created, due, tid,
             )
-            for _, id_, token, kind, payload, headers, attempt, most, crashes, suspect, timeout, created, due, tid
-            in of_lane
+            for _, id_, token, kind, payload, headers, attempt, max_attempts, crashes, suspect, timeout, created, due,
+            tid in lane_rows
         ]  # fmt: skip
     unloaded: tuple[ClaimedJob, ...] = ()
     if control["bytes"]:
         unloaded = tuple(job for job in claimed if not job.payload)
         claimed = [job for job in claimed if job.payload]
-    marked = control["marks"]
+    mark_arrays = control["marks"]
     new_marks = {
         position - 1: Mark(at, id_)
-        for position, at, id_ in zip(marked["lanes"], marked["at"], marked["ids"], strict=True)
+        for position, at, id_ in zip(mark_arrays["lanes"], mark_arrays["at"], mark_arrays["ids"], strict=True)
     }
     return WorkAnswer(
         claimed,
@@ -144,10 +144,10 @@ async def claim_one(conn: ServiceConnection, schema: str, *, session: int, job_i
 
     The answer has no job if another worker was faster. None means that the caller must use `work` instead.
     """
-    found = await conn.fetch(prepared("claim_one", schema), {"session": session, "id": job_id})
-    if not found:
+    result = await conn.fetch(prepared("claim_one", schema), {"session": session, "id": job_id})
+    if not result:
         return None
-    [(*job, now)] = found
+    [(*job, now)] = result
     return WorkAnswer([] if job[0] is None else [ClaimedJob(*job)], {}, 0, [], True, None, now, starts_recorded=True)
 
 
@@ -164,7 +164,7 @@ async def read_ahead(
 ) -> list[DueJobs]:
     """See functions/054_read_ahead.sql. Of any two *scans*, one must skip all kinds that the other skips."""
     skipped = dict.fromkeys(kind for kinds in sorted({scan.skipped for scan in scans}, key=len) for kind in kinds)
-    found = await conn.fetch(
+    result = await conn.fetch(
         prepared("read_ahead", schema),
         {
             "queues": raw_quoted([scan.lane.queue for scan in scans]),
@@ -184,15 +184,15 @@ async def read_ahead(
         },
     )
     return [
-        DueJobs(kinds, is_limited, expiring, Mark(at, job_id), more)
-        for kinds, _, expiring, at, job_id, more, is_limited in found
+        DueJobs(kinds, is_limited, expiring, Mark(at, job_id), has_more)
+        for kinds, _, expiring, at, job_id, has_more, is_limited in result
     ]
 
 
 async def connection_limits(conn: AsyncConnection, schema: str) -> list[ConnectionLimit]:
     """The limits on connections that apply to this one, and how much of each is used."""
-    found = await rows(conn, schema, "connection_limits", pooled=is_pooled(conn), pid=conn.info.backend_pid)
-    return [ConnectionLimit._make(row) for row in found]
+    result = await rows(conn, schema, "connection_limits", pooled=is_pooled(conn), pid=conn.info.backend_pid)
+    return [ConnectionLimit._make(row) for row in result]
 
 
 async def take_over(
@@ -231,7 +231,7 @@ async def put_back(
     Returns:
         How many jobs were moved, and whether there may be more.
     """
-    found = await rows(
+    result = await rows(
         conn,
         schema,
         "put_back",
@@ -244,5 +244,5 @@ async def put_back(
         limit_s=limit_s,
         limit=limit,
     )
-    [(moved, more)] = found
-    return moved, more
+    [(moved, has_more)] = result
+    return moved, has_more

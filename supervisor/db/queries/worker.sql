@@ -21,7 +21,7 @@ select lane, id, claims, kind, payload, headers, attempts, max_attempts, crashes
 -- Returns  the job and the database's clock. Only the clock if the job is taken, and no row if `work` has to decide.
 select id, claims, kind, queue, priority, payload, headers, attempts, max_attempts, crashes, false, timeout_s,
        date_part('epoch', created_at), date_part('epoch', run_at), tid::text, date_part('epoch', coalesce(now, clock_timestamp()))
-  from {schema}.claim_one(%(session)s, %(id)s) right join (select) as always on true
+  from {schema}.claim_one(%(session)s, %(id)s) right join (select) as single_row on true
  where case when id is null then {schema}.is_taken(%(id)s) else true end
 
 
