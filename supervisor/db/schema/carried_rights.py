@@ -1,6 +1,6 @@
 """Copies existing privileges to the tables, sequences and functions that a migration creates, so no role loses access.
 
-    note() --> the migrations and the functions --> carry()      (PL/pgSQL, in one transaction)
+    record_rights() --> the migrations and the functions --> copy_rights()      (PL/pgSQL, in one transaction)
 
 A new object gets
 * the privileges of an earlier object with the same name, such as the overload of `enqueue` with fewer parameters;
@@ -61,11 +61,11 @@ _RIGHTS: Final = """
                ) as o (kind, id, name, identity, acl)
           left join lateral aclexplode(nullif(o.acl, '{}')) a on true"""
 
-_NOTE: Final = """
+_RECORD_RIGHTS: Final = """
     perform set_config('pg_supervisor.rights', (select coalesce(json_agg(r)::text, '[]') from ({rights}) r), true);
 """
 
-_CARRY: Final = """
+_COPY_RIGHTS: Final = """
     declare
         statement text;
         prefix constant text := (select to_jsonb(m) ->> 'roles' from {{schema}}.migration m
@@ -75,16 +75,16 @@ _CARRY: Final = """
             with recursive earlier as (
                 select * from json_to_recordset(current_setting('pg_supervisor.rights')::json)
                     as e (kind text, id oid, name name, grantee oid, privilege text, grantable boolean)),
-            ours as (select * from earlier e where e.name = any ({ours})),
+            own_acl as (select * from earlier e where e.name = any ({queue_objects})),
             group_roles as (select r.oid from pg_catalog.pg_roles r, unnest({purposes}) as purpose
                              where r.rolname = prefix || '_' || purpose),
-            custom as (select * from ours o where o.grantee <> 0 and o.grantee not in (select * from group_roles)),
+            custom as (select * from own_acl o where o.grantee <> 0 and o.grantee not in (select * from group_roles)),
             on_all as (
-                select o.kind, o.grantee, o.privilege, bool_and(o.grantable) as grantable from ours o
+                select o.kind, o.grantee, o.privilege, bool_and(o.grantable) as grantable from own_acl o
                  where o.grantee not in (select * from group_roles)
                  group by 1, 2, 3
-                having count(distinct o.id) = (select count(distinct x.id) from ours x where x.kind = o.kind)),
-            made as (select * from ({rights}) r where (r.kind, r.id) not in (select e.kind, e.id from earlier e)),
+                having count(distinct o.id) = (select count(distinct x.id) from own_acl x where x.kind = o.kind)),
+            new_acl as (select * from ({rights}) r where (r.kind, r.id) not in (select e.kind, e.id from earlier e)),
             new_calls as materialized (
                 select split_part(c, ' ', 1)::name as caller, split_part(c, ' ', 2)::name as called
                   from unnest({calls}) as c
@@ -98,43 +98,44 @@ _CARRY: Final = """
                 select distinct c.grantee from custom c
                  where (c.name, c.privilege) in (('work', 'EXECUTE'), ('job', 'DELETE'))
                    and has_table_privilege(c.grantee, '{{schema}}.job', 'delete')
-                   and exists (select from ours o where o.name = 'work'
+                   and exists (select from own_acl o where o.name = 'work'
                                   and case o.grantee when 0 then true
                                                      else pg_has_role(c.grantee, o.grantee, 'usage') end)),
             carried as (
                 select m.kind, m.identity, e.grantee, e.privilege, e.grantable
-                  from made m join earlier e using (kind, name) where e.grantee is not null
+                  from new_acl m join earlier e using (kind, name) where e.grantee is not null
                  union
                 select m.kind, m.identity, r.grantee, 'EXECUTE', false
-                  from made m join reached r using (name) where m.kind = 'function'
+                  from new_acl m join reached r using (name) where m.kind = 'function'
                  union
                 select m.kind, '{{schema}}.pending_follow_up(jsonb)', r.grantee, 'EXECUTE', false
-                  from made m join reached r using (name) where m.name = 'repeated_steps'
+                  from new_acl m join reached r using (name) where m.name = 'repeated_steps'
                  union
                 select m.kind, m.identity, w.grantee, split_part(needed, ' ', 3), false
-                  from made m, workers w, unnest({of_worker}) as needed
+                  from new_acl m, workers w, unnest({worker_rights}) as needed
                  where (m.kind, m.name::text) = (split_part(needed, ' ', 1), split_part(needed, ' ', 2))
                  union
-                select m.kind, m.identity, e.grantee, 'EXECUTE', false from made m, earlier e
+                select m.kind, m.identity, e.grantee, 'EXECUTE', false from new_acl m, earlier e
                  where m.name = any ({lookups}) and e.name = 'jobs' and e.privilege = 'SELECT'
                  union
-                select m.kind, m.identity, 'pg_read_all_data'::regrole::oid, 'EXECUTE', false from made m
+                select m.kind, m.identity, 'pg_read_all_data'::regrole::oid, 'EXECUTE', false from new_acl m
                  where m.name = any ({lookups})
-                   and (prefix is not null or exists (select from ours o where o.kind = m.kind group by o.id
+                   and (prefix is not null or exists (select from own_acl o where o.kind = m.kind group by o.id
                                                       having bool_and(o.grantee is distinct from 0)))
                  union
-                select m.kind, m.identity, a.grantee, a.privilege, a.grantable from made m join on_all a using (kind))
-            select concat('revoke ', m.privilege, ' on ', m.kind, ' ', m.identity, ' from public') from made m
+                select m.kind, m.identity, a.grantee, a.privilege, a.grantable
+                  from new_acl m join on_all a using (kind))
+            select concat('revoke ', m.privilege, ' on ', m.kind, ' ', m.identity, ' from public') from new_acl m
              where m.grantee = 0
                and (prefix is not null or (m.kind, m.name) in (select e.kind, e.name from earlier e)
-                    or (select bool_and(o.grantee is distinct from 0) from ours o where o.kind = m.kind))
+                    or (select bool_and(o.grantee is distinct from 0) from own_acl o where o.kind = m.kind))
                and (m.kind, m.identity, m.privilege) not in (
                        select c.kind, c.identity, c.privilege from carried c where c.grantee = 0)
              union all
             select concat('grant ', c.privilege, ' on ', c.kind, ' ', c.identity, ' to ',
                           case when c.grantee = 0 then 'public' else c.grantee::regrole::text end,
                           case when c.grantable then ' with grant option' end)
-              from (select * from carried except select kind, identity, grantee, privilege, grantable from made) c
+              from (select * from carried except select kind, identity, grantee, privilege, grantable from new_acl) c
         loop
             execute statement;
         end loop;
@@ -142,27 +143,27 @@ _CARRY: Final = """
 """
 
 
-def note() -> str:
+def record_rights() -> str:
     """Return PL/pgSQL that records the privileges for this transaction, with unfilled placeholders."""
-    return _NOTE.format(rights=_RIGHTS)
+    return _RECORD_RIGHTS.format(rights=_RIGHTS)
 
 
 @cache
-def carry() -> str:
-    """Return PL/pgSQL that grants privileges on objects created since `note`, with unfilled placeholders."""
-    ours = _array([*TABLES, *SEQUENCES, *FUNCTIONS])
+def copy_rights() -> str:
+    """Return PL/pgSQL that grants privileges on objects created since `record_rights`, with unfilled placeholders."""
+    queue_objects = _array([*TABLES, *SEQUENCES, *FUNCTIONS])
     invokers = (function for function in call_graph.parse(function_files.in_order()) if not function.security_definer)
     calls = sorted({f"{function.name} {called}" for function in invokers for called in function.calls})
     calls += [f"{name} {called}" for name, functions in _CLIENT_CALLS.items() for called in functions]
-    of_worker = [
+    worker_rights = [
         *(f"table {name} {right.upper()}" for name, access in TABLES.items() for right in access.of("worker")),
         *(f"function {name} EXECUTE" for name, purposes in FUNCTIONS.items() if "worker" in purposes),
     ]
-    return _CARRY.format(
+    return _COPY_RIGHTS.format(
         rights=_RIGHTS,
-        ours=ours,
+        queue_objects=queue_objects,
         calls=_array(calls),
-        of_worker=_array(of_worker),
+        worker_rights=_array(worker_rights),
         purposes=_array(PURPOSES),
         lookups=_array(LOOKUPS),
     )

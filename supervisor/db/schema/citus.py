@@ -84,19 +84,19 @@ begin
                           'know its own address. Run select citus_set_coordinator_host(HOST, PORT), and migrate again';
         end if;
         perform set_config('citus.enable_ddl_propagation', 'on', true);
-        if to_regnamespace('{side}') is null then
-            create schema {side};
+        if to_regnamespace('{marker_schema}') is null then
+            create schema {marker_schema};
         end if;
         -- Without a key, a publication for all tables would forbid the delete.
-        create table if not exists {side}.two_phase (id integer primary key);
-        perform pg_catalog.citus_add_local_table_to_metadata('{side}.two_phase');
+        create table if not exists {marker_schema}.two_phase (id integer primary key);
+        perform pg_catalog.citus_add_local_table_to_metadata('{marker_schema}.two_phase');
         perform set_config('citus.enable_ddl_propagation', 'off', true);
     end if;
     for unguarded in {citus_unguarded} loop
-        create or replace function {side}.two_phase() returns trigger
+        create or replace function {marker_schema}.two_phase() returns trigger
         language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
         begin
-            delete from {side}.two_phase;
+            delete from {marker_schema}.two_phase;
             perform set_config('pg_supervisor.two_phase', 'on', true);  -- once in a transaction is enough
             return null;
         end
@@ -104,7 +104,7 @@ begin
         execute 'create or replace trigger two_phase before insert or update or delete on "{schema}".'
             || quote_ident(unguarded) || $how$ for each statement
                when (pg_catalog.current_setting('pg_supervisor.two_phase', true) is distinct from 'on')
-               execute function {side}.two_phase()$how$;
+               execute function {marker_schema}.two_phase()$how$;
     end loop;
 end
 $citus$;"""
@@ -119,7 +119,7 @@ begin
     perform set_config(key, value, true) from jsonb_each_text(settings);
     if ({has_citus}) then
         if (select place from ({citus_place}) p) = 'coordinator' and ({citus_marker}) then
-            drop schema {side} cascade;
+            drop schema {marker_schema} cascade;
         end if;
     end if;
 end
@@ -130,21 +130,21 @@ _FACTS: Final = ("has_citus", "citus_place", "citus_managed", "citus_marker", "c
 
 def refusals(schema: str, tables: Iterable[str]) -> str:
     """Return a statement that fails with REFUSED if a queue with these *tables* cannot work in *schema*."""
-    return _filled(_REFUSE, schema, tables)
+    return _render(_REFUSE, schema, tables)
 
 
 def two_phase(schema: str, tables: Iterable[str]) -> str:
     """The statement that makes a coordinator commit in two phases whenever one of the *tables* was written to."""
-    return _filled(_TWO_PHASE, schema, tables)
+    return _render(_TWO_PHASE, schema, tables)
 
 
 def removal(schema: str) -> str:
     """The statement that drops the queue in *schema*, but never the queues of other servers."""
-    return _filled(_REMOVE, schema, ())
+    return _render(_REMOVE, schema, ())
 
 
-def _filled(text: str, schema: str, tables: Iterable[str]) -> str:
-    listed = {"tables": "'{" + ",".join(tables) + "}'"}
-    facts = {name: statements.statement(name, schema).decode() % listed for name in _FACTS}
+def _render(text: str, schema: str, tables: Iterable[str]) -> str:
+    parameters = {"tables": "'{" + ",".join(tables) + "}'"}
+    facts = {name: statements.statement(name, schema).decode() % parameters for name in _FACTS}
     parts = {"settings": SETTINGS, "stay_local": STAY_LOCAL, "refused": REFUSED, "managed_remedy": MANAGED_REMEDY}
-    return text.format(schema=schema, side=f"{schema}_citus", **parts, **facts)
+    return text.format(schema=schema, marker_schema=f"{schema}_citus", **parts, **facts)

@@ -59,7 +59,7 @@ signal that was sent, the id of a workflow that may resume, or the id of a child
 
 READ_JOBS_VALUES: Final = (
     "p_filter", "p_after", "p_upto", "p_window", "p_among", "p_now", "v_sign", "p_most", "p_gathered", "v_since",
-    "v_until", "v_done", "p_by", "p_few", "v_open", "v_queued", "v_dead", "p_from",
+    "v_until", "v_done_times", "p_by", "p_few", "v_indexed_until", "v_queued", "v_dead", "p_from",
 )  # fmt: skip
 """The variables that `read_jobs` passes to its dynamic statement, in which {p_filter} stands for $1, and so on.
 Add new ones at the end: `next_by_id` and the seam `filter_conditions` refer to some by position."""
@@ -121,16 +121,17 @@ ENCRYPTED: Final = {
 }
 """Every column that may hold encrypted values, by display name. `supervisor keys` reads and rewrites these."""
 
-_IN_ORDER: Final = [str(number) for number in GATES.values()]
-_NAMES: Final = {number: f"'{name}'" for name, number in GATES.items()}
+_GATE_NUMBERS: Final = [str(number) for number in GATES.values()]
+_QUOTED_GATES: Final = {number: f"'{name}'" for name, number in GATES.items()}
+_GATES_BY_NUMBER: Final = [_QUOTED_GATES.get(number, "null") for number in range(1, max(_QUOTED_GATES) + 1)]
 
 
-def _shortened(error: str) -> str:
+def _shorten_error_sql(error: str) -> str:
     """SQL for the start and the end of the text *error*, with a mark between them (runtime/tracebacks.py)."""
-    kept = KEPT_START_CHARS
-    mark = f"chr(10) || '[... ' || length({error}) - {2 * kept} || ' characters left out ...]' || chr(10)"
-    short = f"left({error}, {kept}) || {mark} || right({error}, {kept})"
-    return f"case when length({error}) > {2 * kept} then {short} else {error} end"
+    kept_chars = KEPT_START_CHARS
+    mark = f"chr(10) || '[... ' || length({error}) - {2 * kept_chars} || ' characters left out ...]' || chr(10)"
+    short = f"left({error}, {kept_chars}) || {mark} || right({error}, {kept_chars})"
+    return f"case when length({error}) > {2 * kept_chars} then {short} else {error} end"
 
 
 PLACEHOLDERS: Final = {
@@ -143,9 +144,9 @@ PLACEHOLDERS: Final = {
     # Whether the queued job x is shown as waiting: it is parked, or it is due later because of one of its steps.
     "is_waiting": "(x.run_at = {parked_at} or x.gated and x.run_at > now() and exists (select from {schema}.step s"
     " where s.job_id = x.id and (s.state = 'waiting' or s.state = 'begun' and s.until > now()) offset 0))",
-    # Whether the job of g, a row of gated, is at its gate only because a step is waiting, and not yet competing.
     "key_priority_is_on": "exists (select from {schema}.key_priority o"
     " where o.one and o.until > statement_timestamp())",
+    # Whether the job of g, a row of gated, is at its gate only because a step is waiting, and not yet competing.
     "in_step": "(g.due_at > now() and exists (select from {schema}.step s"
     " where s.job_id = g.job_id and (s.state = 'waiting' or s.state = 'begun' and s.until > now()) offset 0))",
     # is_waiting for a row of the view jobs.
@@ -203,10 +204,10 @@ PLACEHOLDERS: Final = {
     **{f"{name}_prefix": f"'{prefix}'" for name, prefix in STEP_TIMER_PREFIXES.items()},
     "suspects": str(SUSPECTS),
     **{f"{name}_gate": str(number) for name, number in (GATES | ENDED | OTHER_NOTES).items()},
-    **{f"before_{name}_gate": ", ".join(_IN_ORDER[:place]) for place, name in enumerate(GATES)},
-    **{f"after_{name}_gate": ", ".join(_IN_ORDER[place + 1 :]) for place, name in enumerate(GATES)},
-    "gates": ", ".join(_IN_ORDER),
-    "gate_names": f"array[{', '.join(_NAMES.get(number, 'null') for number in range(1, max(_NAMES) + 1))}]",
+    **{f"before_{name}_gate": ", ".join(_GATE_NUMBERS[:index]) for index, name in enumerate(GATES)},
+    **{f"after_{name}_gate": ", ".join(_GATE_NUMBERS[index + 1 :]) for index, name in enumerate(GATES)},
+    "gates": ", ".join(_GATE_NUMBERS),
+    "gate_names": f"array[{', '.join(_GATES_BY_NUMBER)}]",
     # So statistics cannot turn a hot statement into a table scan (db/README.md).
     "pinned_scans": "set plan_cache_mode = force_generic_plan set enable_seqscan = off set enable_bitmapscan = off "
     "set jit = off",
@@ -230,8 +231,8 @@ PLACEHOLDERS: Final = {
     "begun_by_header": f"'{BEGUN_BY_HEADER}'",
     "step_columns": "job_id, name, number, place, kind, state, value, failures, last_error, began_at, ended_at, jobs, "
     "origin, seen, identity, item",
-    "short_error": _shortened("x.error"),
-    "short_last_error": _shortened("last_error"),
+    "short_error": _shorten_error_sql("x.error"),
+    "short_last_error": _shorten_error_sql("last_error"),
     "max_ended_bytes": str(MAX_ENDED_BYTES),
     "progress_header": f"'{PROGRESS_HEADER}'",
     "wanted_header": f"'{WANTED_HEADER}'",

@@ -31,16 +31,16 @@ select distinct p.proname::text, coalesce(p.proargnames, '{}'), o.type || ' ' ||
 
 def blocking_objects(conn: Connection, schema: str) -> list[tuple[str, str]]:
     """Return each such object with the name of the function that it depends on."""
-    found = conn.execute(render(_DEPENDENTS, schema).encode()).fetchall()
-    return [(dependent, function) for function, names, dependent in found if _is_outdated(schema, function, names)]
+    rows = conn.execute(render(_DEPENDENTS, schema).encode()).fetchall()
+    return [(dependent, function) for function, names, dependent in rows if _is_outdated(schema, function, names)]
 
 
 def _is_outdated(schema: str, function: str, names: list[str]) -> bool:
     """Whether this release replaces the form of *function* with these *names* of parameters and result columns."""
     heads = [render(head.replace("{schema}.", ""), schema) for head in function_heads().get(function, ())]
-    forms = [
+    overloads = [
         sorted([*signature.parameters, *signature.columns])
         for signature in (signatures.parse(function, head) for head in heads)
     ]
     # A form with more names than any of ours is of a later release, whose functions `migrate` leaves alone.
-    return sorted(names) not in forms and any(len(form) >= len(names) for form in forms)
+    return sorted(names) not in overloads and any(len(overload) >= len(names) for overload in overloads)

@@ -17,7 +17,7 @@ from typing import Final
 from supervisor.db.schema.rights import FUNCTIONS
 
 KEY: Final = "pg_catalog.hashtextextended('pg-supervisor door ' || {schema_literal}, 0)"
-FITTED: Final = "pg_catalog.to_regtype('{schema}.door') is not null"
+IS_INSTALLED: Final = "pg_catalog.to_regtype('{schema}.door') is not null"
 """The domain `door` exists as long as the doors do. Unlike a row, it does not depend on the caller's snapshot."""
 
 _NEVER_WAIT: Final = {"renew"}
@@ -28,21 +28,21 @@ _NEVER_WAIT: Final = {"renew"}
 _DOOR: Final = f"""/*<door*/ begin
     if not pg_catalog.pg_try_advisory_xact_lock_shared({KEY}) then
         declare
-            patience constant text := pg_catalog.current_setting('lock_timeout');
+            saved_timeout constant text := pg_catalog.current_setting('lock_timeout');
         begin
             perform pg_catalog.set_config('lock_timeout', '0', true);
             perform pg_catalog.pg_advisory_xact_lock_shared({KEY})
               where not exists (select from pg_catalog.pg_locks own
                                  where own.pid = pg_catalog.pg_backend_pid() and own.relation = any ('TABLES'));
-            perform pg_catalog.set_config('lock_timeout', patience, true);
+            perform pg_catalog.set_config('lock_timeout', saved_timeout, true);
         end;
     end if;
     perform from pg_catalog.pg_language limit 0;
-    if not {FITTED} then
+    if not {IS_INSTALLED} then
         AGAIN;
     end if; /*door>*/"""
 
-_FIT: Final = """
+_INSTALL: Final = """
     declare
         door constant text := replace($door${door}$door$, 'TABLES', ({tables})::oid[]::text);
         f record;
@@ -53,7 +53,7 @@ _FIT: Final = """
             select p.oid, p.prosrc, coalesce(substring(p.prosrc from '^[^#]?#variable_conflict [a-z_]+'), '') as head,
                    case when p.proretset then concat('return query select ', c.columns, ' from ', c.call, ' d; return')
                         when p.prorettype = 'void'::regtype then concat('perform ', c.call, '; return')
-                        else concat('return ', c.call) end as again
+                        else concat('return ', c.call) end as restart_call
               from pg_catalog.pg_proc p
               join pg_catalog.pg_language l on l.oid = p.prolang and l.lanname = 'plpgsql'
              cross join lateral (
@@ -68,7 +68,7 @@ _FIT: Final = """
                and strpos(p.prosrc, '#variable_conflict') <= 2
         loop
             execute replace(pg_get_functiondef(f.oid), f.prosrc, concat(
-                f.head, replace(door, 'AGAIN', f.again), substr(f.prosrc, length(f.head) + 1),
+                f.head, replace(door, 'AGAIN', f.restart_call), substr(f.prosrc, length(f.head) + 1),
                 '/*<door*/; end /*door>*/'));
         end loop;
     end;
@@ -78,7 +78,7 @@ REMOVE: Final = f"""
     declare
         f oid;
     begin
-        if {FITTED} then
+        if {IS_INSTALLED} then
             for f in select p.oid from pg_catalog.pg_proc p
                       where p.pronamespace = {{schema_literal}}::regnamespace and strpos(p.prosrc, '/*<door*/') > 0
             loop
@@ -98,4 +98,4 @@ def fit(tables: str) -> str:
         tables: An expression for the array of the tables that the migration will lock.
     """
     names = [name for name, roles in FUNCTIONS.items() if roles and name not in _NEVER_WAIT]
-    return REMOVE + _FIT.format(door=_DOOR, tables=tables, names=names)
+    return REMOVE + _INSTALL.format(door=_DOOR, tables=tables, names=names)

@@ -32,7 +32,7 @@ select coalesce(max(to_jsonb(m) ->> 'as_release')
 _SKIPPED_0_6: Final = """
 select (max(m.version) < 49 or bool_or(to_jsonb(m) -> 'skipped_0_6' = 'true')) is true from {schema}.migration m"""
 
-NOTE: Final = f"""
+RECORD_RELEASE: Final = f"""
     perform set_config('pg_supervisor.as_release', ({QUERY}), true),
             set_config('pg_supervisor.skipped_0_6', ({_SKIPPED_0_6})::text, true);"""
 """PL/pgSQL that comes before the migrations. Those that add the columns store these values."""

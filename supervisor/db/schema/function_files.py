@@ -68,8 +68,8 @@ def unexpanded() -> tuple[list[tuple[str, str]], dict[str, str]]:
 
 def read(folder: str) -> dict[str, str]:
     """The text of each SQL file in *folder* below supervisor/, sorted by its name without the suffix."""
-    found = {entry.stem: entry for entry in path_of(folder).iterdir() if entry.suffix == ".sql"}
-    return {name: found[name].read_text(encoding="utf-8") for name in sorted(found)}
+    paths = {entry.stem: entry for entry in path_of(folder).iterdir() if entry.suffix == ".sql"}
+    return {name: paths[name].read_text(encoding="utf-8") for name in sorted(paths)}
 
 
 def path_of(folder: str) -> Path:

@@ -38,26 +38,26 @@ def parse(owner: str, text: str) -> dict[str, InlineBlock]:
     blocks = {}
     _file_header, *parts = _BETWEEN_BLOCKS.split(text.rstrip())
     for part in parts:
-        found = _DEFINITION.fullmatch(part)
-        if found is None or f"{owner}.{found[1]}" in blocks:
+        match = _DEFINITION.fullmatch(part)
+        if match is None or f"{owner}.{match[1]}" in blocks:
             raise RuntimeError(f"an inline block of {owner} is malformed or exists twice: {part.splitlines()[0]}")
-        blocks[f"{owner}.{found[1]}"] = InlineBlock(_split(found[2]), found[3])
+        blocks[f"{owner}.{match[1]}"] = InlineBlock(_split(match[2]), match[3])
     return blocks
 
 
 def expand(text: str, blocks: Mapping[str, InlineBlock]) -> str:
     """*text* with each use of a block replaced by that block, indented to the column of its use."""
 
-    def pasted(use: re.Match[str]) -> str:
+    def paste(use: re.Match[str]) -> str:
         block, arguments = blocks[use[1]], _split(use[2])
         if len(arguments) != len(block.parameters):
             raise RuntimeError(f"{use[0]}: the block takes ({', '.join(block.parameters)})")
         values = dict(zip(block.parameters, arguments, strict=True))
-        filled = _PARAMETER.sub(lambda parameter: values[parameter[1]], block.text)
+        body = _PARAMETER.sub(lambda parameter: values[parameter[1]], block.text)
         column = use.start() - text.rfind("\n", 0, use.start()) - 1
-        return expand(filled, blocks).replace("\n", "\n" + " " * column)
+        return expand(body, blocks).replace("\n", "\n" + " " * column)
 
-    return USE.sub(pasted, text)
+    return USE.sub(paste, text)
 
 
 def _split(arguments: str) -> list[str]:

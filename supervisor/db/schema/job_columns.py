@@ -21,7 +21,7 @@ Elsewhere: lists of options (option_lists.py); the functions that move rows (fun
 from collections.abc import Mapping
 from typing import Any, Final
 
-_FIRST: Final = (
+_ORIGINAL_COLUMNS: Final = (
     "id", "run_at", "started_at", "created_at", "claims", "attempts", "max_attempts", "crashes", "max_crashes",
     "priority", "queue", "kind", "unique_key", "timeout", "payload", "headers", "last_error", "errors",
 )  # fmt: skip
@@ -32,7 +32,7 @@ AS_STORED: Final[Mapping[str, str]] = {
     "tags": "nullif(tsvector_to_array(array_to_tsvector(%s)), '{}')",
 }
 """The SQL for options of ADDED that are not stored as they are given. `%s` stands for the value."""
-_NEW: Final = (
+_PRODUCER_COLUMNS: Final = (
     "kind", "payload", "queue", "priority", "created_at", "max_attempts", "max_crashes", "timeout", "headers",
 )  # fmt: skip
 
@@ -61,20 +61,20 @@ def shown(row: Mapping[str, Any]) -> dict[str, list[str]]:
 
 def placeholder(name: str, row: str | None) -> str | None:
     """The SQL text for the list *name*, with *row* before each column if it is given. None if there is no such list."""
-    record = _FIRST + ADDED
-    history = [column for column in record if column not in _NOT_FOR_HISTORY]
-    at = f"{row}." if row else ""
+    columns = _ORIGINAL_COLUMNS + ADDED
+    history = [column for column in columns if column not in _NOT_FOR_HISTORY]
+    prefix = f"{row}." if row else ""
     match name:
         case "buried_columns":
-            return ", ".join(at + column for column in record if column not in _NOT_FOR_BURIAL)
+            return ", ".join(prefix + column for column in columns if column not in _NOT_FOR_BURIAL)
         case "history_columns":
-            return ", ".join(at + column for column in history)
+            return ", ".join(prefix + column for column in history)
         case "retried_columns":
-            return ", ".join(at + column for column in record if column not in _NOT_FOR_RETRY)
+            return ", ".join(prefix + column for column in columns if column not in _NOT_FOR_RETRY)
         case "new_columns":
-            return ", ".join(at + column for column in _NEW)
+            return ", ".join(prefix + column for column in _PRODUCER_COLUMNS)
         case "added_columns":
-            return "".join(f", {at}{column}" for column in ADDED)
+            return "".join(f", {prefix}{column}" for column in ADDED)
         case "job_as_history":
             return ", ".join(f"{_AS_HISTORY.get(column, f'j.{column}')} as {column}" for column in history)
     return None

@@ -26,21 +26,21 @@ from supervisor.db.connections.link import connect_sync, is_pooled
 SMALL_BYTES = 16 * 2**20
 """Indexing a table of this size blocks claims no longer than a migration's wait for a lock does."""
 
-_LATE: Final = re.compile(r"^create index concurrently (\w+) on \{schema\}\.(\w+) ([^;]+);", re.MULTILINE)
-_PARTS: Final = """
+_CONCURRENT_INDEX: Final = re.compile(r"^create index concurrently (\w+) on \{schema\}\.(\w+) ([^;]+);", re.MULTILINE)
+_PARTITIONS: Final = """
 select c.oid, c.relname from pg_catalog.pg_class c
  where c.relkind = 'r' and (c.oid = '{{schema}}.{table}'::regclass
        or c.oid in (select relid from pg_catalog.pg_partition_tree('{{schema}}.{table}')))"""
 _IF_SMALL: Final = """\
 do $late$ begin
     if (select sum(pg_catalog.pg_relation_size(oid)) from ({parts}) p) <= {small} then
-        create index {name} on {{schema}}.{table} {how};
+        create index {name} on {{schema}}.{table} {definition};
     else
         raise notice 'index {name} is left to `supervisor migrate`, which builds it without stopping the services';
     end if;
 end $late$;"""
-_WAITS: Final = "select from pg_catalog.pg_stat_activity where wait_event_type = 'Lock' and starts_with(query, %s)"
-_VALID: Final = "select indisvalid from pg_catalog.pg_index where indexrelid = pg_catalog.to_regclass(%s)"
+_IS_WAITING: Final = "select from pg_catalog.pg_stat_activity where wait_event_type = 'Lock' and starts_with(query, %s)"
+_IS_VALID: Final = "select indisvalid from pg_catalog.pg_index where indexrelid = pg_catalog.to_regclass(%s)"
 
 
 class LateIndex(NamedTuple):
@@ -48,22 +48,26 @@ class LateIndex(NamedTuple):
 
     name: str
     table: str
-    how: str
+    definition: str
 
 
 def in_transaction(migration: str) -> str:
     """The text of a *migration* as it runs in a transaction: it builds these indexes only on small tables."""
 
-    def if_small(found: re.Match[str]) -> str:
-        index = LateIndex(*found.groups())
-        return _IF_SMALL.format(parts=_PARTS.format(table=index.table), small=SMALL_BYTES, **index._asdict())
+    def if_small(match: re.Match[str]) -> str:
+        index = LateIndex(*match.groups())
+        return _IF_SMALL.format(parts=_PARTITIONS.format(table=index.table), small=SMALL_BYTES, **index._asdict())
 
-    return _LATE.sub(if_small, migration)
+    return _CONCURRENT_INDEX.sub(if_small, migration)
 
 
 def wanted() -> list[LateIndex]:
     """All such indexes."""
-    return [LateIndex(*match) for _, text in statements.scripts("schema/migrations") for match in _LATE.findall(text)]
+    return [
+        LateIndex(*match)
+        for _, text in statements.scripts("schema/migrations")
+        for match in _CONCURRENT_INDEX.findall(text)
+    ]
 
 
 def missing(conn: psycopg.Connection, schema: str) -> list[LateIndex]:
@@ -90,34 +94,36 @@ def build(conn: psycopg.Connection, schema: str, index: LateIndex, *, wait_s: fl
             return
         # This statement cannot use a local lock_timeout, and a session setting would leak through the pooler.
         with connect_sync(address_of(conn), statement_timeout_s=0) as watcher:
-            wait = _Wait(watcher, wait_s)
+            monitor = _LockWaitMonitor(watcher, wait_s)
             try:
-                with cancelled_when(conn, wait.is_too_long, after_s=0.0):
-                    run(f"{wait.mark} {text}")
+                with cancelled_when(conn, monitor.is_too_long, after_s=0.0):
+                    run(f"{monitor.mark} {text}")
             except psycopg.errors.QueryCanceled as error:
-                if wait.cause is None:
+                if monitor.cause is None:
                     raise
-                raise wait.cause from error
+                raise monitor.cause from error
 
     if not is_pooled(conn):
         run(f"set lock_timeout = {int(wait_s * 1000)}")
     try:
         # PostgreSQL cannot build concurrently on a partitioned table. But it adopts the indexes of the partitions.
-        for _, table in run(_PARTS.format(table=index.table)):
+        for _, table in run(_PARTITIONS.format(table=index.table)):
             name = index.name if table == index.table else f"{table}_{index.name}"
             if not _valid(conn, schema, name):
                 concurrently(f"drop index concurrently if exists {{schema}}.{_quoted(name)}")
-                concurrently(f"create index concurrently {_quoted(name)} on {{schema}}.{_quoted(table)} {index.how}")
+                concurrently(
+                    f"create index concurrently {_quoted(name)} on {{schema}}.{_quoted(table)} {index.definition}"
+                )
         if not _valid(conn, schema, index.name):
             with conn.transaction():
                 run(f"set local lock_timeout = {int(blocking_s * 1000)}")
-                run(f"create index {index.name} on {{schema}}.{index.table} {index.how}")
+                run(f"create index {index.name} on {{schema}}.{index.table} {index.definition}")
     finally:
         if not conn.broken and not is_pooled(conn):
             run("reset lock_timeout")
 
 
-class _Wait:
+class _LockWaitMonitor:
     """Emulates lock_timeout by polling how long the statement that begins with `mark` has waited for a lock.
 
     *watcher* is in autocommit: the build would wait for a transaction that has taken a snapshot.
@@ -126,31 +132,31 @@ class _Wait:
         cause: The reason to cancel the statement, or None.
     """
 
-    def __init__(self, watcher: psycopg.Connection, most_s: float) -> None:
+    def __init__(self, watcher: psycopg.Connection, timeout_s: float) -> None:
         self.mark = f"/* {secrets.token_hex(8)} */"
         self.cause: psycopg.Error | None = None
         self._watcher = watcher
-        self._most_s = most_s
-        self._since: float | None = None
+        self._timeout_s = timeout_s
+        self._waiting_since: float | None = None
 
     def is_too_long(self) -> bool:
         """Poll once. If polling fails, return True, because the wait would otherwise be unbounded."""
         try:
-            cur = self._watcher.execute(_WAITS, (self.mark,))
+            cur = self._watcher.execute(_IS_WAITING, (self.mark,))
         except psycopg.Error as error:
             self.cause = self.cause or psycopg.OperationalError(
                 f"no session of the pooler could watch the build: {error}"
             )
             return True
         now = time.monotonic()
-        self._since = (self._since or now) if cur.rowcount else None
-        if self._since is not None and now - self._since >= self._most_s:
+        self._waiting_since = (self._waiting_since or now) if cur.rowcount else None
+        if self._waiting_since is not None and now - self._waiting_since >= self._timeout_s:
             self.cause = psycopg.errors.LockNotAvailable("canceling statement due to lock timeout")
         return self.cause is not None
 
 
 def _valid(conn: psycopg.Connection, schema: str, name: str) -> bool:
-    row = conn.cursor(row_factory=tuple_row).execute(_VALID, (f"{_quoted(schema)}.{_quoted(name)}",)).fetchone()
+    row = conn.cursor(row_factory=tuple_row).execute(_IS_VALID, (f"{_quoted(schema)}.{_quoted(name)}",)).fetchone()
     return bool(row and row[0])
 
 

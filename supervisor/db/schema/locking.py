@@ -2,7 +2,7 @@
 
     watch until the transactions in the way have ended --> close the door (door.py) --> lock the tables --> migrate
       ^                                                                                       |
-      '------------- after HOLD_UP_S: release every lock, and pause --------------------------'
+      '------------- after MAX_BLOCK_S: release every lock, and pause -------------------------'
 
 Always true: the migration blocks nobody while it watches, so a long transaction delays only the migration. It never
 starts waiting for a table whose holder is waiting for it. So the server detects any deadlock in the migration first,
@@ -15,17 +15,19 @@ from typing import Final
 from supervisor.db import statements
 from supervisor.db.schema import door, ownership
 
-HOLD_UP_S: Final = 1.5
+MAX_BLOCK_S: Final = 1.5
 """How long one attempt to get the locks may block others. A transaction that lasts longer is reported as long."""
 LOCK_WAIT_S: Final = 0.2
 """The lock timeout for locks that are expected to be free."""
-WAITS: Final = "PSM01"
+WAITING_NOTICE: Final = "PSM01"
 """The SQLSTATE of the notice that names a long transaction."""
 
-ONE_AT_A_TIME: Final = "pg_advisory_xact_lock(hashtextextended('pg-supervisor migrate ' || %s, 0))"
+MIGRATION_LOCK: Final = "pg_advisory_xact_lock(hashtextextended('pg-supervisor migrate ' || %s, 0))"
 """Waits for other migrations of the schema with this name."""
 
-_CHANGES: Final = re.compile(r"(?:alter table|(?:index|concurrently|trigger) \w+\s+on|references) \{schema\}\.(\w+)")
+_CHANGED_TABLE: Final = re.compile(
+    r"(?:alter table|(?:index|concurrently|trigger) \w+\s+on|references) \{schema\}\.(\w+)"
+)
 _SHOWN_BY_VIEW: Final = {"job", "dead_letter", "history"}
 
 # Readers of the view take it before `job`, and most others take `job` first.
@@ -37,8 +39,8 @@ _TABLES: Final = """array(
                                       where t.version > (select max(m.version) from {{schema}}.migration m)))
              order by c.relname <> 'jobs', c.relname <> 'job', c.relname)"""
 
-_LOCKS: Final = """(select * from pg_catalog.pg_locks
-                     where pid is distinct from pg_backend_pid() and coalesce(database, here) = here)"""
+_OTHER_SESSIONS_LOCKS: Final = """(select * from pg_catalog.pg_locks
+                     where pid is distinct from pg_backend_pid() and coalesce(database, db_oid) = db_oid)"""
 
 # Autovacuum, which has no user, is ignored because it cancels itself when it blocks a lock.
 _WATCH: Final = f"""
@@ -52,20 +54,21 @@ _WATCH: Final = f"""
                                          extract(epoch from clock_timestamp() - coalesce(a.xact_start, began))::int,
                                          ' s') order by l.locktype = 'virtualxid', a.xact_start))[1]
                   into watched, oldest
-                  from {_LOCKS} l left join pg_catalog.pg_stat_activity a using (pid)
-                 where l.granted and (a.usesysid is not null and a.datid = here or l.pid is null)
+                  from {_OTHER_SESSIONS_LOCKS} l left join pg_catalog.pg_stat_activity a using (pid)
+                 where l.granted and (a.usesysid is not null and a.datid = db_oid or l.pid is null)
                    and (watched is null or l.virtualtransaction = any (watched))
                    and (l.relation = any (tables)
                         or l.locktype = 'advisory' and (l.classid::bigint << 32 | l.objid::bigint) = {door.KEY}
                         -- One that began before there were doors may still call a function without.
-                        or l.locktype = 'virtualxid' and {door.FITTED}
-                           and clock_timestamp() < least(now() + hold_up, give_up_at - hold_up));
+                        or l.locktype = 'virtualxid' and {door.IS_INSTALLED}
+                           and clock_timestamp() < least(now() + max_block, give_up_at - max_block));
                 exit when watched is null;
-                in_the_way := ', the oldest is that of ' || oldest;
+                blocker_text := ', the oldest is that of ' || oldest;
                 exit tries when clock_timestamp() > give_up_at;
-                if clock_timestamp() > began + hold_up * 1.1 and named is distinct from split_part(oldest, ' (', 1) then
-                    named := split_part(oldest, ' (', 1);
-                    raise notice using errcode = '{WAITS}',
+                if clock_timestamp() > began + max_block * 1.1
+                   and reported is distinct from split_part(oldest, ' (', 1) then
+                    reported := split_part(oldest, ' (', 1);
+                    raise notice using errcode = '{WAITING_NOTICE}',
                         message = 'waiting for the transaction of ' || oldest || '. Jobs go on meanwhile';
                 end if;
                 perform pg_sleep(0.05);
@@ -76,38 +79,39 @@ def _wait_at_most(interval: str) -> str:
     return f"perform set_config('lock_timeout', greatest(1, extract(epoch from {interval}) * 1000)::int::text, true);"
 
 
-_LEFT: Final = "ends_at - clock_timestamp()"
-_IS_VIEW: Final = "(select c.relkind = 'v' from pg_catalog.pg_class c where c.oid = one)"
-_TRY: Final = f"""
+_TIME_LEFT: Final = "ends_at - clock_timestamp()"
+_IS_VIEW: Final = "(select c.relkind = 'v' from pg_catalog.pg_class c where c.oid = rel)"
+_TRY_LOCKS: Final = f"""
                 -- Only a vacuum is in the way of this lock, and nobody else waits behind it.
-                {_wait_at_most("detection * 2")}
-                foreach one in array tables loop
+                {_wait_at_most("deadlock_wait * 2")}
+                foreach rel in array tables loop
                     continue when {_IS_VIEW};
-                    execute concat('lock table ', one, ' in share update exclusive mode');
+                    execute concat('lock table ', rel, ' in share update exclusive mode');
                 end loop;
-                ends_at := clock_timestamp() + hold_up;
-                {_wait_at_most(_LEFT)}
+                ends_at := clock_timestamp() + max_block;
+                {_wait_at_most(_TIME_LEFT)}
                 perform pg_advisory_xact_lock({door.KEY});
                 -- A check of the gates takes `job` last. Without this lock it is skipped, also where there is no door.
-                {_wait_at_most(_LEFT)}
+                {_wait_at_most(_TIME_LEFT)}
                 perform pg_advisory_xact_lock(hashtextextended('pg-supervisor gates ' || {{schema_literal}}, 0));
                 loop
                     begin
-                        foreach one in array tables loop
-                            if exists (select from {_LOCKS} l where l.relation = one and l.granted
+                        foreach rel in array tables loop
+                            if exists (select from {_OTHER_SESSIONS_LOCKS} l where l.relation = rel and l.granted
                                           and pg_backend_pid() = any (pg_blocking_pids(l.pid))) then
                                 raise lock_not_available;
                             end if;
-                            longest := case when one in (tables[1], to_regclass('{{schema}}.job')) then detection * 2
-                                            else '{LOCK_WAIT_S} s' end;
-                            {_wait_at_most(f"least(longest, {_LEFT})")}
+                            max_wait := case when rel in (tables[1], to_regclass('{{schema}}.job'))
+                                             then deadlock_wait * 2
+                                             else '{LOCK_WAIT_S} s' end;
+                            {_wait_at_most(f"least(max_wait, {_TIME_LEFT})")}
                             -- `lock table` would take all tables of a view too.
-                            execute case when {_IS_VIEW} then concat('alter view ', one, ' reset (check_option)')
-                                         else concat('lock table ', one) end;
+                            execute case when {_IS_VIEW} then concat('alter view ', rel, ' reset (check_option)')
+                                         else concat('lock table ', rel) end;
                         end loop;
                         exit locking;
                     exception when lock_not_available or deadlock_detected then
-                        tables := one || array_remove(tables, one);
+                        tables := rel || array_remove(tables, rel);
                         if clock_timestamp() > ends_at then
                             raise;
                         end if;
@@ -115,32 +119,32 @@ _TRY: Final = f"""
                     perform pg_sleep(0.02 * random());
                 end loop;"""
 
-_TAKE: Final = f"""
+_ACQUIRE_LOCKS: Final = f"""
     <<locking>>
     declare
-        here constant oid := (select d.oid from pg_catalog.pg_database d where d.datname = current_database());
-        hold_up constant interval := '{HOLD_UP_S} s';
-        detection constant interval := current_setting('deadlock_timeout');
+        db_oid constant oid := (select d.oid from pg_catalog.pg_database d where d.datname = current_database());
+        max_block constant interval := '{MAX_BLOCK_S} s';
+        deadlock_wait constant interval := current_setting('deadlock_timeout');
         tables regclass[] := TABLES;
-        one regclass;
+        rel regclass;
         watched text[];
         oldest text;
-        named text;
-        in_the_way text;
+        reported text;
+        blocker_text text;
         began timestamptz;
         ends_at timestamptz;
-        longest interval;
+        max_wait interval;
     begin
-        exit locking when cardinality(tables) = 0 and not {door.FITTED};
+        exit locking when cardinality(tables) = 0 and not {door.IS_INSTALLED};
         <<tries>>
         loop{_WATCH}
-            begin{_TRY}
+            begin{_TRY_LOCKS}
             exception when lock_not_available or deadlock_detected then
                 exit tries when clock_timestamp() > give_up_at;
             end;
             perform pg_sleep(0.5 + random());
         end loop;
-        raise lock_not_available using message = concat('other transactions held locks that it needs', in_the_way);
+        raise lock_not_available using message = concat('other transactions held locks that it needs', blocker_text);
     end;
     {_wait_at_most(f"interval '{LOCK_WAIT_S} s'")}
 """
@@ -150,12 +154,12 @@ def tables() -> str:
     """An expression for the array of the tables and views that the migration of the installed schema changes."""
     last_change = {}
     for name, text in statements.scripts("schema/migrations"):
-        changed = set(_CHANGES.findall(text))
+        changed = set(_CHANGED_TABLE.findall(text))
         for table in sorted(changed | {"jobs"} if changed & _SHOWN_BY_VIEW else changed):
             last_change[table] = int(name.split("_", 1)[0])
     return _TABLES.format(foreign=ownership.foreign(), names=list(last_change), versions=list(last_change.values()))
 
 
-def take() -> str:
+def acquire_locks() -> str:
     """PL/pgSQL that takes the locks, or raises lock_not_available after the time in the variable `give_up_at`."""
-    return _TAKE.replace("TABLES", tables())
+    return _ACQUIRE_LOCKS.replace("TABLES", tables())

@@ -49,8 +49,10 @@ from supervisor.db.schema.rights import TABLES
 from supervisor.errors import CitusUnsupported, DatabaseUnavailable, SchemaMissing, SchemaTooNew, SettingsInvalid
 from supervisor.runtime.version import VERSION, older, older_in_sql
 
-_LOCK: Final = f"select {locking.ONE_AT_A_TIME}"
-_BUILDS: Final = "select pg_try_advisory_xact_lock(hashtextextended('pg-supervisor indexes ' || {schema_literal}, 0))"
+_LOCK: Final = f"select {locking.MIGRATION_LOCK}"
+_TRY_INDEX_LOCK: Final = (
+    "select pg_try_advisory_xact_lock(hashtextextended('pg-supervisor indexes ' || {schema_literal}, 0))"
+)
 PARTITIONS_AHEAD: Final = 3
 TABLE: Final = (
     "create table if not exists {schema}.migration (version integer primary key, name text not null, "
@@ -76,9 +78,9 @@ _PREPARATION: Final = """
         end if;
     end if;
 """
-_CONNECT_S: Final = 10.0
-_PAUSES_S: Final = (1.0, 2.0, 3.0)
-_NO_LIMITS: Final = (
+_CONNECT_TIMEOUT_S: Final = 10.0
+_RETRY_DELAYS_S: Final = (1.0, 2.0, 3.0)
+_DISABLE_TIMEOUTS: Final = (
     "select set_config(name, '0', true) from unnest(array['statement_timeout', 'lock_timeout', 'transaction_timeout', "
     "'idle_in_transaction_session_timeout']) as name where current_setting(name, true) is not null"
 )
@@ -174,29 +176,30 @@ def migrate(
     """
     statements.check_schema(schema)
     store_release = "" if as_release is None else expected_release.storing(as_release)
-    made = service_conninfo(conninfo, "pg-supervisor migrate", _CONNECT_S)
-    until, tries = time.monotonic() + lock_timeout_s, 0
+    full_conninfo = service_conninfo(conninfo, "pg-supervisor migrate", _CONNECT_TIMEOUT_S)
+    deadline = time.monotonic() + lock_timeout_s
+    attempts = 0
 
-    def heard(notice: psycopg.errors.Diagnostic) -> None:
-        if notice.sqlstate == locking.WAITS:
+    def on_notice(notice: psycopg.errors.Diagnostic) -> None:
+        if notice.sqlstate == locking.WAITING_NOTICE:
             say(notice.message_primary or "")
 
-    with connect_sync(made, statement_timeout_s=0) as conn:
+    with connect_sync(full_conninfo, statement_timeout_s=0) as conn:
         conn.isolation_level = psycopg.IsolationLevel.READ_COMMITTED
-        conn.add_notice_handler(heard)
+        conn.add_notice_handler(on_notice)
         while True:
-            tries += 1
+            attempts += 1
             try:
                 with _behind_doors(conn, schema) as cur:
-                    report = _migrate(cur, schema, until, role_prefix, database_name)
-                    found = expected_release.read(conn, schema)
+                    report = _migrate(cur, schema, deadline, role_prefix, database_name)
+                    previous_release = expected_release.read(conn, schema)
                     _run_block(cur, schema, store_release)
                     release = expected_release.read(conn, schema)
-                    unfinished = late_indexes.missing(conn, schema)
+                    missing_indexes = late_indexes.missing(conn, schema)
                 break
             except (psycopg.errors.LockNotAvailable, psycopg.errors.DeadlockDetected) as error:
-                pause = random.uniform(0.5, 1.0) * _PAUSES_S[min(tries, len(_PAUSES_S)) - 1]
-                if time.monotonic() + pause > until:
+                pause = random.uniform(0.5, 1.0) * _RETRY_DELAYS_S[min(attempts, len(_RETRY_DELAYS_S)) - 1]
+                if time.monotonic() + pause > deadline:
                     raise DatabaseUnavailable(
                         f"migration rolled back after {lock_timeout_s:g} s: {first_line(error)}. Nothing was changed: "
                         "wait until long transactions have ended, or end them, and migrate again",
@@ -211,35 +214,36 @@ def migrate(
                 if error.sqlstate == citus.REFUSED:
                     raise CitusUnsupported(first_line(error)) from error
                 raise
-        if reason := changed_meaning(release, found):
+        if reason := changed_meaning(release, previous_release):
             remedy = f"To keep the behaviour of 0.4.0, run `supervisor migrate --as-release {release}{VIA_0_4}`"
             say(f"changing the behaviour of your handlers: {reason}. {remedy}")
-        if unfinished:
-            _build_indexes(conn, made, schema, lock_timeout_s)
+        if missing_indexes:
+            _build_indexes(conn, full_conninfo, schema, lock_timeout_s)
     if as_release or (report.applied and kept_by(release)):
         return replace(report, as_release=release if as_release else release.removesuffix(VIA_0_4))
     return report
 
 
-def _build_indexes(guard: psycopg.Connection, conninfo: str, schema: str, patience_s: float) -> None:
-    """Build the deferred indexes, unless another process is doing so. *guard* holds the advisory lock."""
-    with guard.transaction(), connect_sync(conninfo, statement_timeout_s=0) as conn:
-        cur = guard.cursor(row_factory=tuple_row)
-        cur.execute(_NO_LIMITS)
+def _build_indexes(lock_conn: psycopg.Connection, conninfo: str, schema: str, timeout_s: float) -> None:
+    """Build the deferred indexes, unless another process is doing so. *lock_conn* holds the advisory lock."""
+    with lock_conn.transaction(), connect_sync(conninfo, statement_timeout_s=0) as conn:
+        cur = lock_conn.cursor(row_factory=tuple_row)
+        cur.execute(_DISABLE_TIMEOUTS)
         # Without parameters the statement leaves no snapshot behind, which the build would wait for.
-        if cur.execute(statements.render(_BUILDS, schema).encode(), prepare=False).fetchone() != (True,):
+        if cur.execute(statements.render(_TRY_INDEX_LOCK, schema).encode(), prepare=False).fetchone() != (True,):
             return
-        tries = 0
-        while left := late_indexes.missing(conn, schema):
-            began, tries = time.monotonic(), tries + 1
+        attempts = 0
+        while missing := late_indexes.missing(conn, schema):
+            started_at = time.monotonic()
+            attempts += 1
             try:
-                late_indexes.build(conn, schema, left[0], wait_s=patience_s, blocking_s=LOCK_WAIT_S)
+                late_indexes.build(conn, schema, missing[0], wait_s=timeout_s, blocking_s=LOCK_WAIT_S)
             except psycopg.OperationalError as error:
-                pause = _PAUSES_S[min(tries, len(_PAUSES_S)) - 1]
-                patience_s -= time.monotonic() - began + pause
-                if patience_s < LOCK_WAIT_S or not isinstance(error, psycopg.errors.LockNotAvailable):
+                pause = _RETRY_DELAYS_S[min(attempts, len(_RETRY_DELAYS_S)) - 1]
+                timeout_s -= time.monotonic() - started_at + pause
+                if timeout_s < LOCK_WAIT_S or not isinstance(error, psycopg.errors.LockNotAvailable):
                     raise DatabaseUnavailable(
-                        f"schema {schema} is migrated and usable, but its index {left[0].name} is not built: "
+                        f"schema {schema} is migrated and usable, but its index {missing[0].name} is not built: "
                         f"{first_line(error)}. Wait until long transactions have ended, and migrate again",
                         0.0,
                     ) from error
@@ -249,18 +253,20 @@ def _build_indexes(guard: psycopg.Connection, conninfo: str, schema: str, patien
 def preparation(schema: str) -> str:
     """Return PL/pgSQL to commit before the migration. It adds the doors, if there is something to install."""
     is_newer = older_in_sql(VERSION, "to_jsonb(m) ->> 'functions_by'")
-    fit = door.fit(locking.tables())
-    return _PREPARATION.format(known=known_version(), digest=functions_digest(schema), is_newer=is_newer, fit=fit)
+    install_doors = door.fit(locking.tables())
+    return _PREPARATION.format(
+        known=known_version(), digest=functions_digest(schema), is_newer=is_newer, fit=install_doors
+    )
 
 
 @contextmanager
-def _alone(conn: psycopg.Connection, schema: str) -> Iterator[psycopg.Cursor[tuple[Any, ...]]]:
+def _exclusive_transaction(conn: psycopg.Connection, schema: str) -> Iterator[psycopg.Cursor[tuple[Any, ...]]]:
     """Open a transaction that excludes other migrations of *schema*."""
     with conn.transaction():
         cur = conn.cursor(row_factory=tuple_row)
         # The role's timeouts are meant for other work, and behind a pooler the session still has them. Without them,
         # this waits for another migration for as long as it takes.
-        cur.execute(_NO_LIMITS)
+        cur.execute(_DISABLE_TIMEOUTS)
         cur.execute(_LOCK.encode(), (schema,))
         cur.execute(f"set local lock_timeout = '{LOCK_WAIT_S} s'; set local client_min_messages = notice".encode())
         cur.execute(citus.STAY_LOCAL.encode())
@@ -271,90 +277,107 @@ def _alone(conn: psycopg.Connection, schema: str) -> Iterator[psycopg.Cursor[tup
 @contextmanager
 def _behind_doors(conn: psycopg.Connection, schema: str) -> Iterator[psycopg.Cursor[tuple[Any, ...]]]:
     """Add the doors and open the migration's transaction. If it fails, remove the doors again."""
-    with _alone(conn, schema) as cur:
+    with _exclusive_transaction(conn, schema) as cur:
         _run_block(cur, schema, preparation(schema))
     try:
-        with _alone(conn, schema) as cur:
+        with _exclusive_transaction(conn, schema) as cur:
             yield cur
     except SchemaTooNew:
         raise  # any doors are those of a later release
     except BaseException as error:
         try:
-            with _alone(conn, schema) as cur:
+            with _exclusive_transaction(conn, schema) as cur:
                 _run_block(cur, schema, door.REMOVE)
-        except psycopg.Error as second:
-            error.add_note(f"the functions take a shared lock until the next migration: {first_line(second)}")
+        except psycopg.Error as cleanup_error:
+            error.add_note(f"the functions take a shared lock until the next migration: {first_line(cleanup_error)}")
         raise
 
 
 def _migrate(
-    cur: psycopg.Cursor[tuple[Any, ...]], schema: str, until: float, role_prefix: str | None, database_name: str | None
+    cur: psycopg.Cursor[tuple[Any, ...]],
+    schema: str,
+    deadline: float,
+    role_prefix: str | None,
+    database_name: str | None,
 ) -> MigrationReport:
-    conn, name = cur.connection, sql.Identifier(schema)
+    conn = cur.connection
+    name = sql.Identifier(schema)
     _run_block(cur, schema, BOOKKEEPING)
     cur.execute(sql.SQL("select coalesce(max(version), 0) from {}.migration").format(name))
     row = cur.fetchone()
-    before = int(row[0]) if row else 0
-    known = known_version()
-    if before > known:
-        raise SchemaTooNew(schema, before, known)
+    installed_version = int(row[0]) if row else 0
+    latest_version = known_version()
+    if installed_version > latest_version:
+        raise SchemaTooNew(schema, installed_version, latest_version)
     digest = functions_digest(schema)
-    cur.execute(sql.SQL("select functions, functions_by from {}.migration where version = %s").format(name), (known,))
+    cur.execute(
+        sql.SQL("select functions, functions_by from {}.migration where version = %s").format(name), (latest_version,)
+    )
     row = cur.fetchone()
-    functions, by = row or (None, None)
-    kept = by if functions not in (None, digest) and older(VERSION, by) else None
-    install = functions != digest and kept is None  # always true after a migration
+    functions, installed_by = row or (None, None)
+    newer_release = installed_by if functions not in (None, digest) and older(VERSION, installed_by) else None
+    install = functions != digest and newer_release is None  # always true after a migration
     if install:
-        _run_block(cur, schema, ownership.refusal() + carried_rights.note() + expected_release.NOTE)
-    hand_over = ownership.hand_over()
-    deadline = f"give_up_at timestamptz := clock_timestamp() + '{min(until - time.monotonic(), 1e9):f} s'"
-    _run_block(cur, schema, f"declare {deadline}; begin {locking.take()} end;")
+        _run_block(cur, schema, ownership.refusal() + carried_rights.record_rights() + expected_release.RECORD_RELEASE)
+    transfer_objects = ownership.transfer_objects()
+    declaration = f"give_up_at timestamptz := clock_timestamp() + '{min(deadline - time.monotonic(), 1e9):f} s'"
+    _run_block(cur, schema, f"declare {declaration}; begin {locking.acquire_locks()} end;")
     applied = []
     for script, text in statements.scripts("schema/migrations"):
         version = version_of(script)
-        if version <= before:
+        if version <= installed_version:
             continue
         cur.execute(statements.render(late_indexes.in_transaction(text), schema).encode())
         cur.execute(sql.SQL("insert into {}.migration (version, name) values (%s, %s)").format(name), (version, script))
         applied.append(script)
     if install:
-        for text in (expected_release.MARK_EXACT, *installing.files(), carried_rights.carry()):
+        for text in (expected_release.MARK_EXACT, *installing.files(), carried_rights.copy_rights()):
             _run_block(cur, schema, text)
         cur.execute(
             sql.SQL("update {}.migration set functions = %s, functions_by = %s where version = %s").format(name),
-            (digest, VERSION, known),
+            (digest, VERSION, latest_version),
         )
     cur.execute(sql.SQL("select {}.make_partitions(%s)").format(name), (PARTITIONS_AHEAD,))
-    _run_block(cur, schema, door.REMOVE + hand_over)
-    granted = roles.apply(cur, schema, role_prefix, renewed=install, functions_of=kept)
-    own_tables.keep_in_sight(cur, schema, before)
+    _run_block(cur, schema, door.REMOVE + transfer_objects)
+    granted = roles.apply(cur, schema, role_prefix, renewed=install, functions_of=newer_release)
+    own_tables.restore_search_path(cur, schema, installed_version)
     cur.execute(citus.two_phase(schema, TABLES).encode())
-    named, earlier_ids = None, 0
+    new_name, earlier_ids = None, 0
     if database_name is not None and naming.identity(conn, schema).name != database_name:
         cur.execute(f"do $name$ begin {naming.naming(schema, database_name)} end $name$".encode())
-        named, earlier_ids = database_name, naming.identity(conn, schema).earlier_ids
-    return MigrationReport(schema, before, known, tuple(applied), install, kept, granted, named, earlier_ids)
+        new_name, earlier_ids = database_name, naming.identity(conn, schema).earlier_ids
+    return MigrationReport(
+        schema,
+        installed_version,
+        latest_version,
+        tuple(applied),
+        install,
+        newer_release,
+        granted,
+        new_name,
+        earlier_ids,
+    )
 
 
 def _run_block(cur: psycopg.Cursor[tuple[Any, ...]], schema: str, text: str) -> None:
     cur.execute(statements.render(f"do $block$ begin {text} end $block$", schema).encode())
 
 
-def functions_match(found: Installed, schema: str) -> bool:
+def functions_match(installed: Installed, schema: str) -> bool:
     """Whether the functions in the database have exactly the text of this code's functions."""
-    return found.functions == functions_digest(schema)
+    return installed.functions == functions_digest(schema)
 
 
-def check_version(found: Installed, schema: str) -> None:
-    """Raise SchemaMissing or SchemaTooNew if this code cannot work with the schema that was *found*.
+def check_version(installed: Installed, schema: str) -> None:
+    """Raise SchemaMissing or SchemaTooNew if this code cannot work with the *installed* schema.
 
     It can work with the functions of a newer release. Functions of an older release may lack something that this code
     calls. If both are builds of one release, nothing tells which one is older, so the functions are accepted.
     """
-    known = known_version()
-    if found.version is None or found.version < known:
+    latest_version = known_version()
+    if installed.version is None or installed.version < latest_version:
         raise SchemaMissing(schema)
-    if found.version > known:
-        raise SchemaTooNew(schema, found.version, known)
-    if found.functions != functions_digest(schema) and older(found.functions_by, VERSION):
+    if installed.version > latest_version:
+        raise SchemaTooNew(schema, installed.version, latest_version)
+    if installed.functions != functions_digest(schema) and older(installed.functions_by, VERSION):
         raise SchemaMissing(schema)

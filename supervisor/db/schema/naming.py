@@ -36,13 +36,13 @@ _COMMENT: Final = """(
         select substring(pg_catalog.obj_description(c.oid, 'pg_class') from 'PATTERN')
           from pg_catalog.pg_class c join pg_catalog.pg_namespace n on n.oid = c.relnamespace
          where n.nspname = {schema_literal} and c.relname = 'job_id_seq')"""
-_STORED: Final = _COMMENT.replace("PATTERN", "^database ([^,]+), earlier ids")
+_STORED_NAME: Final = _COMMENT.replace("PATTERN", "^database ([^,]+), earlier ids")
 _IDENTITY: Final = (
-    f"select {_STORED}, coalesce({_COMMENT.replace('PATTERN', 'earlier ids up to ([0-9]+)$')}::bigint, 0), "
+    f"select {_STORED_NAME}, coalesce({_COMMENT.replace('PATTERN', 'earlier ids up to ([0-9]+)$')}::bigint, 0), "
     "current_database()::text, extract(epoch from pg_catalog.pg_postmaster_start_time())::text"
 )
-_OTHER: Final = "the database at the URL of {wanted} is named {stored}, and uses that name's range of job ids"
-_OTHER_REMEDY: Final = (
+_MISMATCH: Final = "the database at the URL of {wanted} is named {stored}, and uses that name's range of job ids"
+_MISMATCH_REMEDY: Final = (
     "correct the URL or the name. If it is a copy that should become a new database, drop its schema {schema} and "
     "migrate it"
 )
@@ -50,25 +50,25 @@ _NAMING: Final = """
     -- the name of the database, and its job ids
     declare
         stored constant text := {stored};
-        given bigint;
+        last_id bigint;
     begin
         if stored <> '{name}' then
             raise exception using errcode = '{refused}', message = '{other}';
         elsif stored is null then
             -- This waits for transactions that have taken ids, and lets no other take one.
             alter sequence {{schema}}.job_id_seq no cycle;
-            given := (select s.last_value - (not s.is_called)::integer from {{schema}}.job_id_seq s);
-            if given >= {last} then
+            last_id := (select s.last_value - (not s.is_called)::integer from {{schema}}.job_id_seq s);
+            if last_id >= {last} then
                 raise exception using errcode = '{refused}', message = 'this database has given out the job id '
-                    || given || ', and the ids of {name} end at {last}. Choose another name';
+                    || last_id || ', and the ids of {name} end at {last}. Choose another name';
             end if;
             execute 'alter sequence {{schema}}.job_id_seq minvalue {first} maxvalue {last} start {first} restart '
-                || greatest(given, {first});
-            if given > 0 or {first} > 1 then
+                || greatest(last_id, {first});
+            if last_id > 0 or {first} > 1 then
                 perform nextval('{{schema}}.job_id_seq');  -- so that the sequence tells which ids are in the past
             end if;
             execute 'comment on sequence {{schema}}.job_id_seq is '
-                || quote_literal('database {name}, earlier ids up to ' || least(given, {first} - 1));
+                || quote_literal('database {name}, earlier ids up to ' || least(last_id, {first} - 1));
         end if;
     end;
 """
@@ -91,42 +91,44 @@ class DatabaseIdentity(NamedTuple):
         """The problem and its remedy if the database is expected to be *name*, and has another name."""
         if name is None or self.name in (None, name):
             return None
-        return _OTHER.format(wanted=name, stored=self.name), _OTHER_REMEDY.format(schema=schema)
+        return _MISMATCH.format(wanted=name, stored=self.name), _MISMATCH_REMEDY.format(schema=schema)
 
     def require(self, name: str | None, schema: str) -> None:
         """Raise SettingsInvalid if the database is expected to be *name*, and has another name."""
         if mismatch := self.mismatch(name, schema):
             raise SettingsInvalid([": ".join(mismatch)])
 
-    def instead_of(self, wanted: DatabaseIdentity) -> str | None:
-        """Describe how this database differs from the *wanted* one, or return None if they are the same."""
-        if self.place == wanted.place:
+    def instead_of(self, expected: DatabaseIdentity) -> str | None:
+        """Describe how this database differs from the *expected* one, or return None if they are the same."""
+        if self.place == expected.place:
             return None
-        if self.place[0] == wanted.place[0]:
+        if self.place[0] == expected.place[0]:
             return f"points to the database {self.place[0]} on another server"
-        return f"points to the database {self.place[0]}, but the queue is in {wanted.place[0]}"
+        return f"points to the database {self.place[0]}, but the queue is in {expected.place[0]}"
 
 
 def naming(schema: str, name: str) -> str:
     """A block of PL/pgSQL that gives the database this name, unless it has it. Raises ValueError for an invalid one."""
     ids = ids_of(check_database_name(name))
-    quoted = f"{_OTHER}: {_OTHER_REMEDY}".replace("'", "''")  # it becomes part of a string literal
-    other = quoted.format(wanted=name, stored="' || stored || '", schema=schema)
-    made = _NAMING.format(stored=_STORED, name=name, refused=REFUSED, other=other, first=ids[0], last=ids[-1])
-    return statements.render(made, schema)
+    quoted = f"{_MISMATCH}: {_MISMATCH_REMEDY}".replace("'", "''")  # it becomes part of a string literal
+    mismatch = quoted.format(wanted=name, stored="' || stored || '", schema=schema)
+    block = _NAMING.format(stored=_STORED_NAME, name=name, refused=REFUSED, other=mismatch, first=ids[0], last=ids[-1])
+    return statements.render(block, schema)
 
 
 def identity(conn: Connection[Any], schema: str) -> DatabaseIdentity:
     """Ask which database this is. It needs no right, and no schema."""
-    [(name, earlier, *place)] = conn.cursor(row_factory=tuple_row).execute(_question(schema)).fetchall()
-    return DatabaseIdentity(name, tuple(place), earlier)
+    [(name, earlier_ids, *place)] = conn.cursor(row_factory=tuple_row).execute(_identity_query(schema)).fetchall()
+    return DatabaseIdentity(name, tuple(place), earlier_ids)
 
 
 async def identity_async(conn: AsyncConnection[Any], schema: str) -> DatabaseIdentity:
     """Do what `identity` does, on an async connection."""
-    [(name, earlier, *place)] = await (await conn.cursor(row_factory=tuple_row).execute(_question(schema))).fetchall()
-    return DatabaseIdentity(name, tuple(place), earlier)
+    [(name, earlier_ids, *place)] = await (
+        await conn.cursor(row_factory=tuple_row).execute(_identity_query(schema))
+    ).fetchall()
+    return DatabaseIdentity(name, tuple(place), earlier_ids)
 
 
-def _question(schema: str) -> bytes:
+def _identity_query(schema: str) -> bytes:
     return statements.render(_IDENTITY, schema).encode()

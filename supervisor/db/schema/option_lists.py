@@ -38,7 +38,9 @@ def placeholder(name: str, row: str | None) -> str | None:
 
 
 def _item(option: Option, form: str, value: str) -> str | None:
-    name, sql, length = option.name, option.type.sql, option.type.sql == "interval"
+    name = option.name
+    sql_type = option.type.sql
+    is_interval = sql_type == "interval"
     match form:
         case "names":
             return value
@@ -47,9 +49,9 @@ def _item(option: Option, form: str, value: str) -> str | None:
         case "texts":
             return f"'{name}'"
         case "signature":  # of enqueue; a further parameter would stop the migration of views that depend on it
-            return None if name == "batch_window" else f"{name} {sql} default {option.default}"
+            return None if name == "batch_window" else f"{name} {sql_type} default {option.default}"
         case "columns":  # of a table, with the types of enqueue
-            return f"{name} {sql}"
+            return f"{name} {sql_type}"
         case "lists":  # the texts of the array that the JSON object p_each has under the option's name
             return f"jsonb_array_elements_text(p_each -> '{name}')"
         case "own":  # a key of the row `own` comes first
@@ -57,17 +59,17 @@ def _item(option: Option, form: str, value: str) -> str | None:
         case "bytes":
             return f"octet_length({value})"
         case "record":  # for jsonb_to_record
-            return f"{name} {'float8' if length else sql}"
+            return f"{name} {'float8' if is_interval else sql_type}"
         case "values":  # of such a record, with the types of enqueue
-            return f"make_interval(secs => {value}) as {name}" if length else value
+            return f"make_interval(secs => {value}) as {name}" if is_interval else value
         case "parameters":  # of a check
-            return f"p_{name}_s float8" if length else f"p_{name} {sql}"
+            return f"p_{name}_s float8" if is_interval else f"p_{name} {sql_type}"
         case "seconds":  # the parameters of enqueue, for a check
-            return f"extract(epoch from {value})::float8" if length else value
+            return f"extract(epoch from {value})::float8" if is_interval else value
         case "pairs":  # the same for jsonb_build_object, without intervals: seconds cannot express months
-            return None if length else f"'{name}', {value}"
+            return None if is_interval else f"'{name}', {value}"
         case "completed":  # such an object as a record, with the intervals of enqueue again
-            return f"coalesce(enqueue.{name}, make_interval(secs => {value}))" if length else value
+            return f"coalesce(enqueue.{name}, make_interval(secs => {value}))" if is_interval else value
         case "belonging":  # rows of the option and its key
             return option.key and f"('{name}', '{option.key}')"
     return None

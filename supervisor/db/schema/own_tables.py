@@ -38,27 +38,27 @@ select c.relname from pg_catalog.pg_class c
 log = get_logger("migrate")
 
 
-def keep_in_sight(cur: psycopg.Cursor[tuple[Any, ...]], schema: str, version_before: int) -> None:
+def restore_search_path(cur: psycopg.Cursor[tuple[Any, ...]], schema: str, version_before: int) -> None:
     """Give the role the search path under which its tables were made, in the caller's transaction."""
-    found = cur.execute(_AS_IN_COMPOSE, (schema,)).fetchone()
-    if found is None:
+    database_row = cur.execute(_AS_IN_COMPOSE, (schema,)).fetchone()
+    if database_row is None:
         return
-    own = _relations(cur, schema) - TABLES.keys()
-    if not own:
+    app_tables = _relations(cur, schema) - TABLES.keys()
+    if not app_tables:
         return
-    public = _relations(cur, "public")
-    split = sorted(name for name in own & public if _has_rows(cur, name))
-    if version_before < _VERSION_OF_0_2 or (public <= own and not split):
-        names = sql.Identifier(schema), sql.Identifier(found[0]), sql.SQL(_OLD_PATH)
+    public_tables = _relations(cur, "public")
+    split_tables = sorted(name for name in app_tables & public_tables if _has_rows(cur, name))
+    if version_before < _VERSION_OF_0_2 or (public_tables <= app_tables and not split_tables):
+        names = sql.Identifier(schema), sql.Identifier(database_row[0]), sql.SQL(_OLD_PATH)
         cur.execute(sql.SQL("alter role {} in database {} set search_path = {}").format(*names))
         log.warning(
             "search_path.restored",
-            tables=sorted(own),
+            tables=sorted(app_tables),
             reason=f"these tables of yours are in the schema {schema}",
             did=f"gave the role the search path {_OLD_PATH}",
             remedy="restart applications that are already connected",
         )
-    elif hidden := sorted(own.difference(split)):
+    elif hidden := sorted(app_tables.difference(split_tables)):
         log.warning(
             "tables.at_risk",
             tables=hidden,
@@ -66,10 +66,10 @@ def keep_in_sight(cur: psycopg.Cursor[tuple[Any, ...]], schema: str, version_bef
             "in public",
             remedy=f"drop such an empty table, and run: alter table {schema}.NAME set schema public",
         )
-    if split:
+    if split_tables:
         log.error(
             "tables.split",
-            tables=split,
+            tables=split_tables,
             reason=f"each table exists in both {schema} and public, and your applications see only one of the two",
             remedy="copy the rows into the table that your applications see, and drop the other",
         )

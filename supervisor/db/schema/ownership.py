@@ -26,8 +26,8 @@ _OWNER: Final = """(
              where c.oid = to_regclass('{schema}.migration'))"""
 
 # Indexes, and the sequences of identity columns, follow their tables.
-_FOREIGN: Final = """
-        select o.id, o.what, o.owner::regrole, wanted.owner as wanted,
+_WRONG_OWNER: Final = """
+        select o.id, o.object_name, o.owner::regrole, wanted.owner as wanted,
                pg_has_role(o.owner, 'usage') and pg_has_role(wanted.owner, 'usage') as movable
           from (select c.oid, concat('table ', c.oid::regclass), c.relowner, c.relnamespace
                   from pg_catalog.pg_class c
@@ -42,15 +42,15 @@ _FOREIGN: Final = """
                  union all
                 select t.oid, concat('type ', t.oid::regtype), t.typowner, t.typnamespace
                   from pg_catalog.pg_type t where t.typname = any (array{types}::text[])
-               ) o (id, what, owner, schema), {owner} wanted (owner)
+               ) o (id, object_name, owner, schema), {owner} wanted (owner)
          where o.schema = {{schema_literal}}::regnamespace and o.owner <> wanted.owner"""
 
 _HAND_OVER: Final = """
     declare
         statement text;
     begin
-        for statement in select concat('alter ', f.what, ' owner to ', f.wanted) from ({foreign}) f where f.movable
-                          order by 1 loop
+        for statement in select concat('alter ', f.object_name, ' owner to ', f.wanted) from ({foreign}) f
+                          where f.movable order by 1 loop
             execute statement;
         end loop;
     end;
@@ -58,15 +58,15 @@ _HAND_OVER: Final = """
 
 _REFUSAL: Final = """
     declare
-        why constant text := (
+        problem constant text := (
             select concat(count(*), ' objects of schema {{schema}} belong to ', min(f.owner::text), ' and not to ',
                           min(f.wanted::text), '. Nothing was changed. Migrate once as a superuser, or as a member of ',
                           'both roles, which hands them over')
               from ({foreign}) f where not pg_has_role(f.owner, 'usage')
-            having bool_or(starts_with(f.what, 'function')));
+            having bool_or(starts_with(f.object_name, 'function')));
     begin
-        if why is not null then
-            raise exception using errcode = '{refused}', message = why;
+        if problem is not null then
+            raise exception using errcode = '{refused}', message = problem;
         end if;
     end;
 """
@@ -75,12 +75,12 @@ _REFUSAL: Final = """
 def foreign() -> str:
     """Return a query for the queue's objects that have the wrong owner, and whether this role can change that."""
     files = [*statements.scripts("schema/migrations"), *statements.scripts("schema/functions")]
-    made = {found for _, text in files for found in _CREATES.findall(text)}
+    objects = {match for _, text in files for match in _CREATES.findall(text)}
 
     def names(*kinds: str) -> list[str]:
-        return sorted(name for kind, name in made if kind in kinds)
+        return sorted(name for kind, name in objects if kind in kinds)
 
-    return _FOREIGN.format(
+    return _WRONG_OWNER.format(
         relations=["migration", *SEQUENCES, *names("table", "view")],
         functions=names("function"),
         types=names("domain", "type"),
@@ -88,7 +88,7 @@ def foreign() -> str:
     )
 
 
-def hand_over() -> str:
+def transfer_objects() -> str:
     """PL/pgSQL that gives these objects to the owner."""
     return _HAND_OVER.format(foreign=foreign())
 

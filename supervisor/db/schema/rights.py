@@ -34,8 +34,8 @@ class Access(NamedTuple):
 
     def of(self, purpose: str) -> tuple[str, ...]:
         """The rights of the role with this purpose."""
-        words = self.worker if purpose == "worker" else self.look if purpose in ("operator", "reader") else ""
-        return tuple(word.strip() for word in words.split(",") if word.strip())
+        privileges = {"worker": self.worker, "operator": self.look, "reader": self.look}.get(purpose, "")
+        return tuple(privilege.strip() for privilege in privileges.split(",") if privilege.strip())
 
 
 TABLES: Final[dict[str, Access]] = {
@@ -156,9 +156,9 @@ def _entry_points() -> dict[str, list[str]]:
     """The functions that each role calls directly, according to all rights.toml files."""
     import tomllib
 
-    found: dict[str, list[str]] = {purpose: [] for purpose in PURPOSES}
+    entry_points: dict[str, list[str]] = {purpose: [] for purpose in PURPOSES}
     for folder in (function_files.CORE, *function_files.FEATURES.values()):
         if (file := function_files.path_of(folder) / "rights.toml").exists():
             for purpose, names in tomllib.loads(file.read_text(encoding="utf-8")).items():
-                found[purpose] += names
-    return found
+                entry_points[purpose] += names
+    return entry_points

@@ -69,7 +69,7 @@ class RolesRefused(SupervisorError):
 
 
 # Functions are granted by name, because a name may have several overloads, such as one for the previous release.
-_CALLS: Final = """do $$
+_GRANT_EXECUTE: Final = """do $$
 declare
     f regprocedure;
 begin
@@ -79,7 +79,7 @@ begin
     end loop;
 end $$;"""
 
-_READERS: Final = """do $$
+_GRANT_LOOKUPS: Final = """do $$
 declare
     f regprocedure;
     reader regrole;
@@ -96,7 +96,7 @@ end $$;"""
 
 
 # From PostgreSQL 17 on, there is a right to vacuum tables of another owner.
-_MAINTENANCE: Final = """do $$
+_GRANT_MAINTAIN: Final = """do $$
 begin
     if current_setting('server_version_num')::integer >= 170000 then
         execute 'grant maintain on {tables} to {role}';
@@ -125,33 +125,36 @@ def creations(missing: Iterable[str]) -> list[str]:
 
 def grants(schema: str, roles: dict[str, str]) -> list[str]:
     """The statements that give *roles* (name by purpose) exactly the listed rights, and take all rights from PUBLIC."""
-    where = _quoted(check_schema(schema))
-    everyone = ", ".join(["public", *map(_quoted, roles.values())])
+    quoted_schema = _quoted(check_schema(schema))
+    grantees = ", ".join(["public", *map(_quoted, roles.values())])
     kinds = ("schema", "all tables in schema", "all sequences in schema", "all functions in schema")
-    return [*(f"revoke all on {kind} {where} from {everyone};" for kind in kinds), *additions(schema, roles)]
+    return [*(f"revoke all on {kind} {quoted_schema} from {grantees};" for kind in kinds), *additions(schema, roles)]
 
 
 def additions(schema: str, roles: dict[str, str]) -> list[str]:
     """The statements that give *roles* (name by purpose) the listed privileges, without revoking any."""
-    where, made = _quoted(check_schema(schema)), []
+    quoted_schema = _quoted(check_schema(schema))
+    statements = []
     if roles:
-        made.append(f"grant usage on schema {where} to {', '.join(map(_quoted, roles.values()))};")
+        statements.append(f"grant usage on schema {quoted_schema} to {', '.join(map(_quoted, roles.values()))};")
         # Before the roles, as in an upgrade (carried_rights.py): a dump lists rights in the order of their grants.
-        made.append(_READERS.format(schema=schema, functions=",".join(LOOKUPS)))
+        statements.append(_GRANT_LOOKUPS.format(schema=schema, functions=",".join(LOOKUPS)))
     for table, access in TABLES.items():
-        made += [
-            f"grant {', '.join(rights)} on {where}.{_quoted(table)} to {_quoted(name)};"
+        statements += [
+            f"grant {', '.join(rights)} on {quoted_schema}.{_quoted(table)} to {_quoted(name)};"
             for purpose, name in roles.items()
             if (rights := access.of(purpose))
         ]
     if "worker" in roles:
-        worn = ", ".join(f"{where}.{_quoted(table)}" for table, access in TABLES.items() if "delete" in access.worker)
-        made.append(_MAINTENANCE.format(tables=worn, role=_quoted(roles["worker"])))
+        vacuumed_tables = ", ".join(
+            f"{quoted_schema}.{_quoted(table)}" for table, access in TABLES.items() if "delete" in access.worker
+        )
+        statements.append(_GRANT_MAINTAIN.format(tables=vacuumed_tables, role=_quoted(roles["worker"])))
     for purpose, name in roles.items():
-        calls = [function for function, whose in FUNCTIONS.items() if purpose in whose]
-        if calls:
-            made.append(_CALLS.format(schema=schema, functions=",".join(calls), role=_quoted(name)))
-    return made
+        functions = [function for function, purposes in FUNCTIONS.items() if purpose in purposes]
+        if functions:
+            statements.append(_GRANT_EXECUTE.format(schema=schema, functions=",".join(functions), role=_quoted(name)))
+    return statements
 
 
 def script(schema: str, prefix: str) -> str:
@@ -160,7 +163,7 @@ def script(schema: str, prefix: str) -> str:
     The schema must have been migrated before.
     """
     roles = names(prefix)
-    made = [
+    lines = [
         "-- The roles of pg-supervisor: run this as the owner of the schema, who may create roles, or as a superuser.",
         "begin;",
         STAY_LOCAL,
@@ -174,7 +177,7 @@ def script(schema: str, prefix: str) -> str:
         "commit;",
         "",
     ]
-    return "\n".join(made)
+    return "\n".join(lines)
 
 
 def apply(
@@ -191,7 +194,7 @@ def apply(
     Raises:
         RolesRefused: A role is missing and this role may not create it, or the functions are those of a newer release.
     """
-    where = sql.Identifier(schema)
+    quoted_schema = sql.Identifier(schema)
     if functions_of is not None:
         if prefix is not None:
             raise RolesRefused(
@@ -201,27 +204,27 @@ def apply(
     if prefix is None:
         cur.execute(
             sql.SQL("select roles from {}.migration where roles is not null order by version desc limit 1").format(
-                where
+                quoted_schema
             )
         )
         recorded = cur.fetchone()
         if recorded is None or not renewed:
             return ()
         roles = names(recorded[0])
-        present = _present(cur, roles.values())
-        roles = {purpose: name for purpose, name in roles.items() if name in present}
+        existing = _existing_roles(cur, roles.values())
+        roles = {purpose: name for purpose, name in roles.items() if name in existing}
     else:
         roles = names(prefix)
-        present = _present(cur, roles.values())
-        _create(cur, [name for name in roles.values() if name not in present])
-        cur.execute(sql.SQL("update {}.migration set roles = %s").format(where), (prefix,))
+        existing = _existing_roles(cur, roles.values())
+        _create(cur, [name for name in roles.values() if name not in existing])
+        cur.execute(sql.SQL("update {}.migration set roles = %s").format(quoted_schema), (prefix,))
     for statement in (additions if prefix is None else grants)(schema, roles):
         cur.execute(statement.encode())
     return tuple(roles.values())
 
 
-def _present(cur: psycopg.Cursor[tuple[Any, ...]], wanted: Iterable[str]) -> set[str]:
-    cur.execute("select rolname from pg_catalog.pg_roles where rolname = any (%s)", (list(wanted),))
+def _existing_roles(cur: psycopg.Cursor[tuple[Any, ...]], role_names: Iterable[str]) -> set[str]:
+    cur.execute("select rolname from pg_catalog.pg_roles where rolname = any (%s)", (list(role_names),))
     return {row[0] for row in cur.fetchall()}
 
 
@@ -234,8 +237,8 @@ def _create(cur: psycopg.Cursor[tuple[Any, ...]], missing: list[str]) -> None:
             pass  # created at the same time from another database of this server
         except errors.InsufficientPrivilege as error:
             row = cur.execute("select current_user").fetchone()
-            me = row[0] if row else "?"
-            raise RolesRefused(f"role {me!r} may not create roles", creations(missing)) from error
+            current_user = row[0] if row else "?"
+            raise RolesRefused(f"role {current_user!r} may not create roles", creations(missing)) from error
 
 
 def _quoted(name: str) -> str:

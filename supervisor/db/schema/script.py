@@ -38,18 +38,20 @@ from supervisor.db.schema import (
 from supervisor.db.schema.rights import PURPOSES, TABLES
 from supervisor.runtime.version import VERSION, older_in_sql
 
-_PATIENCE_S: Final = 60
-_OUTSIDE: Final = "Run it outside of a transaction, as in autocommit_block() of Alembic, or run `supervisor migrate`"
+_DEFAULT_TIMEOUT_S: Final = 60
+_TRANSACTION_REMEDY: Final = (
+    "Run it outside of a transaction, as in autocommit_block() of Alembic, or run `supervisor migrate`"
+)
 _WARNING: Final = f"""
     if not may_commit and exists (select from pg_catalog.pg_stat_activity a
                                    where a.datname = current_database() and a.application_name ^@ 'pg-supervisor') then
         raise warning 'this upgrade is inside of a transaction while jobs run, so it may not get its locks, and calls '
-            'of the old release may fail meanwhile. {_OUTSIDE}';
+            'of the old release may fail meanwhile. {_TRANSACTION_REMEDY}';
     end if;"""
 _BEGIN: Final = """\
 -- The schema of pg-supervisor {release}: {{schema}} from version {since} to {known}.
 -- Made by `supervisor migrate --sql`. It is one statement: all of it is applied, or nothing.
--- Do jobs run meanwhile? {outside}.
+-- Do jobs run meanwhile? {remedy}.
 do $migrate$
 declare
     installed integer;
@@ -57,7 +59,7 @@ declare
     newer text;
     citus_settings jsonb := {citus_settings};
     lock_timeout constant text := current_setting('lock_timeout');
-    patience constant interval := coalesce(nullif(lock_timeout::interval, '0'), '{patience_s} s');
+    patience constant interval := coalesce(nullif(lock_timeout::interval, '0'), '{timeout_s} s');
     give_up_at timestamptz;
     may_commit boolean;
     failure text;
@@ -77,10 +79,10 @@ begin
         may_commit := sqlerrm <> failure;
     end;
     if may_commit then
-        {alone}{preparation}
+        {lock_and_check}{preparation}
         commit;
     end if;{warning}
-    {alone}
+    {lock_and_check}
     give_up_at := clock_timestamp() + patience;
     loop
     begin
@@ -104,16 +106,16 @@ _UNLESS_NEWER: Final = """
     newer := (select m.functions_by from {{schema}}.migration m
                where m.version = {known} and m.functions <> '{digest}' and {is_newer});
     if newer is not null then
-        {then}
+        {if_newer}
     end if;
 """
-_KEEP: Final = """raise notice 'left the functions of release %, which is newer than this text', newer;
+_KEEP_NEWER: Final = """raise notice 'left the functions of release %, which is newer than this text', newer;
         perform {schema}.make_partitions({partitions});
         exit functions;"""
 _REFUSE_ROLES: Final = (
     "raise exception 'the functions are of release %, which is newer. Use its text for the roles', newer;"
 )
-_END: Final = """
+_RECORD_FUNCTIONS: Final = """
     update {{schema}}.migration set functions = '{digest}', functions_by = '{release}' where version = {known};
     perform {{schema}}.make_partitions({partitions});
 """
@@ -128,15 +130,15 @@ _RIGHTS: Final = """
     if prefix is not null then
         execute $sql$
 """
-_RIGHTS_OF: Final = """
+_ROLE_RIGHTS: Final = """
         if exists (select from pg_catalog.pg_roles where rolname = prefix || '_{purpose}') then
             execute replace($sql$
 {text}
 $sql$, '{{role}}', prefix || '_{purpose}');
         end if;
 """
-_LAST: Final = """\
-    end functions;{last}
+_END: Final = """\
+    end functions;{final_steps}
     {two_phase}
     exit;
     exception when others then
@@ -144,7 +146,7 @@ _LAST: Final = """\
         if sqlstate not in ('55P03', '40P01') or clock_timestamp() > give_up_at then
             if not may_commit and sqlstate in ('55P03', '40P01') then
                 raise exception using errcode = sqlstate,
-                    message = sqlerrm || '. Inside of a transaction, this script cannot make others wait. {outside}';
+                    message = sqlerrm || '. Inside of a transaction, this script cannot make others wait. {remedy}';
             elsif not may_commit then
                 raise;
             end if;
@@ -179,49 +181,60 @@ def script(
         database_name: Also give the database this name, and its range of job ids.
         as_release: Also store that its programs expect the behaviour of this release.
     """
-    known = migrate.known_version()
-    named = {"since": since, "known": known, "release": VERSION}
-    one_at_a_time = f"perform {locking.ONE_AT_A_TIME};" % "{schema_literal}"
+    latest_version = migrate.known_version()
+    versions = {"since": since, "known": latest_version, "release": VERSION}
+    take_lock = f"perform {locking.MIGRATION_LOCK};" % "{schema_literal}"
     begin = _BEGIN.format(
         citus_settings=citus.SETTINGS,
-        alone="\n".join([one_at_a_time, citus.STAY_LOCAL, citus.refusals(schema, TABLES)]),
+        lock_and_check="\n".join([take_lock, citus.STAY_LOCAL, citus.refusals(schema, TABLES)]),
         preparation=migrate.preparation(schema) if since else "",
         warning=_WARNING if since else "",
-        outside=_OUTSIDE,
+        remedy=_TRANSACTION_REMEDY,
         bookkeeping=migrate.BOOKKEEPING,
-        patience_s=_PATIENCE_S,
+        timeout_s=_DEFAULT_TIMEOUT_S,
         lock_wait_s=locking.LOCK_WAIT_S,
-        **named,
+        **versions,
     )
-    parts = [begin, carried_rights.note(), expected_release.NOTE]
+    parts = [begin, carried_rights.record_rights(), expected_release.RECORD_RELEASE]
     if since:
-        parts += [ownership.refusal(), locking.take()]
+        parts += [ownership.refusal(), locking.acquire_locks()]
     for name, text in statements.scripts("schema/migrations"):
         if (version := migrate.version_of(name)) > since:
             parts.append(_MIGRATION.format(name=name, text=late_indexes.in_transaction(text).strip(), version=version))
     digest = migrate.functions_digest(schema)
-    then = (
-        _KEEP.format(schema="{schema}", partitions=migrate.PARTITIONS_AHEAD) if role_prefix is None else _REFUSE_ROLES
+    if_newer = (
+        _KEEP_NEWER.format(schema="{schema}", partitions=migrate.PARTITIONS_AHEAD)
+        if role_prefix is None
+        else _REFUSE_ROLES
     )
     parts.append(
-        _UNLESS_NEWER.format(known=known, digest=digest, is_newer=older_in_sql(VERSION, "m.functions_by"), then=then)
+        _UNLESS_NEWER.format(
+            known=latest_version, digest=digest, is_newer=older_in_sql(VERSION, "m.functions_by"), if_newer=if_newer
+        )
     )
-    parts.extend([expected_release.MARK_EXACT, *installing.files(), carried_rights.carry()])
-    parts.append(_END.format(digest=digest, partitions=migrate.PARTITIONS_AHEAD, **named))
-    made = statements.render("".join(parts), schema)
+    parts.extend([expected_release.MARK_EXACT, *installing.files(), carried_rights.copy_rights()])
+    parts.append(_RECORD_FUNCTIONS.format(digest=digest, partitions=migrate.PARTITIONS_AHEAD, **versions))
+    sql = statements.render("".join(parts), schema)
     if role_prefix is not None:
         for name in roles.names(role_prefix).values():
-            made += _CREATE_ROLE.format(name=name, create=roles.creations([name])[0])
-        made += statements.render(f"    update {{schema}}.migration set roles = '{role_prefix}';\n", schema)
+            sql += _CREATE_ROLE.format(name=name, create=roles.creations([name])[0])
+        sql += statements.render(f"    update {{schema}}.migration set roles = '{role_prefix}';\n", schema)
     name = "" if database_name is None else naming.naming(schema, database_name)
-    made += _rights(schema, roles.additions if role_prefix is None else roles.grants)
-    last = door.REMOVE + ownership.hand_over() + name + (expected_release.storing(as_release) if as_release else "")
-    end = _LAST.format(last=last, two_phase=citus.two_phase(schema, TABLES), remove_doors=door.REMOVE, outside=_OUTSIDE)
-    return made + statements.render(end, schema)
+    sql += _rights(schema, roles.additions if role_prefix is None else roles.grants)
+    final_steps = (
+        door.REMOVE + ownership.transfer_objects() + name + (expected_release.storing(as_release) if as_release else "")
+    )
+    end = _END.format(
+        final_steps=final_steps,
+        two_phase=citus.two_phase(schema, TABLES),
+        remove_doors=door.REMOVE,
+        remedy=_TRANSACTION_REMEDY,
+    )
+    return sql + statements.render(end, schema)
 
 
 def _rights(schema: str, grants: Callable[[str, dict[str, str]], list[str]]) -> str:
-    made = statements.render(_RIGHTS, schema) + "\n".join(grants(schema, {})) + "\n$sql$;"
+    sql = statements.render(_RIGHTS, schema) + "\n".join(grants(schema, {})) + "\n$sql$;"
     for purpose in PURPOSES:
-        made += _RIGHTS_OF.format(purpose=purpose, text="\n".join(grants(schema, {purpose: "{role}"})))
-    return made + "    end if;\n"
+        sql += _ROLE_RIGHTS.format(purpose=purpose, text="\n".join(grants(schema, {purpose: "{role}"})))
+    return sql + "    end if;\n"

@@ -49,14 +49,16 @@ class Scratch:
         self._create(name, f"{self._prefix}_template")
         return self.address(name)
 
-    def drop(self, address: str) -> None:
+    def drop(self, url: str) -> None:
         """Drop a database that `copy` has created, even if there are still connections to it."""
-        name = str(conninfo_to_dict(address)["dbname"])
+        name = str(conninfo_to_dict(url)["dbname"])
         try:
             self._execute(sql.SQL("drop database if exists {} with (force)").format(sql.Identifier(name)))
         except psycopg.errors.InsufficientPrivilege:  # the role may not end autovacuum, but a plain drop does that
-            own = "select pg_terminate_backend(pid) from pg_stat_activity where datname = {} and usename = session_user"
-            self._execute(sql.SQL(own).format(name))
+            query = (
+                "select pg_terminate_backend(pid) from pg_stat_activity where datname = {} and usename = session_user"
+            )
+            self._execute(sql.SQL(query).format(name))
             self._execute(sql.SQL("drop database if exists {}").format(sql.Identifier(name)))
         self._names.remove(name)
 
@@ -80,22 +82,23 @@ class Scratch:
 
 def _url(parameters: dict[str, Any]) -> str:
     """The URL form of a conninfo. A socket's directory, or several hosts, are in its query."""
-    given = {key: str(value) for key, value in parameters.items()}
-    login = quote(given.pop("user", ""), safe="")
-    if password := given.pop("password", ""):
+    remaining = {key: str(value) for key, value in parameters.items()}
+    login = quote(remaining.pop("user", ""), safe="")
+    if password := remaining.pop("password", ""):
         login += ":" + quote(password, safe="")
-    place, name = "", quote(given.pop("dbname"), safe="")
-    if re.fullmatch(r"[A-Za-z0-9.-]+", given.get("host", "")):
-        place = given.pop("host")
-        place += f":{given.pop('port')}" if "port" in given else ""
-    query = urlencode(given, quote_via=quote)
-    return f"postgresql://{login}{'@' if login else ''}{place}/{name}{'?' if query else ''}{query}"
+    host = ""
+    name = quote(remaining.pop("dbname"), safe="")
+    if re.fullmatch(r"[A-Za-z0-9.-]+", remaining.get("host", "")):
+        host = remaining.pop("host")
+        host += f":{remaining.pop('port')}" if "port" in remaining else ""
+    query = urlencode(remaining, quote_via=quote)
+    return f"postgresql://{login}{'@' if login else ''}{host}/{name}{'?' if query else ''}{query}"
 
 
 @contextmanager
-def rolled_back(address: str) -> Iterator[psycopg.Connection[Any]]:
+def rolled_back(url: str) -> Iterator[psycopg.Connection[Any]]:
     """Open a connection, and roll its transaction back at the end."""
-    conn = psycopg.connect(address)
+    conn = psycopg.connect(url)
     try:
         yield conn
         conn.rollback()
@@ -103,19 +106,19 @@ def rolled_back(address: str) -> Iterator[psycopg.Connection[Any]]:
         conn.close()
 
 
-def careless(address: str) -> None:
+def careless(url: str) -> None:
     """Turn durability off on a server that is only for tests. Small tests mostly wait for the disk otherwise."""
-    with psycopg.connect(address, autocommit=True) as conn:
+    with psycopg.connect(url, autocommit=True) as conn:
         for setting in ("fsync", "synchronous_commit", "full_page_writes"):
             conn.execute(sql.SQL("alter system set {} = off").format(sql.Identifier(setting)))
         conn.execute("select pg_reload_conf()")
 
 
-_OF_JOBS: Final = (
+_JOB_DATA_TABLES: Final = (
     "failed_job", "gated", "job_after", "step", "signal", "message", "stream_part", "stream_event", "result",
     "run_log", "stack", "unique_hold", "past_step", "key_hold",
 )  # fmt: skip
-_OF_APPLICATIONS: Final = (
+_APPLICATION_STATE_TABLES: Final = (
     "gate_note", "awaited", "rate", "rate_owed", "need_job", "need_site", "need", "queue", "place", "pace", "tally",
     "run_stats", "outbox", "outbox_parked", "outbox_sent", "inbox", "inbox_received", "inbox_parked", "subscription",
     "set_aside", "thinning", "figure", "celery_state", "paused_kind", "kind_parking", "rare_event",
@@ -123,27 +126,27 @@ _OF_APPLICATIONS: Final = (
 )  # fmt: skip
 
 
-def forget_jobs(address: str, schema: str) -> int:
+def forget_jobs(url: str, schema: str) -> int:
     """Delete all jobs of the database, in any state, with what belongs to them. Return how many there were."""
-    with psycopg.connect(address) as conn:
+    with psycopg.connect(url) as conn:
         return _delete_jobs(conn, schema)
 
 
-def forget_all(address: str, schema: str) -> None:
+def forget_all(url: str, schema: str) -> None:
     """Delete all jobs, and everything else that applications and operators stored: limits, pauses, schedules, events.
 
     The declarations of running supervisors are kept.
     """
-    with psycopg.connect(address) as conn:
+    with psycopg.connect(url) as conn:
         _delete_jobs(conn, schema)
-        for name in _OF_APPLICATIONS:
+        for name in _APPLICATION_STATE_TABLES:
             _delete(conn, schema, name)
         conn.execute(sql.SQL("delete from {} where added_at is not null").format(sql.Identifier(schema, "schedule")))
 
 
 def _delete_jobs(conn: psycopg.Connection[Any], schema: str) -> int:
     count = sum(_delete(conn, schema, name) for name in ("job", "history", "dead_letter"))
-    for name in _OF_JOBS:
+    for name in _JOB_DATA_TABLES:
         _delete(conn, schema, name)
     return count
 

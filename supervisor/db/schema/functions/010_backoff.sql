@@ -9,5 +9,5 @@ create or replace function {schema}.backoff(attempts integer, base_s float8, cap
 language sql volatile as $fn$
     select make_interval(secs => least(c.cap, least(c.cap, greatest(base_s, 0)) * power(2::float8, least(attempts, 62)))
                                  * {jitter})
-      from (select least(greatest(cap_s, 0), 2592000)) as c (cap)
+      from (select least(greatest(cap_s, 0), 30 * 86400)) as c (cap)
 $fn$;

@@ -13,23 +13,23 @@
 create or replace function {schema}.likely_day(p_id bigint) returns timestamptz
 language plpgsql stable as $fn$
 declare
-    c_today   constant timestamptz := date_trunc('day', statement_timestamp(), 'UTC');
-    v_least   integer := 0;  -- days ago
-    v_most    integer := (select count(*) from pg_catalog.pg_inherits i where i.inhparent = '{schema}.history'::regclass);
-    v_ago     integer;
-    v_reached boolean;
+    c_today    constant timestamptz := date_trunc('day', statement_timestamp(), 'UTC');
+    v_min_days integer := 0;  -- days ago
+    v_max_days integer := (select count(*) from pg_catalog.pg_inherits i where i.inhparent = '{schema}.history'::regclass);
+    v_days_ago integer;
+    v_reached  boolean;
 begin
-    while v_least < v_most loop
-        v_ago := (v_least + v_most + 1) / 2;
+    while v_min_days < v_max_days loop
+        v_days_ago := (v_min_days + v_max_days + 1) / 2;
         execute 'select exists (select from {schema}.history h where h.id >= $1 and h.finished_at >= $2 and h.finished_at < $3)'
-           into v_reached using p_id, c_today - v_ago * interval '24 hours', c_today - (v_ago - 1) * interval '24 hours';
+           into v_reached using p_id, c_today - v_days_ago * interval '24 hours', c_today - (v_days_ago - 1) * interval '24 hours';
         if v_reached then
-            v_least := v_ago;
+            v_min_days := v_days_ago;
         else
-            v_most := v_ago - 1;
+            v_max_days := v_days_ago - 1;
         end if;
     end loop;
-    return c_today - v_least * interval '24 hours';
+    return c_today - v_min_days * interval '24 hours';
 end
 $fn$;
 
@@ -42,33 +42,33 @@ $fn$;
 create or replace function {schema}.done_at(p_ids bigint[]) returns timestamptz[]
 language plpgsql stable security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 declare
-    v_left  bigint[] := array(
+    v_missing_ids bigint[] := array(
         select i.id from unnest(p_ids) as i (id)
          where i.id is not null and not exists (select from {schema}.job j where j.id = i.id offset 0)
            and not exists (select from {schema}.dead_letter d where d.id = i.id offset 0)
          order by 1);
-    v_all   timestamptz[] := '{}';
-    v_day   timestamptz;
-    v_found bigint[];
-    v_times timestamptz[];
+    v_all_times   timestamptz[] := '{}';
+    v_day         timestamptz;
+    v_found_ids   bigint[];
+    v_times       timestamptz[];
 begin
-    for try in 1 .. 2 loop
-        exit when v_left = '{}';
-        v_day := case try when 1 then date_trunc('day', statement_timestamp(), 'UTC') - interval '24 hours'
-                          else {schema}.likely_day(v_left[1]) end;
+    for attempt in 1 .. 2 loop
+        exit when v_missing_ids = '{}';
+        v_day := case attempt when 1 then date_trunc('day', statement_timestamp(), 'UTC') - interval '24 hours'
+                          else {schema}.likely_day(v_missing_ids[1]) end;
         execute 'select array_agg(h.id), array_agg(distinct h.finished_at) from {schema}.history h
                   where h.id = any ($1) and h.finished_at >= $2 and h.finished_at < $3'
-           into v_found, v_times using v_left, v_day, v_day + interval '48 hours';
-        v_all := v_all || v_times;
-        v_left := array(select unnest(v_left) except select unnest(v_found) order by 1);
+           into v_found_ids, v_times using v_missing_ids, v_day, v_day + interval '48 hours';
+        v_all_times := v_all_times || v_times;
+        v_missing_ids := array(select unnest(v_missing_ids) except select unnest(v_found_ids) order by 1);
     end loop;
-    if v_left <> '{}' then
-        v_all := v_all || array(select h.finished_at from {schema}.history h
-                                 where h.id = any (v_left) and h.id between v_left[1] and v_left[cardinality(v_left)]);
+    if v_missing_ids <> '{}' then
+        v_all_times := v_all_times || array(select h.finished_at from {schema}.history h
+                                 where h.id = any (v_missing_ids) and h.id between v_missing_ids[1] and v_missing_ids[cardinality(v_missing_ids)]);
     end if;
     raise sqlstate 'QS003';
 exception when sqlstate 'QS003' then
-    return v_all;
+    return v_all_times;
 end
 $fn$;
 
@@ -95,23 +95,23 @@ $fn$;
 create or replace function {schema}.jobs_of(p_ids bigint[]) returns setof {schema}.jobs
 language plpgsql stable rows 1 {pinned_joins} as $fn$
 declare
-    v_id    bigint;
-    v_left  bigint[];
-    v_times timestamptz[];
+    v_id          bigint;
+    v_missing_ids bigint[];
+    v_times       timestamptz[];
 begin
     for v_id in select distinct unnest(p_ids) loop
         -- Only a condition on finished_at stops the planner from locking the partitions.
         return query select * from {schema}.jobs j where j.id = v_id and (j.status <> 'done' or j.finished_at = '-infinity');
         if not found then
-            v_left := v_left || v_id;
+            v_missing_ids := v_missing_ids || v_id;
         end if;
     end loop;
-    v_times := case when v_left is not null then {schema}.done_at(v_left) end;
+    v_times := case when v_missing_ids is not null then {schema}.done_at(v_missing_ids) end;
     if v_times <> '{}' then
         -- isfinite rules out the table job. With "is not null", PostgreSQL 15 would skip the default partition.
         return query execute $$select * from {schema}.jobs j
                                 where j.id = any ($1) and j.finished_at = any ($2) and isfinite(j.finished_at) and j.status = 'done'$$
-         using v_left, v_times;
+         using v_missing_ids, v_times;
     end if;
     raise sqlstate 'QS003';
 exception when sqlstate 'QS003' then

@@ -19,9 +19,9 @@
 create or replace function {schema}.declare_kinds(p_kinds jsonb, p_ttl_s float8, out others text[], out is_new boolean)
 language plpgsql as $fn$
 declare
-    v_now    timestamptz := clock_timestamp();
-    v_memory constant interval := '15 minutes';
-    v_follow_ups jsonb;
+    v_now          timestamptz := clock_timestamp();
+    c_forget_after constant interval := '15 minutes';
+    v_follow_ups   jsonb;
 begin
     is_new := not exists (select from {schema}.handler_version v where v.digest = md5(p_kinds::text) and v.expires_at > v_now);
     if is_new then
@@ -30,14 +30,14 @@ begin
     insert into {schema}.handler_version as v (digest, kinds, first_seen, expires_at)
     values (md5(p_kinds::text), p_kinds, v_now, v_now + make_interval(secs => p_ttl_s))
         on conflict (digest) do update
-       set first_seen = case when v.expires_at < v_now - v_memory then v_now else v.first_seen end,
+       set first_seen = case when v.expires_at < v_now - c_forget_after then v_now else v.first_seen end,
            expires_at = greatest(v.expires_at, excluded.expires_at);
     if is_new then  -- its workers claim next, and a job that they fail must find its failure handler
         perform pg_advisory_xact_lock(hashtextextended('pg-supervisor kinds ' || {schema_literal}, 0));
     end if;
     if pg_try_advisory_xact_lock(hashtextextended('pg-supervisor kinds ' || {schema_literal}, 0)) then
-        delete from {schema}.handler_version v where v.expires_at < v_now - v_memory;
-        with counts as materialized (
+        delete from {schema}.handler_version v where v.expires_at < v_now - c_forget_after;
+        with newest as materialized (
             select distinct on (k.kind) k.kind, k.options - '{when_dead,kill_after,parameters,diagnostics}'::text[] as options,
                    k.options -> 'when_dead' as when_dead, k.options -> 'parameters' as parameters
               from {schema}.handler_version v
@@ -45,20 +45,20 @@ begin
              where v.expires_at > v_now
              order by k.kind, v.first_seen desc, v.digest),
         undescribed as (  -- a supervisor of an earlier release has the handler now
-            delete from {schema}.handler_parameters p using counts c where c.kind = p.kind and c.parameters is null),
+            delete from {schema}.handler_parameters p using newest c where c.kind = p.kind and c.parameters is null),
         described as (
             insert into {schema}.handler_parameters (kind, parameters)
-            select c.kind, c.parameters from counts c
+            select c.kind, c.parameters from newest c
              where c.parameters is not null
                and not exists (select from {schema}.handler_parameters p where p.kind = c.kind and p.parameters = c.parameters)
                 on conflict (kind) do update set parameters = excluded.parameters),
-        plain as (
-            delete from {schema}.handler h using counts c where c.kind = h.kind and c.options = '{}'),
+        without_options as (
+            delete from {schema}.handler h using newest c where c.kind = h.kind and c.options = '{}'),
         declared as (
             insert into {schema}.handler as h (kind, options)
-            select c.kind, c.options from counts c where c.options <> '{}'
+            select c.kind, c.options from newest c where c.options <> '{}'
                 on conflict (kind) do update set options = excluded.options where h.options <> excluded.options)
-        select coalesce(jsonb_object_agg(c.kind, c.when_dead), '{}') into v_follow_ups from counts c;
+        select coalesce(jsonb_object_agg(c.kind, c.when_dead), '{}') into v_follow_ups from newest c;
         {seam.kinds_declared(v_follow_ups)}
     end if;
     others := array(select k from unnest({schema}.running_kinds()) k where not p_kinds ? k);
@@ -77,29 +77,29 @@ create or replace function {schema}.filled_key(p_option text, p_key text, p_payl
 returns text
 language plpgsql immutable as $fn$
 declare
-    v_sealed  boolean := p_payload ?& '{key_id,encrypted}' and p_payload ->> 'encrypted' like 'gAAAAA%';
-    v_made    text := '';
-    v_part    text;
-    v_name    text[];
-    v_known   jsonb;
-    v_value   jsonb;
-    v_problem text;
+    v_is_encrypted boolean := p_payload ?& '{key_id,encrypted}' and p_payload ->> 'encrypted' like 'gAAAAA%';
+    v_key          text := '';
+    v_part         text;
+    v_name         text[];
+    v_parameter    jsonb;
+    v_value        jsonb;
+    v_problem      text;
 begin
-    if v_sealed and not p_declared then
+    if v_is_encrypted and not p_declared then
         return p_key;
     end if;
     for v_part in select m[1] from regexp_matches(p_key, '[{][^{}]+[}]|[^{]+|[{]', 'g') as m loop
         v_name := regexp_match(v_part, '^[{]([^{}.[!:]+)([.[!:][^{} ]*)?[}]$');
-        v_known := p_arguments -> v_name[1];
-        if v_known is not null or not v_sealed and p_payload ? v_name[1] then
+        v_parameter := p_arguments -> v_name[1];
+        if v_parameter is not null or not v_is_encrypted and p_payload ? v_name[1] then
             v_value := coalesce(
-                case when v_known ? 'position'
-                     then coalesce(p_payload -> 'kwargs' -> v_name[1], p_payload -> 'args' -> (v_known ->> 'position')::integer)
+                case when v_parameter ? 'position'
+                     then coalesce(p_payload -> 'kwargs' -> v_name[1], p_payload -> 'args' -> (v_parameter ->> 'position')::integer)
                      else p_payload -> v_name[1] end,
-                v_known -> 'default');
+                v_parameter -> 'default');
             v_problem := case
                 when v_name[2] is not null then ': braces must hold only the name of an argument'
-                when v_sealed then ' from an encrypted payload: upgrade its producer to this release, or give the job its own key'
+                when v_is_encrypted then ' from an encrypted payload: upgrade its producer to this release, or give the job its own key'
                 when v_value is null then ': the payload lacks this argument'
                 when jsonb_typeof(v_value) in ('array', 'object') then ' with a list or an object: give the job its own key' end;
             if v_problem is null then
@@ -107,23 +107,23 @@ begin
                                else coalesce(v_value #>> '{}', '') end;
             elsif p_option like '%fair_key' then
                 raise warning '%: % cannot be filled%. Until then, such jobs share their turns', p_option, v_part, v_problem;
-            elsif v_sealed and v_name[2] is null then
+            elsif v_is_encrypted and v_name[2] is null then
                 raise exception '%: % cannot be filled%', p_option, v_part, v_problem using errcode = '22023', constraint = {encrypted_code};
             else
                 raise exception '%: % cannot be filled%', p_option, v_part, v_problem using errcode = '22023';
             end if;
         end if;
-        v_made := v_made || v_part;
+        v_key := v_key || v_part;
     end loop;
-    if v_made = '' and p_option like '%fair_key' then
+    if v_key = '' and p_option like '%fair_key' then
         return p_key;
-    elsif v_made = '' then
+    elsif v_key = '' then
         raise exception '%: % is empty with these arguments: put a fixed text before the braces', p_option, p_key using errcode = '22023';
     end if;
-    if octet_length(v_made) > {max_key_bytes} and v_made <> p_key then
-        return left(v_made, 200) || '#' || encode(sha256(convert_to(v_made, 'UTF8')), 'hex');
+    if octet_length(v_key) > {max_key_bytes} and v_key <> p_key then
+        return left(v_key, 200) || '#' || encode(sha256(convert_to(v_key, 'UTF8')), 'hex');
     end if;
-    return v_made;
+    return v_key;
 end
 $fn$;
 
@@ -135,19 +135,19 @@ $fn$;
 create or replace function {schema}.filled_tags(p_tags jsonb, p_own jsonb, p_payload jsonb, p_arguments jsonb) returns jsonb
 language plpgsql immutable as $fn$
 declare
-    c_space constant text := E'[ \\u00a0\\u1680\\u2000-\\u200a\\u202f\\u205f\\u3000]';  -- as in Python
-    v_all  jsonb := '[]';
-    v_tag  jsonb;
-    v_made text;
+    c_space      constant text := E'[ \\u00a0\\u1680\\u2000-\\u200a\\u202f\\u205f\\u3000]';  -- as in Python
+    v_tags       jsonb := '[]';
+    v_tag        jsonb;
+    v_filled_tag text;
 begin
     for v_tag in select jsonb_array_elements(p_tags) loop
         if jsonb_typeof(v_tag) = 'string' and v_tag::text like '%{%' then
             begin
-                v_made := {schema}.filled_key('tags', v_tag #>> '{}', p_payload, p_arguments, not p_own @> v_tag);
-                if length(v_made) > 100 or v_made collate "C" ~ (E'[,\\u0001-\\u001f\\u007f-\\u009f\\u2028\\u2029]|^' || c_space || '|' || c_space || '$') then
+                v_filled_tag := {schema}.filled_key('tags', v_tag #>> '{}', p_payload, p_arguments, not p_own @> v_tag);
+                if length(v_filled_tag) > 100 or v_filled_tag collate "C" ~ (E'[,\\u0001-\\u001f\\u007f-\\u009f\\u2028\\u2029]|^' || c_space || '|' || c_space || '$') then
                     raise exception 'the result would be too long, or have a comma, a control character or surrounding spaces' using errcode = '22023';
                 end if;
-                v_tag := to_jsonb(v_made);
+                v_tag := to_jsonb(v_filled_tag);
             exception when invalid_parameter_value then
                 continue when p_payload ?& '{key_id,encrypted}' and exists (
                     select from jsonb_array_elements_text(p_own) as o (tag)
@@ -155,9 +155,9 @@ begin
                 raise warning 'the tag % is stored with its braces: %', v_tag, sqlerrm;
             end;
         end if;
-        v_all := v_all || jsonb_build_array(v_tag);
+        v_tags := v_tags || jsonb_build_array(v_tag);
     end loop;
-    return v_all;
+    return v_tags;
 end
 $fn$;
 

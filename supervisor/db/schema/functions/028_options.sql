@@ -7,16 +7,16 @@
 create or replace function {schema}.as_declared(p_job jsonb, p_options jsonb) returns jsonb
 language plpgsql immutable as $fn$
 declare
-    v_given jsonb := p_job - array(select x.key from jsonb_each(p_job) x where x.value = 'null' and p_options ? x.key);
-    v_all   jsonb := p_options || v_given;
+    v_explicit jsonb := p_job - array(select x.key from jsonb_each(p_job) x where x.value = 'null' and p_options ? x.key);
+    v_merged   jsonb := p_options || v_explicit;
 begin
-    if p_options ? 'tags' and v_given ? 'tags' then
-        if jsonb_typeof(v_given -> 'tags') <> 'array' or v_given -> 'tags' @? 'strict $[*] ? (@.type() == "array")' then
+    if p_options ? 'tags' and v_explicit ? 'tags' then
+        if jsonb_typeof(v_explicit -> 'tags') <> 'array' or v_explicit -> 'tags' @? 'strict $[*] ? (@.type() == "array")' then
             raise exception 'tags must be a list of texts' using errcode = '22023';
         end if;
-        v_all := v_all || jsonb_build_object('tags', (p_options -> 'tags') || (v_given -> 'tags'));
+        v_merged := v_merged || jsonb_build_object('tags', (p_options -> 'tags') || (v_explicit -> 'tags'));
     end if;
-    return v_all - array(select b.name from (values {all_belonging}) as b (name, key) where not v_given ? b.name and v_all ->> b.key is null);
+    return v_merged - array(select b.name from (values {all_belonging}) as b (name, key) where not v_explicit ? b.name and v_merged ->> b.key is null);
 end
 $fn$;
 
@@ -94,7 +94,7 @@ language sql stable as $fn$
         when p_rate_limit not between 1 and 1000000000 then 'rate_limit is ' || p_rate_limit::text || ', must be 1 to 1000000000'
         when p_rate_cost not between 1 and p_rate_limit
             then 'rate_cost is ' || p_rate_cost::text || ', must be 1 to ' || p_rate_limit::text || ', the rate_limit'
-        when p_rate_period_s not between 1 and 31622400
+        when p_rate_period_s not between 1 and 366 * 86400
             then 'rate_period is ' || p_rate_period_s::text || ' s, must be 1 second to 366 days'
         when p_rate_cost is null and p_rate_limit > {max_starts_per_s} * p_rate_period_s
             then 'rate_limit is ' || p_rate_limit::text || ' in ' || p_rate_period_s::text || ' s, must be {max_starts_per_s} a second or less'

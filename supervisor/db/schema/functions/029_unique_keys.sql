@@ -52,31 +52,31 @@ returns table (id bigint, created boolean, replaced boolean)
 language plpgsql {pinned_scans} as $fn$
 #variable_conflict use_column
 declare
-    v_row_holds boolean := p.unique_states is null or p.unique_states @> array['queued', 'running'];
-    v_held      boolean := p.unique_for is not null or not v_row_holds;
-    v_run_at    timestamptz := case when p_gated then {schema}.parked_at() else p.run_at end;
-    v_id        bigint := p_id;
-    v_other     bigint;
-    v_state     text;
-    v_key       text;  -- the key in the row of the other job
-    v_ungate    boolean;
-    v_problem   text;
-    v_old       record;
+    v_key_in_row  boolean := p.unique_states is null or p.unique_states @> array['queued', 'running'];
+    v_key_in_hold boolean := p.unique_for is not null or not v_key_in_row;
+    v_run_at      timestamptz := case when p_gated then {schema}.parked_at() else p.run_at end;
+    v_id          bigint := p_id;
+    v_holder      bigint;
+    v_state       text;
+    v_key         text;  -- the key in the row of the other job
+    v_was_gated   boolean;
+    v_problem     text;
+    v_old         record;
 begin
     created := false;
     replaced := false;
     for attempt in 1 .. 100 loop
-        v_other := null;
+        v_holder := null;
         if exists (select from {schema}.unique_hold h where h.unique_key = p.unique_key) then
-            select h.id, h.state into v_other, v_state from {schema}.key_holder(p.unique_key) h;
+            select h.id, h.state into v_holder, v_state from {schema}.key_holder(p.unique_key) h;
         end if;
-        if v_other is null then
+        if v_holder is null then
             v_id := coalesce(v_id, nextval('{schema}.job_id_seq'));
             insert into {schema}.job (id, run_at, unique_key, gated, {new_columns}, {kept_names})
             values (v_id, v_run_at, p.unique_key, nullif(p_gated, false), {p.new_columns}, {p.kept_stored})
             on conflict (unique_key) where unique_key is not null do nothing;
             if found then
-                if not v_held and current_setting('transaction_isolation') <> 'read committed' then
+                if not v_key_in_hold and current_setting('transaction_isolation') <> 'read committed' then
                     -- An old snapshot may not show an existing row of unique_hold. Then this insert raises a
                     -- serialization error, as it should.
                     insert into {schema}.unique_hold (unique_key, job_id, until, states) values (p.unique_key, v_id, p.created_at, '{}')
@@ -84,13 +84,13 @@ begin
                     delete from {schema}.unique_hold h where h.unique_key = p.unique_key and h.job_id = v_id;
                 end if;
                 if exists (select from {schema}.unique_hold h where h.unique_key = p.unique_key) then
-                    select h.id, h.state into v_other, v_state from {schema}.key_holder(p.unique_key) h;
+                    select h.id, h.state into v_holder, v_state from {schema}.key_holder(p.unique_key) h;
                 end if;
-                if v_other is null then
-                    if v_held then
+                if v_holder is null then
+                    if v_key_in_hold then
                         perform {schema}.reserve_unique_key(p.unique_key, v_id, p.created_at, p.unique_for, p.unique_states);
                     end if;
-                    if not v_row_holds then
+                    if not v_key_in_row then
                         update {schema}.job j set unique_key = null where j.id = v_id;
                     end if;
                     {seam.inserted(v_id, p, p_gated, p_gate)}
@@ -104,8 +104,8 @@ begin
             end if;
         end if;
 
-        if v_other is null then
-            select j.id, case when j.lease is null then 'queued' else 'running' end into v_other, v_state
+        if v_holder is null then
+            select j.id, case when j.lease is null then 'queued' else 'running' end into v_holder, v_state
               from {schema}.job j where j.unique_key = p.unique_key;
             continue when not found;
         end if;
@@ -114,15 +114,15 @@ begin
             -- SKIP LOCKED. Its acknowledgement would then wait for us or deadlock. The lock is therefore taken in a
             -- block, so that an error can release it. The block costs a subtransaction, so it is skipped for a job that
             -- no claim can take: one that is not due within a second and is not parked.
-            select j.id, j.unique_key, j.gated into id, v_key, v_ungate from {schema}.job j
-             where j.id = v_other and j.lease is null
+            select j.id, j.unique_key, j.gated into id, v_key, v_was_gated from {schema}.job j
+             where j.id = v_holder and j.lease is null
                and j.run_at > clock_timestamp() + interval '1 second'
                and (j.run_at < {schema}.parked_at()) is true  -- so that job_lane is not used
                for update skip locked;  -- a weaker lock is not enough: see db/README.md
             if not found then
                 begin
-                    select j.id, j.unique_key, j.gated into id, v_key, v_ungate from {schema}.job j
-                     where j.id = v_other and j.lease is null
+                    select j.id, j.unique_key, j.gated into id, v_key, v_was_gated from {schema}.job j
+                     where j.id = v_holder and j.lease is null
                        for update;
                     if not found then
                         raise exception 'claimed' using errcode = 'QS003';
@@ -133,30 +133,30 @@ begin
             end if;
             -- Another producer that had locked the job may have replaced it, which changes or clears its key.
             continue when v_key is distinct from p.unique_key
-                      and not exists (select from {schema}.key_holder(p.unique_key) h where h.id = v_other);
-            v_problem := {seam.validate_replacement(v_other, p.after)};
+                      and not exists (select from {schema}.key_holder(p.unique_key) h where h.id = v_holder);
+            v_problem := {seam.validate_replacement(v_holder, p.after)};
             if v_problem is not null then
                 raise exception '%', v_problem using errcode = '22023';
             end if;
-            if v_key is null and v_row_holds then
+            if v_key is null and v_key_in_row then
                 declare
-                    c_callers constant text := current_setting('lock_timeout');
+                    c_lock_timeout constant text := current_setting('lock_timeout');
                 begin
                     -- Other transactions lock the index entry first and this row second, so waiting could deadlock.
                     perform set_config('lock_timeout', '50ms', true);
-                    update {schema}.job j set unique_key = p.unique_key where j.id = v_other;
-                    perform set_config('lock_timeout', c_callers, true);
+                    update {schema}.job j set unique_key = p.unique_key where j.id = v_holder;
+                    perform set_config('lock_timeout', c_lock_timeout, true);
                 exception when unique_violation or lock_not_available then
                     -- Another job took the key while this job was running, or a transaction is trying to take it now.
                     -- This job keeps its key in unique_hold instead.
-                    v_row_holds := false;
-                    v_held := true;
+                    v_key_in_row := false;
+                    v_key_in_hold := true;
                 end;
             end if;
-            if v_held then
-                perform {schema}.reserve_unique_key(p.unique_key, v_other, p.created_at, p.unique_for, p.unique_states);
+            if v_key_in_hold then
+                perform {schema}.reserve_unique_key(p.unique_key, v_holder, p.created_at, p.unique_for, p.unique_states);
             else
-                delete from {schema}.unique_hold h where h.unique_key = p.unique_key and h.job_id = v_other;
+                delete from {schema}.unique_hold h where h.unique_key = p.unique_key and h.job_id = v_holder;
             end if;
             if p.headers ? {due_by_header} then
                 -- max_delay: the earlier limit stays, unless the job has been claimed since that limit was set.
@@ -165,28 +165,28 @@ begin
                                                then j.headers -> {due_by_header} -> 0 end)::float8) as due_by,
                        j.claims, (j.queue, j.priority) = (p.queue, p.priority) as same_lane,
                        j.headers -> {due_by_header} -> 1 = to_jsonb(j.claims) and j.kind = p.kind
-                       and {seam.waits_alike(j, p, p_gate)} as alike
-                  into v_old from {schema}.job j where j.id = v_other;
+                       and {seam.waits_alike(j, p, p_gate)} as same_waits
+                  into v_old from {schema}.job j where j.id = v_holder;
                 p.headers := p.headers || {core.due_by_header(v_old.due_by, v_old.claims)};
-                if v_old.due_by <= p.created_at and v_old.same_lane and v_old.alike then
+                if v_old.due_by <= p.created_at and v_old.same_lane and v_old.same_waits then
                     -- The job keeps its position. Otherwise steady calls would keep it behind a backlog forever.
                     update {schema}.job j
                        set payload = p.payload, max_attempts = p.max_attempts, max_crashes = p.max_crashes, timeout = p.timeout,
                            headers = p.headers, ({kept_names}) = row({p.kept_stored}),
-                           unique_key = case when v_row_holds then p.unique_key end
-                     where j.id = v_other;
+                           unique_key = case when v_key_in_row then p.unique_key end
+                     where j.id = v_holder;
                     return next;
                     return;
                 elsif p_gated then
                     p_gate.due_at := least(p_gate.due_at, v_old.due_by);
                 else
                     v_run_at := least(v_run_at, greatest(v_old.due_by, p.created_at));
-                    if not (v_old.same_lane and v_old.alike) then  -- the caller announces only the time that it asked for
+                    if not (v_old.same_lane and v_old.same_waits) then  -- the caller announces only the time that it asked for
                         perform {schema}.wake(p.queue, array[p.priority::smallint], v_run_at);
                     end if;
                 end if;
             end if;
-            {seam.before_replace(v_other, v_ungate)}
+            {seam.before_replace(v_holder, v_was_gated)}
             -- The row becomes a new job with the same id, so attempts and crashes are reset. created_at changes too: it
             -- is part of idempotency keys, and a run may have used one without recording a step.
             update {schema}.job j
@@ -195,11 +195,11 @@ begin
                    attempts = 0, crashes = 0, suspect = false, unknown_since = null, start_by = null, start_within = null, finish_by = null,
                    ({kept_names}) = row({p.kept_stored}), gated = nullif(p_gated, false),
                    created_at = case when j.claims > 0 then p.created_at else j.created_at end,
-                   unique_key = case when v_row_holds then p.unique_key end
-             where j.id = v_other;
-            {seam.inserted(v_other, p, p_gated, p_gate)}
-            {seam.replaced(v_other, p.unique_key, v_ungate)}
-            id := v_other;
+                   unique_key = case when v_key_in_row then p.unique_key end
+             where j.id = v_holder;
+            {seam.inserted(v_holder, p, p_gated, p_gate)}
+            {seam.replaced(v_holder, p.unique_key, v_was_gated)}
+            id := v_holder;
             replaced := true;
             return next;
             return;
@@ -207,10 +207,10 @@ begin
         if p.on_conflict = 'raise' then
             raise exception 'a job with this unique_key is %', case when v_state in ('queued', 'running') then 'queued or running'
                                                                     else v_state || ', and it is taken for some time' end
-                using errcode = '23505', detail = format('job %s holds it', v_other),
+                using errcode = '23505', detail = format('job %s holds it', v_holder),
                       hint = 'on_conflict => ''skip'' returns that job''s id instead';
         end if;
-        id := v_other;
+        id := v_holder;
         return next;
         return;
     end loop;
@@ -239,20 +239,20 @@ language plpgsql {pinned_joins} as $fn$
 declare
     v_count bigint;
 begin
-    with old as materialized (
-        select x.unique_key, array(select s from unnest(x.states) s where s in ('queued', 'running')) as living,
+    with expired as materialized (
+        select x.unique_key, array(select s from unnest(x.states) s where s in ('queued', 'running')) as active_states,
                exists (select from {schema}.job j where j.id = x.job_id and j.unique_key is null) as needed
           from {schema}.unique_hold x
          where x.until < statement_timestamp()
          order by x.until limit p_limit
            for update skip locked),
-    gone as (
-        delete from {schema}.unique_hold h using old
-         where h.unique_key = old.unique_key and (old.living = '{}' or not old.needed)),
-    kept as (
-        update {schema}.unique_hold h set states = old.living, until = clock_timestamp() + interval '10 minutes' from old
-         where h.unique_key = old.unique_key and old.living <> '{}' and old.needed)
-    select count(*) into v_count from old;
+    deleted as (
+        delete from {schema}.unique_hold h using expired
+         where h.unique_key = expired.unique_key and (expired.active_states = '{}' or not expired.needed)),
+    extended as (
+        update {schema}.unique_hold h set states = expired.active_states, until = clock_timestamp() + interval '10 minutes' from expired
+         where h.unique_key = expired.unique_key and expired.active_states <> '{}' and expired.needed)
+    select count(*) into v_count from expired;
     return v_count;
 end
 $fn$;

@@ -43,15 +43,15 @@ language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 #variable_conflict use_column
 <<enqueue>>
 declare
-    batch_window interval;  -- only a handler's declaration sets it; the label lets it be named like a parameter
-    v_now      timestamptz;
-    v_run_at   timestamptz;
-    v_declared jsonb;
-    v_usual    boolean;
-    v_options  integer;
-    v_problem  text;
-    v_job      record;
-    v_added    record;
+    batch_window     interval;  -- only a handler's declaration sets it; the label lets it be named like a parameter
+    v_now            timestamptz;
+    v_run_at         timestamptz;
+    v_declared       jsonb;
+    v_is_common_case boolean;
+    v_option_count   integer;
+    v_problem        text;
+    v_job            record;
+    v_added          record;
 begin
     -- Omitted options come from the handler's declared values, and then from the defaults.
     if num_nulls(nullif(enqueue.as_given, false), enqueue.queue, enqueue.priority, enqueue.max_attempts, enqueue.max_crashes) > 0 then
@@ -61,7 +61,7 @@ begin
                coalesce(enqueue.max_crashes, (h.options ->> 'max_crashes')::integer, {default_max_crashes}),
                h.options - '{queue,priority,max_attempts,max_crashes}'::text[]
           into enqueue.queue, enqueue.priority, enqueue.max_attempts, enqueue.max_crashes, v_declared
-          from (select) as one left join {schema}.handler h on h.kind = enqueue.kind and enqueue.as_given is not true;
+          from (select) as single_row left join {schema}.handler h on h.kind = enqueue.kind and enqueue.as_given is not true;
         if v_declared <> '{}' or enqueue.as_given is not true and strpos(concat({enqueue.keys_names}, array_to_string(enqueue.tags, '')), '{') > 0 then
             select {x.declared_completed} into {enqueue.declared_names}
               from jsonb_to_record({schema}.completed(
@@ -72,15 +72,15 @@ begin
 
     -- Fast path. PostgreSQL prepares every node of an expression again in each transaction, so these checks are small
     -- and cover only the common case. If the result is false or null, the full checks follow below.
-    v_usual := array[enqueue.after_failed, jsonb_typeof(enqueue.payload), jsonb_typeof(enqueue.headers)] = '{hold,object,object}'
+    v_is_common_case := array[enqueue.after_failed, jsonb_typeof(enqueue.payload), jsonb_typeof(enqueue.headers)] = '{hold,object,object}'
         and enqueue.on_conflict = any ('{skip,replace,raise}')
         and 1 <= all (array[octet_length(enqueue.kind), octet_length(enqueue.queue), enqueue.max_attempts, enqueue.max_crashes])
         and {max_name_bytes} >= all (array[octet_length(enqueue.kind), octet_length(enqueue.queue)])
         and {small_json} > greatest(pg_column_size(enqueue.payload), pg_column_size(enqueue.headers))
         and enqueue.priority between {min_priority} and {max_priority};
-    v_options := num_nonnulls(enqueue.run_at, enqueue.delay, enqueue.timeout, enqueue.unique_key, {enqueue.optional_names});
+    v_option_count := num_nonnulls(enqueue.run_at, enqueue.delay, enqueue.timeout, enqueue.unique_key, {enqueue.optional_names});
     v_now := clock_timestamp();
-    if v_usual and v_options = 0 then
+    if v_is_common_case and v_option_count = 0 then
         insert into {schema}.job as j (kind, payload, queue, priority, max_attempts, max_crashes, headers, run_at, created_at)
         values (enqueue.kind, enqueue.payload, enqueue.queue, enqueue.priority, enqueue.max_attempts, enqueue.max_crashes, enqueue.headers,
                 v_now, v_now)
@@ -91,8 +91,8 @@ begin
 
     v_run_at := greatest(v_now, coalesce(enqueue.run_at, v_now + enqueue.delay));
     -- Second fast path: the only options are a due time within a year, and keys that have no limits.
-    if (v_usual and v_run_at < v_now + interval '365 days' and (enqueue.run_at is null or enqueue.delay is null)
-        and v_options = num_nonnulls(enqueue.run_at, enqueue.delay, enqueue.unique_key, enqueue.ordering_key, enqueue.fair_key)
+    if (v_is_common_case and v_run_at < v_now + interval '365 days' and (enqueue.run_at is null or enqueue.delay is null)
+        and v_option_count = num_nonnulls(enqueue.run_at, enqueue.delay, enqueue.unique_key, enqueue.ordering_key, enqueue.fair_key)
         and ('' = any (array[enqueue.unique_key, enqueue.ordering_key, enqueue.fair_key])) is not true
         and octet_length(concat(enqueue.unique_key, enqueue.ordering_key, enqueue.fair_key)) <= {max_key_bytes}) is not true then
         v_problem := {schema}.problem(
@@ -111,7 +111,7 @@ begin
             if enqueue.run_at is null and enqueue.delay is null then
                 v_run_at := {schema}.window_end(v_now, extract(epoch from enqueue.batch_window)::float8);
             end if;
-            v_options := v_options - 1;
+            v_option_count := v_option_count - 1;
         end if;
         if enqueue.progress_timeout is not null then
             enqueue.headers := enqueue.headers || jsonb_build_object({progress_header}, extract(epoch from enqueue.progress_timeout)::float8);
@@ -120,7 +120,7 @@ begin
             enqueue.headers := enqueue.headers || {core.due_by_header(greatest(v_run_at, v_now + enqueue.max_delay), 0)};
         end if;
     end if;
-    if v_options = num_nonnulls(enqueue.run_at, enqueue.delay, enqueue.timeout) then  -- a plain insert is enough
+    if v_option_count = num_nonnulls(enqueue.run_at, enqueue.delay, enqueue.timeout) then  -- a plain insert is enough
         insert into {schema}.job as j (kind, payload, queue, priority, max_attempts, max_crashes, headers, run_at, created_at, timeout)
         values (enqueue.kind, enqueue.payload, enqueue.queue, enqueue.priority, enqueue.max_attempts, enqueue.max_crashes, enqueue.headers,
                 v_run_at, v_now, enqueue.timeout)
@@ -132,7 +132,7 @@ begin
     select enqueue.kind, enqueue.payload, enqueue.queue, enqueue.priority, v_run_at as run_at, v_now as created_at,
            enqueue.max_attempts, enqueue.max_crashes, enqueue.timeout, enqueue.headers, {enqueue.rest_names}
       into v_job;
-    if v_options = num_nonnulls(enqueue.run_at, enqueue.delay, enqueue.timeout, enqueue.unique_key) and enqueue.on_conflict <> 'replace' then
+    if v_option_count = num_nonnulls(enqueue.run_at, enqueue.delay, enqueue.timeout, enqueue.unique_key) and enqueue.on_conflict <> 'replace' then
         return query select k.id, k.created from {schema}.add_keyed(null, v_job, false, null) k;  -- all that add_job would do
         return;
     end if;

@@ -96,10 +96,10 @@ create or replace function {schema}.add_all_keyed(
     out ids bigint[], out queues text[], out priorities smallint[], out ats timestamptz[]
 ) language plpgsql {pinned_scans} as $fn$
 declare
-    v_holds   constant boolean := exists (select from {schema}.unique_hold h order by h.unique_key);
-    v_all_new boolean := not v_holds;  -- as far as is known
-    v_before  bigint[];  -- each key's holder when the insert began, or 0. Null if all jobs were inserted
-    v_decided boolean;
+    v_any_holds     constant boolean := exists (select from {schema}.unique_hold h order by h.unique_key);
+    v_all_new       boolean := not v_any_holds;  -- as far as is known
+    v_prior_holders bigint[];                    -- each key's holder when the insert began, or 0. Null if all jobs were inserted
+    v_is_resolved   boolean;
 begin
     loop
         begin
@@ -120,7 +120,7 @@ begin
                     select p_ids[n.ord], case when n.gated then {schema}.parked_at() else n.run_at end, n.unique_key, nullif(n.gated, false),
                            {n.new_columns}, {n.kept_stored}
                       from {schema}.new_jobs(p_jobs, p_each, p_now) n
-                     where n.unique_key is not null and not (v_holds and exists (select from {schema}.key_holder(n.unique_key) offset 0))
+                     where n.unique_key is not null and not (v_any_holds and exists (select from {schema}.key_holder(n.unique_key) offset 0))
                      order by n.unique_key collate "C", n.ord
                         on conflict (unique_key) where unique_key is not null do nothing
                     returning j.queue, j.priority, j.run_at, j.gated),
@@ -128,10 +128,10 @@ begin
                     select a.queue, a.priority, min(a.run_at) filter (where a.gated is null) as at, count(*) as jobs from added a group by 1, 2)
                 select array_agg(l.queue), array_agg(l.priority), array_agg(l.at),
                        case when coalesce(sum(l.jobs), 0) < p_keyed then array(
-                           select coalesce((select h.id from {schema}.key_holder(n.unique_key) h where v_holds),
+                           select coalesce((select h.id from {schema}.key_holder(n.unique_key) h where v_any_holds),
                                            (select j.id from {schema}.job j where j.unique_key = n.unique_key), 0)
                              from {schema}.new_jobs(p_jobs, p_each, p_now) n order by n.ord) end
-                  into queues, priorities, ats, v_before
+                  into queues, priorities, ats, v_prior_holders
                   from lanes l;
             end if;
             if exists (select from {schema}.key_hold h order by h.key) then
@@ -142,17 +142,17 @@ begin
                 end if;
             end if;
             ids := p_ids;
-            if v_before is not null or exists (select from {schema}.unique_hold h order by h.unique_key) then
+            if v_prior_holders is not null or exists (select from {schema}.unique_hold h order by h.unique_key) then
                 select array_agg(k.id order by k.ord),
                        bool_and(case when k.added then k.id = p_ids[k.ord] else k.id <> 0 and (k.id = p_ids[k.ord] or k.skips) end)
-                  into ids, v_decided
+                  into ids, v_is_resolved
                   from (select n.ord, n.skips, n.in_row = p_ids[n.ord] as added,
-                               case when n.unique_key is null then p_ids[n.ord] else coalesce(n.held, n.in_row, v_before[n.ord], 0) end as id
+                               case when n.unique_key is null then p_ids[n.ord] else coalesce(n.held, n.in_row, v_prior_holders[n.ord], 0) end as id
                           from (select n.ord, n.unique_key, coalesce(n.on_conflict, 'skip') = 'skip' as skips,
                                        (select h.id from {schema}.key_holder(n.unique_key) h) as held,
                                        (select j.id from {schema}.job j where j.unique_key = n.unique_key) as in_row
                                   from {schema}.new_jobs(p_jobs, p_each, p_now) n offset 0) n) k;
-                if not v_decided then
+                if not v_is_resolved then
                     raise exception 'undecided' using errcode = 'QS003';
                 end if;
             end if;
@@ -197,27 +197,27 @@ language plpgsql security definer set search_path = pg_catalog, pg_temp
 set plan_cache_mode = force_generic_plan set jit = off set work_mem = '32MB' as $fn$
 #variable_conflict use_column
 declare
-    c_plain      constant text[] := array['kind', 'payload', 'on_conflict', 'as_given', {plain_texts}];
+    c_plain_options constant text[] := array['kind', 'payload', 'on_conflict', 'as_given', {plain_texts}];
     -- Elements with one of these options need more checks. The others do not pay for them.
-    c_more       constant text[] := array[{more_texts}];
-    c_set_from   constant integer := 20;  -- fewer unique keys are not worth the subtransaction of add_all_keyed
-    v_now        timestamptz := clock_timestamp();
-    v_like       jsonb;
-    v_each       jsonb;
-    v_problem    text;
-    v_plain      boolean;
-    v_more       boolean := false;
-    v_has        record;
-    v_after      bigint[];
-    v_ids        bigint[];        -- an id for each job
-    v_answers    bigint[];        -- the same, with the holder's id where a job's unique_key was taken
-    v_singly     boolean;         -- the jobs with a unique_key are added one by one
-    v_places     timestamptz[];   -- by fair_key; -infinity: the job has none yet
-    v_queues     text[];          -- the queues to wake at the end, with their priorities and times
-    v_priorities smallint[];
-    v_at         timestamptz[];
-    v_added      record;
-    r            record;
+    c_extra_options constant text[] := array[{more_texts}];
+    c_min_set_size  constant integer := 20;  -- fewer unique keys are not worth the subtransaction of add_all_keyed
+    v_now           timestamptz := clock_timestamp();
+    v_template      jsonb;
+    v_each          jsonb;                   -- the payloads and keys that go with v_template
+    v_problem       text;
+    v_all_plain     boolean;
+    v_has_extra     boolean := false;
+    v_has           record;                  -- how many jobs there are, and which features they use
+    v_after         bigint[];                -- the ids of all prerequisites
+    v_ids           bigint[];                -- an id for each job
+    v_answers       bigint[];                -- the same, with the holder's id where a job's unique_key was taken
+    v_singly        boolean;                 -- the jobs with a unique_key are added one by one
+    v_places        timestamptz[];           -- by fair_key; -infinity: the job has none yet
+    v_queues        text[];                  -- the queues to wake at the end, with their priorities and times
+    v_priorities    smallint[];
+    v_run_ats       timestamptz[];
+    v_added         record;
+    r               record;
 begin
     if enqueue_many.jobs -> 'part' is not null then  -- see 032_bulk_parts.sql
         v_ids := array(select jsonb_array_elements(enqueue_many.jobs -> 'ids')::bigint);
@@ -227,17 +227,17 @@ begin
     end if;
     if enqueue_many.jobs ?& '{like,each}' and jsonb_typeof(enqueue_many.jobs) = 'object' then
         v_each := enqueue_many.jobs -> 'each';
-        v_like := enqueue_many.jobs -> 'like';
-        v_problem := {schema}.each_problem(v_like, v_each);
+        v_template := enqueue_many.jobs -> 'like';
+        v_problem := {schema}.each_problem(v_template, v_each);
         if v_problem is not null then
             raise exception '%', v_problem using errcode = '22023';
         end if;
-        enqueue_many.jobs := jsonb_build_array(v_like);
+        enqueue_many.jobs := jsonb_build_array(v_template);
         -- Templates in keys and tags are filled in from each payload, so such jobs need the long form.
-        if v_like -> 'as_given' is distinct from 'true' and ((v_each - 'payload')::text like '{%{%' or exists (
+        if v_template -> 'as_given' is distinct from 'true' and ((v_each - 'payload')::text like '{%{%' or exists (
             select from unnest(array[{keys_texts}, 'tags']) as k (name)
-             where concat(v_like ->> k.name, (select h.options ->> k.name from {schema}.handler h where h.kind = v_like ->> 'kind')) like '%{%')) then
-            select jsonb_agg(l.job order by l.ord), null into enqueue_many.jobs, v_each from {schema}.long_form(v_like, v_each) l;
+             where concat(v_template ->> k.name, (select h.options ->> k.name from {schema}.handler h where h.kind = v_template ->> 'kind')) like '%{%')) then
+            select jsonb_agg(l.job order by l.ord), null into enqueue_many.jobs, v_each from {schema}.long_form(v_template, v_each) l;
         end if;
     end if;
     if jsonb_typeof(enqueue_many.jobs) is distinct from 'array' then
@@ -249,10 +249,10 @@ begin
      order by e.ordinality limit 1;
     if v_problem is null then
         enqueue_many.jobs := {schema}.all_declared(enqueue_many.jobs);
-        v_plain := not exists (select from jsonb_array_elements(enqueue_many.jobs) as e (value) where e.value - c_plain <> '{}');
-        if not v_plain then
+        v_all_plain := not exists (select from jsonb_array_elements(enqueue_many.jobs) as e (value) where e.value - c_plain_options <> '{}');
+        if not v_all_plain then
             perform {schema}.warn_of_unknown(enqueue_many.jobs);
-            v_more := exists (select from jsonb_array_elements(enqueue_many.jobs) as e (value) where e.value ?| c_more);
+            v_has_extra := exists (select from jsonb_array_elements(enqueue_many.jobs) as e (value) where e.value ?| c_extra_options);
         end if;
     end if;
     begin
@@ -271,12 +271,12 @@ begin
              where p.problem is not null
              order by p.ord limit 1;
         end if;
-        if v_problem is null and v_more then
+        if v_problem is null and v_has_extra then
             select format('job %s: %s', p.ord, p.problem) into v_problem from (
                 select e.ordinality as ord, {schema}.options_problem(x.unique_key, {x.more_names}) as problem
                   from jsonb_array_elements(enqueue_many.jobs) with ordinality as e (value, ordinality)
                  cross join lateral jsonb_to_record(e.value) as x ({rest_record})
-                 where e.value ?| c_more) p
+                 where e.value ?| c_extra_options) p
              where p.problem is not null
              order by p.ord limit 1;
         end if;
@@ -290,7 +290,7 @@ begin
             raise;
         end if;
     end;
-    if v_problem is null and v_plain and v_each is null and v_ids is null then
+    if v_problem is null and v_all_plain and v_each is null and v_ids is null then
         -- All jobs have only basic options, so one statement inserts them and its trigger sends the wake-ups.
         return query
         with added as (
@@ -311,8 +311,8 @@ begin
 
     select count(*) * max(k.times) as jobs, count(e.job ->> 'unique_key') * max(k.times) as keyed,
            bool_and(e.job -> 'unique_states' is null or e.job -> 'unique_states' @> '["queued", "running"]') as keys_in_rows,
-           bool_or(v_more and {schema}.names_gate(e.job)) as gates, bool_or(v_more and e.job ? 'fair_key') as turns,
-           bool_or(v_more and e.job ?| '{start_within,finish_within}') as limits
+           bool_or(v_has_extra and {schema}.names_gate(e.job)) as gates, bool_or(v_has_extra and e.job ? 'fair_key') as turns,
+           bool_or(v_has_extra and e.job ?| '{start_within,finish_within}') as limits
       into v_has
       from jsonb_array_elements(enqueue_many.jobs) as e (job),
            (select coalesce(jsonb_array_length(v_each -> 'payload'), 1) as times offset 0) k;
@@ -336,19 +336,19 @@ begin
           from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
          where n.unique_key is null;
         if v_has.keyed > 0 then
-            select array_agg(l.queue), array_agg(l.priority), array_agg(l.at) into v_queues, v_priorities, v_at
+            select array_agg(l.queue), array_agg(l.priority), array_agg(l.at) into v_queues, v_priorities, v_run_ats
               from (select n.queue, n.priority::smallint, min(n.run_at) as at from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
                      where n.unique_key is null and not n.gated group by 1, 2) l;
         end if;
     end if;
     v_singly := v_has.keyed > 0;
-    if v_has.keyed >= c_set_from and v_has.keys_in_rows and current_setting('transaction_isolation') = 'read committed' then
+    if v_has.keyed >= c_min_set_size and v_has.keys_in_rows and current_setting('transaction_isolation') = 'read committed' then
         v_added := {schema}.add_all_keyed(enqueue_many.jobs, v_each, v_now, v_ids, v_has.keyed::integer);
         v_singly := v_added.ids is null;
         v_answers := coalesce(v_added.ids, v_ids);
         v_queues := v_queues || v_added.queues;
         v_priorities := v_priorities || v_added.priorities;
-        v_at := v_at || v_added.ats;
+        v_run_ats := v_run_ats || v_added.ats;
     end if;
 
     {seam.inserted_many()}
@@ -364,14 +364,14 @@ begin
             if v_added.claimable then
                 v_queues := v_queues || r.queue;
                 v_priorities := v_priorities || r.priority::smallint;
-                v_at := v_at || r.run_at;
+                v_run_ats := v_run_ats || r.run_at;
             end if;
         end loop;
     end if;
     {seam.added_many()}
     perform set_config('pg_supervisor.quiet', 'off', true);
     perform {schema}.wake(b.queue, array_agg(distinct b.priority), min(b.at))
-       from unnest(v_queues, v_priorities, v_at) as b (queue, priority, at)
+       from unnest(v_queues, v_priorities, v_run_ats) as b (queue, priority, at)
       where b.at is not null
       group by b.queue;
     return query select a.ord, a.id, a.id = v_ids[a.ord] from (select generate_subscripts(v_answers, 1), unnest(v_answers)) as a (ord, id);

@@ -51,26 +51,26 @@ $fn$;
 create or replace function {schema}.look() returns timestamptz
 language plpgsql as $fn$
 declare
-    v_last timestamptz;
-    v_now  timestamptz;
+    v_last_check timestamptz;
+    v_now        timestamptz;
 begin
-    select l.looked_at into v_last from {schema}.look l for no key update skip locked;
+    select l.looked_at into v_last_check from {schema}.look l for no key update skip locked;
     if not found then
         if exists (select from {schema}.look) then
             return null;
         end if;
         insert into {schema}.look (looked_at) values ('-infinity') on conflict do nothing;  -- the row was deleted
-        v_last := '-infinity';
+        v_last_check := '-infinity';
     end if;
     v_now := clock_timestamp();
     update {schema}.session s
        set expires_at = v_now + make_interval(secs => s.lease_s), spared = s.expires_at < v_now
       from (select x.id from {schema}.session x
              where x.closed_at is null
-               and (x.expires_at < v_now and not x.spared and v_last < v_now - make_interval(secs => greatest(x.lease_s / 2, 2))
+               and (x.expires_at < v_now and not x.spared and v_last_check < v_now - make_interval(secs => greatest(x.lease_s / 2, 2))
                     or x.expires_at > v_now + make_interval(secs => x.lease_s + 1))
-             order by x.id for no key update skip locked) given
-     where s.id = given.id;
+             order by x.id for no key update skip locked) adjusted
+     where s.id = adjusted.id;
     update {schema}.look set looked_at = v_now;
     perform {schema}.note_release();
     return v_now;

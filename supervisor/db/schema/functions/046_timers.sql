@@ -18,15 +18,15 @@ $fn$;
 create or replace function {schema}.lock_keys(p_gate integer, p_keys text[]) returns text[]
 language plpgsql as $fn$
 declare
-    v_key text;
-    v_got text[] := '{}';
+    v_key    text;
+    v_locked text[] := '{}';
 begin
     foreach v_key in array coalesce(p_keys, '{}') loop
         if pg_try_advisory_xact_lock(hashtextextended('pg-supervisor gate ' || {schema_literal} || ' ' || p_gate || ' ' || v_key, 0)) then
-            v_got := v_got || v_key;
+            v_locked := v_locked || v_key;
         end if;
     end loop;
-    return v_got;
+    return v_locked;
 end
 $fn$;
 
@@ -46,48 +46,49 @@ returns table (looked integer, let_in integer, next_s float8, read_ms float8, ex
 language plpgsql {pinned_joins} as $fn$
 #variable_conflict use_column
 declare
-    v_now   timestamptz := clock_timestamp();
-    v_jobs  constant bigint := case when p_most > 1 then 5::bigint * p_most else 1 end;  -- so a failure affects one job
-    v_rows  tid[];
-    v_fresh tid[];
-    v_first timestamptz;
-    v_last  timestamptz;
-    v_aside text[] := '{}';
-    v_gates smallint[];
-    v_timer_keys text[];  -- parallel to v_gates
-    v_in    bigint[] := '{}';
+    v_now         timestamptz := clock_timestamp();
+    -- The most jobs to wake. With a single timer it is 1, so that a failure affects one job.
+    v_jobs        constant bigint := case when p_most > 1 then 5::bigint * p_most else 1 end;
+    v_rows        tid[];
+    v_newest_rows tid[];
+    v_first       timestamptz;  -- when the oldest timer was due
+    v_last_at     timestamptz;
+    v_aside       text[] := '{}';  -- the timers that are set aside
+    v_gates       smallint[];
+    v_timer_keys  text[];  -- parallel to v_gates
+    v_in          bigint[] := '{}';  -- the admitted jobs
 begin
     if current_setting('transaction_isolation') <> 'read committed' then
         raise exception 'admitting jobs needs READ COMMITTED, not %', current_setting('transaction_isolation') using errcode = 'QS002';
     end if;
-    select count(*), array_agg(x.ctid), min(x.at), max(x.at) into looked, v_rows, v_first, v_last
+    select count(*), array_agg(x.ctid), min(x.at), max(x.at) into looked, v_rows, v_first, v_last_at
       from (select n.ctid, n.at from {schema}.gate_note n
              where n.at >= p_from and n.at <= v_now
              order by n.at, n.id limit p_most
                for update skip locked) x;
     read_ms := extract(epoch from clock_timestamp() - v_now) * 1000;
     if looked = p_most and v_first < v_now - interval '500 ms' then
-        v_fresh := array(
+        v_newest_rows := array(
             select n.ctid from {schema}.gate_note n
-             where n.at > greatest(v_last, v_now - interval '5 seconds') and n.at <= v_now
+             where n.at > greatest(v_last_at, v_now - interval '5 seconds') and n.at <= v_now
                and n.gate <> {turn_gate}  -- the jobs of a fair_key get their places in order
              order by n.at desc, n.id desc limit p_most / 4 * 3
                for update skip locked);
-        v_rows := v_rows[1:p_most - cardinality(v_fresh)] || v_fresh;
+        v_rows := v_rows[1:p_most - cardinality(v_newest_rows)] || v_newest_rows;
     end if;
     if looked > 0 then
         v_aside := {schema}.items_aside('gates');
-        with gone as (
+        with consumed as (
             delete from {schema}.gate_note n where n.ctid = any (v_rows)
             returning n.gate, n.key, n.gate || ' ' || n.key = any (v_aside) as aside),
-        put_off as (
+        postponed as (
             {core.add_timer_at(v_now + interval '5 seconds', a.gate, a.key)}
-              from (select distinct g.gate, g.key from gone g where g.aside) a),
+              from (select distinct g.gate, g.key from consumed g where g.aside) a),
         recovered as (  -- rolled back if the item fails again
             update {schema}.set_aside a set pause = interval '0'
              where a.chore = 'gates' and a.pause > interval '0'
-               and a.item in (select g.gate || ' ' || g.key from gone g where not g.aside))
-        select array_agg(g.gate), array_agg(g.key) into v_gates, v_timer_keys from gone g where not g.aside;
+               and a.item in (select g.gate || ' ' || g.key from consumed g where not g.aside))
+        select array_agg(g.gate), array_agg(g.key) into v_gates, v_timer_keys from consumed g where not g.aside;
     end if;
     {seam.timer_due()}
     let_in := cardinality(v_in);

@@ -23,18 +23,18 @@ create or replace function {schema}.next_own(p_queue text, p_priority smallint, 
 returns timestamptz
 language plpgsql stable as $fn$
 declare
-    c_most constant integer := 100;
-    v_at   timestamptz;
+    c_max_rows constant integer := 100;
+    v_run_at   timestamptz;
 begin
-    select x.run_at into v_at
-      from (select j.run_at, j.kind, row_number() over () as turn
+    select x.run_at into v_run_at
+      from (select j.run_at, j.kind, row_number() over () as row_no
               from (select j.run_at, j.kind from {schema}.job j
                      where j.queue = p_queue and j.priority = p_priority and j.lease is null
                        and j.run_at > p_after and j.run_at < {schema}.parked_at()
-                     order by j.run_at, j.id + 0 limit c_most) j) x
-     where x.kind <> all (p_foreign) or x.turn = c_most
+                     order by j.run_at, j.id + 0 limit c_max_rows) j) x
+     where x.kind <> all (p_foreign) or x.row_no = c_max_rows
      limit 1;
-    return v_at;
+    return v_run_at;
 end
 $fn$;
 
@@ -117,40 +117,40 @@ create or replace function {schema}.work(
 ) language plpgsql {pinned_joins} set enable_sort = off set enable_material = off as $fn$
 #variable_conflict use_column
 declare
-    v_now     timestamptz;
-    v_floor   timestamptz;
-    v_claimed integer := 0;
-    v_bytes   bigint;
-    v_queues  text[] := p_queues;          -- by lane; null: its queue is paused, so the lane is left out
-    v_first   integer := 1;                -- one statement claims from the lanes v_first to v_last,
-    v_last    integer := cardinality(p_queues);
-    v_room    integer := p_limit;          -- up to this many jobs
-    v_next    timestamptz;
-    v_marked  integer := 0;                -- the last lane that yielded a job; then the marks of such lanes:
-    v_lanes   integer[];
-    v_at      text[];
-    v_at_id   bigint[];
-    v_start   record;
-    v_session record;
+    v_now         timestamptz;
+    v_floor       timestamptz;         -- lanes are read from this time at the latest
+    v_claimed     integer := 0;
+    v_bytes       bigint;
+    v_queues      text[] := p_queues;  -- by lane; null: its queue is paused, so the lane is left out
+    v_first       integer := 1;        -- one statement claims from the lanes v_first to v_last,
+    v_last        integer := cardinality(p_queues);
+    v_room        integer := p_limit;  -- up to this many jobs
+    v_next_due    timestamptz;
+    v_marked_lane integer := 0;        -- the last lane that yielded a job; then the marks of such lanes:
+    v_mark_lanes  integer[];
+    v_mark_ats    text[];
+    v_mark_ids    bigint[];
+    v_start       record;
+    v_session     record;
     -- for acknowledgements
-    v_acked   bigint[];
-    v_rest    bigint[];                    -- ids whose rows are not at their known ctid; null: none
-    v_lost    bigint[];
-    v_gated   bigint[];                    -- the acknowledged jobs that had gates
-    v_started timestamptz[];               -- and when they were claimed
+    v_acked       bigint[];
+    v_moved_ids   bigint[];            -- ids whose rows are not at their known ctid; null: none
+    v_lost        bigint[];
+    v_gated       bigint[];            -- the acknowledged jobs that had gates
+    v_started     timestamptz[];       -- and when they were claimed
     -- set by the seams; all are null unless the acknowledged jobs had keys, or a queue has settings
-    v_admitted bigint[];                   -- jobs that the acknowledgements have unblocked
-    v_rows    tid[];                       -- those of them that the claim takes while they are parked,
-    v_of      integer[];                   -- and their lanes
-    v_set     text[];                      -- the queues in this call that have settings
-    v_queue   text;                        -- the queue of the present lanes, if it has a limit
-    v_ids     bigint[];                    -- claimed jobs: of v_queue, or any if jobs were unblocked
-    v_tokens  bigint[];
-    v_again   timestamptz;                 -- when a rate limit allows more starts
-    v_capped  text[];                      -- these four are returned as "limited", "unread", "blocked" and "left"
-    v_unread  integer[];
-    v_blocked boolean;
-    v_left    boolean;
+    v_admitted    bigint[];            -- jobs that the acknowledgements have unblocked
+    v_rows        tid[];               -- those of them that the claim takes while they are parked,
+    v_of          integer[];           -- and their lanes
+    v_set         text[];              -- the queues in this call that have settings
+    v_queue       text;                -- the queue of the present lanes, if it has a limit
+    v_ids         bigint[];            -- claimed jobs: of v_queue, or any if jobs were unblocked
+    v_tokens      bigint[];
+    v_again       timestamptz;         -- when a rate limit allows more starts
+    v_capped      text[];              -- these four are returned as "limited", "unread", "blocked" and "left"
+    v_unread      integer[];
+    v_blocked     boolean;
+    v_left        boolean;
     {seam.claim_variables()}
 begin
     if current_setting('transaction_isolation') <> 'read committed' then
@@ -171,45 +171,45 @@ begin
     if p_ids <> '{}' then
         v_now := clock_timestamp();
         if p_tids is null then
-            v_rest := p_ids;
+            v_moved_ids := p_ids;
         elsif p_keep = 0 then
-            with gone as (
+            with deleted as (
                 delete from {schema}.job j
                  using unnest(p_ids, p_claims, p_took, p_tids) as a (id, claims, took, tid)
                  where j.ctid = a.tid and j.id - a.id = 0 and j.lease = p_session and j.claims = a.claims
                 returning j.id, j.gated, j.started_at)
             select coalesce(array_agg(g.id), '{}'), array_agg(g.id) filter (where g.gated),
                    array_agg(g.started_at) filter (where g.gated)
-              into v_acked, v_gated, v_started from gone g;
+              into v_acked, v_gated, v_started from deleted g;
         else
-            with gone as (
+            with deleted as (
                 delete from {schema}.job j
                  using unnest(p_ids, p_claims, p_took, p_tids) as a (id, claims, took, tid)
                  where j.ctid = a.tid and j.id - a.id = 0 and j.lease = p_session and j.claims = a.claims
                 returning {job_as_history}, j.gated, j.started_at, a.took),
-            kept as (
+            archived as (
                 insert into {schema}.history (finished_at, started_at, {history_columns})
                 select v_now, v_now - make_interval(secs => g.took), {g.history_columns}
-                  from gone g)
+                  from deleted g)
             select coalesce(array_agg(g.id), '{}'), array_agg(g.id) filter (where g.gated), array_agg(g.started_at) filter (where g.gated)
-              into v_acked, v_gated, v_started from gone g;
+              into v_acked, v_gated, v_started from deleted g;
         end if;
         if cardinality(v_acked) < cardinality(p_ids) then
-            v_rest := array(select x from unnest(p_ids) x where x <> all (v_acked));
+            v_moved_ids := array(select x from unnest(p_ids) x where x <> all (v_acked));
         end if;
-        if v_rest is not null then
-            with gone as (
+        if v_moved_ids is not null then
+            with deleted as (
                 delete from {schema}.job j
-                 where j.id = any (v_rest) and j.lease = p_session and j.claims = p_claims[width_bucket(j.id, p_ids)]
+                 where j.id = any (v_moved_ids) and j.lease = p_session and j.claims = p_claims[width_bucket(j.id, p_ids)]
                 returning {job_as_history}, j.gated, j.started_at, p_took[width_bucket(j.id, p_ids)] as took),
-            kept as (
+            archived as (
                 insert into {schema}.history (finished_at, started_at, steps, {history_columns})
-                select v_now, v_now - make_interval(secs => g.took), {seam.steps_for_history(gone, g, p_ids, p_keep)},
+                select v_now, v_now - make_interval(secs => g.took), {seam.steps_for_history(deleted, g, p_ids, p_keep)},
                        {g.history_columns}
-                  from gone g where p_keep > 0)
+                  from deleted g where p_keep > 0)
             select v_acked || coalesce(array_agg(g.id), '{}'), v_gated || array_agg(g.id) filter (where g.gated),
                    v_started || array_agg(g.started_at) filter (where g.gated)
-              into v_acked, v_gated, v_started from gone g;
+              into v_acked, v_gated, v_started from deleted g;
         end if;
         if cardinality(v_acked) < cardinality(p_ids) then
             select array_agg(x) into v_lost from unnest(p_ids) x where x <> all (v_acked);
@@ -238,7 +238,7 @@ begin
             for lane, id, claims, kind, payload, headers, attempts, max_attempts, crashes, suspect, timeout_s, created_at, run_at,
                 mark_at, mark_id, tid in
                 with picked as materialized (
-                    select x.*, row_number() over () as turn from (
+                    select x.*, row_number() over () as row_no from (
                     select l.ord::integer + v_first - 1 as lane, low.run_at as mark_at, low.id as mark_id, due.tid
                       from unnest(v_queues[v_first:v_last], p_priorities[v_first:v_last], p_mark_at[v_first:v_last],
                                   p_mark_id[v_first:v_last]) with ordinality as l (queue, priority, at, id, ord)
@@ -263,7 +263,7 @@ begin
                      limit v_room)
                 update {schema}.job j
                    set lease = p_session, claims = j.claims + 1, attempts = j.attempts + 1, started_at = v_now,
-                       had_slot = p.turn <= p_slots - v_claimed and (p_limit = 1 or (j.kind = any (v_session.recorded_kinds)) is not true),
+                       had_slot = p.row_no <= p_slots - v_claimed and (p_limit = 1 or (j.kind = any (v_session.recorded_kinds)) is not true),
                        run_at = least(j.run_at, v_now)
                   from picked p
                  where j.ctid = p.tid
@@ -274,16 +274,16 @@ begin
                           case when least(j.start_by, j.finish_by) < v_now then 0 else extract(epoch from j.timeout)::float8 end, j.created_at, j.run_at, p.mark_at, p.mark_id, j.ctid
             loop
                 v_claimed := v_claimed + 1;
-                if lane <> v_marked or payload is null or v_queue is not null or v_admitted is not null then  -- one test for most jobs
+                if lane <> v_marked_lane or payload is null or v_queue is not null or v_admitted is not null then  -- one test for most jobs
                     if payload is null and (v_queue is not null or (v_bytes >= p_bytes) is not true) then
                         select j.payload::text into payload from {schema}.job j where j.ctid = tid;
                         v_bytes := coalesce(v_bytes, 0) + octet_length(payload);
                     end if;
-                    if lane <> v_marked then
-                        v_marked := lane;
-                        v_lanes := v_lanes || lane;
-                        v_at := v_at || to_char(mark_at at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS.US"+00"');
-                        v_at_id := v_at_id || mark_id;
+                    if lane <> v_marked_lane then
+                        v_marked_lane := lane;
+                        v_mark_lanes := v_mark_lanes || lane;
+                        v_mark_ats := v_mark_ats || to_char(mark_at at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS.US"+00"');
+                        v_mark_ids := v_mark_ids || mark_id;
                     end if;
                     if v_queue is not null or v_admitted is not null then
                         v_ids := v_ids || id;
@@ -303,17 +303,17 @@ begin
         v_room := p_limit - v_claimed;
     end loop;
     if v_claimed < p_limit and p_foreign <> '{}' then
-        select min(soon.run_at) into v_next
+        select min(upcoming.run_at) into v_next_due
           from (select {schema}.next_own(l.queue, l.priority, v_now, p_foreign) as run_at
-                  from unnest(v_queues, p_priorities) as l (queue, priority)) soon;
+                  from unnest(v_queues, p_priorities) as l (queue, priority)) upcoming;
     elsif v_claimed < p_limit then
-        select min(soon.run_at) into v_next
+        select min(upcoming.run_at) into v_next_due
           from unnest(v_queues, p_priorities) as l (queue, priority)
          cross join lateral (
                select j.run_at from {schema}.job j
                 where j.queue = l.queue and j.priority = l.priority and j.lease is null
                   and j.run_at > v_now and j.run_at < {schema}.parked_at()
-                order by j.run_at, j.id + 0 limit 1) soon;
+                order by j.run_at, j.id + 0 limit 1) upcoming;
     end if;
 
     {seam.after_claim()}
@@ -323,13 +323,13 @@ begin
         'lost', v_lost,
         'bytes', v_bytes,
         'short', v_claimed < p_limit,
-        'next', case when isfinite(least(v_next, v_again)) then extract(epoch from least(v_next, v_again) - clock_timestamp()) end,
+        'next', case when isfinite(least(v_next_due, v_again)) then extract(epoch from least(v_next_due, v_again) - clock_timestamp()) end,
         'now', extract(epoch from v_now),
         'unread', coalesce(v_unread, '{}'),
         'limited', v_capped,
         'blocked', coalesce(v_blocked, false),
         'left', coalesce(v_left, false),
-        'marks', json_build_object('lanes', coalesce(v_lanes, '{}'), 'at', coalesce(v_at, '{}'), 'ids', coalesce(v_at_id, '{}')))::text;
+        'marks', json_build_object('lanes', coalesce(v_mark_lanes, '{}'), 'at', coalesce(v_mark_ats, '{}'), 'ids', coalesce(v_mark_ids, '{}')))::text;
     return next;
 end
 $fn$;

@@ -33,10 +33,10 @@ create or replace function {schema}.catch_up(
 ) language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 #variable_conflict use_column
 declare
-    c_near  constant integer := 200;  -- skipping this many jobs costs no more than looking up the front
-    v_front constant bigint := pg_sequence_last_value({schema}.front_of(p_queue));
+    c_min_distance constant integer := 200;  -- skipping this many jobs costs no more than looking up the front
+    v_front        constant bigint := pg_sequence_last_value({schema}.front_of(p_queue));
 begin
-    if abs(v_front::numeric - p_id) > c_near then
+    if abs(v_front::numeric - p_id) > c_min_distance then
         select f.run_at, f.id into at, id
           from (select j.* from {schema}.job j where j.id = v_front offset 0) f
          where f.queue = p_queue and f.priority = p_priority and (f.run_at, f.id) > (p_at, p_id)

@@ -48,10 +48,10 @@ begin
                coalesce(array_agg((x.deadline < statement_timestamp() + p_soon) is true) filter (where x.wanted), '{}'),
                coalesce((array_agg(x.run_at))[1], case when v_paused then v_at else v_floor end),
                coalesce((array_agg(x.id))[1], case when v_paused then v_id else 0 end),
-               bool_or(x.turn = p_most_rows) is true
+               bool_or(x.row_no = p_most_rows) is true
           into kinds, due, expiring, v_at, v_id, more
           from (select r.*
-                  from (select j.*, j.kind <> all (v_skipped) as wanted, row_number() over () as turn
+                  from (select j.*, j.kind <> all (v_skipped) as wanted, row_number() over () as row_no
                           from (select j.run_at, j.id, j.kind::text, least(j.start_by, j.finish_by) as deadline
                                   from {schema}.job j
                                  where v_paused is not true and j.queue = p_queues[i] and j.priority = p_priorities[i]
@@ -59,7 +59,7 @@ begin
                                    and (j.run_at, j.id + 0) >= (least(v_at, v_floor),
                                                                 case when v_at < v_floor then v_id else 0 end)
                                  order by j.run_at, j.id + 0 limit p_most_rows) j) r
-                 where r.wanted or r.turn = p_most_rows
+                 where r.wanted or r.row_no = p_most_rows
                  limit p_wanted[i]) x;
         mark_at := to_char(least(v_at, v_floor) at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS.US"+00"');
         mark_id := case when v_at < v_floor then v_id else 0 end;

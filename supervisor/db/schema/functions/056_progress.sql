@@ -12,13 +12,13 @@ language plpgsql {pinned_joins} as $fn$
 declare
     v_count integer;
 begin
-    with held as materialized (
-        select j.ctid as tid, array_position(p_ids, j.id) as place from {schema}.job j
+    with leased as materialized (
+        select j.ctid as tid, array_position(p_ids, j.id) as ord from {schema}.job j
          where j.id = any (p_ids) and j.lease = p_session and j.claims = p_claims[array_position(p_ids, j.id)]
            for no key update of j skip locked)
     update {schema}.job j
-       set progress = p_shares[h.place], progress_note = p_notes[h.place], progress_at = clock_timestamp()
-      from held h
+       set progress = p_shares[h.ord], progress_note = p_notes[h.ord], progress_at = clock_timestamp()
+      from leased h
      where j.ctid = h.tid;
     get diagnostics v_count = row_count;
     return v_count;

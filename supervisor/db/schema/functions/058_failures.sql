@@ -11,12 +11,12 @@
 create or replace function {schema}.failure_of(p_error text, out failure text, out type text, out message text, out place text)
 language plpgsql immutable as $fn$
 declare
-    v_line   text := left(split_part(p_error, E'\n', 1), 400);
-    v_frames text[] := string_to_array(p_error, E'\n  File "');
-    v_frame  text;
-    v_file   text;
-    v_ours   boolean;
-    v_path   text[];
+    v_line        text := left(split_part(p_error, E'\n', 1), 400);
+    v_frames      text[] := string_to_array(p_error, E'\n  File "');
+    v_frame       text;
+    v_file        text;
+    v_is_app_code boolean;
+    v_path        text[];
 begin
     -- These regular expressions avoid capture groups and bounded repeats, which would be ten times slower.
     type := split_part(v_line, ':', 1);
@@ -28,12 +28,12 @@ begin
     for i in reverse coalesce(cardinality(v_frames), 0) .. 2 loop
         v_frame := split_part(v_frames[i], E'\n', 1);
         v_file := split_part(v_frame, '"', 1);
-        v_ours := v_file not like all ('{%/site-packages/%,%/dist-packages/%,%/lib/python3%}');
-        continue when not v_ours and place <> '' or v_frame !~ '^[^"]+", line [0-9]+, in .';
+        v_is_app_code := v_file not like all ('{%/site-packages/%,%/dist-packages/%,%/lib/python3%}');
+        continue when not v_is_app_code and place <> '' or v_frame !~ '^[^"]+", line [0-9]+, in .';
         v_path := string_to_array(v_file, '/');
         v_frame := substr(v_frame, length(v_file) + 1);
         place := left(array_to_string(v_path[cardinality(v_path) - 1:], '/') || substr(v_frame, strpos(v_frame, ', in ') + 4), 200);
-        exit when v_ours;
+        exit when v_is_app_code;
     end loop;
     failure := left(md5(type || E'\n' || message || E'\n' || place), 12);
     message := replace(message, '##', '#N');  -- such as a repeated step, collect#2

@@ -36,17 +36,17 @@ create or replace function {schema}.bury_jobs(
 ) returns void
 language plpgsql {pinned_joins} as $fn$
 declare
-    v_buried   bigint[];
-    v_ended    text[];    -- their kinds
-    v_dead     bigint[];
-    v_kinds    text[];    -- of the dead
-    v_errors   text[];    -- of the dead
-    v_cleared  bigint[];  -- cancelled after a failure
-    v_parked   bigint[];  -- those that were parked
-    v_gated    bigint[];  -- those that had job.gated set
-    v_statuses text[];    -- of the gated
+    v_buried         bigint[];
+    v_buried_kinds   text[];
+    v_dead           bigint[];
+    v_dead_kinds     text[];
+    v_dead_errors    text[];
+    v_cleared        bigint[];  -- cancelled after a failure
+    v_parked         bigint[];  -- those that were parked
+    v_gated          bigint[];  -- those that had job.gated set
+    v_gated_statuses text[];
 begin
-    with gone as (
+    with deleted as (
         delete from {schema}.job j
          using unnest(p_ids, p_statuses, p_reasons, p_attempts, p_crashes, p_errors, p_entries)
                as b (id, status, reason, attempts, crashes, error, entry)
@@ -60,23 +60,23 @@ begin
                   coalesce(b.error, j.last_error) as last_error,
                   case when b.entry is null then j.errors else {schema}.append_event(j.errors, b.entry) end as errors,
                   coalesce({seam.blocked_due_at(j)}, j.run_at) as run_at),
-    kept as (
+    archived as (
         insert into {schema}.dead_letter (status, reason, finished_at, attempts, crashes, last_error, errors, priority, run_at,
                                           {buried_columns})
         select g.status, g.reason, clock_timestamp(), g.attempts, g.crashes, g.last_error, g.errors, {schema}.own_priority(g.priority),
                coalesce({seam.parked_since(g)}, g.run_at),
                {g.buried_columns}
-          from gone g)
+          from deleted g)
     select array_agg(g.id), array_agg(g.kind),
            array_agg(g.id) filter (where g.status = 'dead'), array_agg(g.kind) filter (where g.status = 'dead'),
            array_agg(coalesce(g.last_error, g.reason)) filter (where g.status = 'dead'),
            array_agg(g.id) filter (where g.status <> 'dead' and g.last_error is not null),
            array_agg(g.id) filter (where g.run_at = {parked_at}),
            array_agg(g.id) filter (where g.gated), array_agg(g.status) filter (where g.gated)
-      into v_buried, v_ended, v_dead, v_kinds, v_errors, v_cleared, v_parked, v_gated, v_statuses
-      from gone g;
+      into v_buried, v_buried_kinds, v_dead, v_dead_kinds, v_dead_errors, v_cleared, v_parked, v_gated, v_gated_statuses
+      from deleted g;
     if v_dead is not null then
-        perform {schema}.note_failures(v_dead, v_kinds, v_errors, true);
+        perform {schema}.note_failures(v_dead, v_dead_kinds, v_dead_errors, true);
     end if;
     if v_cleared is not null then
         delete from {schema}.failed_job f where f.job_id = any (v_cleared);
@@ -118,18 +118,18 @@ create or replace function {schema}.move_jobs(
 language plpgsql {pinned_joins} as $fn$
 #variable_conflict use_column
 declare
-    v_now      timestamptz := clock_timestamp();
-    r          record;
-    v_over     bigint[];  -- dead or cancelled, with
-    v_statuses text[];
-    v_reasons  text[];
-    v_attempts integer[];
-    v_crashes  integer[];
-    v_errors   text[];
-    v_entries  jsonb[];
-    v_failed   bigint[];  -- to be tried again, with
-    v_kinds    text[];
-    v_failures text[];
+    v_now           timestamptz := clock_timestamp();
+    r               record;
+    v_to_bury       bigint[];  -- dead or cancelled, with
+    v_statuses      text[];
+    v_reasons       text[];
+    v_attempts      integer[];
+    v_crashes       integer[];
+    v_errors        text[];
+    v_entries       jsonb[];
+    v_failed        bigint[];  -- to be tried again, with
+    v_failed_kinds  text[];
+    v_failed_errors text[];
     {seam.move_variables()}
 begin
     if not p_events <@ array[{run_ends}] then
@@ -141,9 +141,9 @@ begin
             select j.tid, j.id, j.queue, j.run_at, j.started_at, j.claims, j.attempts, j.max_attempts, j.crashes, j.max_crashes,
                    j.priority, j.unknown_since, j.cancel_at, j.kind, j.gated, j.fair_key,
                    m.event, m.delay_s, m.base_s, m.cap_s, o.overdue, w.diverged,
-                   case when w.diverged then substr(m.reason, 2) else m.reason end as reason,
+                   case when w.diverged then substr(m.reason, length({diverged_prefix}) + 1) else m.reason end as reason,
                    coalesce({seam.deadline_error(j, m.event, m.error, o.overdue)}, left(m.error, 10000),
-                            case when o.once and m.reason = 'result_lost'
+                            case when o.at_most_once and m.reason = 'result_lost'
                                  then 'its handler finished, but its worker died before the result was stored' end
                    ) as error,
                    j.attempts - (j.lease is not null)::integer as uncharged,
@@ -151,9 +151,9 @@ begin
                    -- 'interrupted'. A job that also has one attempt is not repeated because of another job either.
                    j.max_crashes = 0 and (m.event = 'suspect' and m.reason is distinct from 'killed'
                                           or m.event = 'interrupted' and m.reason = 'progress')
-                   or o.once and (m.event = 'released' and m.reason = 'result_lost'
+                   or o.at_most_once and (m.event = 'released' and m.reason = 'result_lost'
                                   or m.event in ('interrupted', 'suspect')
-                                     and (m.reason = 'killed' or starts_with(m.error, {recycled_prefix}))) as last,
+                                     and (m.reason = 'killed' or starts_with(m.error, {recycled_prefix}))) as is_fatal_crash,
                    case when m.event = 'unavailable' then {seam.fails_alone(j.id, j.started_at, m.reason)}
                         -- Its worker was recycled during this run and the previous two, and no step finished meanwhile.
                         when m.event = 'interrupted' and starts_with(m.error, {recycled_prefix})
@@ -166,32 +166,32 @@ begin
              cross join lateral (select x.ctid as tid, x.* from {schema}.job x where x.id = m.id offset 0) j
              cross join lateral (select m.event in ('failed', 'dead') and m.reason ^@ {diverged_prefix} as diverged) w
              cross join lateral (select {seam.is_overdue(j, m.event)} as overdue,
-                                        j.max_attempts = 1 and j.max_crashes = 0 as once) o),
+                                        j.max_attempts = 1 and j.max_crashes = 0 as at_most_once) o),
         counted as (
-            select x.*, case when x.charged then 'failed' when x.last and x.event = 'released' then 'crashed'
-                             else x.event end as ends,
+            select x.*, case when x.charged then 'failed' when x.is_fatal_crash and x.event = 'released' then 'crashed'
+                             else x.event end as ends,  -- the event that counts
                    case when x.charged or x.event in ('failed', 'dead') then x.attempts
                         when x.event <> 'waiting' then x.uncharged
                         when {seam.wait_is_no_progress(x.id)} then x.uncharged
                         else 0 end as new_attempts,  -- reaching a wait is progress, so attempts are reset
                    case when x.event = 'waiting' then 0
-                        when x.event = 'crashed' or x.last then x.crashes + 1
+                        when x.event = 'crashed' or x.is_fatal_crash then x.crashes + 1
                         else x.crashes end as new_crashes,
                    -- A released job did not run, so its kind may still be unknown. Any other event proves that a
                    -- handler exists.
                    case when x.event = 'unknown' then coalesce(x.unknown_since, v_now)
-                        when x.event in ('released', 'held') then x.unknown_since end as since
+                        when x.event in ('released', 'held') then x.unknown_since end as new_unknown_since
               from reported x offset 0),
-        judged as materialized (
+        decided as materialized (
             select x.*, x.ends = 'suspect' or x.event = 'failed' and x.reason is not distinct from 'memory' as stays_alone,
                    case when x.overdue then 'deadline'
                         when x.cancel_at is not null then 'operator'
                         when x.ends = 'expired' then 'expired'
                         when x.ends = 'dead' then coalesce(x.reason, 'cancel')
                         when x.ends = 'failed' and x.attempts >= x.max_attempts then 'attempts'
-                        when x.ends = 'crashed' and x.new_crashes >= x.max_crashes or x.last then 'crashes'
-                        when x.ends = 'unknown' and v_now - x.since > make_interval(secs => p_limit_s)
-                        then case when x.reason = 'no_key' then x.reason else 'unknown_kind' end end as over,
+                        when x.ends = 'crashed' and x.new_crashes >= x.max_crashes or x.is_fatal_crash then 'crashes'
+                        when x.ends = 'unknown' and v_now - x.new_unknown_since > make_interval(secs => p_limit_s)
+                        then case when x.reason = 'no_key' then x.reason else 'unknown_kind' end end as bury_reason,
                    case when x.error is not null
                         then jsonb_build_object('at', v_now, 'event', x.ends, 'attempt', x.attempts, 'claims', x.claims,
                                                 'began', x.started_at, 'error', {short_error})
@@ -210,7 +210,7 @@ begin
                                    else j.priority end,
                    suspect = x.stays_alone
                              or j.priority > {suspects} / 2 and x.ends not in ('failed', 'dead', 'snoozed', 'waiting', 'unavailable'),
-                   unknown_since = x.since,
+                   unknown_since = x.new_unknown_since,
                    headers = {core.headers_after(j, x)},
                    -- The start deadline applies only to the first start. A job that was claimed too late had none,
                    -- even if its machine was lost before it could say so.
@@ -225,34 +225,34 @@ begin
                        when x.ends in ('unavailable', 'held') then {parked_at}
                        when x.ends = 'waiting' then greatest(v_now, least({seam.wait_ends_at(x.id)}, v_now + make_interval(secs => x.delay_s)))
                        -- The delay is clamped between zero and ten years, so any value can be stored, even NaN.
-                       when x.delay_s is not null and not x.charged then v_now + make_interval(secs => least(greatest(x.delay_s, 0), 315360000))
+                       when x.delay_s is not null and not x.charged then v_now + make_interval(secs => least(greatest(x.delay_s, 0), 3650 * 86400))
                        when x.ends = 'failed' then v_now + {schema}.backoff(x.attempts, x.base_s, x.cap_s)
                        when x.ends = 'crashed' then v_now + {schema}.backoff(x.new_crashes, x.base_s, x.cap_s)
                        -- Unknown kind: leave the job for a worker that has its handler. Growing delays keep many such
                        -- jobs cheap.
-                       else v_now + make_interval(secs => least(300, greatest(1, extract(epoch from v_now - x.since))) * {jitter}) end,
+                       else v_now + make_interval(secs => least(300, greatest(1, extract(epoch from v_now - x.new_unknown_since))) * {jitter}) end,
                    last_error = coalesce(x.error, j.last_error),
                    errors = case when x.error is null then j.errors else {schema}.append_event(j.errors, x.entry) end
-              from judged x
-             where j.ctid = x.tid and x.over is null
-            returning j.id, j.run_at, j.start_by, x.kind, x.gated, x.fair_key, x.started_at, x.ends, x.over, x.reason, x.delay_s, x.error,
+              from decided x
+             where j.ctid = x.tid and x.bury_reason is null
+            returning j.id, j.run_at, j.start_by, x.kind, x.gated, x.fair_key, x.started_at, x.ends, x.bury_reason, x.reason, x.delay_s, x.error,
                       j.attempts, j.crashes, null::jsonb as entry, x.run_at as was_due)
         select * from queued
         union all
-        select x.id, null, null, x.kind, x.gated, x.fair_key, x.started_at, x.ends, x.over, x.reason, x.delay_s, x.error,
+        select x.id, null, null, x.kind, x.gated, x.fair_key, x.started_at, x.ends, x.bury_reason, x.reason, x.delay_s, x.error,
                x.new_attempts, x.new_crashes, x.entry, x.run_at
-          from judged x where x.over is not null
+          from decided x where x.bury_reason is not null
     loop
         id := r.id;
         {seam.run_ended(r)}
-        if r.over is not null then
-            if r.over = 'rejected' then  -- a bad deploy is no reason to reject an order
-                r.over := case when {seam.has_diverged_child(r.id)} then 'jobs' else r.over end;
+        if r.bury_reason is not null then
+            if r.bury_reason = 'rejected' then  -- a bad deploy is no reason to reject an order
+                r.bury_reason := case when {seam.has_diverged_child(r.id)} then 'jobs' else r.bury_reason end;
             end if;
-            status := case when r.over in ('operator', 'expired', 'rejected') then 'cancelled' else 'dead' end;
-            v_over := v_over || id;
+            status := case when r.bury_reason in ('operator', 'expired', 'rejected') then 'cancelled' else 'dead' end;
+            v_to_bury := v_to_bury || id;
             v_statuses := v_statuses || status;
-            v_reasons := v_reasons || r.over;
+            v_reasons := v_reasons || r.bury_reason;
             v_attempts := v_attempts || r.attempts;
             v_crashes := v_crashes || r.crashes;
             v_errors := v_errors || r.error;
@@ -262,8 +262,8 @@ begin
         end if;
         if r.ends in ('failed', 'crashed') and r.error is not null then
             v_failed := v_failed || id;
-            v_kinds := v_kinds || r.kind;
-            v_failures := v_failures || r.error;
+            v_failed_kinds := v_failed_kinds || r.kind;
+            v_failed_errors := v_failed_errors || r.error;
         end if;
         {seam.requeued(r, v_now)}
         status := 'queued';
@@ -271,10 +271,10 @@ begin
     end loop;
     {seam.runs_ended()}
     if v_failed is not null then
-        perform {schema}.note_failures(v_failed, v_kinds, v_failures, false);
+        perform {schema}.note_failures(v_failed, v_failed_kinds, v_failed_errors, false);
     end if;
-    if v_over is not null then
-        perform {schema}.bury_jobs(v_over, v_statuses, v_reasons, v_attempts, v_crashes, v_errors, v_entries);
+    if v_to_bury is not null then
+        perform {schema}.bury_jobs(v_to_bury, v_statuses, v_reasons, v_attempts, v_crashes, v_errors, v_entries);
     end if;
     {seam.moved()}
 end
@@ -309,16 +309,16 @@ create or replace function {schema}.settle(
 language plpgsql {pinned_joins} as $fn$
 #variable_conflict use_column
 declare
-    v_done    bigint[];
-    v_gated   bigint[];
-    v_started timestamptz[];
-    v_admitted bigint[];
-    v_ends    record;
-    v_queued  bigint[];
-    r         record;
-    v_queues  text[];  -- of the jobs that are due again, with
-    v_lanes   smallint[];
-    v_places  timestamptz[];
+    v_done       bigint[];
+    v_gated      bigint[];
+    v_started    timestamptz[];
+    v_admitted   bigint[];
+    v_outcomes   record;
+    v_queued     bigint[];
+    r            record;
+    v_queues     text[];  -- of the jobs that are due again, with
+    v_priorities smallint[];
+    v_run_ats    timestamptz[];
 begin
     if current_setting('transaction_isolation') <> 'read committed' then
         raise exception 'settle needs READ COMMITTED, not %', current_setting('transaction_isolation') using errcode = 'QS002';
@@ -328,30 +328,30 @@ begin
            array_agg(m.event) filter (where not m.done) as events, array_agg(m.error) filter (where not m.done) as errors,
            array_agg(m.reason) filter (where not m.done) as reasons, array_agg(m.delay_s) filter (where not m.done) as delays_s,
            array_agg(m.base_s) filter (where not m.done) as bases_s, array_agg(m.cap_s) filter (where not m.done) as caps_s
-      into v_ends
+      into v_outcomes
       from (select distinct on (m.id, m.claims) m.*, m.event = 'done' as done
               from unnest(p_ids, p_claims, p_events, p_errors, p_reasons, p_delays_s, p_bases_s, p_caps_s) with ordinality
-                   as m (id, claims, event, error, reason, delay_s, base_s, cap_s, place)
-             order by m.id, m.claims, m.place) m
+                   as m (id, claims, event, error, reason, delay_s, base_s, cap_s, ord)
+             order by m.id, m.claims, m.ord) m
      cross join lateral (select from {schema}.job j where j.id = m.id and j.lease = p_session and j.claims = m.claims for update) locked;
-    v_done := v_ends.done;
+    v_done := v_outcomes.done;
     if v_done is not null then
-        with gone as (delete from {schema}.job j where j.id = any (v_done) returning {job_as_history}, j.gated, j.started_at),
-        kept as (
+        with deleted as (delete from {schema}.job j where j.id = any (v_done) returning {job_as_history}, j.gated, j.started_at),
+        archived as (
             insert into {schema}.history (finished_at, started_at, {history_columns})
-            select clock_timestamp(), g.started_at, {g.history_columns} from gone g where p_keep > 0)
+            select clock_timestamp(), g.started_at, {g.history_columns} from deleted g where p_keep > 0)
         select array_agg(g.id) filter (where g.gated), array_agg(g.started_at) filter (where g.gated)
-          into v_gated, v_started from gone g;
+          into v_gated, v_started from deleted g;
         {seam.done(v_done, v_gated, v_started, clock_timestamp(), false, v_admitted)}
         return query select unnest(v_done), 'done', null::float8;
     end if;
-    if v_ends.ids is null then
+    if v_outcomes.ids is null then
         return;
     end if;
     for id, status in
         select m.id, m.status
-          from {schema}.move_jobs(v_ends.ids, v_ends.events, v_ends.errors, v_ends.reasons, v_ends.delays_s, v_ends.bases_s,
-                                  v_ends.caps_s, p_limit_s, null) m
+          from {schema}.move_jobs(v_outcomes.ids, v_outcomes.events, v_outcomes.errors, v_outcomes.reasons, v_outcomes.delays_s, v_outcomes.bases_s,
+                                  v_outcomes.caps_s, p_limit_s, null) m
     loop
         if status = 'queued' then
             v_queued := v_queued || id;
@@ -373,15 +373,15 @@ begin
         due_in_s := extract(epoch from nullif(coalesce(r.due_at, r.run_at), {parked_at}) - clock_timestamp());
         if due_in_s <= 0 then
             v_queues := v_queues || r.queue;
-            v_lanes := v_lanes || r.priority;
-            v_places := v_places || r.run_at;
+            v_priorities := v_priorities || r.priority;
+            v_run_ats := v_run_ats || r.run_at;
         end if;
         return next;
     end loop;
     if v_queues is not null then
         -- Released jobs may be behind other workers' low-water marks. The wake-up tells them how far to rewind.
         perform {schema}.wake(b.queue, array_agg(distinct b.priority), min(b.at))
-           from unnest(v_queues, v_lanes, v_places) as b (queue, priority, at)
+           from unnest(v_queues, v_priorities, v_run_ats) as b (queue, priority, at)
           group by b.queue;
     end if;
 end

@@ -21,29 +21,29 @@ create or replace function {schema}.put_back(
 language plpgsql {pinned_joins} set enable_sort = off set enable_material = off as $fn$
 #variable_conflict use_column
 declare
-    v_now   timestamptz := clock_timestamp();
-    v_seen  integer;
-    v_moved integer;
-    v_left  integer := p_limit;
-    v_gated bigint[];
-    v_at    timestamptz[];
+    v_now       timestamptz := clock_timestamp();
+    v_rows_read integer;
+    v_moved     integer;
+    v_rows_left integer := p_limit;
+    v_gated     bigint[];
+    v_run_ats   timestamptz[];
 begin
     moved := 0;
     for i in 1 .. coalesce(cardinality(p_queues), 0) loop
-        exit when v_left <= 0;
+        exit when v_rows_left <= 0;
         continue when exists (select from {schema}.queue q where q.name = p_queues[i]);
-        with ahead as materialized (
+        with scanned as materialized (
             select j.ctid as tid, j.kind from {schema}.job j
              where j.queue = p_queues[i] and j.priority = p_priorities[i] and j.lease is null
                and j.run_at <= v_now - make_interval(secs => p_due_s)
                and (j.run_at, j.id + 0) >= (p_mark_at[i], p_mark_id[i])
-             order by j.run_at, j.id + 0 limit v_left),
-        strange as materialized (
-            select j.ctid as tid from ahead a join {schema}.job j on j.ctid = a.tid
+             order by j.run_at, j.id + 0 limit v_rows_left),
+        unhandled as materialized (
+            select j.ctid as tid from scanned a join {schema}.job j on j.ctid = a.tid
              where a.kind <> all (p_known) and j.lease is null and j.cancel_at is null
                and (j.unknown_since is null or j.unknown_since > v_now - make_interval(secs => p_limit_s))
                for no key update of j skip locked),
-        put as (
+        postponed_jobs as (
             update {schema}.job j
                set run_at = v_now + make_interval(secs =>
                        least(300, greatest(1, coalesce(extract(epoch from v_now - j.unknown_since), 0))) * {jitter}),
@@ -51,19 +51,19 @@ begin
                    last_error = case when j.unknown_since is null
                                      then format('no handler for kind %L in the worker that found it: postponed for a worker that has one', j.kind)
                                      else j.last_error end
-              from strange s
+              from unhandled s
              where j.ctid = s.tid
             returning j.id, j.run_at, j.gated)
-        select (select count(*) from ahead), count(*), array_agg(p.id order by p.id) filter (where p.gated),
+        select (select count(*) from scanned), count(*), array_agg(p.id order by p.id) filter (where p.gated),
                array_agg(p.run_at order by p.id) filter (where p.gated)
-          into v_seen, v_moved, v_gated, v_at from put p;
+          into v_rows_read, v_moved, v_gated, v_run_ats from postponed_jobs p;
         for n in 1 .. coalesce(cardinality(v_gated), 0) loop
-            {seam.postponed(v_gated[n], v_at[n])}
+            {seam.postponed(v_gated[n], v_run_ats[n])}
         end loop;
-        v_left := v_left - v_seen;
+        v_rows_left := v_rows_left - v_rows_read;
         moved := moved + v_moved;
     end loop;
-    more := v_left <= 0;
+    more := v_rows_left <= 0;
     return next;
 end
 $fn$;
@@ -82,10 +82,10 @@ declare
     v_now   timestamptz := clock_timestamp();
     v_lane  record;
     v_moved integer;
-    v_all   integer := 0;
+    v_total integer := 0;
 begin
     for v_lane in select l.queue, l.priority from {schema}.lane l loop
-        with away as materialized (
+        with postponed_jobs as materialized (
             select j.ctid as tid from {schema}.job j
              where j.queue = v_lane.queue and j.priority = v_lane.priority and j.lease is null
                and j.run_at > v_now and j.run_at <= v_now + interval '450 s'
@@ -93,13 +93,13 @@ begin
                and not exists (select from {schema}.gated g where j.gated and g.job_id = j.id and g.rate_key is not null offset 0)
              order by j.run_at, j.id + 0
                for no key update skip locked)
-        update {schema}.job j set run_at = v_now, unknown_since = null from away a where j.ctid = a.tid;
+        update {schema}.job j set run_at = v_now, unknown_since = null from postponed_jobs a where j.ctid = a.tid;
         get diagnostics v_moved = row_count;
         if v_moved > 0 then
             perform {schema}.wake(v_lane.queue, array[v_lane.priority], v_now);
-            v_all := v_all + v_moved;
+            v_total := v_total + v_moved;
         end if;
     end loop;
-    return v_all;
+    return v_total;
 end
 $fn$;

@@ -14,44 +14,44 @@ declare
     v_queue    text := '';
     v_priority smallint := -32768;
     v_added    integer := 0;
-    v_found    record;
-    v_known    record;
+    v_new_lane record;
+    v_lane     record;
 begin
-    for v_known in
+    for v_lane in
         select l.queue, l.priority, l.mark_at, l.mark_id from {schema}.lane l where l.seen_at < clock_timestamp() - interval '1 day'
     loop
         if exists (select from {schema}.job j
-                    where j.queue = v_known.queue and j.priority = v_known.priority
-                      and (j.run_at, j.id + 0) >= (v_known.mark_at, v_known.mark_id)) then
-            update {schema}.lane l set seen_at = clock_timestamp() where l.queue = v_known.queue and l.priority = v_known.priority;
+                    where j.queue = v_lane.queue and j.priority = v_lane.priority
+                      and (j.run_at, j.id + 0) >= (v_lane.mark_at, v_lane.mark_id)) then
+            update {schema}.lane l set seen_at = clock_timestamp() where l.queue = v_lane.queue and l.priority = v_lane.priority;
         else
-            delete from {schema}.lane l where l.queue = v_known.queue and l.priority = v_known.priority;
+            delete from {schema}.lane l where l.queue = v_lane.queue and l.priority = v_lane.priority;
         end if;
     end loop;
-    for v_known in
-        (select l.queue, l.priority, false as last from {schema}.lane l order by l.queue, l.priority)
+    for v_lane in
+        (select l.queue, l.priority, false as is_end from {schema}.lane l order by l.queue, l.priority)
         union all
         select null, null, true
     loop
         loop
-            if v_known.last then
-                select j.queue, j.priority into v_found from {schema}.job j
+            if v_lane.is_end then
+                select j.queue, j.priority into v_new_lane from {schema}.job j
                  where (j.queue, j.priority) > (v_queue, v_priority)
                  order by j.queue, j.priority, j.run_at, j.id + 0 limit 1;
             else
-                select j.queue, j.priority into v_found from {schema}.job j
-                 where (j.queue, j.priority) > (v_queue, v_priority) and (j.queue, j.priority) < (v_known.queue, v_known.priority)
+                select j.queue, j.priority into v_new_lane from {schema}.job j
+                 where (j.queue, j.priority) > (v_queue, v_priority) and (j.queue, j.priority) < (v_lane.queue, v_lane.priority)
                  order by j.queue, j.priority, j.run_at, j.id + 0 limit 1;
             end if;
             exit when not found;
-            insert into {schema}.lane (queue, priority) values (v_found.queue, v_found.priority) on conflict do nothing;
+            insert into {schema}.lane (queue, priority) values (v_new_lane.queue, v_new_lane.priority) on conflict do nothing;
             v_added := v_added + 1;
-            v_queue := v_found.queue;
-            v_priority := v_found.priority;
+            v_queue := v_new_lane.queue;
+            v_priority := v_new_lane.priority;
         end loop;
-        if not v_known.last then
-            v_queue := v_known.queue;
-            v_priority := v_known.priority;
+        if not v_lane.is_end then
+            v_queue := v_lane.queue;
+            v_priority := v_lane.priority;
         end if;
     end loop;
     return v_added;
@@ -71,12 +71,12 @@ returns table (ord integer, mark_at timestamptz, mark_id bigint, due boolean, ne
 language plpgsql {pinned_scans} set enable_sort = off as $fn$
 #variable_conflict use_column
 declare
-    v_now    timestamptz;
-    v_floor  timestamptz;
-    v_set    text[];  -- the queues in this call that have settings
-    v_paused text[];
+    v_now        timestamptz;
+    v_floor      timestamptz;
+    v_configured text[];  -- the queues in this call that have settings
+    v_paused     text[];
 begin
-    select array_agg(q.name), array_agg(q.name) filter (where q.paused_at is not null) into v_set, v_paused
+    select array_agg(q.name), array_agg(q.name) filter (where q.paused_at is not null) into v_configured, v_paused
       from {schema}.queue q where q.name = any (p_queues);
     for i in 1 .. coalesce(cardinality(p_queues), 0) loop
         v_now := clock_timestamp();
@@ -93,7 +93,7 @@ begin
             mark_id := 0;
         end if;
         cost_ms := extract(epoch from clock_timestamp() - v_now) * 1000;
-        if due and p_queues[i] = any (v_set) then
+        if due and p_queues[i] = any (v_configured) then
             due := {schema}.free_places(p_queues[i]) is distinct from 0;
         end if;
         next_s := null;
@@ -137,12 +137,12 @@ create or replace function {schema}.sweep(
 language plpgsql {pinned_joins} set enable_sort = off as $fn$
 #variable_conflict use_column
 declare
-    v_ids   bigint[];
-    v_id    bigint;
-    v_job   {schema}.job;
-    v_unstarted boolean;
-    v_live  boolean;
-    v_lanes smallint[] := array[p_priority];  -- the lanes to wake: a suspect has a lane of its own
+    v_ids        bigint[];
+    v_id         bigint;
+    v_job        {schema}.job;
+    v_unstarted  boolean;
+    v_is_open    boolean;
+    v_priorities smallint[] := array[p_priority];  -- the lanes to wake: a suspect has a lane of its own
 begin
     select array_agg(x.id) into v_ids from (
         select j.id from {schema}.job j
@@ -165,9 +165,9 @@ begin
             what := 'moved';
             status := 'queued';
         else
-            select s.closed_at is null, s.closed_as = 'ended' or {schema}.is_unstarted(v_job) into v_live, v_unstarted
+            select s.closed_at is null, s.closed_as = 'ended' or {schema}.is_unstarted(v_job) into v_is_open, v_unstarted
               from {schema}.session s where s.id = v_job.lease;
-            continue when v_live;
+            continue when v_is_open;
             what := case when v_unstarted then 'released'
                          when v_job.priority > {suspects} / 2 and v_job.had_slot or v_job.max_crashes = 0 then 'crashed'
                          when not v_job.had_slot or v_job.crashes + 1 >= v_job.max_crashes then 'suspect'
@@ -177,13 +177,13 @@ begin
                      else format('lease passed: session %s was not renewed in time (its supervisor or its machine was lost)', v_job.lease) end,
                 null, null, p_base_s, p_cap_s, null, p_front);
             if what = 'suspect' and status = 'queued' then
-                v_lanes := array[p_priority, p_priority + {suspects}];
+                v_priorities := array[p_priority, p_priority + {suspects}];
             end if;
         end if;
         return next;
     end loop;
     if v_ids is not null then
-        perform {schema}.wake(p_queue, v_lanes, coalesce(p_front, p_lo_at));
+        perform {schema}.wake(p_queue, v_priorities, coalesce(p_front, p_lo_at));
     end if;
 end
 $fn$;
@@ -246,19 +246,19 @@ create or replace function {schema}.sweep_ended(
 ) returns table (held integer, released integer, under_way integer, asked_at timestamptz)
 language plpgsql {pinned_joins} set enable_sort = off as $fn$
 declare
-    c_page     constant integer := 1000;
-    v_sessions bigint[] := array(select s.id from {schema}.session s where s.parent = p_parent and s.closed_as = 'ended');
-    v_at       timestamptz;
-    v_id       bigint;
-    v_ats      timestamptz[];
-    v_ids      bigint[];
-    v_held     bigint[];
-    v_free     integer;
-    v_leased   boolean;
-    v_run      integer;  -- how many unclaimed rows have followed each other
-    v_due      timestamptz;
-    v_one      bigint;
-    v_job      {schema}.job;
+    c_page_size        constant integer := 1000;
+    v_sessions         bigint[] := array(select s.id from {schema}.session s where s.parent = p_parent and s.closed_as = 'ended');
+    v_after_at         timestamptz;
+    v_after_id         bigint;
+    v_run_ats          timestamptz[];
+    v_ids              bigint[];
+    v_held_ids         bigint[];
+    v_runnable         integer;
+    v_any_leased       boolean;
+    v_unclaimed_streak integer;  -- how many unclaimed rows have followed each other
+    v_wake_at          timestamptz;
+    v_job_id           bigint;
+    v_job              {schema}.job;
 begin
     asked_at := clock_timestamp();
     -- Count these before reading the jobs. Then the jobs of every claim that has ended by now are seen below.
@@ -268,35 +268,35 @@ begin
     held := 0;
     released := 0;
     for i in 1 .. case when v_sessions = '{}' then 0 else coalesce(cardinality(p_queues), 0) end loop
-        v_at := p_mark_at[i];
-        v_id := p_mark_id[i] - 1;
-        v_run := 0;
-        v_due := null;
+        v_after_at := p_mark_at[i];
+        v_after_id := p_mark_id[i] - 1;
+        v_unclaimed_streak := 0;
+        v_wake_at := null;
         loop
             select array_agg(x.run_at), array_agg(x.id), count(*) filter (where x.kind <> all (p_foreign)),
                    bool_or(x.lease is not null), array_agg(x.id) filter (where x.lease = any (v_sessions))
-              into v_ats, v_ids, v_free, v_leased, v_held
+              into v_run_ats, v_ids, v_runnable, v_any_leased, v_held_ids
               from (select j.run_at, j.id, j.lease, j.kind from {schema}.job j
                      where j.queue = p_queues[i] and j.priority = p_priorities[i]
-                       and (j.run_at, j.id + 0) > (v_at, v_id) and j.run_at <= asked_at
-                     order by j.run_at, j.id + 0 limit c_page) x;
+                       and (j.run_at, j.id + 0) > (v_after_at, v_after_id) and j.run_at <= asked_at
+                     order by j.run_at, j.id + 0 limit c_page_size) x;
             exit when v_ids is null;
-            foreach v_one in array coalesce(v_held, '{}') loop
+            foreach v_job_id in array coalesce(v_held_ids, '{}') loop
                 held := held + 1;
                 select j.* into v_job from {schema}.job j
-                 where j.id = v_one and j.lease = any (v_sessions) for update skip locked;  -- see db/README.md
+                 where j.id = v_job_id and j.lease = any (v_sessions) for update skip locked;  -- see db/README.md
                 continue when v_job.id is null;
                 perform {schema}.move(v_job, 'released', null, null, null, 0, 0, null, null);
-                v_due := least(v_due, (select j.run_at from {schema}.job j where j.id = v_one));
+                v_wake_at := least(v_wake_at, (select j.run_at from {schema}.job j where j.id = v_job_id));
                 released := released + 1;
             end loop;
-            v_run := case when v_leased then 0 else v_run + v_free end;
-            exit when cardinality(v_ids) < c_page or v_run >= p_reach;
-            v_at := v_ats[c_page];
-            v_id := v_ids[c_page];
+            v_unclaimed_streak := case when v_any_leased then 0 else v_unclaimed_streak + v_runnable end;
+            exit when cardinality(v_ids) < c_page_size or v_unclaimed_streak >= p_reach;
+            v_after_at := v_run_ats[c_page_size];
+            v_after_id := v_ids[c_page_size];
         end loop;
-        if v_due is not null then
-            perform {schema}.wake(p_queues[i], array[p_priorities[i]], v_due);
+        if v_wake_at is not null then
+            perform {schema}.wake(p_queues[i], array[p_priorities[i]], v_wake_at);
         end if;
     end loop;
     return next;

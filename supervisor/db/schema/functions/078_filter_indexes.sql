@@ -82,38 +82,38 @@ create or replace function {schema}.ids_by_tags(p_filter jsonb, p_after bigint, 
                                                 out ids bigint[], out tagged boolean)
 language plpgsql stable set enable_bitmapscan = off as $fn$
 declare
-    c_sample constant integer := 1000;
-    c_tags   constant text[] := array(select jsonb_array_elements_text(p_filter -> 'tags'));
-    c_next   constant text := {schema}.next_by_id(p_after, 'id');
-    v_since  timestamptz;
-    v_until  timestamptz;
-    v_table  text;
-    v_tagged text;
-    v_rare   boolean;
-    v_found  bigint[];
+    c_sample_size constant integer := 1000;
+    c_tags        constant text[] := array(select jsonb_array_elements_text(p_filter -> 'tags'));
+    c_next_page   constant text := {schema}.next_by_id(p_after, 'id');
+    v_since       timestamptz;
+    v_until       timestamptz;
+    v_table       text;
+    v_tag_source  text;
+    v_is_rare     boolean;
+    v_page_ids    bigint[];
 begin
     ids := '{}';
     tagged := true;
     if p_filter -> 'status' ? 'done' then
-        select s.since, s.until into v_since, v_until from {schema}.done_span(p_after, p_upto, greatest(p_most, c_sample), p_from) s;
+        select s.since, s.until into v_since, v_until from {schema}.done_span(p_after, p_upto, greatest(p_most, c_sample_size), p_from) s;
     end if;
-    for v_table, v_tagged in
+    for v_table, v_tag_source in
         select t.rows, coalesce(t.tagged, '(select id from ' || t.rows || ' where tags @> $1 offset 0) x')
           from (values ('{queued, scheduled, waiting, running}'::text[], '{schema}.job', null),
                        ('{dead, cancelled}', '{schema}.dead_letter', null),
                        (array['done'], '(select * from {schema}.history where finished_at between $5 and $6) h',
-                        '{schema}.done_with_tags($1) as id')) as t (words, rows, tagged)
-         where p_filter -> 'status' ?| t.words
+                        '{schema}.done_with_tags($1) as id')) as t (statuses, rows, tagged)
+         where p_filter -> 'status' ?| t.statuses
     loop
         execute 'select count(*) = $4 and count(*) filter (where tags @> $1) < $4 / 100
-                   from (select tags from ' || v_table || ' where ' || c_next || ') x'
-           into v_rare using c_tags, p_after, p_upto, c_sample, v_since, v_until;
-        perform set_config('enable_bitmapscan', v_rare::text, true);
-        execute 'select array(select id from ' || case when v_rare then v_tagged else v_table end || ' where ' || c_next || ')'
-           into v_found using c_tags, p_after, p_upto, p_most, v_since, v_until;
+                   from (select tags from ' || v_table || ' where ' || c_next_page || ') x'
+           into v_is_rare using c_tags, p_after, p_upto, c_sample_size, v_since, v_until;
+        perform set_config('enable_bitmapscan', v_is_rare::text, true);
+        execute 'select array(select id from ' || case when v_is_rare then v_tag_source else v_table end || ' where ' || c_next_page || ')'
+           into v_page_ids using c_tags, p_after, p_upto, p_most, v_since, v_until;
         perform set_config('enable_bitmapscan', 'off', true);
-        ids := ids || v_found;
-        tagged := tagged and v_rare;
+        ids := ids || v_page_ids;
+        tagged := tagged and v_is_rare;
     end loop;
     ids := {schema}.next_of(ids, p_after, p_upto, p_most);
 end
@@ -150,10 +150,10 @@ declare
 begin
     if p_filter ? 'within' or not (p_filter -> 'status' ?& '{dead, cancelled}' or p_filter ?| '{kind, queue}') then
         v_ids := array(
-            select d.id from unnest('{dead, cancelled}'::text[]) as s (word)
-             cross join lateral (select x.id from {schema}.dead_letter x where x.status || '' = s.word and x.finished_at >= p_from
+            select d.id from unnest('{dead, cancelled}'::text[]) as s (status)
+             cross join lateral (select x.id from {schema}.dead_letter x where x.status || '' = s.status and x.finished_at >= p_from
                                   order by x.finished_at limit p_most + 1) d
-             where p_filter -> 'status' ? s.word limit p_most + 1);
+             where p_filter -> 'status' ? s.status limit p_most + 1);
     end if;
     return case when cardinality(v_ids) <= p_most then v_ids end;
 end

@@ -84,16 +84,16 @@ create or replace function {schema}.read_jobs(
     out ids bigint[], out edge bigint, out looked bigint, out short boolean
 ) language plpgsql stable as $fn$
 declare
-    c_next   constant text := case when p_among is null then {schema}.next_by_id(p_after, 'id') else ' id = any ({p_among}) ' end;
-    c_named  constant text := p_by || $$ collate "POSIX" = {p_filter} ->> {p_by} and $$
+    c_next_by_id    constant text := case when p_among is null then {schema}.next_by_id(p_after, 'id') else ' id = any ({p_among}) ' end;
+    c_next_by_name  constant text := p_by || $$ collate "POSIX" = {p_filter} ->> {p_by} and $$
                               || replace({schema}.next_by_id(p_after, 'id + 0'), '{p_window}', '{p_few}');
-    v_sign   constant integer := case when p_after is null then -1 else 1 end;  -- the direction of reading
-    v_done   timestamptz[] := '{}';  -- when the done jobs of p_among finished
-    v_open   timestamptz := '-infinity';  -- from when on the history is read by id
-    v_since  timestamptz;
-    v_until  timestamptz;
-    v_queued bigint[];
-    v_dead   bigint[];
+    v_sign          constant integer := case when p_after is null then -1 else 1 end;  -- the direction of reading
+    v_done_times    timestamptz[] := '{}';       -- when the done jobs of p_among finished
+    v_indexed_until timestamptz := '-infinity';  -- from when on the history is read by id
+    v_since         timestamptz;
+    v_until         timestamptz;
+    v_queued        bigint[];
+    v_dead          bigint[];
 begin
     if p_among is null then
         v_queued := {schema}.next_of({schema}.few_queued(p_filter, p_window), p_after, p_upto, p_few);
@@ -101,16 +101,16 @@ begin
             v_dead := {schema}.next_of({schema}.few_dead(p_filter, p_from, p_window), p_after, p_upto, p_few);
         end if;
         if p_filter -> 'status' ? 'done' then
-            v_open := case when p_by is null then v_open else {schema}.indexed_until() end;
-            select s.since, s.until into v_since, v_until from {schema}.done_span(p_after, p_upto, p_window, greatest(v_open, p_from)) s;
+            v_indexed_until := case when p_by is null then v_indexed_until else {schema}.indexed_until() end;
+            select s.since, s.until into v_since, v_until from {schema}.done_span(p_after, p_upto, p_window, greatest(v_indexed_until, p_from)) s;
         end if;
     end if;
     if p_filter -> 'status' ? 'done' then
-        v_done := {schema}.done_at(p_among);
+        v_done_times := {schema}.done_at(p_among);
     end if;
     -- A variable's name in braces stands for its position in the using list (READ_JOBS_VALUES in constants.py).
     execute format($read$
-        with seen as materialized (
+        with scanned as materialized (
             select x.id, x.source, %s as fits
               from ((select 1 as source, case when lease is null then 'queued' else 'running' end as status, gated,
                             null::timestamptz as finished_at, started_at, {history_columns} from {schema}.job
@@ -121,26 +121,26 @@ begin
                     union all
                     (select 3, 'done', false, finished_at, started_at, {history_columns} from {schema}.history
                       where case when {p_among} is null then finished_at between {v_since} and {v_until}
-                                 else {v_done} <> '{}' and finished_at = any ({v_done}) end
+                                 else {v_done_times} <> '{}' and finished_at = any ({v_done_times}) end
                         and %s)
                     union all
                     (select 4, 'done', false, finished_at, started_at, {history_columns}
-                       from {schema}.done_by({p_by}, {p_filter} ->> {p_by}, {p_from}, {v_open}, {p_after}, {p_upto}, {p_few})
-                      where {v_open} > {p_from})) x),
+                       from {schema}.done_by({p_by}, {p_filter} ->> {p_by}, {p_from}, {v_indexed_until}, {p_after}, {p_upto}, {p_few})
+                      where {v_indexed_until} > {p_from})) x),
         read as (  -- up to this id, all tables are read
             select coalesce({p_among}[{p_window}], {v_sign} * min(t.last)) as edge,
                    {p_among}[{p_window}] is not null or min(t.last) = min(t.last) filter (where t.n = {p_few}) as short
-              from (select max({v_sign} * id) as last, count(*) as n from seen
+              from (select max({v_sign} * id) as last, count(*) as n from scanned
                      where {p_among} is null group by source having count(*) in ({p_window}, {p_few})
                     union all
                     select {v_sign} * {v_queued}[{p_few}], {p_few}) t)  -- a feature's row may name a job that has ended
-        select array(select id from seen where fits and {v_sign} * id <= {v_sign} * coalesce(read.edge, id)
+        select array(select id from scanned where fits and {v_sign} * id <= {v_sign} * coalesce(read.edge, id)
                       order by {v_sign} * id limit {p_most}),
-               read.edge, (select count(*) from seen), read.short
+               read.edge, (select count(*) from scanned), read.short
           from read
         $read$, {schema}.fits_filter(),
-        case when v_queued is not null then ' id = any ({v_queued}) ' when p_by = 'kind' then c_named else c_next end,
-        case when v_dead is not null then ' id = any ({v_dead}) ' else coalesce(c_named, c_next) end, c_next)
+        case when v_queued is not null then ' id = any ({v_queued}) ' when p_by = 'kind' then c_next_by_name else c_next_by_id end,
+        case when v_dead is not null then ' id = any ({v_dead}) ' else coalesce(c_next_by_name, c_next_by_id) end, c_next_by_id)
     into ids, edge, looked, short
     using {read_jobs_values};
 end
@@ -168,49 +168,49 @@ create or replace function {schema}.find_jobs(
 ) language plpgsql stable security definer
 set search_path = pg_catalog, pg_temp {pinned_joins} set enable_sort = off as $fn$
 declare
-    c_known    constant text[] := '{status, at, queue, kind, key, tags, waits_for, need, parent, is_gathered, holds_order,
-                                    failure, older_than, within, payload_contains, error_contains, no_follow_ups, as_0_2,
-                                    compensation, no_rejected, no_replaced, with_held}';
-    c_now      constant timestamptz := coalesce(to_timestamp((p_filter ->> 'at')::bigint), clock_timestamp());
-    c_from     constant timestamptz := coalesce(c_now - make_interval(secs => (p_filter ->> 'within')::float8), '-infinity');
-    c_gathered constant bigint[] := case when p_filter ? 'parent' then {schema}.ids_by_parent((p_filter ->> 'parent')::bigint) end;
+    c_known_keys  constant text[] := '{status, at, queue, kind, key, tags, waits_for, need, parent, is_gathered, holds_order,
+                                  failure, older_than, within, payload_contains, error_contains, no_follow_ups, as_0_2,
+                                  compensation, no_rejected, no_replaced, with_held}';
+    c_now         constant timestamptz := coalesce(to_timestamp((p_filter ->> 'at')::bigint), clock_timestamp());
+    c_from        constant timestamptz := coalesce(c_now - make_interval(secs => (p_filter ->> 'within')::float8), '-infinity');
+    c_child_ids   constant bigint[] := case when p_filter ? 'parent' then {schema}.ids_by_parent((p_filter ->> 'parent')::bigint) end;
     -- The condition whose indexes are read.
-    c_by       constant text := case
+    c_index_key   constant text := case
         when p_among is not null then null
         when p_filter ? 'parent' then 'parent'
         when p_filter ? 'failure' then 'failure'
         when p_filter ? 'tags' then case when to_regclass('{schema}.history_tags') is not null then 'tags' end
         when to_regclass('{schema}.history_by_key') is null then null
         when p_filter ? 'key' then 'key' when p_filter ? 'kind' then 'kind' when p_filter ? 'queue' then 'queue' end;
-    v_few      integer := p_window;
-    v_short    boolean;
+    v_index_limit integer := p_window;
+    v_hit_limit   boolean;
 begin
     -- Ignoring an unknown condition would let a command affect more jobs than intended.
-    if p_filter - c_known <> '{}' then
-        raise exception 'these functions do not know the filter %', p_filter - c_known using errcode = '42883';
+    if p_filter - c_known_keys <> '{}' then
+        raise exception 'these functions do not know the filter %', p_filter - c_known_keys using errcode = '42883';
     end if;
     if p_filter ?| '{waits_for, need}' then  -- a job that has ended waits for nothing
         p_filter := jsonb_set(p_filter, array['status'], (p_filter -> 'status') - '{done, dead, cancelled}'::text[]);
     end if;
-    if p_filter - c_by - 'status' = '{}' and p_filter -> 'status' ?| '{queued, dead, done}' then
-        v_few := least(p_window, p_most + 20::bigint);  -- most of what the index gives will match
+    if p_filter - c_index_key - 'status' = '{}' and p_filter -> 'status' ?| '{queued, dead, done}' then
+        v_index_limit := least(p_window, p_most + 20::bigint);  -- most of what the index gives will match
     end if;
     loop
-        case c_by
-            when 'parent' then p_among := {schema}.next_of(c_gathered, p_after, p_upto, v_few);
-            when 'failure' then p_among := {schema}.ids_by_failure(p_filter, p_after, p_upto, v_few);
-            when 'key' then p_among := {schema}.ids_by_key(p_filter, p_after, p_upto, v_few);
+        case c_index_key
+            when 'parent' then p_among := {schema}.next_of(c_child_ids, p_after, p_upto, v_index_limit);
+            when 'failure' then p_among := {schema}.ids_by_failure(p_filter, p_after, p_upto, v_index_limit);
+            when 'key' then p_among := {schema}.ids_by_key(p_filter, p_after, p_upto, v_index_limit);
             when 'tags' then
-                select t.ids, case when t.tagged then v_few else p_window end into p_among, v_few
+                select t.ids, case when t.tagged then v_index_limit else p_window end into p_among, v_index_limit
                   from {schema}.ids_by_tags(p_filter, p_after, p_upto, p_window, c_from) t;
-                p_among := p_among[1:v_few];
+                p_among := p_among[1:v_index_limit];
             else null;
         end case;
-        select r.* into ids, edge, looked, v_short
-          from {schema}.read_jobs(p_filter, p_after, p_upto, p_among, case when p_among is null then p_window else v_few end, p_most,
-                                  case when p_among is null then c_by end, v_few, c_now, c_from, c_gathered) r;
-        exit when (v_short and v_few < p_window and cardinality(ids) < p_most) is not true;
-        v_few := p_window;  -- too many had another status
+        select r.* into ids, edge, looked, v_hit_limit
+          from {schema}.read_jobs(p_filter, p_after, p_upto, p_among, case when p_among is null then p_window else v_index_limit end, p_most,
+                                  case when p_among is null then c_index_key end, v_index_limit, c_now, c_from, c_child_ids) r;
+        exit when (v_hit_limit and v_index_limit < p_window and cardinality(ids) < p_most) is not true;
+        v_index_limit := p_window;  -- too many had another status
     end loop;
     if cardinality(ids) = p_most then
         edge := ids[p_most];

@@ -13,12 +13,12 @@
 create or replace function {schema}.retry_job(p_ids bigint[]) returns setof bigint
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 declare
-    v_back  bigint[];
-    v_gated bigint[];
-    v_asked bigint[];
+    v_requeued  bigint[];
+    v_gated     bigint[];
+    v_undecided bigint[];
 begin
-    {seam.before_retry(p_ids, v_asked)}
-    with back as (delete from {schema}.dead_letter d where d.id = any (p_ids) and d.reason <> 'committed' returning d.*),
+    {seam.before_retry(p_ids, v_undecided)}
+    with removed as (delete from {schema}.dead_letter d where d.id = any (p_ids) and d.reason <> 'committed' returning d.*),
     added as (
         insert into {schema}.job (run_at, gated, errors, {retried_columns})
         select case when g.job_id is null then clock_timestamp() else {schema}.parked_at() end,
@@ -26,14 +26,14 @@ begin
                {schema}.append_event(b.errors, jsonb_build_object('at', clock_timestamp(), 'event', 'retried', 'by', session_user,
                                                            'status', b.status, 'attempt', b.attempts, 'claims', b.claims)),
                {b.retried_columns}
-          from back b
+          from removed b
           left join lateral (select x.job_id from {schema}.gated x where x.job_id = b.id offset 0) g on true
          order by b.unique_key nulls first, b.id  -- the key order of bulk enqueues, to avoid deadlocks
         returning id, gated)
-    select array_agg(a.id), array_agg(a.id) filter (where a.gated) into v_back, v_gated from added a;
-    update {schema}.failed_job f set dead = false where f.job_id = any (v_back) and f.dead;
-    {seam.retried(v_back, v_gated)}
-    return query select unnest(v_back || v_asked);
+    select array_agg(a.id), array_agg(a.id) filter (where a.gated) into v_requeued, v_gated from added a;
+    update {schema}.failed_job f set dead = false where f.job_id = any (v_requeued) and f.dead;
+    {seam.retried(v_requeued, v_gated)}
+    return query select unnest(v_requeued || v_undecided);
 end
 $fn$;
 
@@ -52,9 +52,9 @@ language plpgsql security definer
 set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 #variable_conflict use_column
 declare
-    v_job  {schema}.job;
-    v_kill timestamptz;
-    v_over bigint[];
+    v_job     {schema}.job;
+    v_kill_at timestamptz;
+    v_to_bury bigint[];
 begin
     if p_kill_after < interval '0' or p_kill_after > interval '1 day' then
         raise exception 'kill_after must be between 0 and 1 day' using errcode = '22023';
@@ -66,11 +66,11 @@ begin
            for update  -- a weaker lock is not enough: see db/README.md
     loop
         id := v_job.id;
-        v_kill := least(v_job.kill_at, case when v_job.lease is not null then clock_timestamp() + p_kill_after end);
-        if v_job.cancel_at is null or v_kill is distinct from v_job.kill_at then
+        v_kill_at := least(v_job.kill_at, case when v_job.lease is not null then clock_timestamp() + p_kill_after end);
+        if v_job.cancel_at is null or v_kill_at is distinct from v_job.kill_at then
             update {schema}.job j
                set cancel_at = coalesce(j.cancel_at, clock_timestamp()),
-                   kill_at = v_kill,
+                   kill_at = v_kill_at,
                    errors = case when j.cancel_at is null
                                  then {schema}.append_event(j.errors, jsonb_build_object(
                                           'at', clock_timestamp(), 'event', 'cancelled', 'by', session_user, 'claims', j.claims))
@@ -78,21 +78,21 @@ begin
              where j.id = v_job.id;
         end if;
         if v_job.lease is null then
-            v_over := v_over || v_job.id;
+            v_to_bury := v_to_bury || v_job.id;
             what := 'cancelled';
         else
             -- Sent even if no supervisor is idle, because the one that runs the job may be busy.
             perform pg_notify({channel}, json_strip_nulls(json_build_object(
                 'cancel', v_job.id, 'session', v_job.lease, 'claims', v_job.claims,
-                'kill', extract(epoch from v_kill - clock_timestamp())))::text);
+                'kill', extract(epoch from v_kill_at - clock_timestamp())))::text);
             what := 'asked';
         end if;
         return next;
     end loop;
     return query select r.id, 'recorded' from {seam.cancel_later(p_ids)} as r (id);
-    if v_over is not null then
-        perform {schema}.bury_jobs(v_over, array_fill('cancelled'::text, array[cardinality(v_over)]),
-                                   array_fill('operator'::text, array[cardinality(v_over)]), null, null, null, null);
+    if v_to_bury is not null then
+        perform {schema}.bury_jobs(v_to_bury, array_fill('cancelled'::text, array[cardinality(v_to_bury)]),
+                                   array_fill('operator'::text, array[cardinality(v_to_bury)]), null, null, null, null);
     end if;
 end
 $fn$;
@@ -137,12 +137,12 @@ language plpgsql security definer
 set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 #variable_conflict use_column
 declare
-    v_now  timestamptz := clock_timestamp();
-    v_at   timestamptz := greatest(v_now, coalesce(p_at, v_now + coalesce(p_delay, '0')));
-    v_job  {schema}.job;
-    v_was  timestamptz;
-    v_left interval;
-    v_back jsonb := '[]';
+    v_now           timestamptz := clock_timestamp();
+    v_due_at        timestamptz := greatest(v_now, coalesce(p_at, v_now + coalesce(p_delay, '0')));
+    v_job           {schema}.job;
+    v_parked_due_at timestamptz;
+    v_start_within  interval;
+    v_lanes_to_wake jsonb := '[]';
 begin
     if p_at is not null and p_delay is not null then
         raise exception 'give a point in time or a delay, not both' using errcode = '22023';
@@ -150,7 +150,7 @@ begin
     if {schema}.delay_problem(extract(epoch from p_delay)::float8) is not null then
         raise exception '%', {schema}.delay_problem(extract(epoch from p_delay)::float8) using errcode = '22023';
     end if;
-    if v_at > {schema}.parked_at() then
+    if v_due_at > {schema}.parked_at() then
         raise exception 'run_at must be before the year 10000' using errcode = '22023';
     end if;
     for v_job in
@@ -159,23 +159,23 @@ begin
          order by {schema}.key_of(j.id, j.unique_key) nulls first, j.id
            for update  -- a weaker lock is not enough: see db/README.md
     loop
-        {seam.before_reschedule(v_job, v_at, v_left, v_was)}
+        {seam.before_reschedule(v_job, v_due_at, v_start_within, v_parked_due_at)}
         update {schema}.job j
-           set run_at = case when v_was is null then v_at else j.run_at end,
-               start_by = case when v_job.start_by is not null then least(v_at + v_left, {schema}.parked_at()) end,
+           set run_at = case when v_parked_due_at is null then v_due_at else j.run_at end,
+               start_by = case when v_job.start_by is not null then least(v_due_at + v_start_within, {schema}.parked_at()) end,
                errors = {schema}.append_event(j.errors, jsonb_build_object(
-                   'at', v_now, 'event', 'rescheduled', 'by', session_user, 'was', coalesce(v_was, v_job.run_at), 'to', v_at))
+                   'at', v_now, 'event', 'rescheduled', 'by', session_user, 'was', coalesce(v_parked_due_at, v_job.run_at), 'to', v_due_at))
          where j.id = v_job.id;
         {seam.rescheduled(v_job)}
-        if v_was is null then
-            v_back := v_back || jsonb_build_object('queue', v_job.queue, 'priority', v_job.priority);
+        if v_parked_due_at is null then
+            v_lanes_to_wake := v_lanes_to_wake || jsonb_build_object('queue', v_job.queue, 'priority', v_job.priority);
         end if;
         id := v_job.id;
-        run_at := v_at;
+        run_at := v_due_at;
         return next;
     end loop;
-    perform {schema}.wake(b.queue, array_agg(distinct b.priority), v_at)
-       from jsonb_to_recordset(v_back) as b (queue text, priority smallint)
+    perform {schema}.wake(b.queue, array_agg(distinct b.priority), v_due_at)
+       from jsonb_to_recordset(v_lanes_to_wake) as b (queue text, priority smallint)
       group by b.queue;
 end
 $fn$;

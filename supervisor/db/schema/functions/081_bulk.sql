@@ -40,8 +40,8 @@ create or replace function {schema}.cancel_jobs(
 ) returns table (cancelled integer, asked integer, edge bigint)
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 declare
-    v_held constant boolean := key is not null and statuses @> '{queued,running}';
-    v_ids  bigint[];
+    v_with_held constant boolean := key is not null and statuses @> '{queued,running}';
+    v_ids       bigint[];
 begin
     if kind is null and queue is null and older_than is null and key is null and statuses @> '{queued,running}' then
         raise exception 'cancel_jobs needs a filter: kind, queue, statuses, older_than or key' using errcode = '22023';
@@ -54,7 +54,7 @@ begin
     end if;
     select f.ids, f.edge into v_ids, edge
       from {schema}.find_jobs(jsonb_strip_nulls(jsonb_build_object(
-               'status', statuses || case when v_held then array['dead'] end, 'with_held', nullif(v_held, false), 'kind', kind,
+               'status', statuses || case when v_with_held then array['dead'] end, 'with_held', nullif(v_with_held, false), 'kind', kind,
                'queue', queue, 'older_than', extract(epoch from now() - (now() - older_than)), 'key', key)),
            after, coalesce(upto, 9223372036854775807), null, 20000, most) f
      where after is not null;
@@ -64,7 +64,7 @@ begin
     if dry_run then
         select count(*) filter (where j.lease is null), count(*) filter (where j.lease is not null)
           into cancelled, asked from {schema}.job j where j.id = any (v_ids);
-        asked := asked + (select count(*) from {schema}.dead_letter d where d.id = any (v_ids) and v_held);
+        asked := asked + (select count(*) from {schema}.dead_letter d where d.id = any (v_ids) and v_with_held);
     else
         select count(*) filter (where c.what = 'cancelled'), count(*) filter (where c.what <> 'cancelled')
           into cancelled, asked from {schema}.cancel_job(v_ids, kill_after) c;

@@ -13,9 +13,10 @@
 create or replace function {schema}.forget_notes(p_ids bigint[], p_gates {schema}.gated[]) returns void
 language plpgsql set plan_cache_mode = force_custom_plan as $fn$
 declare
-    v_room   integer := 200 - (select count(*) from pg_locks l where l.pid = pg_backend_pid() and l.locktype = 'advisory');
-    v_locked text[];
-    v_unused text[];
+    c_max_locks   constant integer := 200;
+    v_locks_left  integer := c_max_locks - (select count(*) from pg_locks l where l.pid = pg_backend_pid() and l.locktype = 'advisory');
+    v_locked_keys text[];
+    v_keys        text[];
 begin
     with keys as materialized (
         select distinct k.gate, k.key from unnest(p_gates) g
@@ -24,14 +25,15 @@ begin
          where k.key is not null)
     select array(select k.gate || ':' || k.key from keys k),
            array(select k.gate || ':' || unnest({schema}.lock_keys(k.gate, array[k.key]))
-                   from (select * from keys limit greatest(v_room, 0)) k)
-      into v_unused, v_locked;
+                   from (select * from keys limit greatest(v_locks_left, 0)) k)
+      into v_keys, v_locked_keys;
     delete from {schema}.gate_note n where n.ctid = any (array(
         select x.ctid from {schema}.gate_note x
          where case when x.gate in ({parents_gate}, {start_gate}, {turn_gate}) then split_part(x.key, ':', 1) = any (p_ids::text[])
-                    when x.gate = {step_gate} then left(x.key, 2) <> {signal_prefix} and substr(x.key, 3) = any (p_ids::text[])
-                    when x.gate || ':' || x.key <> all (v_unused) then false
-                    when x.at <= clock_timestamp() and x.gate || ':' || x.key <> all (v_locked) then false
+                    when x.gate = {step_gate} then left(x.key, length({signal_prefix})) <> {signal_prefix}
+                                                   and substr(x.key, length({job_prefix}) + 1) = any (p_ids::text[])
+                    when x.gate || ':' || x.key <> all (v_keys) then false
+                    when x.at <= clock_timestamp() and x.gate || ':' || x.key <> all (v_locked_keys) then false
                     when x.gate = {order_gate}
                     then not exists (select from {schema}.gated g where g.gate = {order_gate} and g.ordering_key = x.key offset 0)
                     when x.gate = {concurrency_gate}
@@ -55,13 +57,13 @@ language plpgsql security definer
 set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 #variable_conflict use_column
 declare
-    v_queued bigint[];
-    v_buried bigint[];
-    v_left   bigint[];
-    v_ids    bigint[];
-    v_gates  {schema}.gated[];
-    v_noted  boolean;
-    v_errors text[];
+    v_queued     bigint[];
+    v_buried     bigint[];
+    v_busy       bigint[];
+    v_ids        bigint[];
+    v_gates      {schema}.gated[];
+    v_has_timers boolean;
+    v_errors     text[];
 begin
     if current_setting('transaction_isolation') <> 'read committed' then
         raise exception 'delete_job needs READ COMMITTED, not %: it must see all that a job has written',
@@ -69,24 +71,24 @@ begin
     end if;
     {seam.lock_for_delete()}
     select coalesce(array_agg(q.id), '{}'), bool_or(q.gated or num_nonnulls(q.start_by, q.finish_by) > 0 or q.fair_key is not null)
-      into v_queued, v_noted
+      into v_queued, v_has_timers
       from (select j.id, j.gated, j.start_by, j.finish_by, j.fair_key from {schema}.job j where j.id = any (p_ids) and j.lease is null
              order by {schema}.key_of(j.id, j.unique_key) nulls first, j.id for update) q;
     v_buried := array(select d.id from {schema}.dead_letter d where d.id = any (p_ids) order by d.id for update);
     -- One statement reads all tables, because jobs that are not locked may move between them.
-    with living as (
+    with not_done as (
         select j.id from {schema}.job j where j.id = any (p_ids)
          union all select d.id from {schema}.dead_letter d where d.id = any (p_ids)),
-    busy as (select l.id from living l except select unnest(v_queued || v_buried))
+    busy as (select l.id from not_done l except select unnest(v_queued || v_buried))
     select array(select b.id from busy b),
-           array(select l.id from living l
+           array(select l.id from not_done l
                   union select h.id from {schema}.done_jobs(p_ids) h
                   -- These rows may outlive the job's history row.
                   {seam.ids_with_data(p_ids)}
                   union select f.job_id from {schema}.failed_job f where f.job_id = any (p_ids)
                   union select u.job_id from {schema}.unique_hold u where u.job_id = any (p_ids)
                  except select b.id from busy b)
-      into v_left, v_ids;
+      into v_busy, v_ids;
     v_gates := array(select g from {schema}.gated g where g.job_id = any (v_ids));
 
     {seam.before_delete(v_ids, v_queued || v_buried)}
@@ -100,7 +102,7 @@ begin
     {seam.deleted(v_ids, v_errors)}
     delete from {schema}.failed_job f where f.job_id = any (v_ids);
     delete from {schema}.unique_hold u where u.job_id = any (v_ids);
-    if v_noted or v_gates <> '{}' then
+    if v_has_timers or v_gates <> '{}' then
         perform {schema}.forget_notes(v_ids, v_gates);
     end if;
 
@@ -110,6 +112,6 @@ begin
     select i.id, i.id = any (v_queued) or exists (select from {schema}.awaited a where a.job_id = i.id offset 0)
       from unnest(v_ids) as i (id)
         on conflict do nothing;
-    return query select i.id, true from unnest(v_ids) as i (id) union all select i.id, false from unnest(v_left) as i (id) order by 1;
+    return query select i.id, true from unnest(v_ids) as i (id) union all select i.id, false from unnest(v_busy) as i (id) order by 1;
 end
 $fn$;

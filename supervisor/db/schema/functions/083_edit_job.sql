@@ -44,10 +44,10 @@ $fn$;
 create or replace function {schema}.check_arguments(p_kind text, p_payload jsonb, p_changed text[]) returns boolean
 language plpgsql stable as $fn$
 declare
-    v_known   constant jsonb := (select p.parameters from {schema}.handler_parameters p where p.kind = p_kind);
-    v_problem text;
+    v_parameters constant jsonb := (select p.parameters from {schema}.handler_parameters p where p.kind = p_kind);
+    v_problem    text;
 begin
-    if v_known is null then
+    if v_parameters is null then
         if p_payload ?& '{args,kwargs}' and p_payload - '{args,kwargs}'::text[] ?| p_changed then
             raise exception 'arguments: the task % is not known here, so change its args or kwargs', p_kind using errcode = '22023';
         end if;
@@ -55,18 +55,18 @@ begin
     end if;
     select min(case
                when p.value is null then format('%s has no parameter %s; it has: %s', p_kind, key,
-                                                coalesce((select string_agg(k, ', ') from jsonb_object_keys(v_known) k), 'none'))
+                                                coalesce((select string_agg(k, ', ') from jsonb_object_keys(v_parameters) k), 'none'))
                when a.value is null then case when p.value -> 'required' = 'true' then format('%s needs %s', p_kind, key) end
                when key <> all (p_changed) or p.value -> 'types' = 'null' or p.value -> 'types' ? jsonb_typeof(a.value)
                     or p.value -> 'types' ? 'integer' and a.value::text ~ '^-?[0-9]+([.]0+)?$' then null
                else format('%s takes %s as %s, not as %s', p_kind, key,
                            (select string_agg(t, ' or ') from jsonb_array_elements_text(p.value -> 'types') t), jsonb_typeof(a.value)) end)
       into v_problem
-      from jsonb_each(v_known) p full join jsonb_each(p_payload) a using (key);
+      from jsonb_each(v_parameters) p full join jsonb_each(p_payload) a using (key);
     if v_problem is not null then
         raise exception 'arguments: %', v_problem using errcode = '22023';
     end if;
-    return not exists (select from unnest(p_changed) c where p_payload ? c and v_known -> c -> 'plain' = 'false');
+    return not exists (select from unnest(p_changed) c where p_payload ? c and v_parameters -> c -> 'plain' = 'false');
 end
 $fn$;
 
@@ -77,34 +77,34 @@ $fn$;
 create or replace function {schema}.refill_keys(p_id bigint, p_keys jsonb, p_declared jsonb, p_before jsonb, p_after jsonb) returns jsonb
 language plpgsql as $fn$
 declare
-    v_arguments constant jsonb := p_declared -> 'arguments';
-    v_queued    constant boolean := exists (select from {schema}.job j where j.id = p_id);
-    v_gate      {schema}.gated;
-    v_option    text;
-    v_old       text;
-    v_new       text;
-    v_held      boolean;
+    v_arguments   constant jsonb := p_declared -> 'arguments';
+    v_queued      constant boolean := exists (select from {schema}.job j where j.id = p_id);
+    v_gate        {schema}.gated;
+    v_option      text;
+    v_old_key     text;
+    v_new_key     text;
+    v_key_in_hold boolean;
 begin
     select g.* into v_gate from {schema}.gated g where g.job_id = p_id;
     p_keys := to_jsonb(v_gate) || p_keys;
     foreach v_option in array array[{keys_texts}] loop
         continue when (p_declared ->> v_option like '%{%') is not true;
         begin
-            v_old := {schema}.filled_key(v_option, p_declared ->> v_option, p_before, v_arguments, true);
+            v_old_key := {schema}.filled_key(v_option, p_declared ->> v_option, p_before, v_arguments, true);
         exception when invalid_parameter_value then
             continue;  -- the job's key did not come from this template
         end;
-        v_held := v_option = 'unique_key' and exists (select from {schema}.unique_hold h where h.unique_key = v_old and h.job_id = p_id);
-        continue when p_keys ->> v_option is distinct from v_old and not v_held;
-        v_new := {schema}.filled_key(v_option, p_declared ->> v_option, p_after, v_arguments, true);
-        continue when v_new = v_old;
-        if v_option = 'unique_key' and not (v_held and v_queued) then
-            if exists (select from {schema}.key_holder(v_new)) or exists (select from {schema}.job j where j.unique_key = v_new) then
+        v_key_in_hold := v_option = 'unique_key' and exists (select from {schema}.unique_hold h where h.unique_key = v_old_key and h.job_id = p_id);
+        continue when p_keys ->> v_option is distinct from v_old_key and not v_key_in_hold;
+        v_new_key := {schema}.filled_key(v_option, p_declared ->> v_option, p_after, v_arguments, true);
+        continue when v_new_key = v_old_key;
+        if v_option = 'unique_key' and not (v_key_in_hold and v_queued) then
+            if exists (select from {schema}.key_holder(v_new_key)) or exists (select from {schema}.job j where j.unique_key = v_new_key) then
                 raise unique_violation;
             end if;
-            if v_held then
-                delete from {schema}.unique_hold h where h.unique_key = v_new;
-                update {schema}.unique_hold h set unique_key = v_new where h.unique_key = v_old and h.job_id = p_id;
+            if v_key_in_hold then
+                delete from {schema}.unique_hold h where h.unique_key = v_new_key;
+                update {schema}.unique_hold h set unique_key = v_new_key where h.unique_key = v_old_key and h.job_id = p_id;
                 continue when p_keys ->> v_option is null;
             end if;
         elsif v_option <> 'fair_key' and v_queued then
@@ -114,7 +114,7 @@ begin
             raise exception 'arguments: they change the ordering_key that job % holds: free it first, with release_order', p_id
                 using errcode = '22023';
         end if;
-        p_keys := p_keys || jsonb_build_object(v_option, v_new);
+        p_keys := p_keys || jsonb_build_object(v_option, v_new_key);
     end loop;
     update {schema}.gated g
        set ordering_key = p_keys ->> 'ordering_key', concurrency_key = p_keys ->> 'concurrency_key', rate_key = p_keys ->> 'rate_key'
@@ -138,14 +138,14 @@ create or replace function {schema}.store_correction(
     p_by text, p_from_step text, out status text, out changed boolean, out checked boolean, out kept_steps text[]
 ) language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 declare
-    v_job     record := {schema}.job_to_correct(p_id);
-    v_keys    jsonb := v_job.keys;
-    v_tags    text[];
-    v_entry   jsonb;
-    v_moves   boolean;
-    v_run_at  timestamptz;
-    v_lane    smallint;
-    v_problem text;
+    v_job          record := {schema}.job_to_correct(p_id);
+    v_keys         jsonb := v_job.keys;
+    v_tags         text[];
+    v_entry        jsonb;
+    v_changes_lane boolean;
+    v_run_at       timestamptz;
+    v_priority     smallint;
+    v_problem      text;
 begin
     p_queue := coalesce(p_queue, v_job.queue);
     p_priority := coalesce(p_priority, v_job.priority);
@@ -163,8 +163,8 @@ begin
         v_keys := {schema}.refill_keys(p_id, v_keys, v_job.declared, p_before, p_after);
     end if;
     select array_agg(distinct t collate "C" order by t collate "C") into v_tags from jsonb_array_elements_text(nullif(v_keys -> 'tags', 'null')) t;
-    v_moves := (p_queue, p_priority) <> (v_job.queue, v_job.priority);
-    changed := v_moves or p_changed is not null;
+    v_changes_lane := (p_queue, p_priority) <> (v_job.queue, v_job.priority);
+    changed := v_changes_lane or p_changed is not null;
     v_entry := jsonb_strip_nulls(jsonb_build_object(
         'at', clock_timestamp(), 'event', 'corrected', 'by', session_user, 'who', p_by, 'arguments', p_changed,
         'queue', case when p_queue <> v_job.queue then array[v_job.queue, p_queue] end,
@@ -174,12 +174,12 @@ begin
            set payload = case when p_changed is null then j.payload else p_payload end, queue = p_queue,
                priority = j.priority - v_job.priority + p_priority,  -- a suspect stays one
                unique_key = v_keys ->> 'unique_key', fair_key = v_keys ->> 'fair_key', tags = v_tags,
-               run_at = greatest(j.run_at, case when v_moves then clock_timestamp() end), errors = {schema}.append_event(j.errors, v_entry)
+               run_at = greatest(j.run_at, case when v_changes_lane then clock_timestamp() end), errors = {schema}.append_event(j.errors, v_entry)
          where j.id = p_id
-        returning j.run_at, j.priority into v_run_at, v_lane;
+        returning j.run_at, j.priority into v_run_at, v_priority;
         if v_run_at < {parked_at} then  -- also if it stays: a claim may have skipped the locked row
-            {seam.edited(p_id, v_moves, v_keys ->> 'fair_key')}
-            perform {schema}.wake(p_queue, array[v_lane], v_run_at);
+            {seam.edited(p_id, v_changes_lane, v_keys ->> 'fair_key')}
+            perform {schema}.wake(p_queue, array[v_priority], v_run_at);
         end if;
     elsif changed then
         update {schema}.dead_letter d

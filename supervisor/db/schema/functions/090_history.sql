@@ -10,9 +10,9 @@
 create or replace function {schema}.make_partitions(p_days_ahead integer) returns integer
 language plpgsql security definer set search_path = pg_catalog, pg_temp set timezone = 'UTC' set lock_timeout = '200ms' as $fn$
 declare
-    v_day  date;
-    v_name text;
-    v_made integer := 0;
+    v_day     date;
+    v_name    text;
+    v_created integer := 0;
 begin
     for i in 0 .. least(p_days_ahead, 31) loop
         v_day := (clock_timestamp() at time zone 'UTC')::date + i;
@@ -24,14 +24,14 @@ begin
                            {schema_literal}, v_name, {schema_literal}, v_day::timestamptz, (v_day + 1)::timestamptz);
             -- The table has no primary key. Without this setting, a publication for all tables would forbid deletes.
             execute format('alter table %I.%I replica identity full', {schema_literal}, v_name);
-            v_made := v_made + 1;
+            v_created := v_created + 1;
         exception
             when duplicate_table or check_violation then null;
             -- Acknowledgements queue behind each lock attempt, so try only once. Later calls have days to succeed.
             when lock_not_available then exit;
         end;
     end loop;
-    return v_made;
+    return v_created;
 end
 $fn$;
 
@@ -50,7 +50,7 @@ begin
           join pg_catalog.pg_class c on c.oid = i.inhrelid
          where i.inhparent = format('%I.history', {schema_literal})::regclass
            and c.relname ~ '^history_[0-9]{8}$'
-           and to_date(substr(c.relname, 9), 'YYYYMMDD') + 1 < clock_timestamp() - greatest(p_keep, '0')
+           and to_date(substr(c.relname, length('history_') + 1), 'YYYYMMDD') + 1 < clock_timestamp() - greatest(p_keep, '0')
          order by 1 limit 1
     loop
         execute format('drop table %I.%I', {schema_literal}, v_name);
@@ -67,16 +67,16 @@ $fn$;
 create or replace function {schema}.empty_expired_days(p_table regclass, p_keep interval, p_limit integer) returns integer
 language plpgsql set timezone = 'UTC' set enable_seqscan = off set enable_sort = off set jit = off as $fn$
 declare
-    v_part  regclass;
-    v_count integer;
-    v_total integer := 0;
+    v_partition regclass;
+    v_count     integer;
+    v_total     integer := 0;
 begin
-    for v_part in
+    for v_partition in
         select i.inhrelid from pg_catalog.pg_inherits i
          where i.inhparent = p_table
            and to_date(substring(i.inhrelid::regclass::text from '_([0-9]{8})"?$'), 'YYYYMMDD') + 1 < clock_timestamp() - greatest(p_keep, '0')
     loop
-        execute format('delete from %1$s where ctid = any (array(select ctid from %1$s order by id limit $1))', v_part)
+        execute format('delete from %1$s where ctid = any (array(select ctid from %1$s order by id limit $1))', v_partition)
           using p_limit - v_total;
         get diagnostics v_count = row_count;
         v_total := v_total + v_count;
@@ -110,7 +110,7 @@ $fn$;
 -- history_days: the partitions of history, each with the beginning of its day; null for the default one. Internal.
 create or replace function {schema}.history_days() returns table (part text, relation oid, day timestamptz)
 language sql stable as $fn$
-    select c.relname::text, c.oid, to_date(nullif(substr(c.relname, 9), 'default'), 'YYYYMMDD')::timestamp at time zone 'UTC'
+    select c.relname::text, c.oid, to_date(nullif(substr(c.relname, length('history_') + 1), 'default'), 'YYYYMMDD')::timestamp at time zone 'UTC'
       from pg_catalog.pg_inherits i join pg_catalog.pg_class c on c.oid = i.inhrelid
      where i.inhparent = format('%I.history', {schema_literal})::regclass and c.relname ~ '^history_([0-9]{8}|default)$'
     offset 0
@@ -134,19 +134,19 @@ $fn$;
 create or replace function {schema}.index_day() returns text
 language plpgsql security definer set search_path = pg_catalog, pg_temp set lock_timeout = '200ms' as $fn$
 declare
-    v_part text;
-    v_by   text;
+    v_partition text;
+    v_column    text;
 begin
     if pg_try_advisory_xact_lock(hashtextextended('pg-supervisor index ' || {schema_literal}, 0)) then
-        for v_part, v_by in
+        for v_partition, v_column in
             select d.part, unnest('{kind, queue}'::text[]) from {schema}.history_days() d
              where d.day = (select {schema}.indexed_until()) and d.day < now() - interval '25 hours'  -- late writes are over
         loop
             execute format($$create index if not exists %I on {schema}.%I ((%3$I || ''), id) where %3$I || '' is not null$$,
-                           v_part || '_by_' || v_by, v_part, v_by);
+                           v_partition || '_by_' || v_column, v_partition, v_column);
         end loop;
     end if;
-    return v_part;
+    return v_partition;
 end
 $fn$;
 
@@ -161,20 +161,20 @@ $fn$;
 create or replace function {schema}.thin_history(p_rules jsonb, p_limit integer) returns boolean
 language plpgsql set enable_seqscan = off set jit = off as $fn$
 declare
-    c_rules constant bigint := hashtextextended(p_rules::text, 0);
-    v_kept  record := {schema}.kept_between(array[p_rules]);
-    v_pass  record;
-    v_left  record;
-    v_to    bigint;
-    v_whole boolean;
+    c_rules_hash  constant bigint := hashtextextended(p_rules::text, 0);
+    v_retention   record := {schema}.kept_between(array[p_rules]);
+    v_pass        record;
+    v_remaining   record;
+    v_end_page    bigint;
+    v_is_complete boolean;
 begin
-    if v_kept.shortest = v_kept.longest then
+    if v_retention.shortest = v_retention.longest then
         return false;
     end if;
     select d.*, coalesce(t.page, 0) as page, t.next_at, case when t.page > 0 then t.kept_bytes else 0 end as kept_bytes into v_pass
       from {schema}.history_days() d
-      left join {schema}.thinning t on t.part = d.part collate "C" and t.rules = c_rules
-     where coalesce(t.due_at, d.day + v_kept.shortest, '-infinity') <= now()
+      left join {schema}.thinning t on t.part = d.part collate "C" and t.rules = c_rules_hash
+     where coalesce(t.due_at, d.day + v_retention.shortest, '-infinity') <= now()
        and d.relation <> all (array(select l.relation from pg_catalog.pg_locks l  -- index_day may take long
                                      where l.mode = 'ShareLock' and l.locktype = 'relation'
                                        and l.database = (select b.oid from pg_catalog.pg_database b where b.datname = current_database())))
@@ -183,11 +183,11 @@ begin
         return false;
     end if;
     if v_pass.page = 0 then  -- new rows may still land on pages that the pass has read
-        v_pass.next_at := case when v_pass.day < now() - interval '2 days' then 'infinity' else now() + {schema}.thinned_after(v_kept.shortest) end;
+        v_pass.next_at := case when v_pass.day < now() - interval '2 days' then 'infinity' else now() + {schema}.thinned_after(v_retention.shortest) end;
     end if;
-    v_to := v_pass.page + greatest(1, p_limit / 10);
+    v_end_page := v_pass.page + greatest(1, p_limit / 10);
     execute format($pass$
-        with seen as materialized (
+        with scanned as materialized (
             select h.ctid as tid, h.finished_at,
                    greatest(k.keep, case when h.tags is not null and h.finished_at + k.keep < now() and k.keep < $4 then (
                        select least($4, max(least(e.at, now() + $4)) - h.finished_at)
@@ -200,18 +200,18 @@ begin
                        + coalesce(pg_column_size(h.errors), 0) + coalesce(pg_column_size(h.headers), 0) as bytes
               from {schema}.%1$I h, lateral (select {schema}.kept_for($1, h.queue, h.kind) offset 0) as k (keep)
              where h.ctid >= $2 and h.ctid < $3),
-        gone as (
+        deleted as (
             delete from {schema}.%1$I h
-             where h.ctid = any (array(select s.tid from seen s where s.finished_at + s.keep < now() and s.keep < $4)) returning 1)
+             where h.ctid = any (array(select s.tid from scanned s where s.finished_at + s.keep < now() and s.keep < $4)) returning 1)
         select min(s.finished_at + {schema}.thinned_after(s.keep)) filter (where s.keep < $4) as next_at,
-               coalesce(sum(s.bytes), 0) as bytes, exists (select from gone) as removed
-          from seen s where s.finished_at + s.keep >= now() or s.keep = $4$pass$, v_pass.part)
-       into v_left using p_rules, format('(%s,0)', v_pass.page)::tid, format('(%s,0)', v_to)::tid, v_kept.longest;
-    v_whole := v_to * current_setting('block_size')::bigint >= pg_relation_size(v_pass.relation);
-    v_pass.next_at := least(v_pass.next_at, v_left.next_at);
+               coalesce(sum(s.bytes), 0) as bytes, exists (select from deleted) as removed
+          from scanned s where s.finished_at + s.keep >= now() or s.keep = $4$pass$, v_pass.part)
+       into v_remaining using p_rules, format('(%s,0)', v_pass.page)::tid, format('(%s,0)', v_end_page)::tid, v_retention.longest;
+    v_is_complete := v_end_page * current_setting('block_size')::bigint >= pg_relation_size(v_pass.relation);
+    v_pass.next_at := least(v_pass.next_at, v_remaining.next_at);
     insert into {schema}.thinning as t (part, rules, due_at, page, next_at, kept_bytes, removed_at)
-    values (v_pass.part, c_rules, case when v_whole then v_pass.next_at else now() end, case when v_whole then 0 else v_to end,
-            v_pass.next_at, v_pass.kept_bytes + v_left.bytes, case when v_left.removed then now() end)
+    values (v_pass.part, c_rules_hash, case when v_is_complete then v_pass.next_at else now() end, case when v_is_complete then 0 else v_end_page end,
+            v_pass.next_at, v_pass.kept_bytes + v_remaining.bytes, case when v_remaining.removed then now() end)
         on conflict (part, rules) do update
        set due_at = excluded.due_at, page = excluded.page, next_at = excluded.next_at, kept_bytes = excluded.kept_bytes,
            removed_at = coalesce(excluded.removed_at, t.removed_at);

@@ -18,14 +18,14 @@ $fn$;
 create or replace function {schema}.overdue_dead(p_keep jsonb, p_limit integer) returns bigint[]
 language plpgsql {pinned_joins} set enable_sort = off set enable_incremental_sort = off as $fn$
 declare
-    v_aside constant bigint[] := {schema}.items_aside('dead');
-    v_kept  record := {schema}.kept_between(array[p_keep -> 'dead', p_keep -> 'cancelled']);
-    v_ids   bigint[];
+    v_set_aside constant bigint[] := {schema}.items_aside('dead');
+    v_retention record := {schema}.kept_between(array[p_keep -> 'dead', p_keep -> 'cancelled']);
+    v_ids       bigint[];
 begin
-    v_ids := array(select d.id from {schema}.dead_letter d where d.finished_at < now() - v_kept.longest and d.id <> all (v_aside)
+    v_ids := array(select d.id from {schema}.dead_letter d where d.finished_at < now() - v_retention.longest and d.id <> all (v_set_aside)
                       and not {schema}.is_still_needed(d.id)
                     order by d.finished_at limit p_limit);
-    if v_kept.shortest = v_kept.longest then
+    if v_retention.shortest = v_retention.longest then
         return v_ids;
     end if;
     return v_ids || array(
@@ -42,7 +42,7 @@ begin
                select d.id from {schema}.dead_letter d
                 where d.queue = o.queue and d.status = o.status and d.kind >= o.kind and (d.kind, d.finished_at) < (o.kind, k.before)
                 order by d.kind, d.finished_at offset 0) x
-         where o.finished_at < k.before and x.id <> all (v_aside || v_ids) and not {schema}.is_still_needed(x.id)
+         where o.finished_at < k.before and x.id <> all (v_set_aside || v_ids) and not {schema}.is_still_needed(x.id)
          limit p_limit - cardinality(v_ids));
 end
 $fn$;
@@ -61,11 +61,11 @@ begin
     v_ids := array(select d.id from {schema}.dead_letter d where d.id = any (p_ids) and (d.finished_at < p_before) is true
                       for update skip locked);
     {seam.before_prune_dead(v_ids, p_limit, v_links)}
-    with gone as (
+    with deleted as (
         delete from {schema}.dead_letter d
          where d.id = any (v_ids) and not exists (select from {schema}.job_after l where l.parent = d.id offset 0)
         returning d.id)
-    select coalesce(array_agg(gone.id), '{}') into v_ids from gone;
+    select coalesce(array_agg(deleted.id), '{}') into v_ids from deleted;
     delete from {schema}.failed_job f where f.job_id = any (v_ids);
     {seam.pruned_dead(v_ids)}
     return cardinality(v_ids) + v_links;

@@ -7,7 +7,7 @@
 create or replace function {schema}.sequences_behind() returns table (name text, highest bigint)
 language plpgsql security definer set search_path = pg_catalog, pg_temp set jit = off as $fn$
 declare
-    v_given bigint;
+    v_last_value bigint;
 begin
     for name, highest in values
         ('job_id_seq', greatest(
@@ -24,8 +24,8 @@ begin
         ('rate_owed_id_seq', (select max(o.id) from {schema}.rate_owed o))
     loop
         -- Read after the ids, so that concurrent inserts cannot make a sequence seem behind.
-        execute format('select last_value - (not is_called)::integer from {schema}.%I', name) into v_given;
-        if v_given < highest then
+        execute format('select last_value - (not is_called)::integer from {schema}.%I', name) into v_last_value;
+        if v_last_value < highest then
             return next;
         end if;
     end loop;

@@ -266,13 +266,13 @@ create or replace function {schema}.prune(
 ) returns bigint
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 declare
-    v_short constant timestamptz := clock_timestamp() - least(p_keep_dead, p_keep_cancelled);
-    v_keep  constant jsonb := jsonb_build_object('done', jsonb_build_object('*', extract(epoch from p_keep_history)));
-    v_total bigint := {schema}.prune_dead(null, null, clock_timestamp() - greatest(p_keep_dead, p_keep_cancelled), p_limit);
+    v_later_cutoff constant timestamptz := clock_timestamp() - least(p_keep_dead, p_keep_cancelled);
+    v_keep         constant jsonb := jsonb_build_object('done', jsonb_build_object('*', extract(epoch from p_keep_history)));
+    v_total        bigint := {schema}.prune_dead(null, null, clock_timestamp() - greatest(p_keep_dead, p_keep_cancelled), p_limit);
 begin
     if p_keep_dead <> p_keep_cancelled then
         v_total := v_total + {schema}.prune_dead(
-            case when p_keep_dead < p_keep_cancelled then 'dead' else 'cancelled' end, v_short - p_reach, v_short, p_limit);
+            case when p_keep_dead < p_keep_cancelled then 'dead' else 'cancelled' end, v_later_cutoff - p_reach, v_later_cutoff, p_limit);
     end if;
     return v_total + (select sum(greatest(0, {schema}.prune_piece(c, v_keep, case c when 'logs' then 10 else 1 end * p_limit)))
                         from unnest(array[{pruned}]) as c where c <> 'dead');

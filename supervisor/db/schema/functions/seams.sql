@@ -71,7 +71,7 @@ $job.fair_key is not distinct from $new.fair_key and coalesce($new.after, '{}') 
            is not distinct from ($gate.ordering_key, $gate.ordering_hold, $gate.concurrency_key, $gate.concurrency_limit,
                                  $gate.rate_key, $gate.rate_limit, $gate.rate_period, $gate.rate_cost)
            and g.gate is distinct from {parents_gate}
-      from (select) as one left join {schema}.gated g on g.job_id = $job.id)
+      from (select) as single_row left join {schema}.gated g on g.job_id = $job.id)
 
 
 -- before_replace(id, was_gated): a locked, queued job is about to be overwritten, so its old state is discarded.
@@ -195,7 +195,7 @@ end if;
 
 -- move_variables(): the features' own declarations in move_jobs.
 v_limited  boolean;        -- the present job has a concurrency_key or a rate_key
-v_writes   boolean;        -- it has an open part of a stream
+v_has_open_part   boolean;        -- it has an open part of a stream
 v_gated    bigint[];       -- the jobs that have job.gated set,
 v_due      timestamptz[];  -- and the run_at that they had
 v_waiting  bigint[];       -- the workflows that are suspended
@@ -231,11 +231,11 @@ if $job.gated then
     v_due := v_due || $job.was_due;
     select exists (select from {schema}.gated g where g.job_id = $job.id and num_nonnulls(g.concurrency_key, g.rate_key) > 0),
            exists (select from {schema}.stream_part p where p.job_id = $job.id and p.state = 'open')
-      into v_limited, v_writes;
+      into v_limited, v_has_open_part;
     if v_limited and {keys.counts_as_start($job)} then
         perform {schema}.run_started($job.id, $job.started_at);
     end if;
-    if v_writes then
+    if v_has_open_part then
         perform {schema}.close_parts($job.id);
     end if;
 end if;
@@ -281,17 +281,17 @@ case when $job.run_at = {parked_at} then {schema}.lacks_since($job.id) end
 -- Order    Child jobs are cancelled before failure handlers are enqueued, because those wait for them to stop. The
 --          failure handlers reserve the keys before these are released.
 declare
-    v_followed boolean;  -- one of the kinds has a when_dead handler
+    v_has_follow_up boolean;  -- one of the kinds has a when_dead handler
 begin
     if v_parked is not null then
         {needs.forget_jobs(v_parked)}
     end if;
-    v_followed := exists (select from {schema}.follow_up f where f.kind = any (v_ended) and f.job ? 'job');
+    v_has_follow_up := exists (select from {schema}.follow_up f where f.kind = any (v_buried_kinds) and f.job ? 'job');
     if v_gated is not null then
-        perform {schema}.cancel_gathered(b.id) from unnest(v_gated, v_statuses) as b (id, status)
+        perform {schema}.cancel_gathered(b.id) from unnest(v_gated, v_gated_statuses) as b (id, status)
           where b.status = 'cancelled'
-             or p_reasons[array_position(p_ids, b.id)] = 'deadline' and not (v_followed and {schema}.must_hold(b.id))
-             or v_followed and exists (select from {schema}.follow_up f where f.kind = v_ended[array_position(v_buried, b.id)]
+             or p_reasons[array_position(p_ids, b.id)] = 'deadline' and not (v_has_follow_up and {schema}.must_hold(b.id))
+             or v_has_follow_up and exists (select from {schema}.follow_up f where f.kind = v_buried_kinds[array_position(v_buried, b.id)]
                                           and f.job ? 'job' and not {schema}.keeps_follow_ups(f.kind))
                            and not {schema}.must_hold(b.id)
                            and not exists (select from {schema}.dead_letter d where d.id = b.id and {follow_ups.is_asking(d)});
@@ -299,17 +299,17 @@ begin
             perform {schema}.note_diverged_children(v_dead);
         end if;
     end if;
-    if v_followed then
+    if v_has_follow_up then
         perform {schema}.follow_up_jobs(v_buried);
     end if;
-    if v_dead is not null and exists (select from {schema}.follow_up f where f.kind = any (v_kinds) and f.job ? 'on_failure') then
+    if v_dead is not null and exists (select from {schema}.follow_up f where f.kind = any (v_dead_kinds) and f.job ? 'on_failure') then
         perform {schema}.add_alerts(v_dead);
     end if;
-    if v_gated is not null or v_followed then
+    if v_gated is not null or v_has_follow_up then
         perform {schema}.reserve_keys(v_buried);
     end if;
     if v_gated is not null then
-        perform {schema}.buried(b.id, b.status) from unnest(v_gated, v_statuses) as b (id, status);
+        perform {schema}.buried(b.id, b.status) from unnest(v_gated, v_gated_statuses) as b (id, status);
         perform {schema}.add_message_timers(v_gated);
     end if;
     if exists (select from {schema}.job_after l where l.parent = any (v_buried)) then
@@ -440,18 +440,18 @@ and (not $1 ? 'no_follow_ups' or not x.headers ?| array[{follows_header}, {paren
 --
 -- Index    need_job_waits, gated_*_waiting, step_waiting.
 declare
-    c_wait constant text := $filter ->> 'waits_for';
+    c_waits_for constant text := $filter ->> 'waits_for';
 begin
     if $filter ? 'need' then
         $ids := array(select n.job_id from {schema}.need_job n where n.waits and n.need = $filter ->> 'need' order by n.tries limit $most + 1);
-    elsif c_wait = 'order' then
+    elsif c_waits_for = 'order' then
         $ids := array(select g.job_id from {schema}.gated g where g.gate = {order_gate} order by g.ordering_key limit $most + 1);
-    elsif c_wait = 'concurrency' then
+    elsif c_waits_for = 'concurrency' then
         $ids := array(select g.job_id from {schema}.gated g where g.gate = {concurrency_gate} order by g.concurrency_key limit $most + 1);
-    elsif c_wait = 'rate' then
+    elsif c_waits_for = 'rate' then
         $ids := array(select g.job_id from {schema}.gated g where g.gate = {rate_gate} order by g.rate_key limit $most + 1);
-    elsif c_wait <> 'parents' then
-        $ids := array(select s.job_id from {schema}.step s where s.state = 'waiting' and s.kind = c_wait order by s.began_at limit $most + 1);
+    elsif c_waits_for <> 'parents' then
+        $ids := array(select s.job_id from {schema}.step s where s.state = 'waiting' and s.kind = c_waits_for order by s.began_at limit $most + 1);
     end if;
 end;
 
