@@ -10,7 +10,7 @@ from typing import Final
 
 from pydantic_core import PydanticSerializationError, to_json
 
-_OF_CONTROL_CHARACTER: Final = re.compile(rb"\\[bfnrtu]")
+_ESCAPED_CONTROL_CHARACTER: Final = re.compile(rb"\\[bfnrtu]")
 _BACKSLASH: Final = ord("\\")
 
 
@@ -42,7 +42,7 @@ def raw_quoted(values: Iterable[str | None]) -> bytes | str:
     # JSON escapes these two characters in the same way. It also escapes control characters, which an array does not.
     try:
         text = to_json(items)
-        if _BACKSLASH not in text or not _OF_CONTROL_CHARACTER.search(text):
+        if _BACKSLASH not in text or not _ESCAPED_CONTROL_CHARACTER.search(text):
             return b"{%b}" % text[1:-1]
     except PydanticSerializationError:  # a lone surrogate, which the caller's driver reports
         pass

@@ -28,33 +28,33 @@ T = TypeVar("T")
 
 _SLOW_S: Final = 0.5
 _TOO_SLOW_S: Final = 2.0
-_LEAST_REST_S: Final = 0.002
+_MIN_PAUSE_S: Final = 0.002
 # The SQLSTATEs that a piece's size or one of its items can cause: a timeout, too many locks, a server limit, invalid or
 # corrupt data, a constraint, a trigger. A smaller piece would not fix other errors, such as a missing privilege.
-_OF_THE_PIECE: Final = ("57014", "53200", "54", "21", "22", "XX", "23", "27", "P0")
+_PIECE_SQLSTATES: Final = ("57014", "53200", "54", "21", "22", "XX", "23", "27", "P0")
 
 log = get_logger("upkeep")
 
 
 class Chore:
-    """One maintenance task, whose pieces have at most *most* items."""
+    """One maintenance task, whose pieces have at most *max_size* items."""
 
-    def __init__(self, name: str, link: Caller, most: int) -> None:
+    def __init__(self, name: str, link: Caller, max_size: int) -> None:
         self.name = name
-        self.size = most
+        self.size = max_size
         """The size of the next piece."""
         self.goes_on = False
         """Whether the next piece should follow after `rest_s`."""
         self._link = link
-        self._most = most
-        self._took_s = 0.0
+        self._max_size = max_size
+        self._last_duration_s = 0.0
         self._behind_since: float | None = None
-        self._late = metrics().upkeep_late.labels(name)
+        self._lag_gauge = metrics().upkeep_late.labels(name)
 
     @property
     def rest_s(self) -> float:
         """The pause after the last piece."""
-        return max(_LEAST_REST_S, min(self._took_s, _TOO_SLOW_S) / 4)
+        return max(_MIN_PAUSE_S, min(self._last_duration_s, _TOO_SLOW_S) / 4)
 
     async def piece(
         self,
@@ -66,15 +66,17 @@ class Chore:
         Args:
             set_aside: Sets the first item aside and returns its name, or returns None if it cannot.
         """
-        began, self.goes_on = time.monotonic(), False
+        started_at = time.monotonic()
+        self.goes_on = False
         try:
             return await self._link.call(lambda conn: work(conn, self.size))
         except (DatabaseError, DatabaseUnavailable) as error:
-            self._note(behind=True)
-            if not _is_of_the_piece(error):
+            self._update_lag(behind=True)
+            if not _is_caused_by_piece(error):
                 raise
             if self.size > 1:
-                self.size, self.goes_on = max(1, self.size // 4), True
+                self.size = max(1, self.size // 4)
+                self.goes_on = True
             elif set_aside is not None and (item := await self._link.call(set_aside)) is not None:
                 self.goes_on = True
                 metrics().set_aside.inc()
@@ -87,27 +89,27 @@ class Chore:
                 )
             raise
         finally:
-            self._took_s = time.monotonic() - began
+            self._last_duration_s = time.monotonic() - started_at
 
     def did(self, items: int, *, more: bool) -> None:
         """Record that the last piece had this many *items* and whether *more* are due, and adjust the size."""
         self.goes_on = more
-        self._note(behind=more)
+        self._update_lag(behind=more)
         if items > 0:
             # If small pieces are slow too, the cause is probably latency or load rather than their size.
-            slow_s = _SLOW_S if self.size > self._most // 8 else _TOO_SLOW_S
-            if self._took_s > slow_s:
+            slow_s = _SLOW_S if self.size > self._max_size // 8 else _TOO_SLOW_S
+            if self._last_duration_s > slow_s:
                 self.size = max(1, self.size // 2)
-            elif self._took_s < slow_s / 2:
-                self.size = min(self._most, 2 * self.size)
+            elif self._last_duration_s < slow_s / 2:
+                self.size = min(self._max_size, 2 * self.size)
 
-    def _note(self, *, behind: bool) -> None:
+    def _update_lag(self, *, behind: bool) -> None:
         now = time.monotonic()
         self._behind_since = (self._behind_since or now) if behind else None
-        self._late.set(now - (self._behind_since or now))
+        self._lag_gauge.set(now - (self._behind_since or now))
 
 
-def _is_of_the_piece(error: DatabaseError | DatabaseUnavailable) -> bool:
+def _is_caused_by_piece(error: DatabaseError | DatabaseUnavailable) -> bool:
     if isinstance(error, DatabaseUnavailable):  # behind a pooler, the link's timeout replaces statement_timeout
         return error.unsure and isinstance(error.__cause__, TimeoutError)
-    return (error.sqlstate or "").startswith(_OF_THE_PIECE)
+    return (error.sqlstate or "").startswith(_PIECE_SQLSTATES)

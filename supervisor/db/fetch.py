@@ -28,8 +28,8 @@ async def rows(conn: AsyncConnection[Any], schema: str, name: str, /, **paramete
 
 async def value(conn: AsyncConnection[Any], schema: str, name: str, /, **parameters: object) -> Any:
     """The first value of the first row. None if there is no row."""
-    found = await rows(conn, schema, name, **parameters)
-    return found[0][0] if found else None
+    result = await rows(conn, schema, name, **parameters)
+    return result[0][0] if result else None
 
 
 async def execute(conn: AsyncConnection[Any], schema: str, name: str, /, **parameters: object) -> None:

@@ -28,43 +28,43 @@ if TYPE_CHECKING:
 #: invalid_schema_name, undefined_function, undefined_table
 _NO_SCHEMA: Final = frozenset({"3F000", "42883", "42P01"})
 _DEADLOCK: Final = "40P01"
-_TRIES: Final = 3
-_NAMED: Final = re.compile(r"%\((\w+)\)s")
+_MAX_ATTEMPTS: Final = 3
+_NAMED_PARAMETER: Final = re.compile(r"%\((\w+)\)s")
 
 
 def ask(schema: str, name: str, /, **arguments: Any) -> Operation[Rows]:
     """Send the statement or call the function *name*, and return its rows. Arrays are passed as texts: `{1,2}`."""
     text, names = positional(name, schema)
-    return _sent(schema, Statement(text, tuple([arguments[parameter] for parameter in names])))
+    return _execute(schema, Statement(text, tuple([arguments[parameter] for parameter in names])))
 
 
 def ask_often(schema: str, name: str, /, **arguments: Any) -> Operation[Rows]:
     """Do what `ask` does, with a statement that is worth preparing."""
     text, names = positional(name, schema)
-    return _sent(schema, Statement(text, tuple([arguments[parameter] for parameter in names]), often=True))
+    return _execute(schema, Statement(text, tuple([arguments[parameter] for parameter in names]), often=True))
 
 
 def send(schema: str, text: str, /, *args: Any, often: bool = False) -> Operation[Rows]:
     """Send *text*, with its placeholders replaced for *schema*, and return its rows."""
-    return _sent(schema, Statement(render(text, schema), args, often))
+    return _execute(schema, Statement(render(text, schema), args, often))
 
 
 def beside_claims(statement: Callable[[], Operation[Rows]]) -> Operation[Rows]:
     """Run a statement that locks queued jobs, and retry it if it deadlocks with concurrent claims."""
-    tries = 0
+    attempts = 0
     while True:
         try:
             rows: Rows = yield Block(statement())
             return rows
         except Exception as error:
-            tries += 1
-            if sqlstate(error) != _DEADLOCK or tries == _TRIES:
+            attempts += 1
+            if sqlstate(error) != _DEADLOCK or attempts == _MAX_ATTEMPTS:
                 raise
 
 
 def copy(schema: str, text: str, pieces: Iterable[str]) -> Operation[None]:
     """Send *pieces* by the COPY statement *text*."""
-    return _sent(schema, Copy(render(text, schema), pieces))
+    return _execute(schema, Copy(render(text, schema), pieces))
 
 
 def moment(text: str | None) -> datetime | None:
@@ -80,7 +80,7 @@ def array(values: Iterable[str | None]) -> str:
     return quoted(values)
 
 
-def _sent(schema: str, instruction: Statement | Copy) -> Operation[Any]:
+def _execute(schema: str, instruction: Statement | Copy) -> Operation[Any]:
     try:
         return (yield instruction)
     except Exception as error:
@@ -93,4 +93,4 @@ def _sent(schema: str, instruction: Statement | Copy) -> Operation[Any]:
 def positional(name: str, schema: str) -> tuple[str, tuple[str, ...]]:
     """The statement with positional parameters, and the names of the parameters in this order."""
     text = statement(name, schema).decode()
-    return _NAMED.sub("%s", text), tuple(_NAMED.findall(text))
+    return _NAMED_PARAMETER.sub("%s", text), tuple(_NAMED_PARAMETER.findall(text))

@@ -44,7 +44,7 @@ class SqlSignature(NamedTuple):
 
 def heads(script: str) -> Iterator[tuple[str, str]]:
     """The name of each function that *script* defines, with the unparsed text between its name and its body."""
-    return ((found[1], found[2]) for found in _DEFINITION.finditer(script))
+    return ((match[1], match[2]) for match in _DEFINITION.finditer(script))
 
 
 def parse(function: str, head: str) -> SqlSignature:

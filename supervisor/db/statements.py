@@ -86,14 +86,14 @@ def render(text: str, schema: str) -> str:
         "channel": sql.Literal(channel(schema)).as_string(None),
     }
 
-    def filled(found: re.Match[str]) -> str:
-        row, name = found.groups()
+    def substitute(match: re.Match[str]) -> str:
+        row, name = match.groups()
         columns = option_lists.placeholder(name, row) or job_columns.placeholder(name, row)
         if columns is not None:
-            return _PLACEHOLDER.sub(filled, columns)
-        return found[0] if row or name not in names else _PLACEHOLDER.sub(filled, names[name])
+            return _PLACEHOLDER.sub(substitute, columns)
+        return match[0] if row or name not in names else _PLACEHOLDER.sub(substitute, names[name])
 
-    return _PLACEHOLDER.sub(filled, text)
+    return _PLACEHOLDER.sub(substitute, text)
 
 
 @cache
@@ -108,8 +108,8 @@ def statement(name: str, schema: str) -> bytes:
 
 def signature(function: str) -> signatures.SqlSignature:
     """Return the current overload of *function*. Those kept for earlier releases have fewer parameters."""
-    forms = [signatures.parse(function, head) for head in function_heads()[function]]
-    return max(forms, key=lambda form: len(form.parameters))
+    overloads = [signatures.parse(function, head) for head in function_heads()[function]]
+    return max(overloads, key=lambda overload: len(overload.parameters))
 
 
 def preload() -> None:
@@ -124,25 +124,25 @@ def preload() -> None:
 @cache
 def function_heads() -> dict[str, list[str]]:
     """The unparsed signatures of every SQL function. All files are read at the first call."""
-    found: dict[str, list[str]] = {}
+    heads: dict[str, list[str]] = {}
     files, _ = function_files.unexpanded()  # blocks are used only in the bodies of functions
     for _, text in files:
         for function, head in signatures.heads(text):
-            found.setdefault(function, []).append(head)
-    return found
+            heads.setdefault(function, []).append(head)
+    return heads
 
 
 @cache
 def texts() -> dict[str, str]:
     """The text of every written statement. All files are read at the first call."""
-    found: dict[str, str] = {}
+    statements: dict[str, str] = {}
     for file, text in scripts("queries"):
         for part in _HEADERS.split(text.strip()):
             name = part.removeprefix("-- ").partition(":")[0]
-            if name in found or not _HEADERS.match(f"\n\n\n{part}"):
+            if name in statements or not _HEADERS.match(f"\n\n\n{part}"):
                 raise RuntimeError(f"{file}.sql: {name!r} exists twice, or is not the start of a header")
-            found[name] = part
-    return found
+            statements[name] = part
+    return statements
 
 
 def scripts(folder: str) -> list[tuple[str, str]]:

@@ -64,48 +64,48 @@ class Cluster:
 
     def make(self) -> None:
         """Create the cluster if necessary. It is renamed into place last, so a killed initdb leaves no broken one."""
-        if (made := self.data / "PG_VERSION").exists():
-            if (found := made.read_text().strip()) != str(self.version):
-                raise SettingsInvalid(
-                    [f"{self.home} holds a cluster of PostgreSQL {found}, not {self.version}: choose another directory"]
-                )
+        if (version_file := self.data / "PG_VERSION").exists():
+            if (actual := version_file.read_text().strip()) != str(self.version):
+                problem = f"{self.home} holds a cluster of PostgreSQL {actual}, not {self.version}"
+                raise SettingsInvalid([f"{problem}: choose another directory"])
             return
-        fresh = self.home / "cluster.new"
-        shutil.rmtree(fresh, ignore_errors=True)
+        staging_dir = self.home / "cluster.new"
+        shutil.rmtree(staging_dir, ignore_errors=True)
         # Trust is safe here: connections can only use a socket in a directory of mode 0700.
-        words = "-U postgres --auth=trust --encoding=UTF8 --locale=C --no-instructions"
-        done = self._run("initdb", "-D", str(fresh), *words.split())
-        if done.returncode != 0:
-            raise DatabaseUnavailable(f"initdb failed for the embedded server: {_tail(done.stderr)}", 0.0)
-        fresh.rename(self.data)
+        options = "-U postgres --auth=trust --encoding=UTF8 --locale=C --no-instructions"
+        result = self._run("initdb", "-D", str(staging_dir), *options.split())
+        if result.returncode != 0:
+            raise DatabaseUnavailable(f"initdb failed for the embedded server: {_tail(result.stderr)}", 0.0)
+        staging_dir.rename(self.data)
 
     def start(self) -> bool:
         """Start the server if necessary. Return whether it was already running."""
-        began = time.monotonic()
-        deadline = began + START_DEADLINE_S
+        started_at = time.monotonic()
+        deadline = started_at + START_DEADLINE_S
         while True:
             # Connect first: a server may answer although its pid is not visible in this container.
             if self.answers():
                 return True
-            owner = self.postmaster()
-            if owner is None:
-                before = self._log_size()
-                started = self._pg_ctl(
+            postmaster_pid = self.postmaster()
+            if postmaster_pid is None:
+                log_offset = self._log_size()
+                result = self._pg_ctl(
                     "start", "-w", "-t", str(int(START_DEADLINE_S)), "-l", str(self.log_path),
                     "-o", f"-h '' -p {PORT} -k {shlex.quote(str(self.socket_dir))}",
                 )  # fmt: skip
-                if started.returncode == 0 and self.answers():
+                if result.returncode == 0 and self.answers():
                     return False
                 # After a postmaster is killed, its backends live on for a moment and hold its shared memory.
-                output = self._log_since(before)
+                output = self._log_since(log_offset)
                 if "shared memory block" not in output or time.monotonic() > deadline:
-                    seconds = round(time.monotonic() - began, 1)
+                    seconds = round(time.monotonic() - started_at, 1)
                     raise DatabaseUnavailable(
-                        f"the embedded server did not start: {_tail(output or started.stderr)}", seconds
+                        f"the embedded server did not start: {_tail(output or result.stderr)}", seconds
                     )
             elif time.monotonic() > deadline:
                 raise DatabaseUnavailable(
-                    f"the embedded server (pid {owner}) does not answer: {_tail(self._log_since(0))}", START_DEADLINE_S
+                    f"the embedded server (pid {postmaster_pid}) does not answer: {_tail(self._log_since(0))}",
+                    START_DEADLINE_S,
                 )
             time.sleep(0.05)
 
@@ -129,8 +129,8 @@ class Cluster:
             os.kill(pid, 0)
         except (OSError, ValueError):
             return None  # no file, or the process is dead: PostgreSQL then removes the file itself
-        words = command_line(pid)
-        if words == "" or (words is not None and str(self.data) in words):
+        command = command_line(pid)
+        if command == "" or (command is not None and str(self.data) in command):
             return pid
         for stale in (file, self.socket_dir / f".s.PGSQL.{PORT}.lock"):
             with contextlib.suppress(FileNotFoundError):
@@ -159,12 +159,12 @@ class Cluster:
             return file.read().decode(errors="replace")
         return ""
 
-    def _pg_ctl(self, *words: str) -> subprocess.CompletedProcess[str]:
-        return self._run("pg_ctl", words[0], "-D", str(self.data), *words[1:])
+    def _pg_ctl(self, *args: str) -> subprocess.CompletedProcess[str]:
+        return self._run("pg_ctl", args[0], "-D", str(self.data), *args[1:])
 
-    def _run(self, program: str, *words: str) -> subprocess.CompletedProcess[str]:
+    def _run(self, program: str, *args: str) -> subprocess.CompletedProcess[str]:
         env = {key: value for key, value in os.environ.items() if not key.startswith(("PG", "LC_", "LANG"))}
-        argv = [str(self.programs / program), *words]
+        argv = [str(self.programs / program), *args]
         # Output goes to a file, not to a pipe: the server would keep the pipe open, and we would wait until it ends.
         with tempfile.TemporaryFile("w+", errors="replace") as output:
             as_user = self.account.as_user() if self.account else AsUser(user=None, group=None, extra_groups=None)

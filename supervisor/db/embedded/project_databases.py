@@ -16,33 +16,40 @@ from typing import Final
 import psycopg
 from psycopg import sql
 
-_MARKS: Final = ("pyproject.toml", "setup.py", "manage.py", ".git")
-_COMMON: Final = "postgres"
+_PROJECT_MARKERS: Final = ("pyproject.toml", "setup.py", "manage.py", ".git")
+_SHARED_DATABASE: Final = "postgres"
 
 
-def root_of(place: Path) -> Path:
-    """The directory of the project that *place* belongs to."""
-    return next((above for above in (place, *place.parents) if any((above / mark).exists() for mark in _MARKS)), place)
+def root_of(path: Path) -> Path:
+    """The directory of the project that *path* belongs to."""
+    return next(
+        (
+            directory
+            for directory in (path, *path.parents)
+            if any((directory / marker).exists() for marker in _PROJECT_MARKERS)
+        ),
+        path,
+    )
 
 
 def name_of(project: Path) -> str:
     """The name of the database of *project*."""
-    word = re.sub(r"[^a-z0-9]+", "_", project.name.lower()).strip("_")[:40] or "project"
-    return f"{word}_{hashlib.sha256(str(project).encode()).hexdigest()[:8]}"
+    slug = re.sub(r"[^a-z0-9]+", "_", project.name.lower()).strip("_")[:40] or "project"
+    return f"{slug}_{hashlib.sha256(str(project).encode()).hexdigest()[:8]}"
 
 
-def database_of(first: str, project: Path) -> str:
+def database_of(server_url: str, project: Path) -> str:
     """Return the name of the database of *project*. Create the database if it does not exist.
 
-    *first* is the address of the server's first database. The caller holds the lock of the server's directory, so only
+    *server_url* is the URL of the server's first database. The caller holds the lock of the server's directory, so only
     one process at a time runs this.
     """
     name = name_of(project)
-    with psycopg.connect(first, autocommit=True) as conn:
+    with psycopg.connect(server_url, autocommit=True) as conn:
         if conn.execute("select from pg_database where datname = %s", [name]).fetchone() is not None:
             return name
-        if _in_use(conn):
-            return _COMMON
+        if _has_queue_tables(conn):
+            return _SHARED_DATABASE
         conn.execute(sql.SQL("create database {} template template0").format(sql.Identifier(name)))
         conn.execute(
             sql.SQL("comment on database {} is {}").format(sql.Identifier(name), sql.Literal(f"jobs of {project}"))
@@ -50,7 +57,7 @@ def database_of(first: str, project: Path) -> str:
     return name
 
 
-def _in_use(conn: psycopg.Connection[tuple[object, ...]]) -> bool:
+def _has_queue_tables(conn: psycopg.Connection[tuple[object, ...]]) -> bool:
     """Whether some schema of this database has the queue's tables."""
     return (
         conn.execute(

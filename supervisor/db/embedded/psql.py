@@ -18,11 +18,11 @@ from supervisor.runtime.package import extra_command
 
 def open_psql(url: str) -> int:
     """Run psql until the user leaves it. Return its exit code."""
-    before = signal.signal(signal.SIGINT, lambda *_: None)  # only psql should react to ^C
+    previous_handler = signal.signal(signal.SIGINT, lambda *_: None)  # only psql should react to ^C
     try:
         return subprocess.run([_program()], env={**os.environ, **variables(url)}, check=False).returncode
     finally:
-        signal.signal(signal.SIGINT, before)
+        signal.signal(signal.SIGINT, previous_handler)
 
 
 def variables(url: str) -> dict[str, str]:
@@ -35,9 +35,9 @@ def variables(url: str) -> dict[str, str]:
 
 
 def _program() -> str:
-    found = shutil.which("psql")
-    if found is not None:
-        return found
+    path = shutil.which("psql")
+    if path is not None:
+        return path
     try:
         return str(find_programs(DEFAULT_VERSION, None) / "psql")
     except SettingsInvalid:

@@ -66,7 +66,7 @@ class EmbeddedPostgres:
         self.cluster: Cluster | None = None
         self._users_fd: int | None = None
         self._pid = 0
-        self._address = ""
+        self._url = ""
 
     def start(
         self, data_dir: Path | None = None, version: int = DEFAULT_VERSION, *, project: Path | None = None
@@ -87,8 +87,8 @@ class EmbeddedPostgres:
         """
         refuse_on_windows("the embedded PostgreSQL", "set SUPERVISOR_DATABASE_URL, or use WSL or a container")
         if self.cluster and self._users_fd is not None and self._pid == os.getpid():
-            return self._address
-        began = time.monotonic()
+            return self._url
+        started_at = time.monotonic()
         account = server_account()
         programs = find_programs(version, account)
         home = _make_home(data_dir or state_root() / f"pg{version}", account)
@@ -100,18 +100,18 @@ class EmbeddedPostgres:
             fcntl.lockf(self._users_fd, fcntl.LOCK_SH)
             self._pid = os.getpid()
             name = "postgres" if project is None else database_of(self.cluster.conninfo, project)
-            self._address = self.cluster.address(name)
+            self._url = self.cluster.address(name)
         atexit.register(self.stop)
-        self._tell(
+        self._log_event(
             "embedded_postgres.joined" if joined else "embedded_postgres.started",
             reason="no database URL is set (SUPERVISOR_DATABASE_URL)",
             data_dir=str(home),
             database=name,
             version=version,
             extensions="only vector; for others, such as pg_trgm, see docs/install.md",
-            seconds=round(time.monotonic() - began, 3),
+            seconds=round(time.monotonic() - started_at, 3),
         )
-        return self._address
+        return self._url
 
     def stop(self) -> None:
         """Stop the server if no other process uses it. A second call, or a call in a forked child, does nothing."""
@@ -127,12 +127,12 @@ class EmbeddedPostgres:
                 try:
                     fcntl.lockf(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 except OSError:  # other processes hold the shared lock
-                    self._tell(
+                    self._log_event(
                         "embedded_postgres.left_running", data_dir=str(home), reason="other processes are using it"
                     )
                     return
                 self.cluster.stop()
-                self._tell("embedded_postgres.stopped", data_dir=str(home))
+                self._log_event("embedded_postgres.stopped", data_dir=str(home))
         finally:
             os.close(fd)
 
@@ -150,20 +150,22 @@ class EmbeddedPostgres:
             else:
                 fcntl.lockf(self._users_fd, fcntl.LOCK_SH)
 
-    def _tell(self, event: str, **fields: object) -> None:
+    def _log_event(self, event: str, **fields: object) -> None:
         if not self._quiet:
             log.info(event, **fields)
 
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, exc: BaseException | None, tb: TracebackType | None) -> None:
+    def __exit__(
+        self, exc_type: type[BaseException] | None, exc: BaseException | None, tb: TracebackType | None
+    ) -> None:
         self.stop()
 
 
-def _make_home(wanted: Path, account: Account | None) -> Path:
+def _make_home(data_dir: Path, account: Account | None) -> Path:
     """Create the data directory, or check that an existing one can be used."""
-    home = wanted.expanduser().absolute()
+    home = data_dir.expanduser().absolute()
     owner = account.uid if account else os.geteuid()
     try:
         home.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -172,17 +174,17 @@ def _make_home(wanted: Path, account: Account | None) -> Path:
             os.chown(home, account.uid, account.gid)
         if names and not names & {"start.lock", "cluster"}:
             raise OSError("it holds other files")
-        if (found := home.stat()).st_uid != owner:
-            raise OSError(f"it belongs to uid {found.st_uid}, and PostgreSQL would run as uid {owner}")
-        if stat.S_IMODE(found.st_mode) & 0o077:
+        if (info := home.stat()).st_uid != owner:
+            raise OSError(f"it belongs to uid {info.st_uid}, and PostgreSQL would run as uid {owner}")
+        if stat.S_IMODE(info.st_mode) & 0o077:
             home.chmod(0o700)
     except OSError as exc:
         raise SettingsInvalid([f"embedded data directory {home} cannot be used: {exc}; choose another"]) from exc
-    if account and (closed := closed_to(account, home)):
+    if account and (inaccessible := closed_to(account, home)):
         raise SettingsInvalid(
             [
                 f"embedded data directory {home} is not accessible to system user {account.name}, which runs "
-                f"PostgreSQL for root: that user cannot enter {closed}; choose a directory such as "
+                f"PostgreSQL for root: that user cannot enter {inaccessible}; choose a directory such as "
                 "/var/lib/pg-supervisor/pg18"
             ]
         )
@@ -195,15 +197,15 @@ def _socket_dir(home: Path, account: Account | None) -> Path:
         return home
     owner = account.uid if account else os.geteuid()
     digest = hashlib.sha256(os.fsencode(home)).hexdigest()[:12]
-    place = Path("/tmp") / f"pg-supervisor-{owner}-{digest}"  # noqa: S108 - owner and mode are checked below
+    directory = Path("/tmp") / f"pg-supervisor-{owner}-{digest}"  # noqa: S108 - owner and mode are checked below
     with contextlib.suppress(FileExistsError):
-        place.mkdir(mode=0o700)
+        directory.mkdir(mode=0o700)
         if account:
-            os.chown(place, account.uid, account.gid)
-    found = place.lstat()
-    if not stat.S_ISDIR(found.st_mode) or found.st_uid != owner or stat.S_IMODE(found.st_mode) & 0o077:
-        raise SettingsInvalid([f"socket directory {place} is not a private directory of uid {owner}: remove it"])
-    return place
+            os.chown(directory, account.uid, account.gid)
+    info = directory.lstat()
+    if not stat.S_ISDIR(info.st_mode) or info.st_uid != owner or stat.S_IMODE(info.st_mode) & 0o077:
+        raise SettingsInvalid([f"socket directory {directory} is not a private directory of uid {owner}: remove it"])
+    return directory
 
 
 @contextlib.contextmanager
