@@ -43,18 +43,18 @@ class Plan:
     reservation: Reservation | None
 
     def parts(
-        self, sizes: Sequence[int], most_bytes: int, on_conflict: str
+        self, sizes: Sequence[int], max_bytes: int, on_conflict: str
     ) -> Iterator[tuple[list[int], Reservation | None]]:
         """Yield the positions and the reserved ids of each part. *sizes* has the bytes of each job."""
-        most_jobs = enqueue_sql.PART_JOBS // (_REPLACE_COST if on_conflict == "replace" else 1)
+        max_jobs = enqueue_sql.PART_JOBS // (_REPLACE_COST if on_conflict == "replace" else 1)
         part: list[int] = []
-        total = 0
+        part_bytes = 0
         for position in self.order:
-            if part and (len(part) == most_jobs or total + sizes[position] > most_bytes):
+            if part and (len(part) == max_jobs or part_bytes + sizes[position] > max_bytes):
                 yield self._part(part)
-                part, total = [], 0
+                part, part_bytes = [], 0
             part.append(position)
-            total += sizes[position]
+            part_bytes += sizes[position]
         if part:
             yield self._part(part)
 
@@ -75,34 +75,34 @@ def plan(schema: str, keys: Sequence[str], *, relinks: bool) -> Operation[Plan]:
     return Plan(order, (yield from enqueue_sql.reserve(schema, len(keys), relinks=relinks)))
 
 
-def unique_keys(jobs: Sequence[NewJob], declared: Mapping[str, Any]) -> list[str]:
-    """The key that the database will store for each job, or an empty text. *declared* has the options of each kind."""
+def unique_keys(jobs: Sequence[NewJob], handler_options: Mapping[str, Any]) -> list[str]:
+    """The key that the database will store for each job, or an empty text. *handler_options* is by kind."""
     if isinstance(jobs, SimilarJobs) and jobs.first.as_given:
         return list(jobs.keys.get("unique_key") or [jobs.first.unique_key or ""] * len(jobs))
     keys: list[str] = []
     for job in jobs:
         try:
-            keys.append(unique_key(job, declared.get(job.kind, {})))
+            keys.append(unique_key(job, handler_options.get(job.kind, {})))
         except InvalidJob as error:
             raise InvalidJob(f"jobs[{len(keys)}].{error.field}", error.reason) from None
     return keys
 
 
-def unique_key(job: NewJob, declared: Mapping[str, Any]) -> str:
-    """The key that the database will store for *job*, or an empty text. *declared* has its handler's options."""
+def unique_key(job: NewJob, handler_options: Mapping[str, Any]) -> str:
+    """The key that the database will store for *job*, or an empty text. *handler_options* are its kind's."""
     if job.as_given:
         return job.unique_key or ""
-    key: str = job.unique_key or declared.get("unique_key") or ""
+    key: str = job.unique_key or handler_options.get("unique_key") or ""
     if "{" in key and encryption.keyring() is None:  # with encryption, `readable_keys` has filled it
-        key = filled({"unique_key": key}, job.payload_json, declared.get("arguments", {}))["unique_key"]
+        key = filled({"unique_key": key}, job.payload_json, handler_options.get("arguments", {}))["unique_key"]
     return key
 
 
 def sizes(jobs: Sequence[NewJob]) -> list[int]:
     """About how many bytes each job takes in a statement."""
     if isinstance(jobs, SimilarJobs):
-        shared = option_bytes(jobs.first)
-        return [shared + len(text.encode()) for text in jobs.texts()]
+        shared_bytes = option_bytes(jobs.first)
+        return [shared_bytes + len(text.encode()) for text in jobs.texts()]
     return [option_bytes(job) + len(job.payload_json.encode()) for job in jobs]
 
 
@@ -115,7 +115,7 @@ def selected(jobs: Sequence[NewJob], positions: Sequence[int]) -> Sequence[NewJo
     """The jobs at *positions*."""
     if not isinstance(jobs, SimilarJobs):
         return [jobs[position] for position in positions]
-    keys = {name: [each[position] for position in positions] for name, each in jobs.keys.items()}
+    keys = {name: [values[position] for position in positions] for name, values in jobs.keys.items()}
     if isinstance(jobs.payloads, Columns):
         return SimilarJobs(jobs.first, jobs.payloads.selected(positions), keys)
     return SimilarJobs(jobs.first, [jobs.payloads[position] for position in positions], keys)

@@ -30,7 +30,7 @@ from typing import TYPE_CHECKING, Any, Final, Unpack, cast
 from supervisor import adapters
 from supervisor.adapters.operation import Block
 from supervisor.client.inheriting import with_inherited
-from supervisor.client.tracing import Sending, sending
+from supervisor.client.tracing import EnqueueSpan, sending
 from supervisor.db.queries import enqueue as enqueue_sql
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob, UniqueConflict
@@ -64,7 +64,7 @@ __all__ = [
 #: Above this many jobs, COPY is faster than one statement. It works only for plain jobs (`NewJob.plain`).
 COPY_ABOVE: Final = 2000
 #: With at least this many similar jobs, their shared options are sent only once.
-_SHORT_FROM: Final = 20
+_MIN_SIMILAR_JOBS: Final = 20
 
 
 @sync_or_async
@@ -160,11 +160,11 @@ def enqueue_many(
             conflict. No job was enqueued, and the transaction is still usable.
         SchemaMissing: The database has not been migrated. The transaction is aborted.
     """
-    listed = list(jobs)
-    for index, job in enumerate(listed):
+    new_jobs = list(jobs)
+    for index, job in enumerate(new_jobs):
         if not isinstance(job, NewJob):
             raise InvalidJob(f"jobs[{index}]", f"must be a NewJob, not {type(job).__name__}")
-    return _CLIENT.many(conn, listed, on_conflict, schema)
+    return _CLIENT.many(conn, new_jobs, on_conflict, schema)
 
 
 @sync_or_async
@@ -192,19 +192,20 @@ def enqueue_batch(
             jobs in its own `after` option.
         on_conflict: As for `enqueue`. It applies to all the jobs, including `then`.
     """
-    listed = list(jobs)
-    for index, job in enumerate(listed):
+    new_jobs = list(jobs)
+    for index, job in enumerate(new_jobs):
         if not isinstance(job, NewJob):
             raise InvalidJob(f"jobs[{index}]", f"must be a NewJob, not {type(job).__name__}")
-    last = then.new_job() if isinstance(then, BoundHandler) else then
-    if not isinstance(last, NewJob):
-        raise InvalidJob("then", f"must be a NewJob, not {type(last).__name__}")
-    where, word = queue_schema(schema), _conflict_word(on_conflict)
+    final_job = then.new_job() if isinstance(then, BoundHandler) else then
+    if not isinstance(final_job, NewJob):
+        raise InvalidJob("then", f"must be a NewJob, not {type(final_job).__name__}")
+    schema_name = queue_schema(schema)
+    conflict_mode = _conflict_mode(on_conflict)
     adapter = adapters.of(conn)
-    *listed, last = with_inherited([*listed, last])
+    *new_jobs, final_job = with_inherited([*new_jobs, final_job])
 
     def operation() -> Operation[EnqueuedBatch]:
-        answers = yield from _bulk(adapter, where, listed, last, word)
+        answers = yield from _enqueue_bulk(adapter, schema_name, new_jobs, final_job, conflict_mode)
         return EnqueuedBatch(answers[:-1], answers[-1])
 
     return adapter.run(operation())
@@ -229,107 +230,126 @@ class _Client:
         schema: str | None,
     ) -> Enqueued | Coroutine[Any, Any, Enqueued]:
         """Send a job with the options of *like* and with *payload*."""
-        where, word = queue_schema(schema), _conflict_word(on_conflict)
+        schema_name = queue_schema(schema)
+        conflict_mode = _conflict_mode(on_conflict)
         [like] = with_inherited([like])
-        return adapters.of(conn).run(_one(where, like, payload, word))
+        return adapters.of(conn).run(_enqueue_one(schema_name, like, payload, conflict_mode))
 
     def many(
         self, conn: UserConn | AsyncUserConn, jobs: Sequence[NewJob], on_conflict: str | None, schema: str | None
     ) -> list[Enqueued] | Coroutine[Any, Any, list[Enqueued]]:
         """Send *jobs* atomically."""
-        where, word = queue_schema(schema), _conflict_word(on_conflict)
+        schema_name = queue_schema(schema)
+        conflict_mode = _conflict_mode(on_conflict)
         adapter = adapters.of(conn)
-        return adapter.run(_bulk(adapter, where, with_inherited(jobs), None, word))
+        return adapter.run(_enqueue_bulk(adapter, schema_name, with_inherited(jobs), None, conflict_mode))
 
 
 def adding(adapter: Adapter, schema: str, jobs: Sequence[NewJob]) -> Operation[list[Enqueued]]:
     """Like `enqueue_many`, as part of another operation. The jobs must already have their inherited headers."""
-    return _bulk(adapter, schema, jobs, None, "skip")
+    return _enqueue_bulk(adapter, schema, jobs, None, "skip")
 
 
 def adding_part(
-    adapter: Adapter, schema: str, jobs: Sequence[NewJob], word: str, reserved: Reservation | None
+    adapter: Adapter, schema: str, jobs: Sequence[NewJob], conflict_mode: str, reservation: Reservation | None
 ) -> Operation[list[Enqueued]]:
     """Send one part of a `bulk_parts.Plan`. The caller provides the transaction, and raises for conflicts."""
-    return _bulk(adapter, schema, with_inherited(jobs), None, _asked(word), reserved)
+    return _enqueue_bulk(adapter, schema, with_inherited(jobs), None, _sql_conflict_mode(conflict_mode), reservation)
 
 
-def _one(schema: str, like: NewJob, payload: JsonText, word: str) -> Operation[Enqueued]:
-    if not like.as_given:
-        [like] = yield from enqueue_sql.readable_keys(schema, [like])
-    with sending([like]) as span:
-        [carried] = span.carried([like])
-        answer = yield from enqueue_sql.one(schema, carried, sealed_payload(payload), _asked(word))
+def _enqueue_one(schema: str, template: NewJob, payload: JsonText, conflict_mode: str) -> Operation[Enqueued]:
+    if not template.as_given:
+        [template] = yield from enqueue_sql.readable_keys(schema, [template])
+    with sending([template]) as span:
+        [traced_job] = span.carried([template])
+        answer = yield from enqueue_sql.one(
+            schema, traced_job, sealed_payload(payload), _sql_conflict_mode(conflict_mode)
+        )
         span.stored([answer])
         job_id, created = answer
-        if word == "raise" and not created:
-            raise UniqueConflict((yield from _stored_key(schema, like)), job_id)
+        if conflict_mode == "raise" and not created:
+            raise UniqueConflict((yield from _stored_key(schema, template)), job_id)
         return Enqueued(job_id, created)
 
 
-def _bulk(
+def _enqueue_bulk(
     adapter: Adapter,
     schema: str,
     jobs: Sequence[NewJob],
-    last: NewJob | None,
-    word: str,
-    reserved: Reservation | None = None,
+    final_job: NewJob | None,
+    conflict_mode: str,
+    reservation: Reservation | None = None,
 ) -> Operation[list[Enqueued]]:
-    """Send *jobs*, and *last*, which runs after all of them. The results are in the same order."""
-    if not jobs and last is None:
+    """Send *jobs*, and *final_job*, which runs after all of them. The results are in the same order."""
+    if not jobs and final_job is None:
         return []
     jobs = yield from enqueue_sql.readable_keys(schema, jobs)
-    if last is not None:
-        [last] = yield from enqueue_sql.readable_keys(schema, [last])
-    with sending(_all(variants(jobs), last), len(jobs) + (last is not None)) as span:
-        jobs, last = _carried(span, all_sealed(jobs), None if last is None else last.sealed())
-        asked, most = _asked(word), min(adapter.part_bytes, enqueue_sql.PART_BYTES)
-        copies = last is None and reserved is None and adapter.copies and all(job.plain for job in variants(jobs))
+    if final_job is not None:
+        [final_job] = yield from enqueue_sql.readable_keys(schema, [final_job])
+    with sending(_with_final_job(variants(jobs), final_job), len(jobs) + (final_job is not None)) as span:
+        jobs, final_job = _with_trace_context(span, all_sealed(jobs), None if final_job is None else final_job.sealed())
+        sql_conflict_mode = _sql_conflict_mode(conflict_mode)
+        max_bytes = min(adapter.part_bytes, enqueue_sql.PART_BYTES)
+        can_copy = (
+            final_job is None
+            and reservation is None
+            and adapter.supports_copy
+            and all(job.plain for job in variants(jobs))
+        )
         document = None
-        if len(jobs) <= (COPY_ABOVE if copies else enqueue_sql.PART_JOBS):
-            document = _document(jobs, asked)
-            if len(jobs) > 1 and reserved is None and _bytes(document) > most:
+        if len(jobs) <= (COPY_ABOVE if can_copy else enqueue_sql.PART_JOBS):
+            document = _bulk_document(jobs, sql_conflict_mode)
+            if len(jobs) > 1 and reservation is None and _utf8_size(document) > max_bytes:
                 document = None
-        if copies and document is None and (copied := (yield from enqueue_sql.copied(schema, jobs, _created))):
-            return copied
-        if linked := any("after" in job.more for job in _all(variants(jobs), last)):
-            yield from enqueue_sql.check_prerequisites(schema, jobs, last, asked)
+        if can_copy and document is None:
+            copied_jobs = yield from enqueue_sql.copied(schema, jobs, _as_created)
+            if copied_jobs:
+                return copied_jobs
+        if has_prerequisites := any("after" in job.more for job in _with_final_job(variants(jobs), final_job)):
+            yield from enqueue_sql.check_prerequisites(schema, jobs, final_job, sql_conflict_mode)
 
-        def added() -> Operation[list[Enqueued]]:
+        def insert_jobs() -> Operation[list[Enqueued]]:
             if document is None:
-                answers = yield from _in_parts(schema, jobs, asked, most, relinks=linked and word == "replace")
+                relinks = has_prerequisites and conflict_mode == "replace"
+                answers = yield from _enqueue_in_parts(schema, jobs, sql_conflict_mode, max_bytes, relinks=relinks)
             else:
-                answers = (yield from enqueue_sql.many(schema, document, reserved)) if jobs else []
-            if last is not None:
-                answers.append((yield from enqueue_sql.after_all(schema, last.element(asked), answers)))
-            if word == "raise" and (taken := [index for index, (_, created) in enumerate(answers) if not created]):
-                key = yield from _stored_key(schema, _all(jobs, last)[taken[0]])
-                raise UniqueConflict(key, answers[taken[0]][0], len(taken) - 1)
-            return _enqueued(answers)
+                answers = (yield from enqueue_sql.many(schema, document, reservation)) if jobs else []
+            if final_job is not None:
+                final_answer = yield from enqueue_sql.after_all(schema, final_job.element(sql_conflict_mode), answers)
+                answers.append(final_answer)
+            if conflict_mode == "raise":
+                conflicts = [index for index, (_, created) in enumerate(answers) if not created]
+                if conflicts:
+                    key = yield from _stored_key(schema, _with_final_job(jobs, final_job)[conflicts[0]])
+                    raise UniqueConflict(key, answers[conflicts[0]][0], len(conflicts) - 1)
+            return _as_enqueued(answers)
 
-        if document is not None and last is None and word != "raise":
-            return (yield from added())
-        result: list[Enqueued] = yield Block(added())
+        if document is not None and final_job is None and conflict_mode != "raise":
+            return (yield from insert_jobs())
+        result: list[Enqueued] = yield Block(insert_jobs())
         return result
 
 
-def _in_parts(
-    schema: str, jobs: Sequence[NewJob], asked: str, most: int, *, relinks: bool
+def _enqueue_in_parts(
+    schema: str, jobs: Sequence[NewJob], sql_conflict_mode: str, max_bytes: int, *, relinks: bool
 ) -> Operation[list[EnqueueAnswer]]:
-    """Send *jobs* in statements of about *most* bytes. The results are in the order of *jobs*."""
+    """Send *jobs* in statements of about *max_bytes* bytes. The results are in the order of *jobs*."""
     from supervisor.client import bulk_parts
 
     kinds = {job.kind for job in variants(jobs) if not job.as_given}
-    known = (yield from enqueue_sql.declared_if_allowed(schema, kinds)) if kinds else {}
-    declared = known or {}
-    plan = yield from bulk_parts.plan(schema, bulk_parts.unique_keys(jobs, declared), relinks=relinks)
+    readable_options = (yield from enqueue_sql.declared_if_allowed(schema, kinds)) if kinds else {}
+    options_by_kind = readable_options or {}
+    plan = yield from bulk_parts.plan(schema, bulk_parts.unique_keys(jobs, options_by_kind), relinks=relinks)
     answers = [(0, False)] * len(jobs)
-    for positions, reserved in plan.parts(bulk_parts.sizes(jobs), most, asked):
-        added = yield from enqueue_sql.many(schema, _document(bulk_parts.selected(jobs, positions), asked), reserved)
-        for position, answer in zip(positions, added, strict=True):
+    for positions, reservation in plan.parts(bulk_parts.sizes(jobs), max_bytes, sql_conflict_mode):
+        document = _bulk_document(bulk_parts.selected(jobs, positions), sql_conflict_mode)
+        part_answers = yield from enqueue_sql.many(schema, document, reservation)
+        for position, answer in zip(positions, part_answers, strict=True):
             answers[position] = answer
-    options = (*declared.values(), *(job.more for job in variants(jobs)))
-    if plan.reservation is not None and (known is None or any("fair_key" in job_options for job_options in options)):
+    options = (*options_by_kind.values(), *(job.more for job in variants(jobs)))
+    if plan.reservation is not None and (
+        readable_options is None or any("fair_key" in job_options for job_options in options)
+    ):
         yield from enqueue_sql.order_turns(schema, plan.reservation)
     return answers
 
@@ -340,51 +360,53 @@ def _stored_key(schema: str, job: NewJob) -> Operation[str]:
 
     if job.unique_key is not None and (job.as_given or "{" not in job.unique_key):
         return job.unique_key
-    declared = (yield from enqueue_sql.declared_if_allowed(schema, [job.kind])) or {}
-    return bulk_parts.unique_key(job, declared.get(job.kind, {}))
+    options_by_kind = (yield from enqueue_sql.declared_if_allowed(schema, [job.kind])) or {}
+    return bulk_parts.unique_key(job, options_by_kind.get(job.kind, {}))
 
 
-def _created(ids: Sequence[int]) -> list[Enqueued]:
-    return _enqueued(zip(ids, repeat(True), strict=False))
+def _as_created(ids: Sequence[int]) -> list[Enqueued]:
+    return _as_enqueued(zip(ids, repeat(True), strict=False))
 
 
-def _enqueued(answers: Iterable[EnqueueAnswer]) -> list[Enqueued]:
+def _as_enqueued(answers: Iterable[EnqueueAnswer]) -> list[Enqueued]:
     return list(map(tuple.__new__, repeat(Enqueued), answers))  # `_make` would call Python code for each
 
 
-def _asked(word: str) -> str:
+def _sql_conflict_mode(conflict_mode: str) -> str:
     # A database error would abort the caller's transaction. So the database skips the job, and the client raises.
-    return "skip" if word == "raise" else word
+    return "skip" if conflict_mode == "raise" else conflict_mode
 
 
-def _all(jobs: Sequence[NewJob], last: NewJob | None) -> Sequence[NewJob]:
-    return jobs if last is None else [*jobs, last]
+def _with_final_job(jobs: Sequence[NewJob], final_job: NewJob | None) -> Sequence[NewJob]:
+    return jobs if final_job is None else [*jobs, final_job]
 
 
-def _carried(span: Sending, jobs: Sequence[NewJob], last: NewJob | None) -> tuple[Sequence[NewJob], NewJob | None]:
-    if isinstance(jobs, SimilarJobs) and last is None:
+def _with_trace_context(
+    span: EnqueueSpan, jobs: Sequence[NewJob], final_job: NewJob | None
+) -> tuple[Sequence[NewJob], NewJob | None]:
+    if isinstance(jobs, SimilarJobs) and final_job is None:
         [first] = span.carried([jobs.first])
         return SimilarJobs(first, jobs.payloads, jobs.keys), None
-    carried = span.carried(_all(jobs, last))
-    return (carried, None) if last is None else (carried[:-1], carried[-1])
+    traced_jobs = span.carried(_with_final_job(jobs, final_job))
+    return (traced_jobs, None) if final_job is None else (traced_jobs[:-1], traced_jobs[-1])
 
 
-def _document(jobs: Sequence[NewJob], asked: str) -> str:
+def _bulk_document(jobs: Sequence[NewJob], sql_conflict_mode: str) -> str:
     """The argument of the SQL function `enqueue_many`."""
-    if len(jobs) >= _SHORT_FROM and (alike := similar(jobs)):
-        return alike.document(asked)
-    return f"[{','.join(elements(jobs, asked))}]"
+    if len(jobs) >= _MIN_SIMILAR_JOBS and (similar_jobs := similar(jobs)):
+        return similar_jobs.document(sql_conflict_mode)
+    return f"[{','.join(elements(jobs, sql_conflict_mode))}]"
 
 
-def _bytes(text: str) -> int:
+def _utf8_size(text: str) -> int:
     return len(text) if text.isascii() else len(text.encode())
 
 
-def _conflict_word(on_conflict: str | None) -> str:
-    word = "skip" if on_conflict is None else on_conflict
-    if word not in ("skip", "replace", "raise"):
+def _conflict_mode(on_conflict: str | None) -> str:
+    conflict_mode = "skip" if on_conflict is None else on_conflict
+    if conflict_mode not in ("skip", "replace", "raise"):
         raise InvalidJob("on_conflict", "must be 'skip', 'replace' or 'raise'")
-    return word
+    return conflict_mode
 
 
 _CLIENT: Final = _Client()

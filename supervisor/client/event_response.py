@@ -28,10 +28,10 @@ if TYPE_CHECKING:
     from supervisor.model.connections import AsyncSource, SyncSource
 
 _HEADERS: Final = {"Content-Type": "text/event-stream", "Cache-Control": "no-store", "X-Accel-Buffering": "no"}
-_RETRY: Final = "retry: 250\n"  # the browser's reconnection delay, in milliseconds
-_ID: Final = re.compile(r"([0-9]{1,18})(?:-([0-9a-f]{8}))?")
-_END: Final = "end"
-_RESET: Final = "id: 0\nevent: reset\ndata: {}\n\n"
+_RETRY_FIELD: Final = "retry: 250\n"  # the browser's reconnection delay, in milliseconds
+_EVENT_ID: Final = re.compile(r"([0-9]{1,18})(?:-([0-9a-f]{8}))?")
+_END_ID: Final = "end"
+_RESET_EVENT: Final = "id: 0\nevent: reset\ndata: {}\n\n"
 
 
 class EventResponse(NamedTuple):
@@ -85,33 +85,35 @@ def event_response(
     """
     if not (seconds := seconds_of(open_for)):
         raise InvalidJob("open_for", "must be more than 0 seconds")
-    place = _ID.fullmatch(last_event_id or "0")
-    reader = streams.reader_of(job, name, int(place[1]) if place else 0, schema)
+    last_id = _EVENT_ID.fullmatch(last_event_id or "0")
+    reader = streams.reader_of(job, name, int(last_id[1]) if last_id else 0, schema)
 
-    def missing(error: Exception) -> list[str]:
-        return [_RESET if isinstance(error, InvalidJob) else streams.missing_text(reader, error, _END)]
+    def on_missing(error: Exception) -> list[str]:
+        return [_RESET_EVENT if isinstance(error, InvalidJob) else streams.missing_stream_event(reader, error, _END_ID)]
 
-    waits: Iterator[float] = iter(())
-    if last_event_id == _END:
-        status, first = 204, []
-    elif place is None:
-        status, first = 200, [_RETRY + _RESET]
+    timeouts: Iterator[float] = iter(())
+    if last_event_id == _END_ID:
+        status, preamble = 204, []
+    elif last_id is None:
+        status, preamble = 200, [_RETRY_FIELD + _RESET_EVENT]
     else:
         # The standard says that an empty line before a response's first id resets the browser's last event id.
-        status, first, waits = 200, [f"{_RETRY}id: {place[0]}\n\n"], _waits(seconds)
-        reader.verify(place[2])
-    return EventResponse(streams.read(source, reader, waits, _as_text, missing, first), status, dict(_HEADERS))
+        status = 200
+        preamble = [f"{_RETRY_FIELD}id: {last_id[0]}\n\n"]
+        timeouts = _read_timeouts(seconds)
+        reader.verify(last_id[2])
+    return EventResponse(streams.read(source, reader, timeouts, _as_text, on_missing, preamble), status, dict(_HEADERS))
 
 
-def _waits(seconds: float) -> Iterator[float]:
+def _read_timeouts(seconds: float) -> Iterator[float]:
     """Yield the timeout for each read, until *seconds* have passed."""
     deadline = time.monotonic() + seconds
     while seconds > 0:
-        yield streams.quiet_s(seconds)
+        yield streams.max_silence_s(seconds)
         seconds = deadline - time.monotonic()
 
 
 def _as_text(events: list[StreamEvent]) -> list[str]:
     return streams.as_text(
-        events, lambda event: _END if isinstance(event, StreamEnd) else f"{event.offset}-{checksum(event)}"
+        events, lambda event: _END_ID if isinstance(event, StreamEnd) else f"{event.offset}-{checksum(event)}"
     )

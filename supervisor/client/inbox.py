@@ -75,25 +75,25 @@ def inbox(
         SchemaMissing: The database has not been migrated. The transaction is aborted.
     """
     try:
-        where = queue_schema(schema)
+        schema_name = queue_schema(schema)
         name = check_name("consumer", consumer)
-        known_as = str(event_id) if isinstance(event_id, UUID) else event_id
-        check_text("event_id", known_as, max_bytes=MAX_EVENT_ID_BYTES)
-    except InvalidJob as refused:
-        raise InvalidEvent(refused.field, refused.reason) from None
+        event_id_text = str(event_id) if isinstance(event_id, UUID) else event_id
+        check_text("event_id", event_id_text, max_bytes=MAX_EVENT_ID_BYTES)
+    except InvalidJob as error:
+        raise InvalidEvent(error.field, error.reason) from None
     adapter = adapters.of(conn, InvalidEvent)
     if isinstance(adapter, SyncAdapter):
-        return _entered(adapter, where, name, known_as)
-    return _entered_async(adapter, where, name, known_as)
+        return _inbox_block(adapter, schema_name, name, event_id_text)
+    return _inbox_block_async(adapter, schema_name, name, event_id_text)
 
 
 @contextmanager
-def _entered(adapter: SyncAdapter, schema: str, consumer: str, event_id: str) -> Iterator[bool]:
+def _inbox_block(adapter: SyncAdapter, schema: str, consumer: str, event_id: str) -> Iterator[bool]:
     with adapter.block():
         yield adapter.run(inbox_sql.first_seen(schema, consumer, event_id))
 
 
 @asynccontextmanager
-async def _entered_async(adapter: AsyncAdapter, schema: str, consumer: str, event_id: str) -> AsyncIterator[bool]:
+async def _inbox_block_async(adapter: AsyncAdapter, schema: str, consumer: str, event_id: str) -> AsyncIterator[bool]:
     async with adapter.block():
         yield await adapter.run(inbox_sql.first_seen(schema, consumer, event_id))

@@ -31,7 +31,7 @@ parent_headers: Final[ContextVar[str | None]] = ContextVar("parent_headers", def
 """The headers of the currently running job, as JSON. None if there is nothing to inherit."""
 
 _HOOKS: Final = hooks().enqueues
-_of_test: Final[ContextVar[Context | None]] = ContextVar("of_test", default=None)
+_test_context: Final[ContextVar[Context | None]] = ContextVar("of_test", default=None)
 
 
 @contextmanager
@@ -43,51 +43,60 @@ def hidden_from_hooks() -> Iterator[None]:
     for variable, value in copy_context().items() if _HOOKS else ():
         if type(value) is str:  # copy the string, so that setting an equal literal changes its identity
             variable.set("".join([value, ""]))
-    outer = _of_test.set(copy_context())
+    reset_token = _test_context.set(copy_context())
     try:
         yield
     finally:
-        _of_test.reset(outer)
+        _test_context.reset(reset_token)
 
 
-def with_inherited(jobs: Sequence[NewJob], of_parent: str | None = None) -> Sequence[NewJob]:
+def with_inherited(jobs: Sequence[NewJob], parent_json: str | None = None) -> Sequence[NewJob]:
     """Return *jobs* with their inherited headers. Raises InvalidJob, InvalidHook, or a hook's own exception.
 
     Args:
-        of_parent: The headers of the enqueueing job, for callers where `parent_headers` may not be set.
+        parent_json: The headers of the enqueueing job, for callers where `parent_headers` may not be set.
     """
-    of_parent = of_parent or parent_headers.get()
-    if not (_HOOKS or of_parent) or not jobs or not ((headers := _of_context(of_parent)) or _HOOKS):
+    parent_json = parent_json or parent_headers.get()
+    if not (_HOOKS or parent_json) or not jobs:
+        return jobs
+    headers = _headers_to_inherit(parent_json)
+    if not (headers or _HOOKS):
         return jobs
     if isinstance(jobs, SimilarJobs):
-        return SimilarJobs(jobs.first.inheriting(headers or _all_of(jobs.first)), jobs.payloads, jobs.keys)
-    return [job.inheriting(headers or _all_of(job)) for job in jobs]
+        return SimilarJobs(jobs.first.inheriting(headers or _own_header_names(jobs.first)), jobs.payloads, jobs.keys)
+    return [job.inheriting(headers or _own_header_names(job)) for job in jobs]
 
 
-def _all_of(job: NewJob) -> dict[str, Any]:
+def _own_header_names(job: NewJob) -> dict[str, Any]:
     """Map each application header of *job* to None, or return {} if the job already lists its inherited headers."""
-    own = json.loads(job.headers_json)
-    return {} if INHERITED_HEADER in own else dict.fromkeys(of_application(own))
+    headers = json.loads(job.headers_json)
+    return {} if INHERITED_HEADER in headers else dict.fromkeys(of_application(headers))
 
 
-def _of_context(of_parent: str | None) -> dict[str, Any]:
+def _headers_to_inherit(parent_json: str | None) -> dict[str, Any]:
     """Return the headers to inherit. None means that a header is not added, but is inherited if the job sets it."""
-    parent = json.loads(of_parent) if of_parent and (_HOOKS or INHERITED_HEADER in of_parent) else {}
+    parent = json.loads(parent_json) if parent_json and (_HOOKS or INHERITED_HEADER in parent_json) else {}
     headers = {name: parent.get(name) for name in inherited_names(parent)}
     for hook in _HOOKS:
-        given = _ask(hook)
-        if not isinstance(given, Mapping | None) or not all(isinstance(name, str) for name in given or ()):
-            raise InvalidHook(hook.name, f"must return headers by their names, or None, not a {type(given).__name__}")
-        known = parent | headers
-        headers |= {name: known.get(name) if value is None else value for name, value in (given or {}).items()}
+        hook_headers = _call_hook(hook)
+        if not isinstance(hook_headers, Mapping | None) or not all(
+            isinstance(name, str) for name in hook_headers or ()
+        ):
+            raise InvalidHook(
+                hook.name, f"must return headers by their names, or None, not a {type(hook_headers).__name__}"
+            )
+        fallbacks = parent | headers
+        headers |= {
+            name: fallbacks.get(name) if value is None else value for name, value in (hook_headers or {}).items()
+        }
     return headers
 
 
-def _ask(hook: Hook) -> object:
-    if (of_test := _of_test.get()) is None:
+def _call_hook(hook: Hook) -> object:
+    if (test_context := _test_context.get()) is None:
         return hook.fn()
-    of_job = Context()
+    job_context = Context()
     for variable, value in copy_context().items():
-        if variable not in of_test or of_test[variable] is not value or variable is drained_alias:
-            of_job.run(variable.set, value)
-    return of_job.run(hook.fn)
+        if variable not in test_context or test_context[variable] is not value or variable is drained_alias:
+            job_context.run(variable.set, value)
+    return job_context.run(hook.fn)

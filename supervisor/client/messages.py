@@ -62,7 +62,9 @@ def send(
         InvalidJob: An argument is invalid, and the exception's `field` says which. No SQL was sent.
         SchemaMissing: The database has not been migrated.
     """
-    return adapters.of(conn).run(messages_sql.send(queue_schema(schema), _id("job", job), topic, _text(topic, value)))
+    return adapters.of(conn).run(
+        messages_sql.send(queue_schema(schema), _check_job_id("job", job), topic, _encode_message(topic, value))
+    )
 
 
 @sync_or_async
@@ -93,13 +95,15 @@ def send_or_start(
         raise InvalidJob("job", f"must be a NewJob, as from handler.new_job(...), not {type(job).__name__}")
     if job.as_given and job.unique_key is None:
         raise InvalidJob("unique_key", "is how send_or_start finds the job: give one, or let the handler declare one")
-    where, text, jobs = queue_schema(schema), _text(topic, value), with_inherited([job])
+    schema_name = queue_schema(schema)
+    text = _encode_message(topic, value)
+    jobs = with_inherited([job])
 
     def operation() -> Operation[Enqueued]:
-        [keyed] = yield from enqueue_sql.readable_keys(where, jobs)
-        with sending([keyed]) as span:
-            [carried] = span.carried([keyed.sealed()])
-            answer = yield from messages_sql.send_or_start(where, carried.element("skip"), topic, text)
+        [keyed_job] = yield from enqueue_sql.readable_keys(schema_name, jobs)
+        with sending([keyed_job]) as span:
+            [traced_job] = span.carried([keyed_job.sealed()])
+            answer = yield from messages_sql.send_or_start(schema_name, traced_job.element("skip"), topic, text)
             span.stored([answer])
             return Enqueued(*answer)
 
@@ -119,14 +123,16 @@ def hand_on_messages(
         InvalidJob: `job` is still queued or running. The transaction is still usable.
         MessageRefused: The job `to` cannot receive messages, as for `send`.
     """
-    return adapters.of(conn).run(messages_sql.hand_on(queue_schema(schema), _id("job", job), _id("to", to)))
+    return adapters.of(conn).run(
+        messages_sql.hand_on(queue_schema(schema), _check_job_id("job", job), _check_job_id("to", to))
+    )
 
 
-def _id(field: str, job: Enqueued | int) -> int:
+def _check_job_id(field: str, job: Enqueued | int) -> int:
     return check_int(field, job.id if isinstance(job, Enqueued) else job, 1, 2**63 - 1)
 
 
-def _text(topic: str, value: object) -> str:
+def _encode_message(topic: str, value: object) -> str:
     """Check a message, and return its value as it is stored."""
     check_key("topic", topic, MAX_STEP_NAME_BYTES)
     return seal(encode_typed(value, field="value", max_bytes=MAX_STEP_BYTES))

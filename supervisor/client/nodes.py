@@ -56,7 +56,7 @@ def node_of(
     Raises:
         NodeUnknown: Citus is not installed in the database, or the rows are not on exactly one node.
     """
-    return adapters.of(conn).run(_look_up(table, None if tenant is None else str(tenant)))
+    return adapters.of(conn).run(_find_node(table, None if tenant is None else str(tenant)))
 
 
 @overload
@@ -104,30 +104,30 @@ def node_connection(
             has not run.
     """
     if adapters.of(conn).is_async:
-        return _routed_async(cast("AsyncUserConn", conn), nodes, table, tenant)
-    return _routed(conn, nodes, table, tenant)
+        return _connect_to_node_async(cast("AsyncUserConn", conn), nodes, table, tenant)
+    return _connect_to_node(conn, nodes, table, tenant)
 
 
 @contextmanager
-def _routed(conn: Any, nodes: Mapping[tuple[str, int], Any], table: str, tenant: Any) -> Iterator[Any]:
+def _connect_to_node(conn: Any, nodes: Mapping[tuple[str, int], Any], table: str, tenant: Any) -> Iterator[Any]:
     node = node_of(conn, table, tenant)
-    with _entry(nodes, node, table)() as opened:
-        _require_here(node_of(opened, table, tenant), node, table)
-        yield opened
+    with _connector_for(nodes, node, table)() as node_conn:
+        _require_expected_node(node_of(node_conn, table, tenant), node, table)
+        yield node_conn
 
 
 @asynccontextmanager
-async def _routed_async(
+async def _connect_to_node_async(
     conn: AsyncUserConn, nodes: Mapping[tuple[str, int], Any], table: str, tenant: Any
 ) -> AsyncIterator[Any]:
     node = await node_of(conn, table, tenant)
-    connecting: AbstractAsyncContextManager[AsyncUserConn] = _entry(nodes, node, table)()
-    async with connecting as opened:
-        _require_here(await node_of(opened, table, tenant), node, table)
-        yield opened
+    connection_context: AbstractAsyncContextManager[AsyncUserConn] = _connector_for(nodes, node, table)()
+    async with connection_context as node_conn:
+        _require_expected_node(await node_of(node_conn, table, tenant), node, table)
+        yield node_conn
 
 
-def _entry(nodes: Mapping[tuple[str, int], Any], node: CitusNode, table: str) -> Callable[[], Any]:
+def _connector_for(nodes: Mapping[tuple[str, int], Any], node: CitusNode, table: str) -> Callable[[], Any]:
     try:
         connect: Callable[[], Any] = nodes[node.host, node.port]
     except KeyError:
@@ -135,27 +135,27 @@ def _entry(nodes: Mapping[tuple[str, int], Any], node: CitusNode, table: str) ->
     return connect
 
 
-def _require_here(found: CitusNode, expected: CitusNode, table: str) -> None:
-    if found.is_here:
+def _require_expected_node(actual: CitusNode, expected: CitusNode, table: str) -> None:
+    if actual.is_here:
         return
-    if (found.host, found.port) != (expected.host, expected.port):
+    if (actual.host, actual.port) != (expected.host, expected.port):
         raise NodeUnknown(table, "the tenant's shard has just moved. Try again")
     raise NodeUnknown(
-        table, f"the entry {(found.host, found.port)} of `nodes` leads to another server. Correct its URL"
+        table, f"the entry {(actual.host, actual.port)} of `nodes` leads to another server. Correct its URL"
     )
 
 
-def _look_up(table: str, tenant: str | None) -> Operation[CitusNode]:
-    found = yield from citus_sql.placements(table, tenant)
-    if found is None:
+def _find_node(table: str, tenant: str | None) -> Operation[CitusNode]:
+    placements = yield from citus_sql.placements(table, tenant)
+    if placements is None:
         raise NodeUnknown(table, "this database does not have the extension citus")
-    if not found:
+    if not placements:
         raise NodeUnknown(table, "there is no distributed table of this name")
-    if len(found) > 1:
-        raise NodeUnknown(table, f"{len(found)} servers have a copy of these rows. Name a table without copies")
-    [one] = found
-    if one.host is None:
+    if len(placements) > 1:
+        raise NodeUnknown(table, f"{len(placements)} servers have a copy of these rows. Name a table without copies")
+    [placement] = placements
+    if placement.host is None:
         raise NodeUnknown(table, "it is distributed by a column. Pass the tenant's value of that column")
-    if tenant is not None and not one.by_column:
+    if tenant is not None and not placement.by_column:
         raise NodeUnknown(table, "it has no distribution column. Name the table of the tenant's schema, and no tenant")
-    return CitusNode(one.host, one.port, one.is_here)
+    return CitusNode(placement.host, placement.port, placement.is_here)

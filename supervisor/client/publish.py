@@ -67,11 +67,11 @@ def publish(
         InvalidEvent: An argument is invalid, and the exception's `field` says which. No SQL was sent.
         SchemaMissing: The database has not been migrated. The transaction is aborted.
     """
-    where, adapter = _place(conn, schema)
-    [event] = _traced([NewEvent(topic, payload, key=key, headers=headers, event_id=event_id)])
+    schema_name, adapter = _schema_and_adapter(conn, schema)
+    [event] = _with_trace_context([NewEvent(topic, payload, key=key, headers=headers, event_id=event_id)])
 
     def operation() -> Operation[Published]:
-        return _published((yield from publish_sql.one(where, event)))
+        return _as_published((yield from publish_sql.one(schema_name, event)))
 
     return adapter.run(operation())
 
@@ -87,46 +87,46 @@ def publish_many(
             created.
         SchemaMissing: The database has not been migrated. The transaction is aborted.
     """
-    where, adapter = _place(conn, schema)
-    listed = list(events)
-    for index, event in enumerate(listed):
+    schema_name, adapter = _schema_and_adapter(conn, schema)
+    new_events = list(events)
+    for index, event in enumerate(new_events):
         if not isinstance(event, NewEvent):
             raise InvalidEvent(f"events[{index}]", f"must be a NewEvent, not {type(event).__name__}")
-    documents = _documents(_traced(listed), adapter.part_bytes)
+    documents = _documents(_with_trace_context(new_events), adapter.part_bytes)
 
     def operation() -> Operation[list[Published]]:
-        return [_published(answer) for answer in (yield from publish_sql.many(where, documents))]
+        return [_as_published(answer) for answer in (yield from publish_sql.many(schema_name, documents))]
 
     return adapter.run(operation())
 
 
-def _place(conn: object, schema: str | None) -> tuple[str, Adapter]:
+def _schema_and_adapter(conn: object, schema: str | None) -> tuple[str, Adapter]:
     """The schema, and the adapter that sends statements on *conn*."""
     try:
-        where = queue_schema(schema)
-    except InvalidJob as refused:
-        raise InvalidEvent(refused.field, refused.reason) from None
-    return where, adapters.of(conn, InvalidEvent)
+        schema_name = queue_schema(schema)
+    except InvalidJob as error:
+        raise InvalidEvent(error.field, error.reason) from None
+    return schema_name, adapters.of(conn, InvalidEvent)
 
 
-def _traced(events: list[NewEvent]) -> list[NewEvent]:
+def _with_trace_context(events: list[NewEvent]) -> list[NewEvent]:
     """Add the caller's trace context to the headers, so that consumers can continue the trace."""
     context = current_context()
     return [event.with_headers(context) for event in events] if context else events
 
 
-def _published(answer: PublishAnswer) -> Published:
+def _as_published(answer: PublishAnswer) -> Published:
     return Published(answer[0], UUID(answer[1]))
 
 
-def _documents(events: Sequence[NewEvent], most: int) -> list[str]:
-    """The bulk as JSON arrays of about *most* bytes. An empty bulk gives no array."""
+def _documents(events: Sequence[NewEvent], max_bytes: int) -> list[str]:
+    """The bulk as JSON arrays of about *max_bytes* bytes. An empty bulk gives no array."""
     parts: list[list[str]] = []
     size = 0
     for event in events:
         element = event.element()
         length = len(element) if element.isascii() else len(element.encode())
-        if not parts or size + length > most:
+        if not parts or size + length > max_bytes:
             parts.append([])
             size = 0
         parts[-1].append(element)

@@ -66,10 +66,10 @@ def signal(
         InvalidJob: An argument is invalid, and the exception's `field` says which. No SQL was sent.
         SchemaMissing: The database has not been migrated.
     """
-    where = queue_schema(schema)
-    text = _text(name, value)
-    kept_s = check_seconds("keep", keep, MAX_KEPT_S)
-    return adapters.of(conn).run(signals_sql.signal(where, name, text, kept_s))
+    schema_name = queue_schema(schema)
+    text = _encode_signal(name, value)
+    keep_s = check_seconds("keep", keep, MAX_KEPT_S)
+    return adapters.of(conn).run(signals_sql.signal(schema_name, name, text, keep_s))
 
 
 @sync_or_async
@@ -84,18 +84,18 @@ def signal_many(
     Returns:
         The names that had not been signalled before.
     """
-    where = queue_schema(schema)
+    schema_name = queue_schema(schema)
     if not isinstance(signals, Mapping):
         raise InvalidJob(
             "signals", f"must map names to values, as dict.fromkeys(names) does, not be a {type(signals).__name__}"
         )
-    texts = {name: _text(name, value) for name, value in signals.items()}
+    texts = {name: _encode_signal(name, value) for name, value in signals.items()}
     if (size := sum(len(f"{name}{text}".encode()) for name, text in texts.items())) > MAX_BULK_BYTES:
         raise InvalidJob("signals", f"have {size:,} bytes, and the limit is {MAX_BULK_BYTES:,}: send them in parts")
-    return adapters.of(conn).run(signals_sql.signal_many(where, texts, check_seconds("keep", keep, MAX_KEPT_S)))
+    return adapters.of(conn).run(signals_sql.signal_many(schema_name, texts, check_seconds("keep", keep, MAX_KEPT_S)))
 
 
-def _text(name: str, value: object) -> str:
+def _encode_signal(name: str, value: object) -> str:
     """Check a signal, and return its value as it is stored."""
     check_key("name", name, MAX_STEP_NAME_BYTES)
     return seal(encode_typed(value, field="value", max_bytes=MAX_STEP_BYTES))
@@ -113,6 +113,6 @@ def remove_signal(
     Commit promptly. Until you do, those jobs are blocked, and so are the steps of any worker that has just claimed one
     of them.
     """
-    where = queue_schema(schema)
+    schema_name = queue_schema(schema)
     check_key("name", name, MAX_STEP_NAME_BYTES)
-    return adapters.of(conn).run(signals_sql.remove(where, name))
+    return adapters.of(conn).run(signals_sql.remove(schema_name, name))

@@ -41,7 +41,7 @@ __all__ = ["server_sent_events", "stream_of"]
 T = TypeVar("T")
 
 _KEEP_ALIVE_S: Final = 15.0
-_NAMES: Final = {Chunk: "chunk", PartKept: "kept", TakenBack: "taken_back", StreamEnd: "end"}
+_EVENT_NAMES: Final = {Chunk: "chunk", PartKept: "kept", TakenBack: "taken_back", StreamEnd: "end"}
 
 
 @overload
@@ -108,17 +108,18 @@ def stream_of(
         CannotWait: The next event has not been written yet, and `source` cannot be used for waiting.
         InvalidJob: An argument is invalid. The exception's `field` says which.
     """
-    seconds, reader = seconds_of(timeout), reader_of(job, name, after, schema)
+    seconds = seconds_of(timeout)
+    reader = reader_of(job, name, after, schema)
 
-    def events(found: list[StreamEvent]) -> list[StreamEvent]:
-        if not found:
+    def events(page: list[StreamEvent]) -> list[StreamEvent]:
+        if not page:
             raise TimeoutError(f"stream {name!r} of job {reader.job_id} had no event for {seconds:g} s")
-        return found
+        return page
 
-    def missing(error: Exception) -> NoReturn:
+    def on_missing(error: Exception) -> NoReturn:
         raise error
 
-    return read(source, reader, repeat(math.inf if seconds is None else seconds), events, missing)
+    return read(source, reader, repeat(math.inf if seconds is None else seconds), events, on_missing)
 
 
 def server_sent_events(
@@ -152,33 +153,35 @@ def server_sent_events(
         raise InvalidJob("last_event_id", "must be the id of an event of this stream")
     reader = reader_of(job, name, int(text), schema)
 
-    def missing(error: Exception) -> Iterator[str]:
-        yield missing_text(reader, error, reader.after)
+    def on_missing(error: Exception) -> Iterator[str]:
+        yield missing_stream_event(reader, error, reader.after)
         if isinstance(error, InvalidJob):
             raise error
 
-    return read(source, reader, repeat(quiet_s()), as_text, missing)
+    return read(source, reader, repeat(max_silence_s()), as_text, on_missing)
 
 
-def quiet_s(most_s: float = math.inf) -> float:
+def max_silence_s(max_s: float = math.inf) -> float:
     """Return the longest time that a response may stay silent before a keep-alive, in seconds."""
-    return min(most_s, _KEEP_ALIVE_S)
+    return min(max_s, _KEEP_ALIVE_S)
 
 
 def as_text(
     events: list[StreamEvent], event_id: Callable[[StreamEvent], object] = lambda event: event.offset
 ) -> list[str]:
     """*events* as server-sent events, or a comment if there are none."""
-    return ["".join(_event(event_id(event), _NAMES[type(event)], asdict(event)) for event in events) or ":\n\n"]
+    return [
+        "".join(_format_event(event_id(event), _EVENT_NAMES[type(event)], asdict(event)) for event in events) or ":\n\n"
+    ]
 
 
-def missing_text(reader: StreamReader, error: Exception, event_id: object) -> str:
+def missing_stream_event(reader: StreamReader, error: Exception, event_id: object) -> str:
     """Return the server-sent event that reports a missing job or stream."""
     status = "gone" if isinstance(error, StreamGone | InvalidJob) else "unknown"
-    return _event(event_id, "end", {"offset": reader.after, "status": status})
+    return _format_event(event_id, "end", {"offset": reader.after, "status": status})
 
 
-def _event(event_id: object, name: str, data: dict[str, Any]) -> str:
+def _format_event(event_id: object, name: str, data: dict[str, Any]) -> str:
     return f"id: {event_id}\nevent: {name}\ndata: {json.dumps(data)}\n\n"
 
 
@@ -192,55 +195,56 @@ def reader_of(job: Enqueued | int, name: str, after: int, schema: str | None) ->
 def read(
     source: Any,
     reader: StreamReader,
-    waits: Iterable[float],
-    shape: Callable[[list[StreamEvent]], Iterable[T]],
-    missing: Callable[[Exception], Iterable[T]],
-    first: Iterable[T] = (),
+    timeouts: Iterable[float],
+    convert_page: Callable[[list[StreamEvent]], Iterable[T]],
+    on_missing: Callable[[Exception], Iterable[T]],
+    preamble: Iterable[T] = (),
 ) -> Any:
-    """Return a sync or async generator that yields *first*, and then the items of `shape(page)` for each page.
+    """Return a sync or async generator that yields *preamble*, then the items of `convert_page(page)` for each page.
 
-    It reads one page per timeout in *waits*, until the job finishes. A page is empty if the timeout passed. If the job,
-    the stream or the offset does not exist, it yields the items of `missing(error)` and stops.
+    It reads one page per timeout in *timeouts*, until the job finishes. A page is empty if the timeout passed. If
+    the job, the stream or the offset does not exist, it yields the items of `on_missing(error)` and stops.
     """
-    waits = takewhile(lambda _: not reader.ended, waits)
+    timeouts = takewhile(lambda _: not reader.ended, timeouts)
 
-    def plain() -> Generator[T, None, None]:
-        yield from first
+    def read_sync() -> Generator[T, None, None]:
+        yield from preamble
         try:
-            for seconds in waits:
+            for seconds in timeouts:
                 fill(source, reader, seconds)
-                yield from shape(reader.take())
+                yield from convert_page(reader.take())
         except (JobUnknown, StreamGone, InvalidJob) as error:
-            yield from missing(error)
+            yield from on_missing(error)
 
-    async def awaited() -> AsyncGenerator[T, None]:
-        for item in first:
+    async def read_async() -> AsyncGenerator[T, None]:
+        for item in preamble:
             yield item
         async with AsyncExitStack() as stack:
-            of = await stack.enter_async_context(Results(source, schema=reader.schema)) if is_address else source
+            open_source = await stack.enter_async_context(Results(source, schema=reader.schema)) if is_url else source
             try:
-                for seconds in waits:
-                    await fill(of, reader, seconds)
-                    for item in shape(reader.take()):
+                for seconds in timeouts:
+                    await fill(open_source, reader, seconds)
+                    for item in convert_page(reader.take()):
                         yield item
             except (JobUnknown, StreamGone, InvalidJob) as error:
-                for item in missing(error):
+                for item in on_missing(error):
                     yield item
 
     fill: Callable[[Any, StreamReader, float], Any]
-    is_address = isinstance(source, str)
-    if is_address or isinstance(source, Results):
-        fill, is_async = Results._fill, is_address or source._is_awaited
-    elif (pooled := is_pool(source)) is not None:
-        fill, is_async = _fill_over_pool_async if pooled else _fill_over_pool, pooled
+    is_url = isinstance(source, str)
+    if is_url or isinstance(source, Results):
+        fill, is_async = Results._fill, is_url or source._is_awaited
+    elif (is_async_pool := is_pool(source)) is not None:
+        fill, is_async = _fill_over_pool_async if is_async_pool else _fill_over_pool, is_async_pool
     else:
-        fill, is_async = _fill, adapters.of(source).is_async
-    return awaited() if is_async else plain()
+        fill = _fill
+        is_async = adapters.of(source).is_async
+    return read_async() if is_async else read_sync()
 
 
 def _fill(conn: object, reader: StreamReader, seconds: float) -> Any:
-    own = adapters.of(conn)
-    adapter = own.listener or own
+    conn_adapter = adapters.of(conn)
+    adapter = conn_adapter.listener or conn_adapter
     return adapter.run(streams_sql.fill(adapter, reader, seconds))
 
 

@@ -4,7 +4,7 @@
 
 The trace context travels in the job's headers, under the W3C names. So a job that plain SQL enqueues with such headers
 is linked too. If the caller sets headers with these names, they stay as they are. Another tracer can add headers of its
-own with `carry` (sentry.py).
+own with `add_header_provider` (sentry.py).
 
 Always true: without OpenTelemetry, or with neither a provider nor a current trace, the cost is about one dictionary
 lookup: nothing is imported, and no headers are added. An error in tracing never fails the enqueue. A span holds only
@@ -48,16 +48,16 @@ OUTCOME: Final = "supervisor.job.outcome"
 STEP_NAME: Final = "supervisor.step.name"
 STEP_NUMBER: Final = "supervisor.step.number"
 
-_tracer_of: tuple[object, Tracer] | None = None
-_carriers: Final[list[Callable[[], Mapping[str, str]]]] = []
+_cached_tracer: tuple[object, Tracer] | None = None
+_header_providers: Final[list[Callable[[], Mapping[str, str]]]] = []
 
 
-def carry(headers: Callable[[], Mapping[str, str]]) -> None:
+def add_header_provider(headers: Callable[[], Mapping[str, str]]) -> None:
     """Register a function that returns headers for each job that this process enqueues. It must not raise."""
-    _carriers.append(headers)
+    _header_providers.append(headers)
 
 
-class Sending:
+class EnqueueSpan:
     """The span around one enqueue. This base class traces nothing.
 
     >>> with sending(jobs) as span:
@@ -65,7 +65,7 @@ class Sending:
     ...     span.stored(answers)
     """
 
-    def __enter__(self) -> Sending:
+    def __enter__(self) -> EnqueueSpan:
         return self
 
     def __exit__(
@@ -75,7 +75,7 @@ class Sending:
 
     def carried(self, jobs: Sequence[NewJob]) -> Sequence[NewJob]:
         """*jobs* with the trace context in their headers."""
-        for headers in _carriers:
+        for headers in _header_providers:
             jobs = _with_headers(jobs, headers())
         return jobs
 
@@ -83,10 +83,10 @@ class Sending:
         """Record that the database has stored the jobs. Each of *answers* is (id, created)."""
 
 
-_UNTRACED: Final = Sending()
+_UNTRACED: Final = EnqueueSpan()
 
 
-def sending(jobs: Sequence[NewJob], count: int = 1) -> Sending:
+def sending(jobs: Sequence[NewJob], count: int = 1) -> EnqueueSpan:
     """The span around the enqueueing of *count* jobs. It is the current span meanwhile.
 
     In a process that does not trace, the returned object does nothing.
@@ -100,23 +100,23 @@ def sending(jobs: Sequence[NewJob], count: int = 1) -> Sending:
         return _UNTRACED
     try:
         tracer = _tracer(api)
-        return _UNTRACED if tracer is None else _TracedSending(api, tracer, jobs, count)
+        return _UNTRACED if tracer is None else _TracedEnqueueSpan(api, tracer, jobs, count)
     except Exception:  # the provider failed: the jobs matter more than the span
         return _UNTRACED
 
 
 def _tracer(api: Any) -> Tracer | None:
     """The provider's tracer. None if there is neither a provider nor a current trace."""
-    global _tracer_of
+    global _cached_tracer
     provider = api.get_tracer_provider()
     if isinstance(provider, api.ProxyTracerProvider) and not api.get_current_span().get_span_context().is_valid:
         return None
-    if _tracer_of is None or _tracer_of[0] is not provider:
-        _tracer_of = (provider, provider.get_tracer(SCOPE, VERSION))
-    return _tracer_of[1]
+    if _cached_tracer is None or _cached_tracer[0] is not provider:
+        _cached_tracer = (provider, provider.get_tracer(SCOPE, VERSION))
+    return _cached_tracer[1]
 
 
-class _TracedSending(Sending):
+class _TracedEnqueueSpan(EnqueueSpan):
     def __init__(self, api: Any, tracer: Tracer, jobs: Sequence[NewJob], count: int) -> None:
         self._api = api
         kinds, queues = {job.kind for job in jobs}, {job.queue for job in jobs}
@@ -133,19 +133,19 @@ class _TracedSending(Sending):
             attributes[BATCH_COUNT] = count
         name = f"enqueue {next(iter(kinds))}" if len(kinds) == 1 else "enqueue"
         self._span: Span = tracer.start_span(name, kind=api.SpanKind.PRODUCER, attributes=attributes)
-        self._current: Any = None
+        self._span_scope: Any = None
 
-    def __enter__(self) -> Sending:
-        self._current = self._api.use_span(
+    def __enter__(self) -> EnqueueSpan:
+        self._span_scope = self._api.use_span(
             self._span, end_on_exit=False, record_exception=False, set_status_on_exception=False
         )
-        self._current.__enter__()
+        self._span_scope.__enter__()
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._current.__exit__(None, None, None)
+        self._span_scope.__exit__(None, None, None)
         try:
             if error is not None:
                 self._span.set_attribute(ERROR_TYPE, name_of(error))
@@ -189,5 +189,9 @@ def _carrier() -> Mapping[str, str]:
 
 def name_of(error: BaseException) -> str:
     """The name that spans use for the type of an error."""
-    kind = type(error)
-    return kind.__qualname__ if kind.__module__ == "builtins" else f"{kind.__module__}.{kind.__qualname__}"
+    error_class = type(error)
+    return (
+        error_class.__qualname__
+        if error_class.__module__ == "builtins"
+        else f"{error_class.__module__}.{error_class.__qualname__}"
+    )
