@@ -43,27 +43,27 @@ SUPPORTED: Final = (
 )
 
 
-def of(conn: object, refused: Callable[[str, str], Exception] = InvalidJob) -> SyncAdapter | AsyncAdapter:
+def of(conn: object, error_class: Callable[[str, str], Exception] = InvalidJob) -> SyncAdapter | AsyncAdapter:
     """Return the adapter for *conn*.
 
     Raises:
-        refused: *conn* is not a connection, or is closed, not started, or not connected to PostgreSQL.
-            The exception is created as `refused("conn", reason)`.
+        error_class: *conn* is not a connection, or is closed, not started, or not connected to PostgreSQL.
+            The exception is created as `error_class("conn", reason)`.
     """
     if (workflow := inside_workflow.get()) is not None:
         workflow.uses_queue()
-    found: SyncAdapter | AsyncAdapter | None = psycopg.adapt(conn)
-    if found is not None:
-        return found
+    adapter: SyncAdapter | AsyncAdapter | None = psycopg.adapt(conn)
+    if adapter is not None:
+        return adapter
     try:
-        for library, adapter in _LIBRARIES.items():
+        for library, adapter_module in _LIBRARIES.items():
             if library in sys.modules:
-                found = import_module(adapter).adapt(conn)
-                if found is not None:
-                    return found
+                adapter = import_module(adapter_module).adapt(conn)
+                if adapter is not None:
+                    return adapter
     except InvalidJob as error:
-        raise refused(error.field, error.reason) from None
+        raise error_class(error.field, error.reason) from None
     name = type(conn).__name__
-    factory = any(word in name for word in ("Pool", "Engine", "sessionmaker"))
-    hint = f"; take a connection from the {'pool' if 'Pool' in name else 'engine'}" if factory else ""
-    raise refused("conn", f"must be {SUPPORTED}, not {name}{hint}")
+    is_factory = any(word in name for word in ("Pool", "Engine", "sessionmaker"))
+    hint = f"; take a connection from the {'pool' if 'Pool' in name else 'engine'}" if is_factory else ""
+    raise error_class("conn", f"must be {SUPPORTED}, not {name}{hint}")

@@ -31,7 +31,7 @@ T = TypeVar("T")
 #: A jsonb value can hold 256 MB. A statement of a bulk holds at most half of that.
 MAX_DOCUMENT_BYTES: Final = 128 * 1024 * 1024
 
-_FINALLY_S: Final = 5.0
+_FINALLY_TIMEOUT_S: Final = 5.0
 
 IN_TRANSACTION: Final = (
     "the connection is in a transaction, and a job that was enqueued in it cannot run until you commit: wait after "
@@ -59,7 +59,7 @@ class Adapter(ABC):
     part_bytes: ClassVar[int] = 8 * 1024 * 1024
 
     @property
-    def copies(self) -> bool:
+    def supports_copy(self) -> bool:
         """Whether the adapter can carry out a Copy instruction."""
         return False
 
@@ -118,7 +118,7 @@ class SyncAdapter(Adapter):
         return info is not None and info.transaction_status == TransactionStatus.INERROR
 
     def run(self, operation: Operation[T]) -> T:
-        return drive(operation, self._take)
+        return drive(operation, self._execute)
 
     @abstractmethod
     def fetch(self, statement: Statement) -> Rows:
@@ -131,41 +131,43 @@ class SyncAdapter(Adapter):
         An exception rolls back the block and propagates.
         """
 
-    def _take_driver(self, instruction: DriverInstruction) -> bool | None:
+    def _execute_on_driver(self, instruction: DriverInstruction) -> bool | None:
         """Carry out an instruction that only some drivers support."""
         raise NotImplementedError(type(instruction).__name__)
 
-    def _guard(self) -> AbstractContextManager[Any]:
+    def _operation_block(self) -> AbstractContextManager[Any]:
         """Open an atomic block for an operation alone, without any writes of the caller."""
         return self.block()
 
-    def _take(self, instruction: Instruction) -> Any:
+    def _execute(self, instruction: Instruction) -> Any:
         if isinstance(instruction, Statement):
             try:
                 return self.fetch(instruction)
             except UnicodeEncodeError as error:
-                _refuse_character(error)
+                _raise_if_unencodable(error)
                 raise
         if isinstance(instruction, Finally):
             return self.run(instruction.operation)
         if not isinstance(instruction, Block):
-            return self._take_driver(instruction)
-        with self._guard():
+            return self._execute_on_driver(instruction)
+        with self._operation_block():
             return self.run(instruction.operation)
 
     @contextmanager
-    def by_hand(self) -> Iterator[None]:
+    def sql_block(self) -> Iterator[None]:
         """Open an atomic block with plain SQL, for a transaction that the library does not track."""
-        begin, commit, undo = SAVEPOINT if self.in_transaction else TRANSACTION
+        begin, commit, rollback = SAVEPOINT if self.in_transaction else TRANSACTION
         self.fetch(Statement(begin))
         try:
             yield
         except BaseException as error:
             try:
-                for statement in undo:
+                for statement in rollback:
                     self.fetch(Statement(statement))
-            except Exception as second:  # keep the first error; if the connection is lost, the server rolls back
-                error.add_note(_too(second))
+            except (
+                Exception
+            ) as rollback_error:  # keep the first error; if the connection is lost, the server rolls back
+                error.add_note(_rollback_failure_note(rollback_error))
             raise
         self.fetch(Statement(commit))
 
@@ -174,11 +176,11 @@ class OrmAdapter(SyncAdapter):
     """A sync connection whose statements a workflow can see."""
 
     def run(self, operation: Operation[T]) -> T:
-        outer = inside_library.set(True)
+        reset_token = inside_library.set(True)
         try:
-            return drive(operation, self._take)
+            return drive(operation, self._execute)
         finally:
-            inside_library.reset(outer)
+            inside_library.reset(reset_token)
 
 
 class AsyncAdapter(Adapter):
@@ -187,7 +189,7 @@ class AsyncAdapter(Adapter):
     is_async = True
 
     async def run(self, operation: Operation[T]) -> T:
-        return await drive_async(operation, self._take)
+        return await drive_async(operation, self._execute)
 
     @abstractmethod
     async def fetch(self, statement: Statement) -> Rows:
@@ -197,61 +199,61 @@ class AsyncAdapter(Adapter):
     def block(self) -> AbstractAsyncContextManager[Any]:
         """See SyncAdapter.block."""
 
-    async def _take_driver(self, instruction: DriverInstruction) -> bool | None:
-        """See SyncAdapter._take_driver."""
+    async def _execute_on_driver(self, instruction: DriverInstruction) -> bool | None:
+        """See SyncAdapter._execute_on_driver."""
         raise NotImplementedError(type(instruction).__name__)
 
     @asynccontextmanager
-    async def by_hand(self) -> AsyncIterator[None]:
-        """See SyncAdapter.by_hand."""
-        begin, commit, undo = SAVEPOINT if self.in_transaction else TRANSACTION
+    async def sql_block(self) -> AsyncIterator[None]:
+        """See SyncAdapter.sql_block."""
+        begin, commit, rollback = SAVEPOINT if self.in_transaction else TRANSACTION
         await self.fetch(Statement(begin))
         try:
             yield
         except BaseException as error:
             try:
-                for statement in undo:
+                for statement in rollback:
                     await self.fetch(Statement(statement))
-            except Exception as second:
-                error.add_note(_too(second))
+            except Exception as rollback_error:
+                error.add_note(_rollback_failure_note(rollback_error))
             raise
         await self.fetch(Statement(commit))
 
-    async def _take(self, instruction: Instruction) -> Any:
+    async def _execute(self, instruction: Instruction) -> Any:
         if isinstance(instruction, Statement):
             try:
                 return await self.fetch(instruction)
             except UnicodeEncodeError as error:
-                _refuse_character(error)
+                _raise_if_unencodable(error)
                 raise
         if isinstance(instruction, Finally):
-            return await _to_its_end(self.run(instruction.operation))
+            return await _await_shielded(self.run(instruction.operation))
         if not isinstance(instruction, Block):
-            return await self._take_driver(instruction)
+            return await self._execute_on_driver(instruction)
         async with self.block():
             return await self.run(instruction.operation)
 
 
-async def _to_its_end(work: Coroutine[Any, Any, None]) -> None:
-    """Await *work*, deferring any cancellation until it is done. Give up after _FINALLY_S."""
-    task, cancelled = asyncio.Task(work), None  # bypass the task factory: this is not a workflow branch
+async def _await_shielded(work: Coroutine[Any, Any, None]) -> None:
+    """Await *work*, deferring any cancellation until it is done. Give up after _FINALLY_TIMEOUT_S."""
+    task, cancellation = asyncio.Task(work), None  # bypass the task factory: this is not a workflow branch
     loop = task.get_loop()
-    give_up_at = loop.time() + _FINALLY_S
+    give_up_at = loop.time() + _FINALLY_TIMEOUT_S
     while not task.done():
         try:
             await asyncio.wait([task], timeout=give_up_at - loop.time())
         except asyncio.CancelledError as error:
-            cancelled = error
+            cancellation = error
         if loop.time() >= give_up_at:
             task.cancel()
-            give_up_at += _FINALLY_S / 5
-    if cancelled is not None:
-        raise cancelled
+            give_up_at += _FINALLY_TIMEOUT_S / 5
+    if cancellation is not None:
+        raise cancellation
     if not task.cancelled():
         task.result()
 
 
-def _refuse_character(error: UnicodeEncodeError) -> None:
+def _raise_if_unencodable(error: UnicodeEncodeError) -> None:
     """Raise InvalidJob if the connection's encoding is the cause of *error*. The driver has not sent the statement."""
     if error.encoding != "utf-8":
         raise InvalidJob(
@@ -261,5 +263,5 @@ def _refuse_character(error: UnicodeEncodeError) -> None:
         ) from None
 
 
-def _too(error: Exception) -> str:
+def _rollback_failure_note(error: Exception) -> str:
     return f"rolling back the block also failed: {type(error).__name__}: {error}"

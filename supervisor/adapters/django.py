@@ -29,7 +29,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from supervisor.adapters import psycopg
 from supervisor.adapters.base import OrmAdapter, drained_alias
-from supervisor.adapters.exactly_once import is_tolerated
+from supervisor.adapters.exactly_once import tolerates_mismatch
 from supervisor.adapters.operation import Statement, sqlstate
 from supervisor.adapters.transaction_state import in_transaction
 from supervisor.errors import InvalidJob, NotExactlyOnce
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from supervisor.adapters.operation import Rows
     from supervisor.model.job import Job
 
-_IDENTITY: Final = "select current_database(), pg_postmaster_start_time()"
+_IDENTITY_QUERY: Final = "select current_database(), pg_postmaster_start_time()"
 
 
 def adapt(conn: object) -> DjangoAdapter | None:
@@ -57,11 +57,11 @@ def adapt(conn: object) -> DjangoAdapter | None:
 
 def address(wrapper: Any) -> str:
     """Return a connection string for the database of *wrapper*, for connecting without Django."""
-    known = {option.keyword.decode() for option in pq.Conninfo.get_defaults()} - {"client_encoding"}
-    given = {name: value for name, value in wrapper.get_connection_params().items() if name in known}
+    libpq_keywords = {option.keyword.decode() for option in pq.Conninfo.get_defaults()} - {"client_encoding"}
+    params = {name: value for name, value in wrapper.get_connection_params().items() if name in libpq_keywords}
     if role := wrapper.settings_dict["OPTIONS"].get("assume_role"):
-        given["options"] = f"{given.get('options', '')} -c role={role}".strip()
-    return make_conninfo(**given)
+        params["options"] = f"{params.get('options', '')} -c role={role}".strip()
+    return make_conninfo(**params)
 
 
 class DatabaseDifference(NamedTuple):
@@ -71,24 +71,28 @@ class DatabaseDifference(NamedTuple):
     certain: bool
 
 
-def differs(wrapper: Any, other: str) -> DatabaseDifference | None:
-    """Compare the database of *wrapper* with the connection string *other*. Return None if they are the same.
+def compare_databases(wrapper: Any, other_conninfo: str) -> DatabaseDifference | None:
+    """Compare the database of *wrapper* with the connection string *other_conninfo*. Return None if they are the same.
 
     Different hosts or ports may reach the same server, for example through a pooler, so both are queried in that case.
     """
     settings = wrapper.settings_dict
     if not (settings["NAME"] or settings["OPTIONS"].get("service")):
         return None  # Django reports that at the first query
-    addresses = (other, address(wrapper))
-    theirs, ours = (
+    addresses = (other_conninfo, address(wrapper))
+    other_location, django_location = (
         [conninfo_to_dict(address).get(key) or "" for key in ("host", "port", "dbname")] for address in addresses
     )
-    if theirs == ours or settings["NAME"] in (f"test_{theirs[2]}", settings["TEST"].get("NAME")):
+    if other_location == django_location or settings["NAME"] in (
+        f"test_{other_location[2]}",
+        settings["TEST"].get("NAME"),
+    ):
         return None
     names = " and ".join(
-        f"{name!r} at {host or 'the default host'}:{port or 5432}" for host, port, name in (theirs, ours)
+        f"{name!r} at {host or 'the default host'}:{port or 5432}"
+        for host, port, name in (other_location, django_location)
     )
-    if theirs[:2] != ours[:2] or not (theirs[2] and ours[2]):
+    if other_location[:2] != django_location[:2] or not (other_location[2] and django_location[2]):
         try:
             if len({_identity(address) for address in addresses}) == 1:
                 return None
@@ -100,7 +104,7 @@ def differs(wrapper: Any, other: str) -> DatabaseDifference | None:
 
 def _identity(conninfo: str) -> object:
     with Connection.connect(conninfo, connect_timeout=2) as conn:
-        return conn.execute(_IDENTITY).fetchone()
+        return conn.execute(_IDENTITY_QUERY).fetchone()
 
 
 @contextmanager
@@ -128,7 +132,7 @@ def own_transaction(alias: str, job: Job, read_committed: bool) -> Iterator[Any]
             conn.fetch(Statement("set transaction isolation level read committed"))
         # A statement begins the transaction, so that further blocks are savepoints.
         [(level,)] = conn.fetch(Statement("select upper(current_setting('transaction_isolation'))"))
-        if level != "READ COMMITTED" and not is_tolerated(job.kind):
+        if level != "READ COMMITTED" and not tolerates_mismatch(job.kind):
             raise NotExactlyOnce(
                 job.id,
                 f"the database {alias!r} has the isolation level {level}, but completing a job needs READ COMMITTED",
@@ -143,30 +147,30 @@ def connected_like(conn: Any) -> Any:
     The project's apps are loaded only if its backend needs them, as that of django-tenants does.
     """
     try:
-        return _connected_like(conn)
+        return _find_connection_to_same_database(conn)
     except AppRegistryNotReady:
         django.setup()
-        return _connected_like(conn)
+        return _find_connection_to_same_database(conn)
 
 
-def _connected_like(conn: Any) -> Any:
-    wanted = conn.execute(_IDENTITY).fetchone()
+def _find_connection_to_same_database(conn: Any) -> Any:
+    identity = conn.execute(_IDENTITY_QUERY).fetchone()
     # Try the likeliest match first, because another database may be down.
-    for wrapper in sorted(connections.all(), key=lambda connection: connection.settings_dict["NAME"] != wanted[0]):
+    for wrapper in sorted(connections.all(), key=lambda connection: connection.settings_dict["NAME"] != identity[0]):
         if wrapper.vendor == "postgresql":
             with suppress(DatabaseError), wrapper.wrap_database_errors:
                 wrapper.ensure_connection()  # Django's own cursor warns if the apps are not loaded yet
-                if wrapper.connection.execute(_IDENTITY).fetchone() == wanted:
+                if wrapper.connection.execute(_IDENTITY_QUERY).fetchone() == identity:
                     return wrapper
             wrapper.close()
     return None
 
 
-def in_a_transaction(send: Callable[..., Any], *statement: Any) -> Any:
+def in_a_transaction(execute: Callable[..., Any], *execute_args: Any) -> Any:
     """A Django execute wrapper that runs each statement in a transaction, so that the driver's `read_only` applies."""
-    driver = statement[-1]["connection"].connection
+    driver = execute_args[-1]["connection"].connection
     with driver.transaction() if driver.autocommit else nullcontext():
-        return send(*statement)
+        return execute(*execute_args)
 
 
 class OtherThreads:
@@ -181,45 +185,46 @@ class OtherThreads:
         self.refused: RuntimeError | None = None
         self.committed = False
         self._wrapper = connections[alias]
-        self._before = set(threading.enumerate())
-        self._late: set[threading.Thread] | None = None
-        connection_created.connect(self._connected, weak=False)
-        if len(self._before) > 1:  # these threads may have connected already, and Django does not list them
+        self._earlier_threads = set(threading.enumerate())
+        self._read_only_threads: set[threading.Thread] | None = None
+        connection_created.connect(self._on_connection_created, weak=False)
+        if len(self._earlier_threads) > 1:  # these threads may have connected already, and Django does not list them
             for connection in connections_beside(self._wrapper):
-                self._connected(connection)
+                self._on_connection_created(connection)
         if hasattr(os, "register_at_fork"):
-            os.register_at_fork(after_in_child=self._forked)
+            os.register_at_fork(after_in_child=self._after_fork)
 
     def end(self, *, committed: bool) -> None:
         """Record the end of the transaction. Unless it *committed*, threads that started during it stay read-only."""
-        if self._late is None:
+        if self._read_only_threads is None:
             self.committed = committed
-            self._late = set() if committed else set(threading.enumerate()) - self._before
+            self._read_only_threads = set() if committed else set(threading.enumerate()) - self._earlier_threads
 
-    def _forked(self) -> None:
-        if self._late is None:  # two processes on one socket would read each other's responses
-            self._inherited, self._wrapper.connection = self._wrapper.connection, None
+    def _after_fork(self) -> None:
+        if self._read_only_threads is None:  # two processes on one socket would read each other's responses
+            self._inherited_connection, self._wrapper.connection = self._wrapper.connection, None
 
-    def _applies(self) -> bool:
-        return self._late is None or threading.current_thread() in self._late
+    def _is_thread_restricted(self) -> bool:
+        return self._read_only_threads is None or threading.current_thread() in self._read_only_threads
 
-    def _connected(self, connection: Any, **_: object) -> None:
+    def _on_connection_created(self, connection: Any, **_: object) -> None:
         if (
             connection.alias == self._wrapper.alias
-            and self._applies()
-            and self._read not in connection.execute_wrappers
+            and self._is_thread_restricted()
+            and self._execute_read_only not in connection.execute_wrappers
         ):
-            connection.execute_wrappers.insert(0, self._read)  # first, because leaving execute_wrapper() pops the last
+            # First, because leaving execute_wrapper() pops the last.
+            connection.execute_wrappers.insert(0, self._execute_read_only)
 
-    def _read(self, send: Callable[..., Any], *statement: Any) -> Any:
-        if not self._applies():
-            return send(*statement)
-        driver = statement[-1]["connection"].connection
+    def _execute_read_only(self, execute: Callable[..., Any], *execute_args: Any) -> Any:
+        if not self._is_thread_restricted():
+            return execute(*execute_args)
+        driver = execute_args[-1]["connection"].connection
         try:
             with driver.transaction() if driver.autocommit else nullcontext():
                 if driver.pgconn.transaction_status != pq.TransactionStatus.INERROR:
                     driver.execute("set transaction read only", prepare=False)
-                return send(*statement)
+                return execute(*execute_args)
         except DatabaseError as error:
             if sqlstate(error) != "25006":
                 raise
@@ -240,13 +245,13 @@ def around_runs(alias: str) -> Iterator[OtherThreads]:
     block: Any = transaction.atomic(using=alias)
     allow_durable_in(block)
     connections[alias].ensure_connection()
-    others = OtherThreads(alias)
+    other_threads = OtherThreads(alias)
     try:
         with block:
-            transaction.on_commit(lambda: others.end(committed=True), using=alias)
-            yield others
+            transaction.on_commit(lambda: other_threads.end(committed=True), using=alias)
+            yield other_threads
     finally:
-        others.end(committed=False)
+        other_threads.end(committed=False)
 
 
 @contextmanager
@@ -257,12 +262,12 @@ def undone(alias: str) -> Iterator[None]:
         transaction.set_rollback(True, using=alias)
 
 
-_diverted: Final[dict[tuple[str, str], str]] = {}  # keyed by (alias, database name)
+_diverted_aliases: Final[dict[tuple[str, str], str]] = {}  # keyed by (alias, database name)
 
 
-def divert(alias: str, usual: str) -> None:
-    """Record that the tasks of *alias* go to the queue of *usual*, so that draining either one runs them."""
-    _diverted[alias, connections[alias].settings_dict["NAME"]] = usual
+def divert_tasks(alias: str, usual_alias: str) -> None:
+    """Record that the tasks of *alias* go to the queue of *usual_alias*, so that draining either one runs them."""
+    _diverted_aliases[alias, connections[alias].settings_dict["NAME"]] = usual_alias
 
 
 class DjangoAdapter(OrmAdapter):
@@ -285,8 +290,8 @@ class DjangoAdapter(OrmAdapter):
         return psycopg.adapt(self.driver)
 
     def take_rollback_mark(self) -> bool:
-        marked, self._wrapper.needs_rollback = self._wrapper.needs_rollback, False
-        return bool(marked)
+        needs_rollback, self._wrapper.needs_rollback = self._wrapper.needs_rollback, False
+        return bool(needs_rollback)
 
     @contextmanager
     def kept_open(self) -> Iterator[None]:
@@ -295,25 +300,25 @@ class DjangoAdapter(OrmAdapter):
 
     @contextmanager
     def running_job(self) -> Iterator[None]:
-        outer = drained_alias.set(self._wrapper.alias)
+        reset_token = drained_alias.set(self._wrapper.alias)
         try:
             yield
         finally:
-            drained_alias.reset(outer)
+            drained_alias.reset(reset_token)
 
     def diverted_to(self) -> Any:
-        usual = _diverted.get((self._wrapper.alias, self._wrapper.settings_dict["NAME"]))
-        return None if usual is None else connections[usual]
+        usual_alias = _diverted_aliases.get((self._wrapper.alias, self._wrapper.settings_dict["NAME"]))
+        return None if usual_alias is None else connections[usual_alias]
 
     def fetch(self, statement: Statement) -> Rows:
         with self._wrapper.cursor() as cursor:
-            cursor.execute(statement.texts, statement.args or None)
+            cursor.execute(statement.text_cast_sql, statement.args or None)
             return list(cursor.fetchall()) if cursor.description else []
 
     def block(self) -> AbstractContextManager[Any]:
         # atomic() looks up the connection by alias, and does not notice a transaction begun with a plain BEGIN.
         begun_by_hand = self._wrapper.get_autocommit() and self.in_transaction
         if begun_by_hand or connections[self._wrapper.alias].connection is not self._wrapper.connection:
-            return self.by_hand()
+            return self.sql_block()
         block: AbstractContextManager[Any] = transaction.atomic(using=self._wrapper.alias)
         return block

@@ -6,7 +6,7 @@ These uses can break the exactly-once guarantee. Call these functions before rej
 from supervisor import compatibility
 
 
-def is_tolerated(kind: str) -> bool:
+def tolerates_mismatch(kind: str) -> bool:
     """Whether a `job_session` or `job_atomic` block may continue, although it does not match its library's settings."""
     return compatibility.keeps("session_engine", kind)
 

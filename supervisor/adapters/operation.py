@@ -51,18 +51,18 @@ class Statement(NamedTuple):
     often: bool = False
 
     @property
-    def texts(self) -> str:
+    def text_cast_sql(self) -> str:
         """The SQL for drivers that ask the server for the types of arguments: `%s::text::jsonb`."""
-        return _of_texts(self.text)
+        return _with_text_casts(self.text)
 
     @property
-    def dollars(self) -> str:
-        """The SQL of `texts`, with `$1`, `$2`, ... in place of `%s`."""
-        return _of_dollars(self.text)
+    def numbered_sql(self) -> str:
+        """The SQL of `text_cast_sql`, with `$1`, `$2`, ... in place of `%s`."""
+        return _with_numbered_params(self.text)
 
 
 class Copy(NamedTuple):
-    """Stream *pieces* with COPY FROM STDIN as they are produced. Only for adapters whose `copies` is true."""
+    """Stream *pieces* with COPY FROM STDIN as they are produced. Only for adapters whose `supports_copy` is true."""
 
     text: str
     pieces: Iterable[str]
@@ -125,79 +125,79 @@ def while_listening(
     return result
 
 
-def _unlisten(channel: str, first: Operation[Any] | None) -> Operation[None]:
+def _unlisten(channel: str, cleanup: Operation[Any] | None) -> Operation[None]:
     with suppress(Exception):  # a failed Unlisten closes the connection, which also stops listening
         try:
-            yield from first or ()
+            yield from cleanup or ()
         finally:
             yield Unlisten(channel)
 
 
-def keeps_session(pid: int, host: str, port: int) -> Statement:
+def is_direct_query(pid: int, host: str, port: int) -> Statement:
     """Return a query for whether a connection is direct, with no pooler in between (runtime/direct_hosts.py)."""
     return Statement("select pg_backend_pid() = %s::bigint or %s::boolean", (pid, direct_hosts.has(host, port)))
 
 
-def drive(operation: Generator[S, Any, T], take: Callable[[S], Any]) -> T:
-    """Run *operation* and return its result. *take* carries out one instruction and returns the answer."""
+def drive(operation: Generator[S, Any, T], execute: Callable[[S], Any]) -> T:
+    """Run *operation* and return its result. *execute* carries out one instruction and returns the answer."""
     try:
         instruction = next(operation)
         while True:
             try:
-                answer = take(instruction)
+                response = execute(instruction)
             except BaseException as error:
                 instruction = operation.throw(error)
             else:
-                instruction = operation.send(answer)
-    except StopIteration as ended:
-        result: T = ended.value
+                instruction = operation.send(response)
+    except StopIteration as stop:
+        result: T = stop.value
         return result
 
 
-async def drive_async(operation: Generator[S, Any, T], take: Callable[[S], Awaitable[Any]]) -> T:
-    """Do what `drive` does, with an async *take*."""
+async def drive_async(operation: Generator[S, Any, T], execute: Callable[[S], Awaitable[Any]]) -> T:
+    """Do what `drive` does, with an async *execute*."""
     try:
         instruction = next(operation)
         while True:
             try:
-                answer = await take(instruction)
+                response = await execute(instruction)
             except BaseException as error:
                 instruction = operation.throw(error)
             else:
-                instruction = operation.send(answer)
-    except StopIteration as ended:
-        result: T = ended.value
+                instruction = operation.send(response)
+    except StopIteration as stop:
+        result: T = stop.value
         return result
 
 
 def sqlstate(error: BaseException) -> str | None:
     """The SQLSTATE of the database's error behind *error*. None if the error does not come from the database."""
-    return _refusal(error)[0]
+    return _driver_error(error)[0]
 
 
 def refusal(error: BaseException) -> str:
     """The first line of the database's message in *error*. Further lines may quote data, so they are left out."""
-    cause = _refusal(error)[1]
+    cause = _driver_error(error)[1]
     return (str(cause).splitlines() or [type(cause).__name__])[0]
 
 
-def _refusal(error: BaseException) -> tuple[str | None, BaseException]:
+def _driver_error(error: BaseException) -> tuple[str | None, BaseException]:
     """The SQLSTATE and the driver's own error. Libraries wrap that error, some of them more than once."""
-    found: tuple[str | None, BaseException] = (None, error)
+    innermost: tuple[str | None, BaseException] = (None, error)
     for cause in with_causes(error, kept_in("orig"), depth=_MAX_CAUSES):
         for name in ("sqlstate", "pgcode"):
             code = getattr(cause, name, None)
             if isinstance(code, str):
-                found = (code, cause)
-    return found
+                innermost = (code, cause)
+    return innermost
 
 
 @cache
-def _of_texts(text: str) -> str:
+def _with_text_casts(text: str) -> str:
     return _CAST.sub(r"%s::text::\1", text)
 
 
 @cache
-def _of_dollars(text: str) -> str:
+def _with_numbered_params(text: str) -> str:
     numbers = iter(range(1, text.count("%s") + 1))
-    return re.sub("%s", lambda _: f"${next(numbers)}", _of_texts(text))
+    return re.sub("%s", lambda _: f"${next(numbers)}", _with_text_casts(text))

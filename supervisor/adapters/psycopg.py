@@ -23,7 +23,7 @@ from psycopg.generators import execute
 from psycopg.rows import tuple_row
 
 from supervisor.adapters.base import IN_TRANSACTION, MAX_DOCUMENT_BYTES, Adapter, AsyncAdapter, SyncAdapter
-from supervisor.adapters.operation import AwaitNotification, Copy, Listen, Statement, Unlisten, keeps_session
+from supervisor.adapters.operation import AwaitNotification, Copy, Listen, Statement, Unlisten, is_direct_query
 from supervisor.patches.connection_twin import open_blocks
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ C = TypeVar("C", bound=Connection[Any] | AsyncConnection[Any])
 _IDLE: Final = pq.TransactionStatus.IDLE
 _NO_PIPELINE: Final = pq.PipelineStatus.OFF
 
-_encoded = cache(str.encode)
+_encode_sql = cache(str.encode)
 
 
 def adapt(conn: object) -> PsycopgAdapter | PsycopgAsyncAdapter | None:
@@ -55,12 +55,12 @@ def lent(conn: Any, *, is_async: bool) -> Iterator[Any]:
         return
     session = conn.pgconn
     handlers = session.notice_handler, session.notify_handler
-    other: Any = AsyncConnection(session) if is_async else Connection(session)
-    other.prepare_threshold = None  # its prepared statements would have the same names as those of *conn*
+    wrapper: Any = AsyncConnection(session) if is_async else Connection(session)
+    wrapper.prepare_threshold = None  # its prepared statements would have the same names as those of *conn*
     try:
-        yield other
+        yield wrapper
     finally:
-        del other.pgconn  # else the driver warns that it was not closed
+        del wrapper.pgconn  # else the driver warns that it was not closed
         session.notice_handler, session.notify_handler = handlers
 
 
@@ -76,7 +76,7 @@ def takes_statements(conn: Connection[Any] | AsyncConnection[Any]) -> bool:
 
 def own_session(conn: Connection[Any] | AsyncConnection[Any]) -> Statement:
     """Return a query for whether *conn* is direct, with no pooler in between."""
-    return keeps_session(conn.info.backend_pid, conn.info.host, conn.info.port)
+    return is_direct_query(conn.info.backend_pid, conn.info.host, conn.info.port)
 
 
 def address_of(conn: Connection[Any]) -> str:
@@ -98,9 +98,9 @@ def noting(conn: Any, names: set[str], settings: dict[str, str]) -> Generator[An
         settings[name] = ""
         if session.transaction_status == pq.TransactionStatus.INTRANS and session.pipeline_status == _NO_PIPELINE:
             session.send_query_params(b"select current_setting($1, true)", [name.encode()])
-            answers = yield from execute(session)
-            raise_first(conn, answers)
-            settings[name] = bytes(answers[0].get_value(0, 0) or b"").decode(conn.info.encoding)
+            results = yield from execute(session)
+            raise_first(conn, results)
+            settings[name] = bytes(results[0].get_value(0, 0) or b"").decode(conn.info.encoding)
 
 
 def async_transaction(conn: AsyncConnection[Any]) -> AbstractAsyncContextManager[Any]:
@@ -112,23 +112,23 @@ class _Transaction(AsyncTransaction):
     """Works around older psycopg, where a cancelled entry leaves the block open and blocks commit and rollback."""
 
     async def __aenter__(self) -> Self:
-        before = open_blocks(self.connection)
+        blocks_before = open_blocks(self.connection)
         try:
             return await super().__aenter__()
         except BaseException as error:
-            if open_blocks(self.connection) > before:
+            if open_blocks(self.connection) > blocks_before:
                 await self.__aexit__(type(error), error, error.__traceback__)
             raise
 
 
-class _Shared(Adapter, Generic[C]):
+class _BasePsycopgAdapter(Adapter, Generic[C]):
     """The code that the sync and async adapters share."""
 
     part_bytes = MAX_DOCUMENT_BYTES
 
     def __init__(self, conn: C) -> None:
         self._conn = conn
-        self._commits_itself = self._listens = False
+        self._was_autocommit = self._is_listening = False
 
     @property
     def driver(self) -> C:
@@ -152,18 +152,18 @@ class _Shared(Adapter, Generic[C]):
         return not self._conn.autocommit or self._conn.pgconn.transaction_status != _IDLE
 
     @property
-    def copies(self) -> bool:
+    def supports_copy(self) -> bool:
         """Only in UTF-8: otherwise an unencodable character could abort the COPY, and so the caller's transaction."""
         return self._conn.pgconn.pipeline_status == _NO_PIPELINE and self._conn.info.encoding == "utf-8"
 
 
-class PsycopgAdapter(_Shared[Connection[Any]], SyncAdapter):
+class PsycopgAdapter(_BasePsycopgAdapter[Connection[Any]], SyncAdapter):
     """A Connection."""
 
     def fetch(self, statement: Statement) -> Rows:
-        text, args, often = statement
+        text, args, may_prepare = statement
         cursor = Cursor(self._conn, row_factory=tuple_row)
-        cursor.execute(_encoded(text), args or None, prepare=None if often else False, binary=True)
+        cursor.execute(_encode_sql(text), args or None, prepare=None if may_prepare else False, binary=True)
         try:
             return cursor.fetchall()  # in a pipeline, this call waits for the answer
         except ProgrammingError:
@@ -171,28 +171,28 @@ class PsycopgAdapter(_Shared[Connection[Any]], SyncAdapter):
                 return []
             raise
 
-    def _take_driver(self, instruction: DriverInstruction) -> bool | None:
+    def _execute_on_driver(self, instruction: DriverInstruction) -> bool | None:
         conn = self._conn
         match instruction:
             case Copy(text, pieces):
-                with Cursor(conn) as cursor, cursor.copy(_encoded(text)) as out:
+                with Cursor(conn) as cursor, cursor.copy(_encode_sql(text)) as copy:
                     for piece in pieces:
-                        out.write(piece)
+                        copy.write(piece)
             case Listen(channel):
-                self._commits_itself = conn.autocommit
+                self._was_autocommit = conn.autocommit
                 conn.autocommit = True
-                [(self._listens,)] = self.fetch(own_session(conn))
-                if self._listens:
+                [(self._is_listening,)] = self.fetch(own_session(conn))
+                if self._is_listening:
                     self.fetch(Statement(f'listen "{channel}"'))
-                return self._listens
+                return self._is_listening
             case AwaitNotification(seconds):
                 for _ in conn.notifies(timeout=seconds, stop_after=1):
                     pass
             case Unlisten(channel):
                 try:
-                    if self._listens:
+                    if self._is_listening:
                         self.fetch(Statement(f'unlisten "{channel}"'))
-                    conn.autocommit = self._commits_itself
+                    conn.autocommit = self._was_autocommit
                 except BaseException:
                     conn.pgconn.finish()
                     raise
@@ -200,19 +200,19 @@ class PsycopgAdapter(_Shared[Connection[Any]], SyncAdapter):
 
     @contextmanager
     def block(self) -> Iterator[None]:
-        if _begins_by_itself(self._conn):
+        if _begins_implicitly(self._conn):
             Cursor(self._conn).execute("select", prepare=False)
         with self._conn.transaction():
             yield
 
 
-class PsycopgAsyncAdapter(_Shared[AsyncConnection[Any]], AsyncAdapter):
+class PsycopgAsyncAdapter(_BasePsycopgAdapter[AsyncConnection[Any]], AsyncAdapter):
     """An AsyncConnection."""
 
     async def fetch(self, statement: Statement) -> Rows:
-        text, args, often = statement
+        text, args, may_prepare = statement
         cursor = AsyncCursor(self._conn, row_factory=tuple_row)
-        await cursor.execute(_encoded(text), args or None, prepare=None if often else False, binary=True)
+        await cursor.execute(_encode_sql(text), args or None, prepare=None if may_prepare else False, binary=True)
         try:
             return await cursor.fetchall()
         except ProgrammingError:
@@ -220,28 +220,28 @@ class PsycopgAsyncAdapter(_Shared[AsyncConnection[Any]], AsyncAdapter):
                 return []
             raise
 
-    async def _take_driver(self, instruction: DriverInstruction) -> bool | None:
+    async def _execute_on_driver(self, instruction: DriverInstruction) -> bool | None:
         conn = self._conn
         match instruction:
             case Copy(text, pieces):
-                async with AsyncCursor(conn) as cursor, cursor.copy(_encoded(text)) as out:
+                async with AsyncCursor(conn) as cursor, cursor.copy(_encode_sql(text)) as copy:
                     for piece in pieces:
-                        await out.write(piece)
+                        await copy.write(piece)
             case Listen(channel):
-                self._commits_itself = conn.autocommit
+                self._was_autocommit = conn.autocommit
                 await conn.set_autocommit(True)
-                [(self._listens,)] = await self.fetch(own_session(conn))
-                if self._listens:
+                [(self._is_listening,)] = await self.fetch(own_session(conn))
+                if self._is_listening:
                     await self.fetch(Statement(f'listen "{channel}"'))
-                return self._listens
+                return self._is_listening
             case AwaitNotification(seconds):
                 async for _ in conn.notifies(timeout=seconds, stop_after=1):
                     pass
             case Unlisten(channel):
                 try:
-                    if self._listens:
+                    if self._is_listening:
                         await self.fetch(Statement(f'unlisten "{channel}"'))
-                    await conn.set_autocommit(self._commits_itself)
+                    await conn.set_autocommit(self._was_autocommit)
                 except BaseException:
                     conn.pgconn.finish()
                     raise
@@ -249,7 +249,7 @@ class PsycopgAsyncAdapter(_Shared[AsyncConnection[Any]], AsyncAdapter):
 
     @asynccontextmanager
     async def block(self) -> AsyncIterator[None]:
-        if _begins_by_itself(self._conn):
+        if _begins_implicitly(self._conn):
             await AsyncCursor(self._conn).execute("select", prepare=False)
         async with async_transaction(self._conn):
             yield
@@ -265,7 +265,7 @@ def _has_no_rows(cursor: Cursor[Any] | AsyncCursor[Any]) -> bool:
     return cursor.pgresult is not None and cursor.pgresult.status == pq.ExecStatus.COMMAND_OK
 
 
-def _begins_by_itself(conn: Connection[Any] | AsyncConnection[Any]) -> bool:
+def _begins_implicitly(conn: Connection[Any] | AsyncConnection[Any]) -> bool:
     """Whether the next statement begins the caller's transaction, which only the caller may end.
 
     In this state conn.transaction() would begin that transaction, and also commit it. If another statement goes first,

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 from psycopg2 import ProgrammingError, extensions  # type: ignore[import-untyped, unused-ignore]
 
 from supervisor.adapters.base import IN_TRANSACTION, SyncAdapter
-from supervisor.adapters.operation import AwaitNotification, Listen, Statement, Unlisten, keeps_session
+from supervisor.adapters.operation import AwaitNotification, Listen, Statement, Unlisten, is_direct_query
 from supervisor.adapters.transaction_state import in_transaction
 from supervisor.errors import InvalidJob
 
@@ -47,7 +47,7 @@ class Psycopg2Adapter(SyncAdapter):
         self._conn = conn
         self._channel: str | None = None
         self._callers_notifies: Any = None
-        self._listens = False
+        self._is_listening = False
 
     @property
     def driver(self) -> Any:
@@ -93,7 +93,7 @@ class Psycopg2Adapter(SyncAdapter):
 
     @contextmanager
     def block(self) -> Iterator[None]:
-        with self.by_hand():
+        with self.sql_block():
             yield
             if not in_transaction(self._conn):
                 raise ProgrammingError(
@@ -101,42 +101,44 @@ class Psycopg2Adapter(SyncAdapter):
                     "rollback() and `with conn:` out of the block"
                 )
 
-    def _take_driver(self, instruction: DriverInstruction) -> bool | None:
+    def _execute_on_driver(self, instruction: DriverInstruction) -> bool | None:
         conn = self._conn
         match instruction:
             case Listen(channel):
                 self._channel = channel
                 self._callers_notifies, conn.notifies = conn.notifies, []
-                [(self._listens,)] = self.fetch(keeps_session(conn.info.backend_pid, conn.info.host, conn.info.port))
-                if self._listens:
+                [(self._is_listening,)] = self.fetch(
+                    is_direct_query(conn.info.backend_pid, conn.info.host, conn.info.port)
+                )
+                if self._is_listening:
                     self.fetch(Statement(f'listen "{channel}"'))
-                return self._listens
+                return self._is_listening
             case AwaitNotification(seconds):
                 conn.poll()
-                if not self._heard():
+                if not self._consume_notifications():
                     with selectors.DefaultSelector() as selector:
                         selector.register(conn.fileno(), selectors.EVENT_READ)
                         selector.select(seconds)
                     conn.poll()
-                    self._heard()
+                    self._consume_notifications()
             case Unlisten(channel):
                 try:
-                    if self._listens:
+                    if self._is_listening:
                         self.fetch(Statement(f'unlisten "{channel}"'))
                 except BaseException:
                     conn.close()
                     raise
                 finally:
-                    self._heard()
+                    self._consume_notifications()
                     self._channel, conn.notifies = None, self._callers_notifies
             case _:
-                super()._take_driver(instruction)
+                super()._execute_on_driver(instruction)
         return None
 
-    def _heard(self) -> bool:
+    def _consume_notifications(self) -> bool:
         """Whether a notification has arrived on our channel. Those of other channels are kept for the caller."""
-        arrived, self._conn.notifies = self._conn.notifies, []
-        for notice in arrived:
-            if notice.channel != self._channel:
-                self._callers_notifies.append(notice)
-        return any(notice.channel == self._channel for notice in arrived)
+        notifications, self._conn.notifies = self._conn.notifies, []
+        for notification in notifications:
+            if notification.channel != self._channel:
+                self._callers_notifies.append(notification)
+        return any(notification.channel == self._channel for notification in notifications)

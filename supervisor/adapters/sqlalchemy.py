@@ -18,7 +18,7 @@ from contextlib import AbstractContextManager, asynccontextmanager, contextmanag
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from sqlalchemy import __version__
-from sqlalchemy.engine import Connection as Plain
+from sqlalchemy.engine import Connection as CoreConnection
 from sqlalchemy.exc import UnboundExecutionError
 
 from supervisor.adapters import of
@@ -38,39 +38,39 @@ _IS_1_4: Final = __version__.startswith("1.")
 
 def adapt(conn: object) -> SqlAlchemyAdapter | SqlAlchemyAsyncAdapter | None:
     """The adapter for *conn*. None if it is not a connection or session of SQLAlchemy."""
-    if isinstance(conn, Plain):
-        return SqlAlchemyAdapter(_usable(conn, conn))
+    if isinstance(conn, CoreConnection):
+        return SqlAlchemyAdapter(_require_usable(conn, conn))
     orm, aio = sys.modules.get("sqlalchemy.orm"), sys.modules.get("sqlalchemy.ext.asyncio")
-    found: Any = conn
+    candidate: Any = conn
     if orm is not None:
-        if isinstance(found, orm.scoped_session):
-            found = found.registry()
-        if isinstance(found, orm.Session):
-            return SqlAlchemyAdapter(_usable(found, found))
+        if isinstance(candidate, orm.scoped_session):
+            candidate = candidate.registry()
+        if isinstance(candidate, orm.Session):
+            return SqlAlchemyAdapter(_require_usable(candidate, candidate))
     if aio is not None:
-        if isinstance(found, aio.async_scoped_session):
-            found = found.registry()
-        if isinstance(found, aio.AsyncConnection):
-            if found.sync_connection is None:
+        if isinstance(candidate, aio.async_scoped_session):
+            candidate = candidate.registry()
+        if isinstance(candidate, aio.AsyncConnection):
+            if candidate.sync_connection is None:
                 raise InvalidJob("conn", "is a SQLAlchemy AsyncConnection that is not started: use `async with`")
-            return SqlAlchemyAsyncAdapter(_usable(found, found.sync_connection))
-        if isinstance(found, aio.AsyncSession):
-            return SqlAlchemyAsyncAdapter(_usable(found, found.sync_session))
+            return SqlAlchemyAsyncAdapter(_require_usable(candidate, candidate.sync_connection))
+        if isinstance(candidate, aio.AsyncSession):
+            return SqlAlchemyAsyncAdapter(_require_usable(candidate, candidate.sync_session))
     return None
 
 
-def _usable(conn: Any, sync: Any) -> Any:
+def _require_usable(conn: Any, sync_conn: Any) -> Any:
     """Return *conn*, or raise InvalidJob if it cannot be used.
 
-    *sync* is *conn* itself, or the sync Connection or Session that an async *conn* wraps.
+    *sync_conn* is *conn* itself, or the sync Connection or Session that an async *conn* wraps.
     """
-    if isinstance(sync, Plain):
-        if sync.closed:
+    if isinstance(sync_conn, CoreConnection):
+        if sync_conn.closed:
             raise InvalidJob("conn", "is a SQLAlchemy connection that is closed")
-        dialect = sync.dialect.name
+        dialect = sync_conn.dialect.name
     else:
         try:
-            dialect = sync.get_bind().dialect.name
+            dialect = sync_conn.get_bind().dialect.name
         except UnboundExecutionError:
             raise InvalidJob(
                 "conn",
@@ -79,7 +79,7 @@ def _usable(conn: Any, sync: Any) -> Any:
             ) from None
     if dialect != "postgresql":
         raise InvalidJob("conn", f"is a SQLAlchemy connection to {dialect}: must be PostgreSQL")
-    if _IS_1_4 and _commits_by_text(sync):
+    if _IS_1_4 and _is_legacy_autocommit(sync_conn):
         raise InvalidJob(
             "conn",
             "is in the autocommit mode of SQLAlchemy 1.4, which would not commit the call: make it in `with "
@@ -88,11 +88,11 @@ def _usable(conn: Any, sync: Any) -> Any:
     return conn
 
 
-def _commits_by_text(sync: Any) -> bool:
+def _is_legacy_autocommit(sync_conn: Any) -> bool:
     """Whether SQLAlchemy 1.4 autocommits only SQL that looks like a write. It would roll back our function calls."""
     # Only 2.0-style connections have a `commit` method.
-    return not sync.in_transaction() and bool(
-        sync.autocommit if hasattr(sync, "get_bind") else not hasattr(sync, "commit")
+    return not sync_conn.in_transaction() and bool(
+        sync_conn.autocommit if hasattr(sync_conn, "get_bind") else not hasattr(sync_conn, "commit")
     )
 
 
@@ -103,44 +103,44 @@ class SqlAlchemyAdapter(OrmAdapter):
         self._conn = conn
 
     @property
-    def _core(self) -> Plain:
+    def _core_connection(self) -> CoreConnection:
         """The Connection. For a Session, this is the Connection of its transaction."""
-        found: Plain = self._conn if isinstance(self._conn, Plain) else self._conn.connection()
-        return found
+        connection: CoreConnection = self._conn if isinstance(self._conn, CoreConnection) else self._conn.connection()
+        return connection
 
     @property
     def driver(self) -> Any:
-        return self._core.connection.driver_connection
+        return self._core_connection.connection.driver_connection
 
     @property
     def in_transaction(self) -> bool:
-        pooled = self._core.connection
+        pooled = self._core_connection.connection
         autocommit = bool(getattr(pooled.dbapi_connection, "autocommit", False))
         return not autocommit or in_transaction(pooled.driver_connection)
 
     @property
     def listener(self) -> Adapter | None:
-        return _listener(self) if isinstance(self._conn, Plain) else None
+        return _listener(self) if isinstance(self._conn, CoreConnection) else None
 
     def fetch(self, statement: Statement) -> Rows:
-        conn = self._core
-        text = statement.dollars if conn.dialect.paramstyle == "numeric_dollar" else statement.texts
+        conn = self._core_connection
+        text = statement.numbered_sql if conn.dialect.paramstyle == "numeric_dollar" else statement.text_cast_sql
         result = conn.exec_driver_sql(text, statement.args or None)
         return list(result.fetchall()) if result.returns_rows else []
 
     def block(self) -> AbstractContextManager[Any]:
-        return self._nested(self._conn)
+        return self._begin_nested(self._conn)
 
-    def _guard(self) -> AbstractContextManager[Any]:
-        return self._nested(self._core)  # begin_nested() of a session would flush it
+    def _operation_block(self) -> AbstractContextManager[Any]:
+        return self._begin_nested(self._core_connection)  # begin_nested() of a session would flush it
 
     @contextmanager
-    def _nested(self, conn: Any) -> Iterator[None]:
+    def _begin_nested(self, conn: Any) -> Iterator[None]:
         if self.in_transaction:
             with conn.begin_nested():
                 yield
         else:  # autocommit: SQLAlchemy begins nothing, and a savepoint needs a transaction
-            with self.by_hand(), conn.begin_nested():
+            with self.sql_block(), conn.begin_nested():
                 yield
 
 
@@ -151,40 +151,40 @@ class SqlAlchemyAsyncAdapter(AsyncAdapter):
         self._conn = conn
 
     @property
-    def _sync(self) -> SqlAlchemyAdapter:
+    def _sync_adapter(self) -> SqlAlchemyAdapter:
         return SqlAlchemyAdapter(
             self._conn.sync_session if hasattr(self._conn, "sync_session") else self._conn.sync_connection
         )
 
     @property
     def driver(self) -> Any:
-        return self._sync.driver
+        return self._sync_adapter.driver
 
     @property
     def in_transaction(self) -> bool:
-        return self._sync.in_transaction
+        return self._sync_adapter.in_transaction
 
     @property
     def listener(self) -> Adapter | None:
         return None if hasattr(self._conn, "sync_session") else _listener(self)
 
     async def run(self, operation: Operation[T]) -> T:
-        result: T = await self._conn.run_sync(lambda sync: SqlAlchemyAdapter(sync).run(operation))
+        result: T = await self._conn.run_sync(lambda sync_conn: SqlAlchemyAdapter(sync_conn).run(operation))
         return result
 
     async def fetch(self, statement: Statement) -> Rows:
-        rows: Rows = await self._conn.run_sync(lambda sync: SqlAlchemyAdapter(sync).fetch(statement))
+        rows: Rows = await self._conn.run_sync(lambda sync_conn: SqlAlchemyAdapter(sync_conn).fetch(statement))
         return rows
 
     @asynccontextmanager
     async def block(self) -> AsyncIterator[None]:
-        block = self._sync.block()
+        block = self._sync_adapter.block()
         await self._conn.run_sync(lambda _: block.__enter__())
         try:
             yield
         except BaseException as error:
-            ended = type(error), error, error.__traceback__
-            if not await self._conn.run_sync(lambda _: block.__exit__(*ended)):
+            exc_info = type(error), error, error.__traceback__
+            if not await self._conn.run_sync(lambda _: block.__exit__(*exc_info)):
                 raise
         else:
             await self._conn.run_sync(lambda _: block.__exit__(None, None, None))

@@ -33,7 +33,7 @@ REASON: Final = (
     "the block"
 )
 # Counts the non-temporary tables that the transaction has locked for writing, and the rows it has changed in them.
-_WRITTEN: Final = b"""
+_WRITE_COUNTS_QUERY: Final = b"""
 select count(*) || ' ' || coalesce(sum(pg_stat_get_xact_tuples_inserted(c.oid) + pg_stat_get_xact_tuples_updated(c.oid)
                                        + pg_stat_get_xact_tuples_deleted(c.oid)), 0)
   from pg_catalog.pg_locks l left join pg_catalog.pg_class c on c.oid = l.relation
@@ -46,12 +46,12 @@ class Buffer(Protocol):
     """Collects changes and sends them later, as the session of an ORM does."""
 
     @property
-    def sending(self) -> bool:
+    def is_flushing(self) -> bool:
         """Whether it is flushing its changes, which may predate the step."""
         ...
 
-    def unchanged(self, changed: Callable[[], None]) -> AbstractContextManager[None]:
-        """Call *changed* if changes are added during the block. This is checked before each flush, and on exit."""
+    def watch_changes(self, on_change: Callable[[], None]) -> AbstractContextManager[None]:
+        """Call *on_change* if changes are added during the block. This is checked before each flush, and on exit."""
         ...
 
 
@@ -63,37 +63,39 @@ class StepWrites:
 
     Args:
         conn: The psycopg connection of the job's transaction, or None.
-        of_django: The connections of Django that are in a transaction.
+        django_connections: The connections of Django that are in a transaction.
         refuse: Is called at the end if the function has written on one of them.
     """
 
-    def __init__(self, conn: Any, of_django: Iterable[Any], refuse: Callable[[], None]) -> None:
+    def __init__(self, conn: Any, django_connections: Iterable[Any], refuse: Callable[[], None]) -> None:
         self._refuse = refuse
         self._wrote = False
-        self._of_django = list(of_django)
-        drivers = {conn, *(connection.connection for connection in self._of_django)}
-        self._meters = [_Meter(driver, self._has_written) for driver in drivers if adapt(driver) is not None]
-        self._open = ExitStack()
+        self._django_connections = list(django_connections)
+        drivers = {conn, *(connection.connection for connection in self._django_connections)}
+        self._detectors = [
+            _WriteDetector(driver, self._record_write) for driver in drivers if adapt(driver) is not None
+        ]
+        self._exit_stack = ExitStack()
 
     def __enter__(self) -> None:
-        for meter in self._meters:
-            self._open.enter_context(watched(meter.conn, meter.watch))
-            if (buffer := buffers.get(meter.conn)) is not None:
-                self._open.enter_context(buffer.unchanged(self._has_written))
-        for wrapper in self._of_django:
+        for detector in self._detectors:
+            self._exit_stack.enter_context(watched(detector.conn, detector.watch))
+            if (buffer := buffers.get(detector.conn)) is not None:
+                self._exit_stack.enter_context(buffer.watch_changes(self._record_write))
+        for wrapper in self._django_connections:
             if adapt(wrapper.connection) is None:
-                self._open.enter_context(wrapper.execute_wrapper(self._of_another_make))
+                self._exit_stack.enter_context(wrapper.execute_wrapper(self._watch_other_driver))
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        is_stopped = not isinstance(error, Exception | None)
-        with self._open:
-            for meter in () if is_stopped else self._meters:
-                meter.end()
-        if self._wrote and not is_stopped:
+        is_interrupted = not isinstance(error, Exception | None)
+        with self._exit_stack:
+            for detector in () if is_interrupted else self._detectors:
+                detector.end()
+        if self._wrote and not is_interrupted:
             try:
                 self._refuse()
             except Exception:
-                for wrapper in self._of_django:  # the handler may catch the error inside its atomic block
+                for wrapper in self._django_connections:  # the handler may catch the error inside its atomic block
                     wrapper.set_rollback(True)
                 raise
 
@@ -102,58 +104,59 @@ class StepWrites:
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         try:
-            while self._meters and isinstance(error, Exception | None):
-                if inspect.isawaitable(asked := self._meters.pop().end()):
-                    await asked
+            while self._detectors and isinstance(error, Exception | None):
+                if inspect.isawaitable(final_check := self._detectors.pop().end()):
+                    await final_check
         finally:
             self.__exit__(kind, error, trace)
 
-    def _has_written(self) -> None:
+    def _record_write(self) -> None:
         self._wrote = True
 
-    def _of_another_make(self, send: Callable[..., Any], statement: Any, *more: Any) -> Any:
+    def _watch_other_driver(self, execute: Callable[..., Any], statement: Any, *args: Any) -> Any:
         if writes(str(statement)):
-            self._has_written()
-        return send(statement, *more)
+            self._record_write()
+        return execute(statement, *args)
 
 
-class _Meter:
-    """Calls *wrote* if the current step writes on the psycopg connection *conn*."""
+class _WriteDetector:
+    """Calls *on_write* if the current step writes on the psycopg connection *conn*."""
 
-    def __init__(self, conn: Any, wrote: Callable[[], None]) -> None:
+    def __init__(self, conn: Any, on_write: Callable[[], None]) -> None:
         self.conn = conn
-        self._wrote = wrote
+        self._on_write = on_write
         self._step: object = inside_step.get()
-        self._before: bytes | None = None  # the write counts when the step began to use the connection
+        self._counts_before: bytes | None = None  # the write counts when the step began to use the connection
 
     def watch(self, statement: Any, _: object) -> Sending | None:
-        session, buffer = self.conn.pgconn, buffers.get(self.conn)
-        by_step = inside_step.get() is self._step and not (buffer is not None and buffer.sending)
+        session = self.conn.pgconn
+        buffer = buffers.get(self.conn)
+        by_step = inside_step.get() is self._step and not (buffer is not None and buffer.is_flushing)
         text = text_of(statement, self.conn) if by_step and statement is not None else ""
         if defines(text):
-            self._wrote()
-        if by_step == (self._before is not None):
+            self._on_write()
+        if by_step == (self._counts_before is not None):
             return None
         if session.pipeline_status:  # no query can be inserted into a pipeline
             if writes(text):
-                self._wrote()
+                self._on_write()
         elif session.transaction_status == pq.TransactionStatus.INTRANS:
-            return self._ask(by_step=by_step)
+            return self._compare_counts(by_step=by_step)
         elif session.transaction_status == pq.TransactionStatus.IDLE:
-            self._before = b"0 0" if by_step else None
+            self._counts_before = b"0 0" if by_step else None
         return None
 
-    def _ask(self, *, by_step: bool) -> Sending:
-        self.conn.pgconn.send_query(_WRITTEN)
-        answers = yield from execute(self.conn.pgconn)
-        raise_first(self.conn, answers)
-        now = bytes(answers[0].get_value(0, 0) or b"")
-        if self._before not in (None, now):
-            self._wrote()
-        self._before = now if by_step else None
+    def _compare_counts(self, *, by_step: bool) -> Sending:
+        self.conn.pgconn.send_query(_WRITE_COUNTS_QUERY)
+        results = yield from execute(self.conn.pgconn)
+        raise_first(self.conn, results)
+        counts = bytes(results[0].get_value(0, 0) or b"")
+        if self._counts_before not in (None, counts):
+            self._on_write()
+        self._counts_before = counts if by_step else None
 
     def end(self) -> Any:
         """Trigger the final check with an empty statement. On an async connection, await the result."""
         self._step = self
-        is_sound = self.conn.pgconn.transaction_status in (pq.TransactionStatus.INTRANS, pq.TransactionStatus.ACTIVE)
-        return self.conn.execute(b"", prepare=False) if self._before is not None and is_sound else None
+        is_usable = self.conn.pgconn.transaction_status in (pq.TransactionStatus.INTRANS, pq.TransactionStatus.ACTIVE)
+        return self.conn.execute(b"", prepare=False) if self._counts_before is not None and is_usable else None

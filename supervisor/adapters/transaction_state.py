@@ -12,5 +12,5 @@ def in_transaction(driver: Any) -> bool:
     info = getattr(driver, "info", None)
     if info is not None:
         return int(info.transaction_status) != _IDLE
-    asks = getattr(driver, "is_in_transaction", None)
-    return bool(asks()) if asks is not None else False
+    is_in_transaction = getattr(driver, "is_in_transaction", None)
+    return bool(is_in_transaction()) if is_in_transaction is not None else False
