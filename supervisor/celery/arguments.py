@@ -42,37 +42,42 @@ class ReadableArguments(NamedTuple):
         """The exact *args* and *kwargs*, with all that was changed, added or removed here."""
         if self.digests is None:
             raise InvalidJob("arguments", "are encrypted or very large, so they cannot be edited: send the task again")
-        of_args, of_kwargs = self.digests
-        by_place = [
-            args[at] if at < len(args) and _digest(argument) == of_args[at] else _typed(argument)
-            for at, argument in enumerate(self.args)
+        arg_digests, kwarg_digests = self.digests
+        positional = [
+            args[index] if index < len(args) and _digest(argument) == arg_digests[index] else _restore_types(argument)
+            for index, argument in enumerate(self.args)
         ]
         by_name = {}
-        for name, exact in kwargs.items():
-            if (shown := name if name in of_kwargs else ascii(name)) in self.kwargs:
-                one = self.kwargs[shown]
-                by_name[name] = exact if _digest(one) == of_kwargs[shown] else _typed(one)
-        return by_place, by_name | {
-            name: _typed(argument) for name, argument in self.kwargs.items() if name not in of_kwargs
+        for name, exact_value in kwargs.items():
+            readable_name = name if name in kwarg_digests else ascii(name)
+            if readable_name in self.kwargs:
+                readable_value = self.kwargs[readable_name]
+                by_name[name] = (
+                    exact_value
+                    if _digest(readable_value) == kwarg_digests[readable_name]
+                    else _restore_types(readable_value)
+                )
+        return positional, by_name | {
+            name: _restore_types(argument) for name, argument in self.kwargs.items() if name not in kwarg_digests
         }
 
 
 def _digest(value: object) -> str:
     """It depends neither on the order of keys nor on how a number is written."""
-    read = json.loads(json.dumps(value), parse_float=Fraction, parse_int=Fraction)
-    return hashlib.sha256(json.dumps(read, sort_keys=True, default=repr).encode()).hexdigest()[:16]
+    normalized = json.loads(json.dumps(value), parse_float=Fraction, parse_int=Fraction)
+    return hashlib.sha256(json.dumps(normalized, sort_keys=True, default=repr).encode()).hexdigest()[:16]
 
 
-def _typed(value: object) -> Any:
+def _restore_types(value: object) -> Any:
     return typed_json.loads(json.dumps(value))
 
 
-def is_kept(value: object, depth: int = 0) -> bool:
+def survives_jsonb(value: object, depth: int = 0) -> bool:
     """Whether jsonb certainly gives *value* back as it is."""
     if isinstance(value, dict):
-        return is_kept([*value, *value.values()], depth) and [*value] == sorted(value, key=_place_in_jsonb)
+        return survives_jsonb([*value, *value.values()], depth) and [*value] == sorted(value, key=_jsonb_sort_key)
     if isinstance(value, list):
-        return depth < 50 and all(is_kept(member, depth + 1) for member in value)
+        return depth < 50 and all(survives_jsonb(member, depth + 1) for member in value)
     if isinstance(value, str):
         return "\0" not in value and (value.isascii() or value.encode(errors="ignore").decode() == value)
     if isinstance(value, float):
@@ -80,5 +85,5 @@ def is_kept(value: object, depth: int = 0) -> bool:
     return not isinstance(value, int) or value.bit_length() < 53
 
 
-def _place_in_jsonb(key: str) -> tuple[int, bytes]:
+def _jsonb_sort_key(key: str) -> tuple[int, bytes]:
     return len(key.encode()), key.encode()

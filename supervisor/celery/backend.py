@@ -23,9 +23,9 @@ from supervisor.celery.redis_client import OWN_CLIENT
 from supervisor.db.connections.link import is_outage
 from supervisor.errors import DatabaseUnavailable
 
-_CHORDS_FOR_S: Final = 90 * 86_400.0
+_MIN_CHORD_TTL_S: Final = 90 * 86_400.0
 _FIRST_PAUSE_S: Final = 0.002
-_DOUBT_AFTER_S: Final = 1.0
+_CHECK_NAMES_AFTER_S: Final = 1.0
 
 
 class Backend(KeyValueStoreBackend):
@@ -70,7 +70,7 @@ class Backend(KeyValueStoreBackend):
     def expire(self, key: str | bytes, value: float | timedelta) -> bool:
         """Let *key* expire in *value* seconds. Return whether it exists."""
         keep_s = value.total_seconds() if isinstance(value, timedelta) else float(value)
-        return bool(store.ask("celery_expire", key=bytes_to_str(key), keep_s=keep_s)[0][0])
+        return bool(store.execute("celery_expire", key=bytes_to_str(key), keep_s=keep_s)[0][0])
 
     def __getattr__(self, name: str) -> Any:
         raise AttributeError(
@@ -90,12 +90,12 @@ class Backend(KeyValueStoreBackend):
 
     def get_task_meta(self, task_id: str, cache: bool = True) -> Any:
         """The state of a task, as `ready` and `state` read it."""
-        waits.count_look(task_id)
+        waits.count_state_read(task_id)
         return super().get_task_meta(task_id, cache=cache)
 
     def wait_for_pending(self, result: Any, callback: Any = None, propagate: bool = True, **options: Any) -> Any:
         """Wait for an AsyncResult, and return its value."""
-        waits.refuse_wait(result)
+        waits.raise_if_uncommitted(result)
         [(_, document)] = self.get_many([result.id], **options)
         if document["status"] == states.FAILURE and (check_parents := options.get("on_interval")):
             check_parents()  # so the error of an earlier task is raised, whichever state was seen first
@@ -104,7 +104,7 @@ class Backend(KeyValueStoreBackend):
 
     def iter_native(self, result: Any, *args: Any, **options: Any) -> Any:
         """Yield the members of a group as they end."""
-        waits.refuse_wait(result)
+        waits.raise_if_uncommitted(result)
         return super().iter_native(result, *args, **options)
 
     def get_many(
@@ -119,30 +119,35 @@ class Backend(KeyValueStoreBackend):
         **_: Any,
     ) -> Iterator[tuple[str, Any]]:
         """Yield each task with its state when it is ready. *on_message* gets each new state that is seen."""
-        seen, began, rounds = dict.fromkeys(task_ids), time.monotonic(), 0
-        doubted = False
+        last_values = dict.fromkeys(task_ids)
+        started_at = time.monotonic()
+        rounds = 0
+        has_checked_names = False
         while True:
-            for task_id, value in self._read(list(seen)):
-                if value is not None and value != seen[task_id]:
-                    seen[task_id], document = value, self.decode_result(value)
+            for task_id, value in self._read_states(list(last_values)):
+                if value is not None and value != last_values[task_id]:
+                    last_values[task_id] = value
+                    document = self.decode_result(value)
                     if on_message is not None:
                         on_message(document)
                     if document["status"] in READY_STATES:
-                        del seen[task_id]
+                        del last_values[task_id]
                         yield task_id, document
-            if not seen or (rounds := rounds + 1) == max_iterations:
+            rounds += 1
+            if not last_values or rounds == max_iterations:
                 return
             if on_interval is not None:
                 on_interval()
-            waited_s = time.monotonic() - began
-            if not doubted and waited_s >= _DOUBT_AFTER_S:
-                waits.warn_of_unknown(seen)
-                doubted = True
-            if (left_s := math.inf if timeout is None else timeout - waited_s) <= 0:
+            waited_s = time.monotonic() - started_at
+            if not has_checked_names and waited_s >= _CHECK_NAMES_AFTER_S:
+                waits.warn_of_unknown(last_values)
+                has_checked_names = True
+            remaining_s = math.inf if timeout is None else timeout - waited_s
+            if remaining_s <= 0:
                 raise exceptions.TimeoutError("The operation timed out.")
-            time.sleep(min(_FIRST_PAUSE_S + waited_s / 4, interval or 0.5, left_s))
+            time.sleep(min(_FIRST_PAUSE_S + waited_s / 4, interval or 0.5, remaining_s))
 
-    def _read(self, ids: list[str]) -> Iterable[tuple[str, Any]]:
+    def _read_states(self, ids: list[str]) -> Iterable[tuple[str, Any]]:
         try:
             return zip(ids, self.mget([self.get_key_for_task(task_id) for task_id in ids]), strict=True)
         except DatabaseUnavailable as error:
@@ -156,24 +161,24 @@ class Backend(KeyValueStoreBackend):
         """Keep the shape of a header that has groups in it. A generator is left unread."""
         members = header_result_args[1]
         if type(members) in (list, tuple) and any(isinstance(member, GroupResult) for member in members):
-            with database.for_caller():
+            with database.translate_errors():
                 self.app.GroupResult(*header_result_args).save(backend=self)
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
         """Celery calls this before it sends the last member."""
-        with database.for_caller():
-            store.ask("celery_size_chord", size=chord_size, more=0, **self._chord(group_id))
+        with database.translate_errors():
+            store.execute("celery_size_chord", size=chord_size, more=0, **self._chord_arguments(group_id))
 
     def add_to_chord(self, chord_id: str, result: Any) -> None:
         """Let the chord wait for one more member."""
         with database.connection() as conn:
-            store.ask_on(conn, "celery_size_chord", size=None, more=1, **self._chord(chord_id))
+            store.execute_on(conn, "celery_size_chord", size=None, more=1, **self._chord_arguments(chord_id))
 
     def mark_as_done(self, task_id: str, result: Any, request: Any = None, *args: Any, **options: Any) -> None:
         """Store a success, together with what it means for its chord."""
         mark = partial(super().mark_as_done, task_id, result, request, *args, **options)
         if request and request.chord:
-            database.together(mark)
+            database.run_atomically(mark)
         else:
             mark()
 
@@ -182,21 +187,23 @@ class Backend(KeyValueStoreBackend):
         if not request.group or not request.id:
             return
         index = 2**31 if request.group_index is None else request.group_index
-        value = store.stored(self.encode([index, time.time(), request.id, state, self.encode_result(result, state)]))
+        value = store.encode_value(
+            self.encode([index, time.time(), request.id, state, self.encode_result(result, state)])
+        )
         member = {"part": f"{index} {request.id}", "value": value, "final": state == states.SUCCESS}
 
         def count() -> None:
-            if store.ask("celery_end_member", **member, **self._chord(request.group))[0][0]:
+            if store.execute("celery_end_member", **member, **self._chord_arguments(request.group))[0][0]:
                 self._end_chord(request.group, signature(request.chord, app=self.app))
 
-        database.together(count)
+        database.run_atomically(count)
 
-    def _chord(self, group_id: str) -> dict[str, Any]:
-        keep_s = max(self.expires, _CHORDS_FOR_S) if self.expires else None
+    def _chord_arguments(self, group_id: str) -> dict[str, Any]:
+        keep_s = max(self.expires, _MIN_CHORD_TTL_S) if self.expires else None
         return {"key": self.get_key_for_chord(group_id).decode(), "keep_s": keep_s}
 
     def _end_chord(self, group_id: str, body: Any) -> None:
-        key = self._chord(group_id)["key"]
+        key = self._chord_arguments(group_id)["key"]
         members = sorted((self.decode(value) for _, value in store.read([key])), key=lambda part: part[:2])
         header = self.restore_group(group_id, cache=False)
         try:

@@ -23,10 +23,10 @@ from supervisor.wire.companion import READY_S
 if TYPE_CHECKING:
     from supervisor.worker.celery_companion import Companion
 
-_STOP_S: Final = 2.0
-_OF_FILES: Final = "celery.beat:PersistentScheduler"
-OF_DJANGO: Final = "django_celery_beat.schedulers:DatabaseScheduler"
-STORED: Final = "supervisor.celery.beat:StoredScheduler"
+_STOP_TIMEOUT_S: Final = 2.0
+_FILE_SCHEDULER: Final = "celery.beat:PersistentScheduler"
+DJANGO_SCHEDULER: Final = "django_celery_beat.schedulers:DatabaseScheduler"
+STORED_SCHEDULER: Final = "supervisor.celery.beat:StoredScheduler"
 
 
 class StoredScheduler(Scheduler):
@@ -37,27 +37,28 @@ class StoredScheduler(Scheduler):
         self.merge_inplace(self.app.conf.beat_schedule)
         if self.app.conf.result_backend:
             self.install_default_entries(self.schedule)
-        self._stored = dict(store.read(map(self._key, self.schedule)))
+        self._stored_last_runs = dict(store.read(map(self._key, self.schedule)))
         for name, entry in self.schedule.items():
-            if last := self._stored.get(self._key(name)):
-                entry.last_run_at = _in_zone(datetime.fromisoformat(last), entry.default_now())
+            if last_run := self._stored_last_runs.get(self._key(name)):
+                entry.last_run_at = _in_zone(datetime.fromisoformat(last_run), entry.default_now())
         self.sync()
 
     def sync(self) -> None:
         """Store the times that have changed."""
         for name, entry in self.schedule.items():
-            key, last = self._key(name), entry.last_run_at.isoformat()
-            if self._stored.get(key) != last:
-                store.put(key, last, None)
-                self._stored[key] = last
+            key = self._key(name)
+            last_run = entry.last_run_at.isoformat()
+            if self._stored_last_runs.get(key) != last_run:
+                store.put(key, last_run, None)
+                self._stored_last_runs[key] = last_run
 
     def _key(self, name: str) -> str:
         return f"beat:{self.app.main}:{name}"
 
 
-def _in_zone(last: datetime, now: datetime) -> datetime:
+def _in_zone(last_run: datetime, now: datetime) -> datetime:
     """A crontab counts hours in the zone of its last run. That must be the zone of its clock, such as `nowfun`."""
-    return last if last.tzinfo is None or now.tzinfo is None else last.astimezone(now.tzinfo)
+    return last_run if last_run.tzinfo is None or now.tzinfo is None else last_run.astimezone(now.tzinfo)
 
 
 def has_moved(app: Any) -> bool:
@@ -69,19 +70,19 @@ def has_moved(app: Any) -> bool:
         return False
 
 
-def is_guessed(app: Any) -> bool:
+def is_scheduler_guessed(app: Any) -> bool:
     """Whether *app* names no scheduler, so that `scheduler_of` has to choose one."""
-    return bool(app.conf.beat_scheduler == _OF_FILES)
+    return bool(app.conf.beat_scheduler == _FILE_SCHEDULER)
 
 
 def scheduler_of(app: Any) -> str | None:
     """The scheduler that *app* needs; None if it has no schedules."""
-    if not is_guessed(app):
+    if not is_scheduler_guessed(app):
         return app.conf.beat_scheduler  # type: ignore[no-any-return]
     if "django_celery_beat.models" in sys.modules:  # projects often name it only on the command line
-        return OF_DJANGO
+        return DJANGO_SCHEDULER
     needs_cleanup = app.conf.result_backend and app.conf.result_expires and not _expires_results(app)
-    return STORED if app.conf.beat_schedule or needs_cleanup else None
+    return STORED_SCHEDULER if app.conf.beat_schedule or needs_cleanup else None
 
 
 def _expires_results(app: Any) -> bool:
@@ -90,7 +91,7 @@ def _expires_results(app: Any) -> bool:
     return bool(backend.supports_autoexpire)
 
 
-def is_ours(app: Any) -> bool:
+def runs_in_supervisors(app: Any) -> bool:
     """Whether supervisors fire the schedules, and not `celery beat`."""
     options = app.conf.broker_transport_options
     return bool(options.get("beat", moved_queues(options) is None and has_moved(app)))
@@ -103,7 +104,7 @@ def running(app: Any, companion: Companion) -> Iterator[None]:
     def run() -> None:
         companion.ready.wait(READY_S)  # a receiver of worker_ready may add schedules
         try:
-            scheduler = scheduler_of(app) if is_ours(app) else None
+            scheduler = scheduler_of(app) if runs_in_supervisors(app) else None
         except Exception:
             companion.beat_problem = lambda: "its settings cannot be read"
             raise
@@ -117,4 +118,4 @@ def running(app: Any, companion: Companion) -> Iterator[None]:
     thread = threading.Thread(target=run, name="celery beat lease", daemon=True)
     thread.start()
     yield
-    thread.join(_STOP_S)
+    thread.join(_STOP_TIMEOUT_S)

@@ -19,32 +19,33 @@ class BeatLease:
     """The lease of the application *name*. Any thread may use it. Its methods raise DatabaseUnavailable."""
 
     def __init__(self, name: str) -> None:
-        self._key, self._holder = f"beat of {name}", uuid.uuid4().hex
+        self._key = f"beat of {name}"
+        self._holder = uuid.uuid4().hex
         self._entries_key = f"beat entries of {name}"
-        self._until = 0.0
+        self._expires_at = 0.0
         self._lock = threading.Lock()
 
     @property
     def is_held(self) -> bool:
         """Whether this process has held it without a gap since `take`."""
-        return time.monotonic() < self._until
+        return time.monotonic() < self._expires_at
 
     def take(self) -> bool:
         """Take it. False if another supervisor has it."""
         with self._lock:
-            return self._hold()
+            return self._acquire_or_extend()
 
     def renew(self) -> None:
         """Extend it, unless it has expired: another supervisor may have fired schedules since."""
         with self._lock:
             if self.is_held:
-                self._hold()
+                self._acquire_or_extend()
 
     def release(self) -> None:
         """Let another supervisor take it at once."""
         with self._lock:
             if self.is_held:
-                self._until = 0.0
+                self._expires_at = 0.0
                 store.hold(self._key, self._holder, 0)
 
     def is_with_peer(self) -> bool:
@@ -57,11 +58,11 @@ class BeatLease:
 
     def entries_of_holder(self) -> list[str] | None:
         """What the present holder has published. None if it has not, as with release 0.6."""
-        found = dict(store.read([self._key, self._entries_key]))
-        published: dict[str, list[str]] = json.loads(found.get(self._entries_key, "{}"))
-        return published.get(found.get(self._key, ""))
+        values = dict(store.read([self._key, self._entries_key]))
+        entries_by_holder: dict[str, list[str]] = json.loads(values.get(self._entries_key, "{}"))
+        return entries_by_holder.get(values.get(self._key, ""))
 
-    def _hold(self) -> bool:
-        asked = time.monotonic()
-        self._until = asked + LEASE_S if store.hold(self._key, self._holder, LEASE_S) else 0.0
+    def _acquire_or_extend(self) -> bool:
+        requested_at = time.monotonic()
+        self._expires_at = requested_at + LEASE_S if store.hold(self._key, self._holder, LEASE_S) else 0.0
         return self.is_held

@@ -31,11 +31,11 @@ from supervisor.worker.frameworks import close_stale_connections
 
 _BLOCKED_S: Final = LEASE_S
 """A call that takes longer is reported."""
-_PATIENCE_S: Final = 60.0
-_STEADY_S: Final = 2 * LEASE_S
+_MAX_BLOCKED_S: Final = 60.0
+_REPORT_FAILURE_FOR_S: Final = 2 * LEASE_S
 """After a failure, beat counts as failing for so long. Supervisors that fail in turns then never look healthy."""
-_STOP_S: Final = 1.0
-_RENAME: Final = "unless a deploy is in progress, give each Celery application its own name"
+_STOP_TIMEOUT_S: Final = 1.0
+_RENAME_REMEDY: Final = "unless a deploy is in progress, give each Celery application its own name"
 
 log = get_logger("celery")
 
@@ -50,58 +50,61 @@ class BeatLoop:
     def __init__(self, app: Any, scheduler: Any, stopping: threading.Event) -> None:
         self._app, self._scheduler_class, self._stopping = app, scheduler, stopping
         self._lease = BeatLease(app.main)
-        self._repeats = LogThrottle(60.0)
+        self._log_throttle = LogThrottle(60.0)
         self._scheduler: Any = None
         self._sends: SendingOnce | None = None
-        self._call: tuple[str, float] | None = None  # what the scheduler does now, and since when
-        self._failure = ("", -_STEADY_S)
-        self._patience_s = _PATIENCE_S
+        self._current_call: tuple[str, float] | None = None  # what the scheduler does now, and since when
+        self._failure = ("", -_REPORT_FAILURE_FOR_S)
+        self._max_blocked_s = _MAX_BLOCKED_S
         self._peer_leads = False
         self._peer_lacks_schedule = False
 
     def run(self) -> None:
         """Run the scheduler in another thread, and renew the lease in this one. Returns soon after the stop begins."""
-        ticking = threading.Thread(target=self._compete, name="celery beat", daemon=True)
-        ticking.start()
+        scheduler_thread = threading.Thread(target=self._compete_for_lease, name="celery beat", daemon=True)
+        scheduler_thread.start()
         while not self._stopping.wait(RENEW_S):
             try:
                 self._keep_lease()
             except DatabaseUnavailable:  # the parent reports an outage
                 pass
             except Exception as error:
-                self._failed(error)
-        ticking.join(_STOP_S)
-        if ticking.is_alive():  # Celery too closes a scheduler in the middle of a call, from its signal handler
+                self._record_failure(error)
+        scheduler_thread.join(_STOP_TIMEOUT_S)
+        # Celery too closes a scheduler in the middle of a call, from its signal handler.
+        if scheduler_thread.is_alive():
             self._resign()
 
     def problem(self) -> str:
         """Why this beat does not work. Empty if it does, or if another supervisor runs it."""
-        what, blocked_s = self._blocked()
+        activity, blocked_s = self._call_and_duration()
         if blocked_s > _BLOCKED_S:
-            return "" if self._peer_leads else f"it is blocked in {what}"
-        failure, at = self._failure
-        if time.monotonic() - at < _STEADY_S:
+            return "" if self._peer_leads else f"it is blocked in {activity}"
+        failure, failed_at = self._failure
+        if time.monotonic() - failed_at < _REPORT_FAILURE_FOR_S:
             return f"its scheduler fails with {failure}"
         if self._peer_lacks_schedule:
-            return f"another schedule runs under its application's name ({_RENAME})"
+            return f"another schedule runs under its application's name ({_RENAME_REMEDY})"
         sends = self._sends
         names = [] if sends is None else sends.failing_entries()
         return f"the task of the entry {names[0][:100]!r} cannot be sent" if names else ""
 
-    def _blocked(self) -> tuple[str, float]:
-        what, since = self._call or ("", time.monotonic())
-        return what, time.monotonic() - since
+    def _call_and_duration(self) -> tuple[str, float]:
+        activity, since = self._current_call or ("", time.monotonic())
+        return activity, time.monotonic() - since
 
     def _keep_lease(self) -> None:
-        what, blocked_s = self._blocked()
-        if blocked_s < self._patience_s:
+        activity, blocked_s = self._call_and_duration()
+        if blocked_s < self._max_blocked_s:
             self._lease.renew()
         self._peer_leads = blocked_s > _BLOCKED_S and self._lease.is_with_peer()
         if blocked_s > _BLOCKED_S and not self._peer_leads:
             remedy = "check what the scheduler waits for, such as RedBeat's lock after a kill"
-            self._repeats.tell(log.warning, "celery.beat_blocked", at=what, for_s=round(blocked_s), remedy=remedy)
+            self._log_throttle.tell(
+                log.warning, "celery.beat_blocked", at=activity, for_s=round(blocked_s), remedy=remedy
+            )
 
-    def _compete(self) -> None:
+    def _compete_for_lease(self) -> None:
         while not self._stopping.is_set():
             pause_s = RENEW_S
             try:
@@ -113,7 +116,7 @@ class BeatLoop:
             except (_Deposed, DatabaseUnavailable):
                 pass
             except BaseException as error:  # a receiver may call sys.exit
-                self._failed(error)
+                self._record_failure(error)
                 pause_s *= 2  # so that another supervisor gets the lease
             self._stopping.wait(pause_s)
 
@@ -121,55 +124,59 @@ class BeatLoop:
         return {str(name) for name in list(self._app.conf.beat_schedule or ())}
 
     def _compare_with_peer(self) -> None:
-        own, of_peer = self._entries(), self._lease.entries_of_holder()
-        missing = set() if of_peer is None else own.difference(of_peer)
+        own_entries = self._entries()
+        peer_entries = self._lease.entries_of_holder()
+        missing = set() if peer_entries is None else own_entries.difference(peer_entries)
         # A deploy that adds an entry must not fire an alert.
-        self._peer_lacks_schedule = bool(of_peer and missing) and missing == own
+        self._peer_lacks_schedule = bool(peer_entries and missing) and missing == own_entries
         if missing:
-            self._repeats.tell(log.warning, "celery.beat_lacks_entries", entries=sorted(missing)[:10], remedy=_RENAME)
+            self._log_throttle.tell(
+                log.warning, "celery.beat_lacks_entries", entries=sorted(missing)[:10], remedy=_RENAME_REMEDY
+            )
 
     def _lead(self) -> None:
         try:
-            with database.setting(database.patience, self._check):
+            with database.set_variable(database.retry_check, self._raise_if_deposed):
                 self._start()
                 self._tick_until_deposed()
         finally:
-            if self._blocked()[1] > self._patience_s:
-                self._patience_s *= 2  # a scheduler that is always so slow must get its turn in the end
+            if self._call_and_duration()[1] > self._max_blocked_s:
+                self._max_blocked_s *= 2  # a scheduler that is always so slow must get its turn in the end
             self._resign()
-            self._scheduler = self._sends = self._call = None
+            self._scheduler = self._sends = self._current_call = None
 
     def _start(self) -> None:
-        self._call = ("the start of its scheduler", time.monotonic())
+        self._current_call = ("the start of its scheduler", time.monotonic())
         close_stale_connections()
         service = Service(app=self._app, scheduler_cls=self._scheduler_class)
         self._scheduler = service.scheduler
         self._sends = SendingOnce(self._scheduler)
-        self._call = ("a receiver of beat_init", time.monotonic())
+        self._current_call = ("a receiver of beat_init", time.monotonic())
         receiver_errors.send(signals.beat_init, sender=service)
-        self._check()
+        self._raise_if_deposed()
         self._lease.publish_entries(self._entries())
         log.info("celery.beat_started", scheduler=str(self._scheduler_class))
 
     def _tick_until_deposed(self) -> None:
         assert self._sends is not None
         while True:
-            self._call = ("a tick of its scheduler", time.monotonic())
+            self._current_call = ("a tick of its scheduler", time.monotonic())
             try:
                 pause_s = self._scheduler.tick() or 0.0
             except BaseException:
                 self._sends.unsent = True
                 raise
-            self._check()
-            self._call, due = None, time.monotonic() + pause_s
-            while (left_s := due - time.monotonic()) > 0:
-                self._stopping.wait(min(left_s, RENEW_S))
-                self._check()
+            self._raise_if_deposed()
+            self._current_call = None
+            next_tick_at = time.monotonic() + pause_s
+            while (remaining_s := next_tick_at - time.monotonic()) > 0:
+                self._stopping.wait(min(remaining_s, RENEW_S))
+                self._raise_if_deposed()
             if pause_s > 0:
-                self._call = ("a sync of its scheduler", time.monotonic())
+                self._current_call = ("a sync of its scheduler", time.monotonic())
                 internals.sync_if_due(self._scheduler)
 
-    def _check(self) -> None:
+    def _raise_if_deposed(self) -> None:
         if self._stopping.is_set() or not self._lease.is_held:
             raise _Deposed
 
@@ -177,14 +184,16 @@ class BeatLoop:
         """Close the scheduler, which frees its locks. Only then may the next leader begin."""
         try:
             if (scheduler := self._scheduler) is not None:
-                self._call = ("the close of its scheduler", time.monotonic())
+                self._current_call = ("the close of its scheduler", time.monotonic())
                 with suppress(DatabaseUnavailable):
                     scheduler.close()
         except Exception as error:
-            self._failed(error)
+            self._record_failure(error)
         with suppress(DatabaseUnavailable):  # then the lease expires by itself
             self._lease.release()
 
-    def _failed(self, error: BaseException) -> None:
+    def _record_failure(self, error: BaseException) -> None:
         self._failure = (type(error).__name__, time.monotonic())
-        self._repeats.tell(log.error, "celery.beat_failed", reason=repr(error), did="restarting beat", exc_info=error)
+        self._log_throttle.tell(
+            log.error, "celery.beat_failed", reason=repr(error), did="restarting beat", exc_info=error
+        )

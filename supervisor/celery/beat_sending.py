@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from supervisor.celery import database, sending
 
-_SENT_FOR_S: Final = 3600.0
+_DEDUPLICATE_FOR_S: Final = 3600.0
 _FAILING_FOR_S: Final = 3600.0
 
 
@@ -33,14 +33,18 @@ class SendingOnce:
 
     def apply_entry(self, entry: Any, *args: Any, **kwargs: Any) -> Any:
         """Send the task of *entry*, unless an earlier leader has sent it. Then record the run."""
-        last, numbers = entry.last_run_at, itertools.count()
-        cause = last and f"{self._scheduler.app.main} {entry.name} {last.timestamp()}"
+        last_run_at = entry.last_run_at
+        numbers = itertools.count()
+        run_key = last_run_at and f"{self._scheduler.app.main} {entry.name} {last_run_at.timestamp()}"
 
         def send(task: sending.SentTask) -> None:
-            sending.add_once(task, f"{cause} {next(numbers)}", _SENT_FOR_S) if cause else sending.add(task)
+            if run_key:
+                sending.add_once(task, f"{run_key} {next(numbers)}", _DEDUPLICATE_FOR_S)
+            else:
+                sending.add(task)
 
         self.unsent = True
-        with database.setting(sending.sender, send):
+        with database.set_variable(sending.sender, send):
             result = self._apply_entry(entry, *args, **kwargs)
         self.unsent = False
         self.sync()
@@ -63,4 +67,4 @@ class SendingOnce:
     def failing_entries(self) -> list[str]:
         """The entries that could not be sent twice in a row, the last time within an hour."""
         since = time.monotonic() - _FAILING_FOR_S
-        return [name for name, (count, at) in self._failures.copy().items() if count > 1 and at > since]
+        return [name for name, (count, failed_at) in self._failures.copy().items() if count > 1 and failed_at > since]

@@ -20,7 +20,7 @@ MAX_BODY_BYTES: Final = MAX_PAYLOAD_BYTES * 3 // 2
 """A serializer may make arguments larger, as base64 does."""
 
 
-def in_clear(data: str | bytes, content_type: str) -> tuple[Any, Any, Any] | None:
+def parse_plain_body(data: str | bytes, content_type: str) -> tuple[Any, Any, Any] | None:
     """The args, the kwargs and the canvas, if a standard parser can read them. Any custom format may be JSON."""
     parse: Any = json.loads
     if content_type == _YAML:
@@ -44,11 +44,13 @@ def compact(value: Any) -> bytes:
 
 def check_size(task: str, data: bytes, decoded: Any) -> None:
     """Raise InvalidJob if the body *data* is too large. *decoded* is its content, or None if that is unknown."""
-    size, limit, form = len(data), MAX_BODY_BYTES, "serialized"
+    size = len(data)
+    limit = MAX_BODY_BYTES
+    form = "serialized"
     if decoded is not None:
-        text = json.dumps(decoded, ensure_ascii=False, separators=(",", ":"), skipkeys=True, default=_of_same_size)
-        if (plain := len(text.encode(errors="replace"))) > MAX_PAYLOAD_BYTES:
-            size, limit, form = plain, MAX_PAYLOAD_BYTES, "as JSON"
+        text = json.dumps(decoded, ensure_ascii=False, separators=(",", ":"), skipkeys=True, default=_text_of_same_size)
+        if (json_size := len(text.encode(errors="replace"))) > MAX_PAYLOAD_BYTES:
+            size, limit, form = json_size, MAX_PAYLOAD_BYTES, "as JSON"
     if size > limit:
         raise InvalidJob(
             "payload",
@@ -57,5 +59,5 @@ def check_size(task: str, data: bytes, decoded: Any) -> None:
         )
 
 
-def _of_same_size(value: object) -> str:
+def _text_of_same_size(value: object) -> str:
     return "x" * len(value) if isinstance(value, bytes | bytearray) else str(value)

@@ -43,19 +43,19 @@ from supervisor.celery.allow_list.tasks import SIGNALS, TASK_OPTIONS
 from supervisor.celery.transport import larger_runs_first
 from supervisor.settings import Settings
 
-_MOST_NAMES: Final = 5
+_MAX_NAMES: Final = 5
 _PLAIN_SERIALIZERS: Final = (None, "json", "msgpack", "yaml", "pickle")
-_SHUTDOWN: Final = (
+_SHUTDOWN_TEXT: Final = (
     "shutdown: Running tasks are interrupted {seconds:g} seconds after SIGTERM, whereas Celery waits for them. "
     "An interrupted task without `acks_late` fails, and does not run again. "
     "If a task can take longer, raise `SUPERVISOR_DRAIN_TIMEOUT_S`."
 )
 _FIRST_SIGNALS: Final = ("celeryd_init", "worker_init", "celeryd_after_setup")
-_REPEATED: Final = (
+_REPEATED_SIGNALS_TEXT: Final = (
     "Each new worker imports the application itself and calls these receivers, even while other workers run tasks. "
     "Move work that must happen once, such as resetting locks, to `worker_ready`."
 )
-_REMOTE_CONTROL: Final = (
+_REMOTE_CONTROL_TEXT: Final = (
     "remote control: `revoke`, `ping`, `purge` and the read-only `inspect` calls work. Other commands raise an error."
 )
 
@@ -70,23 +70,23 @@ def remarks(app: Any, settings: Settings | None = None, *, is_guessed: bool = Fa
     """
     settings = settings or Settings.load()
     if "drain_timeout_s" not in settings.model_fields_set:
-        yield NOTE, _SHUTDOWN.format(seconds=settings.drain_timeout_s)
+        yield NOTE, _SHUTDOWN_TEXT.format(seconds=settings.drain_timeout_s)
     uses = (
-        *_of_settings(app),
-        *_of_environment(app),
-        *_of_transport(app),
-        *_of_workers(app),
-        *_of_tasks(app, settings),
-        *_of_serializers(app),
+        *_check_settings(app),
+        *_check_environment(app),
+        *_check_transport(app),
+        *_check_workers(app),
+        *_check_tasks(app, settings),
+        *_check_serializers(app),
     )
-    for (entry, feature), users in _grouped((*uses, *check_queues.uses(app))).items():
+    for (entry, feature), users in _group_uses((*uses, *check_queues.uses(app))).items():
         if entry.rule is not None and entry.unless_set not in settings.model_fields_set:
-            subject = f"{feature} of {_shortened(users)}" if feature else ", ".join(users)
+            subject = f"{feature} of {_format_names(users)}" if feature else ", ".join(users)
             yield entry.rule, f"{subject}: {entry.text}"
-    yield from check_guesses.of_other_applications(app, is_guessed=is_guessed)
-    yield from check_guesses.of_scheduler(app)
-    yield from _of_schedules(app)
-    yield NOTE, _REMOTE_CONTROL
+    yield from check_guesses.check_other_applications(app, is_guessed=is_guessed)
+    yield from check_guesses.check_scheduler(app)
+    yield from _check_schedules(app)
+    yield NOTE, _REMOTE_CONTROL_TEXT
     yield NOTE, _priority_order(app)
 
 
@@ -94,47 +94,49 @@ def repeated_signals(left_open: Sequence[str] = ()) -> Iterator[tuple[str, str]]
     """Yield the finding for an application that each worker imports itself, because of what is *left_open*."""
     if names := [name for name in internals.connected_signals() if name in _FIRST_SIGNALS]:
         cause = f" The import leaves this open, which processes cannot share: {', '.join(left_open)}."
-        yield "repeated", f"{', '.join(names)}: {_REPEATED}{cause if left_open else ''}"
+        yield "repeated", f"{', '.join(names)}: {_REPEATED_SIGNALS_TEXT}{cause if left_open else ''}"
 
 
-def _grouped(uses: Iterable[FeatureUse]) -> dict[tuple[ListEntry, str], list[str]]:
+def _group_uses(uses: Iterable[FeatureUse]) -> dict[tuple[ListEntry, str], list[str]]:
     groups: dict[tuple[ListEntry, str], list[str]] = {}
     for use in dict.fromkeys(uses):
         groups.setdefault((use.entry, use.feature), []).append(use.user)
     return groups
 
 
-def _shortened(names: list[str]) -> str:
-    more = f" and {len(names) - _MOST_NAMES} more" if len(names) > _MOST_NAMES else ""
-    return ", ".join(names[:_MOST_NAMES]) + more
+def _format_names(names: list[str]) -> str:
+    suffix = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
+    return ", ".join(names[:_MAX_NAMES]) + suffix
 
 
-def _of_settings(app: Any) -> Iterator[FeatureUse]:
+def _check_settings(app: Any) -> Iterator[FeatureUse]:
     # The backend can also come from the environment or from the constructor.
     for name, value in {"result_backend": None, **internals.changed_settings(app)}.items():
         is_solo = name == "worker_pool" and "solo" in str(value)
         entry = SETTINGS.get("worker_concurrency" if is_solo else name, UNKNOWN)
         if name not in TASK_DEFAULTS and entry.applies_to(app):
-            written = internals.name_as_written(app, name)
-            shown = f" = {value!r}" if isinstance(value, int | float) or name == "worker_pool" else ""
-            yield FeatureUse(entry, f"{written}{shown}" + ("" if name in written.lower() else f" ({name})"))
+            written_name = internals.name_as_written(app, name)
+            value_text = f" = {value!r}" if isinstance(value, int | float) or name == "worker_pool" else ""
+            yield FeatureUse(
+                entry, f"{written_name}{value_text}" + ("" if name in written_name.lower() else f" ({name})")
+            )
 
 
-def _of_environment(app: Any) -> Iterator[FeatureUse]:
+def _check_environment(app: Any) -> Iterator[FeatureUse]:
     """Celery prefers these variables to its settings."""
-    overridden = {}
+    effects = {}
     if not has_our_backend(app) and "supervisor.celery" in str(app.conf.get("result_backend")):
-        overridden["CELERY_RESULT_BACKEND"] = "`result_backend`, so results still go to the old backend"
+        effects["CELERY_RESULT_BACKEND"] = "`result_backend`, so results still go to the old backend"
     if not app.conf.broker_transport and str(app.conf.get("broker_url")).startswith("supervisor:"):
         for name in ("CELERY_BROKER_URL", "CELERY_BROKER_WRITE_URL"):
-            overridden[name] = "`broker_url`, so tasks still go to the old broker"
-    for name, effect in overridden.items():
+            effects[name] = "`broker_url`, so tasks still go to the old broker"
+    for name, effect in effects.items():
         if (value := os.environ.get(name)) and not value.startswith("supervisor"):
             text = f"It overrides {effect}. Remove it from the environment of every process."
             yield FeatureUse(different(text, WARNING), f"the environment variable {name}")
 
 
-def _of_transport(app: Any) -> Iterator[FeatureUse]:
+def _check_transport(app: Any) -> Iterator[FeatureUse]:
     remedy = (
         'It sends its tasks to its old broker. Set `broker_transport = "supervisor.celery:Transport"`, and use a '
         "`broker_url` that has no `+` in its scheme."
@@ -148,7 +150,7 @@ def _of_transport(app: Any) -> Iterator[FeatureUse]:
         entry = different(
             "With this URL, tasks stay in the memory of the caller, unless the database keeps the behaviour of release "
             '0.4. Outside of tests, set `broker_url = "supervisor://"`.',
-            NOTE if compatibility.is_kept(memory.POINT) else PROBLEM,
+            NOTE if compatibility.is_kept(memory.COMPATIBILITY_POINT) else PROBLEM,
         )
         yield FeatureUse(entry, "broker_url = 'memory://'")
     if has_left_broker(app):
@@ -160,7 +162,7 @@ def _of_transport(app: Any) -> Iterator[FeatureUse]:
             yield FeatureUse(entry, f"result_backend_transport_options[{name!r}]")
 
 
-def _of_workers(app: Any) -> Iterator[FeatureUse]:
+def _check_workers(app: Any) -> Iterator[FeatureUse]:
     for name in internals.connected_signals():
         yield FeatureUse(SIGNALS.get(name, UNKNOWN), f"the signal {name}")
     if names := sorted({getattr(step, "__name__", str(step)) for steps in app.steps.values() for step in steps}):
@@ -168,12 +170,12 @@ def _of_workers(app: Any) -> Iterator[FeatureUse]:
         yield FeatureUse(unsupported(text), "bootsteps")
 
 
-def _of_tasks(app: Any, settings: Settings) -> Iterator[FeatureUse]:
-    changed = internals.changed_settings(app)
-    setting_of = {option: setting for setting, option in TASK_DEFAULTS.items() if setting in changed}
-    plain = internals.unregistered_task(app, "plain")
-    unknown = sorted(internals.task_options() - TASK_OPTIONS.keys())
-    no_limit = unsupported(
+def _check_tasks(app: Any, settings: Settings) -> Iterator[FeatureUse]:
+    changed_settings = internals.changed_settings(app)
+    setting_by_option = {option: setting for setting, option in TASK_DEFAULTS.items() if setting in changed_settings}
+    default_task = internals.unregistered_task(app, "plain")
+    unknown_options = sorted(internals.task_options() - TASK_OPTIONS.keys())
+    time_limit_entry = unsupported(
         "A time limit cannot interrupt a task that runs in a thread. Run these tasks in a supervisor without "
         "`SUPERVISOR_CELERY_THREADS`."
     )
@@ -183,21 +185,23 @@ def _of_tasks(app: Any, settings: Settings) -> Iterator[FeatureUse]:
                 continue
             if getattr(task, option, None) != getattr(Task, option, None) and entry.applies_to(task):
                 yield FeatureUse(
-                    entry, task.name, f"{option} ({setting_of[option]})" if option in setting_of else option
+                    entry,
+                    task.name,
+                    f"{option} ({setting_by_option[option]})" if option in setting_by_option else option,
                 )
-        for option in unknown:
-            if getattr(task, option) != getattr(plain, option):
+        for option in unknown_options:
+            if getattr(task, option) != getattr(default_task, option):
                 yield FeatureUse(UNKNOWN, task.name, option)
         limits = (task.time_limit, task.soft_time_limit, app.conf.task_time_limit, app.conf.task_soft_time_limit)
         if any(limits) and settings.celery_threads is not None:
-            yield FeatureUse(no_limit, task.name, "time_limit or soft_time_limit")
+            yield FeatureUse(time_limit_entry, task.name, "time_limit or soft_time_limit")
 
 
-def _of_serializers(app: Any) -> Iterator[FeatureUse]:
+def _check_serializers(app: Any) -> Iterator[FeatureUse]:
     # Some libraries include tasks that use pickle. Unless the application accepts it, they never ran on Celery either.
     rule = PROBLEM if has_pickle([app.conf.task_serializer, *app.conf.accept_content]) else NOTE
-    pickle = unsupported("A task cannot be sent with this serializer. Use `json`.", rule)
-    custom = different(
+    pickle_entry = unsupported("A task cannot be sent with this serializer. Use `json`.", rule)
+    custom_entry = different(
         "The job stores the message as this serializer writes it. Unless that is JSON, the dashboard cannot show the "
         "arguments, and `supervisor jobs correct` cannot edit them."
     )
@@ -205,14 +209,14 @@ def _of_serializers(app: Any) -> Iterator[FeatureUse]:
         serializer = call.options.get("serializer")
         if serializer == "pickle" or serializer not in _PLAIN_SERIALIZERS:
             yield FeatureUse(
-                pickle if serializer == "pickle" else custom, call.source, f"the serializer {serializer!r}"
+                pickle_entry if serializer == "pickle" else custom_entry, call.source, f"the serializer {serializer!r}"
             )
 
 
-def _of_schedules(app: Any) -> Iterator[tuple[str, str]]:
+def _check_schedules(app: Any) -> Iterator[tuple[str, str]]:
     if (scheduler := beat.scheduler_of(app)) is None:
         return
-    if beat.is_ours(app):
+    if beat.runs_in_supervisors(app):
         yield NOTE, f"beat: Supervisors run {scheduler}. Stop `celery beat`, or each scheduled task is sent twice."
     else:
         yield NOTE, "beat: Supervisors do not send the scheduled tasks yet, so keep `celery beat` running."
@@ -220,10 +224,10 @@ def _of_schedules(app: Any) -> Iterator[tuple[str, str]]:
 
 def _priority_order(app: Any) -> str:
     with app.connection_for_write(transport="supervisor.celery:Transport") as conn:
-        ranked = any(
+        has_max_priority = any(
             queue.max_priority or "x-max-priority" in (queue.queue_arguments or {})
             for queue in app.amqp.queues.values()
         )
-        larger = larger_runs_first(conn.hostname, ranked)
-    order, broker = ("larger", "RabbitMQ") if larger else ("smaller", "Redis")
+        larger_first = larger_runs_first(conn.hostname, has_max_priority)
+    order, broker = ("larger", "RabbitMQ") if larger_first else ("smaller", "Redis")
     return f"priorities: A {order} number runs first, as on {broker}."

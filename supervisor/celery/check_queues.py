@@ -37,45 +37,47 @@ class KnownCall(NamedTuple):
 def known_calls(app: Any) -> Iterator[KnownCall]:
     """Yield the options of each task, static route and entry of `beat_schedule`, after routing."""
     for task in internals.own_tasks(app):
-        yield KnownCall(task.name, _routed(app, task.name, internals.options_of(task)))
+        yield KnownCall(task.name, _apply_routing(app, task.name, internals.options_of(task)))
     for pattern, route in internals.static_routes(app):
-        yield KnownCall(f"the route {pattern!r}", _routed(app, "", route))
+        yield KnownCall(f"the route {pattern!r}", _apply_routing(app, "", route))
     for name, entry in (app.conf.beat_schedule or {}).items():
         if isinstance(entry, dict) and entry.get("task") and not str(entry["task"]).startswith("celery."):
-            of_task = internals.options_of(app.tasks[entry["task"]]) if entry["task"] in app.tasks else {}
-            options = {**of_task, **(entry.get("options") or {})}
-            yield KnownCall(f"the schedule {name!r}", _routed(app, entry["task"], options))
+            task_options = internals.options_of(app.tasks[entry["task"]]) if entry["task"] in app.tasks else {}
+            options = {**task_options, **(entry.get("options") or {})}
+            yield KnownCall(f"the schedule {name!r}", _apply_routing(app, entry["task"], options))
 
 
-def _routed(app: Any, name: str, options: dict[str, Any]) -> dict[str, Any]:
-    given = {key: value for key, value in options.items() if value is not None}
+def _apply_routing(app: Any, name: str, options: dict[str, Any]) -> dict[str, Any]:
+    set_options = {key: value for key, value in options.items() if value is not None}
     try:
         if not name:
-            return dict(app.amqp.router.expand_destination(dict(given)))
-        return dict(app.amqp.router.route(dict(given), name, (), {}, app.tasks.get(name)))
+            return dict(app.amqp.router.expand_destination(dict(set_options)))
+        return dict(app.amqp.router.route(dict(set_options), name, (), {}, app.tasks.get(name)))
     except Exception:  # a router that needs the arguments of the call, so the destination is unknown
-        return {key: value for key, value in given.items() if key not in ("queue", "exchange", "routing_key")}
+        return {key: value for key, value in set_options.items() if key not in ("queue", "exchange", "routing_key")}
 
 
 def uses(app: Any) -> Iterator[FeatureUse]:
     """Yield what the queues and routes of *app* use."""
     calls = list(known_calls(app))
-    routed = [call.options["queue"] for call in calls if "queue" in call.options]
-    queues = {queue.name: queue for queue in (*routed, *app.amqp.queues.values())}
-    moved = moved_queues(app.conf.broker_transport_options)
+    routed_queues = [call.options["queue"] for call in calls if "queue" in call.options]
+    queues = {queue.name: queue for queue in (*routed_queues, *app.amqp.queues.values())}
+    moved_names = moved_queues(app.conf.broker_transport_options)
     scheme = str(app.conf.broker_url or "").partition("://")[0]
     maybe_rabbitmq = scheme in ("", "supervisor") or larger_runs_first(scheme, has_max_priority=False)
     for queue in queues.values():
-        yield from _of_exchanges(queue)
-        if moved is None or queue.name in moved:
-            yield from _of_options(queue, maybe_rabbitmq)
+        yield from _check_exchanges(queue)
+        if moved_names is None or queue.name in moved_names:
+            yield from _check_options(queue, maybe_rabbitmq)
     for call in calls:
         if not _is_bound(app, call.options):
             yield FeatureUse(_NO_BINDING, call.source, "the destination")
-    yield from _of_skipped(app, {queue.name for queue in routed if moved is None or queue.name in moved})
+    yield from _check_skipped_queues(
+        app, {queue.name for queue in routed_queues if moved_names is None or queue.name in moved_names}
+    )
 
 
-def _of_exchanges(queue: Any) -> Iterator[FeatureUse]:
+def _check_exchanges(queue: Any) -> Iterator[FeatureUse]:
     if isinstance(queue, Broadcast):
         yield FeatureUse(_BROADCAST, f"the queue {queue.alias!r}")
     for exchange in (binding.exchange for binding in _bindings_of(queue)):
@@ -88,17 +90,17 @@ def _bindings_of(queue: Any) -> list[Any]:
     return [binding for binding in (queue, *queue.bindings) if binding.exchange]
 
 
-def _of_options(queue: Any, maybe_rabbitmq: bool) -> Iterator[FeatureUse]:
+def _check_options(queue: Any, maybe_rabbitmq: bool) -> Iterator[FeatureUse]:
     if isinstance(queue, Broadcast):
         return
-    plain = Queue(queue.name)
-    used = {
+    default_queue = Queue(queue.name)
+    used_options = {
         name: QUEUE_OPTIONS.get(name, UNKNOWN)
         for name, _ in Queue.attrs
-        if getattr(queue, name) not in (None, getattr(plain, name), {})
+        if getattr(queue, name) not in (None, getattr(default_queue, name), {})
     }
-    used |= {name: QUEUE_ARGUMENTS.get(name, OTHER_QUEUE_ARGUMENT) for name in queue.queue_arguments or {}}
-    for name, entry in used.items():
+    used_options |= {name: QUEUE_ARGUMENTS.get(name, OTHER_QUEUE_ARGUMENT) for name in queue.queue_arguments or {}}
+    for name, entry in used_options.items():
         if not entry.applies_to(queue):
             continue
         had_no_effect = entry.rule == WARNING and not maybe_rabbitmq  # other brokers ignore these options too
@@ -108,20 +110,20 @@ def _of_options(queue: Any, maybe_rabbitmq: bool) -> Iterator[FeatureUse]:
 def _is_bound(app: Any, options: dict[str, Any]) -> bool:
     """Whether a task with these *options* reaches a queue. It chooses the exchange as Celery's sender does."""
     queue, exchange, key = options.get("queue"), options.get("exchange"), options.get("routing_key")
-    own = queue.exchange if queue is not None else None
-    kind = options.get("exchange_type") or (own.type if own else "direct")
-    if kind == "direct" and not (exchange and key):
+    queue_exchange = queue.exchange if queue is not None else None
+    exchange_type = options.get("exchange_type") or (queue_exchange.type if queue_exchange else "direct")
+    if exchange_type == "direct" and not (exchange and key):
         return True
-    if exchange is None and own and queue is not None:
-        exchange, key = own, key or queue.routing_key
+    if exchange is None and queue_exchange and queue is not None:
+        exchange, key = queue_exchange, key or queue.routing_key
     name = getattr(exchange, "name", exchange)
-    declared = [
+    declared_queues = [
         candidate
         for candidate in (*app.amqp.queues.values(), queue)
         if candidate is not None and not candidate.no_declare
     ]
     bindings = [
-        binding for candidate in declared for binding in _bindings_of(candidate) if binding.exchange.name == name
+        binding for candidate in declared_queues for binding in _bindings_of(candidate) if binding.exchange.name == name
     ]
     return not name or any(_matches(binding, key or "") for binding in bindings)
 
@@ -132,10 +134,11 @@ def _matches(binding: Any, key: str) -> bool:
     return bool(binding.exchange.type != "direct" or binding.routing_key == key)  # unknown types have their own finding
 
 
-def _of_skipped(app: Any, routed: set[str]) -> Iterator[FeatureUse]:
+def _check_skipped_queues(app: Any, routed_queues: set[str]) -> Iterator[FeatureUse]:
     """Report the queues that `celery worker` without `-Q` would not have worked on."""
-    declared = set(app.amqp.Queues(app.conf.task_queues))  # `app.amqp.queues` also has those that routing has added
-    of_handlers = {
+    # `app.amqp.queues` also has those that routing has added.
+    declared_queues = set(app.amqp.Queues(app.conf.task_queues))
+    handler_queues = {
         handler.queue
         for kind, handler in registry().items()
         if kind not in app.tasks and not kind.startswith("celery.")
@@ -143,8 +146,8 @@ def _of_skipped(app: Any, routed: set[str]) -> Iterator[FeatureUse]:
     entry = different(
         "`celery worker` without `-Q` skips queues that are not in `task_queues`, but a supervisor works on all "
         "queues. If you ran it with `-Q`, give the supervisor the same list. If you ran it without, set "
-        f"`SUPERVISOR_QUEUES={','.join(sorted(declared | of_handlers))}` to skip them here too.",
+        f"`SUPERVISOR_QUEUES={','.join(sorted(declared_queues | handler_queues))}` to skip them here too.",
         unless_set="queues",
     )
-    for name in sorted(routed - declared):
+    for name in sorted(routed_queues - declared_queues):
         yield FeatureUse(entry, f"the queue {name!r}")

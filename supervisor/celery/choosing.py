@@ -14,42 +14,50 @@ from supervisor.celery import internals
 
 def chosen_application() -> Any:
     """The application whose tasks supervisors run, or None."""
-    if _sends_here(current := internals.current_application()):
+    if _uses_our_transport(current := internals.current_application()):
         return current
-    return next((app for app in _formerly_current() if _reads_django_settings(app) and _may_send_here(app)), None)
+    return next(
+        (
+            app
+            for app in _formerly_current_apps()
+            if _reads_django_settings(app) and _is_known_to_use_our_transport(app)
+        ),
+        None,
+    )
 
 
 def doubtful_application() -> Any:
     """An application that sends its tasks here, and could be the project's own as well as a client. Or None."""
     if any(app.set_as_current and _reads_django_settings(app) for app in internals.applications()):
         return None
-    return next(filter(_may_send_here, _formerly_current()), None)
+    return next(filter(_is_known_to_use_our_transport, _formerly_current_apps()), None)
 
 
 def has_sender() -> bool:
     """Whether any application sends its tasks here."""
-    return any(map(_may_send_here, internals.applications()))
+    return any(map(_is_known_to_use_our_transport, internals.applications()))
 
 
-def _formerly_current() -> list[Any]:
+def _formerly_current_apps() -> list[Any]:
     return sorted((app for app in internals.applications() if app.set_as_current), key=lambda app: str(app.main))
 
 
 def _reads_django_settings(app: Any) -> bool:
-    source, conf = internals.settings_source(app), sys.modules.get("django.conf")
+    source = internals.settings_source(app)
+    conf = sys.modules.get("django.conf")
     if source is None or conf is None:
         return False
     names = ("django.conf:settings", "django.conf.settings", conf.settings.SETTINGS_MODULE)
     return source is conf.settings or getattr(source, "__name__", source) in names
 
 
-def _sends_here(app: Any) -> bool:
-    way = str(app.conf.broker_transport or app.conf.broker_url).removeprefix("pg_")
-    return way.startswith(("supervisor.celery", "supervisor://"))
+def _uses_our_transport(app: Any) -> bool:
+    transport = str(app.conf.broker_transport or app.conf.broker_url).removeprefix("pg_")
+    return transport.startswith(("supervisor.celery", "supervisor://"))
 
 
-def _may_send_here(app: Any) -> bool:
+def _is_known_to_use_our_transport(app: Any) -> bool:
     try:
-        return _sends_here(app)
+        return _uses_our_transport(app)
     except Exception:  # workers may lack the settings of a client, which raises this error again if it is used
         return False

@@ -21,18 +21,18 @@ from supervisor.celery.message import label_of
 from supervisor.db.sending import array
 from supervisor.runtime import this_worker
 
-_STEPS_FOR_S: Final = 30 * 86_400.0
-_REVOKED_FOR_S: Final = 3 * 3600.0  # as in Celery; after that, a caller can use the id again
+_REVOKED_STEP_TTL_S: Final = 30 * 86_400.0
+_REVOKED_TTL_S: Final = 3 * 3600.0  # as in Celery; after that, a caller can use the id again
 _CLEAN_UP_S: Final = 30.0  # between the signal of a revoke and the kill of the worker
-_ANSWER_FOR_S: Final = 0.02
-_answers: Final[dict[str, tuple[bool, float, float]]] = {}
+_CACHE_TTL_S: Final = 0.02
+_has_revokes_cache: Final[dict[str, tuple[bool, float, float]]] = {}
 
 
-def obey(method: str, arguments: Mapping[str, Any]) -> list[dict[str, Any]]:
+def execute_command(method: str, arguments: Mapping[str, Any]) -> list[dict[str, Any]]:
     """Carry out a command, and return the replies. Raises NotImplementedError for all other commands."""
     if method == "revoke":
-        terminate = _signal_name(arguments.get("signal") or "SIGTERM") if arguments.get("terminate") else ""
-        _revoke([str(task_id) for task_id in _listed(arguments["task_id"])], terminate)
+        signal_name = _signal_name(arguments.get("signal") or "SIGTERM") if arguments.get("terminate") else ""
+        _revoke([str(task_id) for task_id in _as_list(arguments["task_id"])], signal_name)
     elif method != "revoke_by_stamped_headers":
         raise NotImplementedError(
             f"pg-supervisor does not support the remote control command {method!r}: see `supervisor status`, "
@@ -41,26 +41,27 @@ def obey(method: str, arguments: Mapping[str, Any]) -> list[dict[str, Any]]:
     elif arguments.get("terminate"):
         raise NotImplementedError("pg-supervisor cannot find a running task by its stamps: terminate it by its id")
     else:
-        for key in _keys_of(arguments["headers"]):
-            store.put(key, "", _REVOKED_FOR_S)
+        for key in _stamp_keys(arguments["headers"]):
+            store.put(key, "", _REVOKED_TTL_S)
     return [{"supervisor": {"ok": "revoked"}}]
 
 
 def cancel(task_ids: Sequence[str]) -> list[str]:
     """Cancel the jobs of these tasks, also running ones, and return the ids that no worker holds."""
-    return _not_held(task_ids, "celery_cancel", kill=False)
+    return _cancel_jobs(task_ids, "celery_cancel", kill=False)
 
 
 def termination_signal(task_id: str) -> int | None:
     """The signal with which this task was revoked while a worker held it. None if there is none."""
-    name = dict(store.read([key := f"revoked:{task_id}"])).get(key)
+    key = f"revoked:{task_id}"
+    name = dict(store.read([key])).get(key)
     return int(signal.Signals.__members__.get(name, signal.SIGTERM)) if name else None
 
 
 def is_revoked(request: Mapping[str, Any], sent_at: datetime | None) -> bool:
     """Whether a task was revoked although its job is not cancelled."""
     prefix = "revoked step" if request["parent_id"] else "revoked"
-    stamps = _keys_of(request.get("stamps") or {})
+    stamps = _stamp_keys(request.get("stamps") or {})
     return bool((stamps or _has_revokes(prefix, sent_at)) and store.read([f"{prefix}:{request['id']}", *stamps]))
 
 
@@ -68,43 +69,44 @@ def _has_revokes(prefix: str, sent_at: datetime | None) -> bool:
     """Whether any id may be revoked. For a moment, one answer serves all tasks that were sent before it."""
     if sent_at is None or this_worker.facts is None:
         return True
-    found, asked_at, until = _answers.get(prefix, (True, 0.0, 0.0))
-    if (now := time.monotonic()) >= until or sent_at.timestamp() >= asked_at:
-        [(found, asked_at)] = store.ask("celery_has", key=prefix)
-        _answers[prefix] = found, asked_at, now + _ANSWER_FOR_S
-    return found
+    has_revokes, queried_at, expires_at = _has_revokes_cache.get(prefix, (True, 0.0, 0.0))
+    if (now := time.monotonic()) >= expires_at or sent_at.timestamp() >= queried_at:
+        [(has_revokes, queried_at)] = store.execute("celery_has", key=prefix)
+        _has_revokes_cache[prefix] = has_revokes, queried_at, now + _CACHE_TTL_S
+    return has_revokes
 
 
-def _signal_name(given: str | int) -> str:
+def _signal_name(name_or_number: str | int) -> str:
     """Celery takes a number, or a name with or without SIG."""
-    if isinstance(given, int):
-        return next((member.name for member in signal.Signals if member == given), "SIGTERM")
-    return "SIG" + given.upper().removeprefix("SIG")
+    if isinstance(name_or_number, int):
+        return next((member.name for member in signal.Signals if member == name_or_number), "SIGTERM")
+    return "SIG" + name_or_number.upper().removeprefix("SIG")
 
 
-def _not_held(task_ids: Sequence[str], statement: str, **arguments: Any) -> list[str]:
-    held = {label for [label] in store.ask(statement, keys=array(map(label_of, task_ids)), **arguments)}
-    return [task_id for task_id in task_ids if label_of(task_id) not in held]
+def _cancel_jobs(task_ids: Sequence[str], statement: str, **arguments: Any) -> list[str]:
+    """Cancel the jobs of these tasks with *statement*, and return the ids that no worker holds."""
+    claimed_labels = {label for [label] in store.execute(statement, keys=array(map(label_of, task_ids)), **arguments)}
+    return [task_id for task_id in task_ids if label_of(task_id) not in claimed_labels]
 
 
-def _revoke(task_ids: Sequence[str], terminate: str) -> None:
-    """Revoke these tasks. Running ones get the signal that *terminate* names, or finish if it is empty."""
+def _revoke(task_ids: Sequence[str], signal_name: str) -> None:
+    """Revoke these tasks. Running ones get the signal *signal_name*, or finish if it is empty."""
     for task_id in task_ids:
-        store.put(f"revoked:{task_id}", terminate, _REVOKED_FOR_S)
-        store.put(f"revoked step:{task_id}", "", _STEPS_FOR_S)
-    kill_after_s = 0 if terminate == "SIGKILL" else _CLEAN_UP_S
-    idle = _not_held(task_ids, "celery_revoke", kill=bool(terminate), kill_after_s=kill_after_s)
-    for task_id in idle if terminate else ():  # they were not terminated
-        store.put(f"revoked:{task_id}", "", _REVOKED_FOR_S)
+        store.put(f"revoked:{task_id}", signal_name, _REVOKED_TTL_S)
+        store.put(f"revoked step:{task_id}", "", _REVOKED_STEP_TTL_S)
+    kill_after_s = 0 if signal_name == "SIGKILL" else _CLEAN_UP_S
+    unclaimed_ids = _cancel_jobs(task_ids, "celery_revoke", kill=bool(signal_name), kill_after_s=kill_after_s)
+    for task_id in unclaimed_ids if signal_name else ():  # they were not terminated
+        store.put(f"revoked:{task_id}", "", _REVOKED_TTL_S)
     if isinstance(backend := internals.applications()[0].backend, Backend):  # others learn of it from the follow-up
-        for task_id in idle:
+        for task_id in unclaimed_ids:
             if backend.get_state(task_id) in (states.PENDING, states.RETRY):
                 backend.mark_as_revoked(task_id, "revoked")
 
 
-def _keys_of(stamps: Mapping[str, Any]) -> list[str]:
-    return [f"revoked stamp:{label_of((name, value))}" for name, values in stamps.items() for value in _listed(values)]
+def _stamp_keys(stamps: Mapping[str, Any]) -> list[str]:
+    return [f"revoked stamp:{label_of((name, value))}" for name, values in stamps.items() for value in _as_list(values)]
 
 
-def _listed(value: Any) -> list[Any]:
+def _as_list(value: Any) -> list[Any]:
     return value if isinstance(value, list) else [value]

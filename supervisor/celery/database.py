@@ -21,7 +21,7 @@ from contextvars import ContextVar
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
-from supervisor.celery.send_errors import reported
+from supervisor.celery.send_errors import as_kombu_errors
 from supervisor.celery.transactions import NamedConnection, adapter_of, has_failed
 from supervisor.db.configured_database import database
 from supervisor.db.connections.client_pool import ClientPool
@@ -35,29 +35,29 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_PAUSE_S: Final = 0.25
-_URL: Final = "SUPERVISOR_DATABASE_URL"
+_RETRY_DELAY_S: Final = 0.25
+_URL_VARIABLE: Final = "SUPERVISOR_DATABASE_URL"
 _pools: Final[list[ClientPool]] = []
 
-named: Final[ContextVar[NamedConnection | None]] = ContextVar("celery_named", default=None)
-pinned: Final[ContextVar[Any]] = ContextVar("celery_pinned", default=None)
-patience: Final[ContextVar[Callable[[], None] | None]] = ContextVar("celery_patience", default=None)
-"""If it is set, `repeated` waits out an outage, until this function raises."""
+named_connection: Final[ContextVar[NamedConnection | None]] = ContextVar("celery_named", default=None)
+pinned_connection: Final[ContextVar[Any]] = ContextVar("celery_pinned", default=None)
+retry_check: Final[ContextVar[Callable[[], None] | None]] = ContextVar("celery_patience", default=None)
+"""If it is set, `run_with_retry` waits out an outage, until this function raises."""
 
 
-class setting(Generic[T]):
+class set_variable(Generic[T]):
     """Gives *variable* the *value* in a block. Each run has several, and a class costs less than a generator."""
 
-    __slots__ = ("_before", "_value", "_variable")
+    __slots__ = ("_reset_token", "_value", "_variable")
 
     def __init__(self, variable: ContextVar[T], value: T) -> None:
         self._variable, self._value = variable, value
 
     def __enter__(self) -> None:
-        self._before = self._variable.set(self._value)
+        self._reset_token = self._variable.set(self._value)
 
     def __exit__(self, *_: object) -> None:
-        self._variable.reset(self._before)
+        self._variable.reset(self._reset_token)
 
 
 @contextmanager
@@ -78,8 +78,8 @@ def commit_with(conn: UserConn | None) -> Iterator[None]:
     """
     if conn is not None:
         adapter_of(conn)
-    given = NamedConnection(conn)
-    with given.watched(), setting(named, given):
+    named_conn = NamedConnection(conn)
+    with named_conn.watched(), set_variable(named_connection, named_conn):
         yield
 
 
@@ -88,78 +88,78 @@ def schema() -> str:
     return queue_schema(None) if this_worker.facts is None else this_worker.facts.schema
 
 
-def of_caller() -> Any:
+def caller_connection() -> Any:
     """The connection with whose transaction a new task commits; None if the caller has none."""
-    if pinned.get() is not None:
+    if pinned_connection.get() is not None:
         return None
-    if (given := named.get()) is not None:
-        return given.conn if given.takes_tasks() else None
-    django = None if _is_async() else _of_django(for_task=True)
-    return django if django is not None and _is_atomic(django) and not has_failed(django) else None
+    if (named_conn := named_connection.get()) is not None:
+        return named_conn.conn if named_conn.takes_tasks() else None
+    django_conn = None if _is_async() else _of_django(for_task=True)
+    return django_conn if django_conn is not None and _is_atomic(django_conn) and not has_failed(django_conn) else None
 
 
 @contextmanager
 def connection(*, for_task: bool = False) -> Iterator[Any]:
-    """The connection for a statement that is not for `of_caller`, by the rule above."""
-    if (conn := pinned.get()) is not None:
+    """The connection for a statement that is not for `caller_connection`, by the rule above."""
+    if (conn := pinned_connection.get()) is not None:
         yield conn
-    elif this_worker.facts is not None or (django := _of_django(for_task=for_task)) is None:
-        url = this_worker.facts.database_url if this_worker.facts else _configured(os.environ.get(_URL))
+    elif this_worker.facts is not None or (django_conn := _of_django(for_task=for_task)) is None:
+        url = this_worker.facts.database_url if this_worker.facts else _configured_url(os.environ.get(_URL_VARIABLE))
         with _pool(url).connection() as conn:
             yield conn
-    elif _is_async() or (_is_atomic(django) and (named.get() is not None or has_failed(django))):
+    elif _is_async() or (_is_atomic(django_conn) and (named_connection.get() is not None or has_failed(django_conn))):
         from supervisor.adapters.django import address
 
         # It is closed as Django's own are: an open one would keep a test's database from being dropped.
-        with closing(_pool(address(django))) as pool, pool.connection() as conn:
+        with closing(_pool(address(django_conn))) as pool, pool.connection() as conn:
             yield conn
     else:
-        _connect(django)
-        yield django
+        _connect(django_conn)
+        yield django_conn
 
 
-def _connect(django: Any) -> None:
+def _connect(django_conn: Any) -> None:
     """Open Django's connection, or replace one that the server has closed. Outside of requests, nothing else does."""
-    idle = django.connection is not None and django.autocommit
-    if idle and (django.errors_occurred or stirs(django.connection)) and not django.is_usable():
-        django.close()
+    is_idle = django_conn.connection is not None and django_conn.autocommit
+    if is_idle and (django_conn.errors_occurred or stirs(django_conn.connection)) and not django_conn.is_usable():
+        django_conn.close()
     try:
-        django.ensure_connection()
+        django_conn.ensure_connection()
     except Exception as error:
         vars(error)["unsure"] = False  # as in DatabaseUnavailable: no statement was sent
         raise
 
 
 @contextmanager
-def for_caller() -> Iterator[None]:
+def translate_errors() -> Iterator[None]:
     """In this block, errors outside of a transaction are also kombu's OperationalError."""
-    with reported(in_transaction=False):  # even to find Django's connection may need the database
-        inside = pinned.get() is not None or of_caller() is not None
-    with reported(in_transaction=inside):
+    with as_kombu_errors(in_transaction=False):  # even to find Django's connection may need the database
+        in_transaction = pinned_connection.get() is not None or caller_connection() is not None
+    with as_kombu_errors(in_transaction=in_transaction):
         yield
 
 
-def repeated(work: Callable[[Any], T]) -> T:
+def run_with_retry(work: Callable[[Any], T]) -> T:
     """Call *work* with a connection; in a worker, until the database answers. It must do no harm if it runs twice."""
     while True:
         try:
             with connection() as conn:
                 return work(conn)
         except DatabaseUnavailable:
-            if (raise_if_over := patience.get()) is None or pinned.get() is not None:
+            if (raise_if_over := retry_check.get()) is None or pinned_connection.get() is not None:
                 raise
             raise_if_over()
-            time.sleep(_PAUSE_S)
+            time.sleep(_RETRY_DELAY_S)
 
 
-def together(work: Callable[[], T]) -> T:
-    """Do the same as `repeated`, so that all states and tasks that *work* writes commit together."""
+def run_atomically(work: Callable[[], T]) -> T:
+    """Do the same as `run_with_retry`, so that all states and tasks that *work* writes commit together."""
 
     def in_transaction(conn: Any) -> T:
-        with adapter_of(conn).block(), setting(pinned, conn):
+        with adapter_of(conn).block(), set_variable(pinned_connection, conn):
             return work()
 
-    return repeated(in_transaction) if pinned.get() is None else work()
+    return run_with_retry(in_transaction) if pinned_connection.get() is None else work()
 
 
 @cache
@@ -177,17 +177,17 @@ def close_own_connections() -> None:
 
 
 @cache
-def _configured(_variable: str | None) -> str:
+def _configured_url(_variable: str | None) -> str:
     """The address by the settings. It is read again if a test changes the variable."""
     from supervisor.settings import Settings
 
-    embedded = ExitStack()
-    atexit.register(embedded.close)
-    return embedded.enter_context(database(Settings.load()))
+    exit_stack = ExitStack()
+    atexit.register(exit_stack.close)
+    return exit_stack.enter_context(database(Settings.load()))
 
 
-def _is_atomic(django: Any) -> bool:
-    return django.connection is not None and not django.autocommit
+def _is_atomic(django_conn: Any) -> bool:
+    return django_conn.connection is not None and not django_conn.autocommit
 
 
 def _is_async() -> bool:
@@ -205,16 +205,17 @@ def _of_django(*, for_task: bool) -> Any:
     from supervisor.django.database import queue_alias
     from supervisor.django.surrounding import enqueue_alias
 
-    if not _has_queue(usual := queue_alias() if apps.models_ready else DEFAULT_DB_ALIAS):
+    usual_alias = queue_alias() if apps.models_ready else DEFAULT_DB_ALIAS
+    if not _has_queue(usual_alias):
         return None
-    return connections[enqueue_alias() if for_task and apps.models_ready and not _is_async() else usual]
+    return connections[enqueue_alias() if for_task and apps.models_ready and not _is_async() else usual_alias]
 
 
 @cache
 def _has_queue(alias: str) -> bool:
     from django.db import connections
 
-    from supervisor.adapters.django import differs
+    from supervisor.adapters.django import compare_databases
     from supervisor.django.settings import names_database
     from supervisor.settings import Settings
 
@@ -222,11 +223,11 @@ def _has_queue(alias: str) -> bool:
         return False
     if this_worker.facts is not None:
         url = this_worker.facts.database_url
-    elif names_database() and (given := Settings.load().database_url) is not None:
-        url = given.get_secret_value()
+    elif names_database() and (configured_url := Settings.load().database_url) is not None:
+        url = configured_url.get_secret_value()
     else:
         return True
-    difference = differs(connections[alias], url)
+    difference = compare_databases(connections[alias], url)
     if difference is not None and not difference.certain:  # such an answer must not be remembered
-        raise DatabaseUnavailable(f"{_URL} and Django's DATABASES {difference.text}")
+        raise DatabaseUnavailable(f"{_URL_VARIABLE} and Django's DATABASES {difference.text}")
     return difference is None

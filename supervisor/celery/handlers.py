@@ -24,7 +24,7 @@ _CLEAN_UP_S: Final = 1.0
 log = get_logger("celery")
 
 _app: Any = None
-_declared: set[str] = set()
+_declared_names: set[str] = set()
 
 
 def declare(path: str) -> None:
@@ -36,7 +36,7 @@ def declare(path: str) -> None:
         database.close_own_connections()
         finders.add(lambda _: _declare_tasks())
         advisers.append(
-            lambda unshared: [*remarks(app, is_guessed=not path), *(repeated_signals(unshared) if unshared else ())]
+            lambda left_open: [*remarks(app, is_guessed=not path), *(repeated_signals(left_open) if left_open else ())]
         )
         if this_worker.imports_handlers:
             lifecycle.prepare_workers(app, _declare_tasks)
@@ -50,11 +50,11 @@ def has_application() -> bool:
 
 
 def _declare_tasks() -> None:
-    for name in sorted(_app.tasks.keys() - _declared):
-        _declared.add(name)
+    for name in sorted(_app.tasks.keys() - _declared_names):
+        _declared_names.add(name)
         task = _app.tasks[name]
         queue = _queue_of(task)
-        made = handler(
+        task_handler = handler(
             name,
             queue=queue,
             max_attempts=1,
@@ -67,9 +67,10 @@ def _declare_tasks() -> None:
             main_thread=True,
             **rate_options(task),
         )(run_task)
-        made.task_rules = _rules(at_most_once=not task.acks_late)
+        task_handler.task_rules = _rules(at_most_once=not task.acks_late)
         if (header := internals.header_of(task)) is not None:  # for corrections
-            made.written, made.arguments = header, arguments_of_call(header, 0)
+            task_handler.written = header
+            task_handler.arguments = arguments_of_call(header, 0)
 
 
 def run_task(job: Job, args: list[Any] | None = None, kwargs: dict[str, Any] | None = None, celery: str = "{}") -> None:
@@ -83,8 +84,8 @@ def announce_end(job: Job, ended: Ended) -> None:
 
 
 def _rules(*, at_most_once: bool) -> TaskRules:
-    max_tasks, max_kib = _limit("worker_max_tasks_per_child"), _limit("worker_max_memory_per_child")
-    claims_singly = _app.conf.get("worker_disable_prefetch") or _limit("worker_prefetch_multiplier") == 1
+    max_tasks, max_kib = _read_limit("worker_max_tasks_per_child"), _read_limit("worker_max_memory_per_child")
+    claims_singly = _app.conf.get("worker_disable_prefetch") or _read_limit("worker_prefetch_multiplier") == 1
     return TaskRules(
         at_most_once,
         interrupting.interrupt,
@@ -96,10 +97,11 @@ def _rules(*, at_most_once: bool) -> TaskRules:
 
 
 @cache
-def _limit(setting: str) -> int:
+def _read_limit(setting: str) -> int:
     """The value of a limit, which may be text from an environment variable. 0 means that there is none."""
     try:
-        return max(0, int(float(value := _app.conf.get(setting) or 0)))
+        value = _app.conf.get(setting) or 0
+        return max(0, int(float(value)))
     except (TypeError, ValueError, OverflowError):
         log.warning("celery.limit_ignored", reason=f"{setting} must be a number, not {value!r}")
         return 0

@@ -26,8 +26,8 @@ from supervisor.errors import CannotDecrypt
 from supervisor.runtime.advice import warn
 from supervisor.runtime.encryption import open_
 
-MOST_TASKS: Final = 10_000
-_MOST_REVOKED: Final = 50_000  # as many as a Celery worker remembers
+MOST_TASKS: Final = 10_000  # the maximum number of tasks that one command lists
+_MAX_REVOKED: Final = 50_000  # as many as a Celery worker remembers
 _TASK_INFO: Final = ("exchange", "routing_key", "rate_limit")
 _TIMER_PRIORITY: Final = 6  # Celery reports this for each scheduled task, whatever its own priority
 
@@ -51,7 +51,7 @@ class Node:
         return bool(self.queues & {"*", queue})
 
 
-class Question(NamedTuple):
+class InspectQuery(NamedTuple):
     """A command's arguments, with all *nodes*. *moved* has the only queues that have moved, or is None."""
 
     arguments: Mapping[str, Any]
@@ -62,7 +62,7 @@ class Question(NamedTuple):
 def running_nodes() -> list[Node]:
     """The nodes, in the order of their names."""
     nodes: dict[str, Node] = {}
-    for [text] in store.ask("celery_nodes"):
+    for [text] in store.execute("celery_nodes"):
         row = json.loads(text)
         node = nodes.setdefault(row["name"], Node(f"celery@{row['name']}", row["pid"], row["uptime_s"]))
         node.aliases |= {f"celery@{row['host']}", row["name"]}
@@ -74,28 +74,28 @@ def running_nodes() -> list[Node]:
     return list(nodes.values())
 
 
-def is_question(method: str) -> bool:
+def is_read_only(method: str) -> bool:
     """Whether the command *method* only reads."""
-    return method in _ANSWERS or method in _UNANSWERED
+    return method in _COMMANDS or method in _COMMANDS_WITHOUT_REPLY
 
 
 def replies(command: Mapping[str, Any], moved: Sequence[str] | None) -> list[dict[str, Any]]:
     """The reply of each node that the *command* addresses."""
-    if command["method"] in _UNANSWERED:
+    if command["method"] in _COMMANDS_WITHOUT_REPLY:
         return []
     nodes = running_nodes()
-    if not (addressed := _addressed(nodes, command)):
+    if not (recipients := _recipients(nodes, command)):
         return []
-    answer = _ANSWERS[command["method"]](Question(command["arguments"] or {}, nodes, moved))
-    return [{name: answer(node)} for name, node in addressed.items()]
+    make_reply = _COMMANDS[command["method"]](InspectQuery(command["arguments"] or {}, nodes, moved))
+    return [{name: make_reply(node)} for name, node in recipients.items()]
 
 
-def _addressed(nodes: list[Node], command: Mapping[str, Any]) -> dict[str, Node]:
+def _recipients(nodes: list[Node], command: Mapping[str, Any]) -> dict[str, Node]:
     """A health check asks for `celery@$HOSTNAME`, so a node also answers to the name of its host."""
     by_name = {node.name: node for node in nodes}
     if destination := command.get("destination"):
-        known = {alias: node for node in nodes for alias in node.aliases} | by_name
-        return {name: known[name] for name in destination if name in known}
+        by_alias = {alias: node for node in nodes for alias in node.aliases} | by_name
+        return {name: by_alias[name] for name in destination if name in by_alias}
     if command.get("pattern") and command.get("matcher"):
         return {name: node for name, node in by_name.items() if match(name, command["pattern"], command["matcher"])}
     return by_name
@@ -119,35 +119,35 @@ def _stats(node: Node) -> dict[str, Any]:
     }
 
 
-def _registered(question: Question) -> Callable[[Node], Any]:
+def _registered(query: InspectQuery) -> Callable[[Node], Any]:
     attributes = [
-        attribute
-        for attribute in question.arguments.get("taskinfoitems") or _TASK_INFO
-        if not attribute.startswith("_")
+        attribute for attribute in query.arguments.get("taskinfoitems") or _TASK_INFO if not attribute.startswith("_")
     ]
     tasks = internals.declared_tasks()
 
-    def described(name: str) -> str:
+    def describe_task(name: str) -> str:
         task = tasks.get(name)
         info = [
             f"{attribute}={value}" for attribute in attributes if (value := getattr(task, attribute, None)) is not None
         ]
         return f"{name} [{' '.join(info)}]" if info else name
 
-    builtins = question.arguments.get("builtins")
-    return lambda node: [described(name) for name in sorted(node.tasks) if builtins or not name.startswith("celery.")]
+    builtins = query.arguments.get("builtins")
+    return lambda node: [
+        describe_task(name) for name in sorted(node.tasks) if builtins or not name.startswith("celery.")
+    ]
 
 
-def _active_queues(question: Question) -> Callable[[Node], Any]:
+def _active_queues(query: InspectQuery) -> Callable[[Node], Any]:
     """A supervisor that works on all queues lists each one that the application, its tasks or the database know."""
-    declared = internals.declared_queues()
-    known = {*declared, *(name for [name] in store.ask("celery_queues"))}
+    declared_queues = internals.declared_queues()
+    known_names = {*declared_queues, *(name for [name] in store.execute("celery_queues"))}
 
     def answer(node: Node) -> list[Any]:
-        names = node.queues - {"*"} | ({*known, *node.tasks.values()} if "*" in node.queues else set())
-        if question.moved is not None:
-            names = {name for name in question.moved if node.works_on(name)}
-        queues = [declared.get(name) or Queue(name, Exchange(name), name) for name in sorted(names)]
+        names = node.queues - {"*"} | ({*known_names, *node.tasks.values()} if "*" in node.queues else set())
+        if query.moved is not None:
+            names = {name for name in query.moved if node.works_on(name)}
+        queues = [declared_queues.get(name) or Queue(name, Exchange(name), name) for name in sorted(names)]
         return [_as_json(queue.as_dict(recurse=True)) for queue in queues]
 
     return answer
@@ -159,8 +159,8 @@ def _as_json(value: Any) -> Any:
     )
 
 
-def _revoked(_: Question) -> Callable[[Node], Any]:
-    ids = [task_id for [task_id] in store.ask("celery_revoked", most=_MOST_REVOKED)]
+def _revoked(_: InspectQuery) -> Callable[[Node], Any]:
+    ids = [task_id for [task_id] in store.execute("celery_revoked", most=_MAX_REVOKED)]
     return lambda _: list(ids)
 
 
@@ -173,28 +173,30 @@ class _Request(NamedTuple):
     info: dict[str, Any]
 
 
-def _requests(question: Question, which: str, ids: Sequence[str] = ()) -> dict[str, list[_Request]]:
+def _requests(query: InspectQuery, selection: str, ids: Sequence[str] = ()) -> dict[str, list[_Request]]:
     """The tasks of each node. No supervisor holds a scheduled task, so the first node that could run it lists it."""
-    rows = store.ask("celery_requests", which=which, keys=array(map(label_of, ids)), most=MOST_TASKS)
+    rows = store.execute("celery_requests", which=selection, keys=array(map(label_of, ids)), most=MOST_TASKS)
     if len(rows) == MOST_TASKS:
         warn(f"inspect lists only {MOST_TASKS} tasks: use `supervisor jobs`")
-    found: dict[str, list[_Request]] = defaultdict(list)
-    held: Counter[int] = Counter()
-    for row in sorted((json.loads(text) for [text] in rows), key=lambda row: not _is_reported(row)):
-        if (node := next(_nodes_of(row, question.nodes), None)) is None:
+    requests_by_node: dict[str, list[_Request]] = defaultdict(list)
+    claims_by_worker: Counter[int] = Counter()
+    for row in sorted((json.loads(text) for [text] in rows), key=lambda row: not _is_reported_started(row)):
+        if (node := next(_nodes_of(row, query.nodes), None)) is None:
             continue
         state = "scheduled"
         if row["worker"] is not None:  # a worker starts its jobs in the order of their claims
-            held[row["worker"]] += 1
-            state = "active" if _is_reported(row) or held[row["worker"]] <= node.threads else "reserved"
-        info = _info(row, safe=bool(question.arguments.get("safe"))) | {"hostname": node.name}
+            claims_by_worker[row["worker"]] += 1
+            state = (
+                "active" if _is_reported_started(row) or claims_by_worker[row["worker"]] <= node.threads else "reserved"
+            )
+        info = _request_info(row, safe=bool(query.arguments.get("safe"))) | {"hostname": node.name}
         if state == "active":
             info |= {"time_start": row["at"], "acknowledged": True, "worker_pid": (row["doing"] or {}).get("pid")}
-        found[node.name].append(_Request(state, row["at"], info))
-    return found
+        requests_by_node[node.name].append(_Request(state, row["at"], info))
+    return requests_by_node
 
 
-def _is_reported(row: Mapping[str, Any]) -> bool:
+def _is_reported_started(row: Mapping[str, Any]) -> bool:
     """Whether the last report of its worker says that the job has started."""
     return any(job["id"] == row["id"] for job in (row["doing"] or {}).get("jobs", ()))
 
@@ -205,8 +207,8 @@ def _nodes_of(row: Mapping[str, Any], nodes: list[Node]) -> Iterator[Node]:
     return (node for node in nodes if node.works_on(row["queue"]) and row["kind"] in node.tasks)
 
 
-def _info(row: Mapping[str, Any], *, safe: bool) -> dict[str, Any]:
-    message, args, kwargs = _content(row)
+def _request_info(row: Mapping[str, Any], *, safe: bool) -> dict[str, Any]:
+    message, args, kwargs = _message_and_arguments(row)
     if safe:
         args = message.headers.get("argsrepr") or saferepr(tuple(args))
         kwargs = message.headers.get("kwargsrepr") or saferepr(kwargs)
@@ -225,7 +227,7 @@ def _info(row: Mapping[str, Any], *, safe: bool) -> dict[str, Any]:
     }
 
 
-def _content(row: Mapping[str, Any]) -> tuple[TaskMessage, Any, Any]:
+def _message_and_arguments(row: Mapping[str, Any]) -> tuple[TaskMessage, Any, Any]:
     """The message of a job, and its arguments. They are empty if this process cannot decrypt or decode them."""
     headers = {"id": row["label"].removeprefix("celery:")} if row["label"] else {}
     message = TaskMessage.of_job(row["id"], row["kind"], celery=typed_json.dumps({"headers": headers}))
@@ -240,41 +242,41 @@ def _content(row: Mapping[str, Any]) -> tuple[TaskMessage, Any, Any]:
     return message, args if isinstance(args, list | tuple) else [], kwargs
 
 
-def _held(state: str) -> Callable[[Question], Callable[[Node], Any]]:
-    def read(question: Question) -> Callable[[Node], Any]:
-        found = _requests(question, "held")
-        return lambda node: [task.info for task in found[node.name] if task.state == state]
+def _claimed_in_state(state: str) -> Callable[[InspectQuery], Callable[[Node], Any]]:
+    def read(query: InspectQuery) -> Callable[[Node], Any]:
+        requests_by_node = _requests(query, "held")
+        return lambda node: [task.info for task in requests_by_node[node.name] if task.state == state]
 
     return read
 
 
-def _scheduled(question: Question) -> Callable[[Node], Any]:
-    found = _requests(question, "scheduled")
+def _scheduled(query: InspectQuery) -> Callable[[Node], Any]:
+    requests_by_node = _requests(query, "scheduled")
     return lambda node: [
         {"eta": datetime.fromtimestamp(task.at, UTC).isoformat(), "priority": _TIMER_PRIORITY, "request": task.info}
-        for task in sorted(found[node.name], key=lambda task: task.at)
+        for task in sorted(requests_by_node[node.name], key=lambda task: task.at)
     ]
 
 
-def _query_task(question: Question) -> Callable[[Node], Any]:
-    given = question.arguments["ids"]
-    ids = [given] if isinstance(given, str) else [str(task_id) for task_id in given]
-    found = _requests(question, "named", ids)
+def _query_task(query: InspectQuery) -> Callable[[Node], Any]:
+    id_argument = query.arguments["ids"]
+    ids = [id_argument] if isinstance(id_argument, str) else [str(task_id) for task_id in id_argument]
+    requests_by_node = _requests(query, "named", ids)
     return lambda node: {
-        task.info["id"]: [task.state, task.info] for task in found[node.name] if task.info["id"] in ids
+        task.info["id"]: [task.state, task.info] for task in requests_by_node[node.name] if task.info["id"] in ids
     }
 
 
-_ANSWERS: Final[dict[str, Callable[[Question], Callable[[Node], Any]]]] = {
+_COMMANDS: Final[dict[str, Callable[[InspectQuery], Callable[[Node], Any]]]] = {
     "ping": lambda _: lambda _: {"ok": "pong"},
     "stats": lambda _: _stats,
     "active_queues": _active_queues,
     "query_task": _query_task,
     **dict.fromkeys(("registered", "dump_tasks"), _registered),
     **dict.fromkeys(("revoked", "dump_revoked"), _revoked),
-    **dict.fromkeys(("active", "dump_active"), _held("active")),
-    **dict.fromkeys(("reserved", "dump_reserved"), _held("reserved")),
+    **dict.fromkeys(("active", "dump_active"), _claimed_in_state("active")),
+    **dict.fromkeys(("reserved", "dump_reserved"), _claimed_in_state("reserved")),
     **dict.fromkeys(("scheduled", "dump_schedule"), _scheduled),
 }
 """Each command reads the tables once, and returns the function that makes a node's reply."""
-_UNANSWERED: Final = ("conf", "dump_conf", "report", "clock", "hello", "memsample", "memdump", "objgraph")
+_COMMANDS_WITHOUT_REPLY: Final = ("conf", "dump_conf", "report", "clock", "hello", "memsample", "memdump", "objgraph")

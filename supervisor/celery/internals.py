@@ -48,15 +48,15 @@ def task_named(name: str) -> Any:
 
 def declared_queues() -> dict[str, Any]:
     """The queues of the applications that send to this package, by name."""
-    return {name: queue for app in _senders() for name, queue in list(app.amqp.queues.items())}
+    return {name: queue for app in _sending_apps() for name, queue in list(app.amqp.queues.items())}
 
 
 def declared_tasks() -> dict[str, Any]:
     """The tasks of the applications that send to this package, by name."""
-    return {name: task for app in _senders() if app.autofinalize for name, task in list(app.tasks.items())}
+    return {name: task for app in _sending_apps() if app.autofinalize for name, task in list(app.tasks.items())}
 
 
-def _senders() -> list[Any]:
+def _sending_apps() -> list[Any]:
     """The current application comes last, so that its entries win."""
     apps = [app for app in reversed(applications()) if app.configured]
     return [app for app in apps if "supervisor" in f"{app.conf.broker_transport} {app.conf.broker_write_url}"]
@@ -94,8 +94,8 @@ def load(path: str, guess: Callable[[], Any]) -> Any:
 
 def changed_settings(app: Any) -> dict[str, Any]:
     """Celery's settings that *app* does not leave at their defaults, by their present names."""
-    found = {name: app.conf.get(name) for name in defaults.DEFAULTS}
-    return {name: value for name, value in found.items() if value not in (None, defaults.DEFAULTS[name])}
+    values = {name: app.conf.get(name) for name in defaults.DEFAULTS}
+    return {name: value for name, value in values.items() if value not in (None, defaults.DEFAULTS[name])}
 
 
 def old_name(name: str) -> str:
@@ -106,7 +106,7 @@ def old_name(name: str) -> str:
 def name_as_written(app: Any, name: str) -> str:
     """The name under which *app* has the setting *name*: with Django's namespace, in the old style, or as it is."""
     names = (f"{app.conf.prefix or ''}{name}".upper(), old_name(name))
-    return next((spelling for spelling in names if any(spelling in given for given in app.conf.maps[1:-1])), name)
+    return next((spelling for spelling in names if any(spelling in source for source in app.conf.maps[1:-1])), name)
 
 
 def connected_signals() -> list[str]:
@@ -116,8 +116,12 @@ def connected_signals() -> list[str]:
         receiver = receiver() if isinstance(receiver, weakref.ReferenceType) else receiver
         return receiver is not None and not str(getattr(receiver, "__module__", "")).startswith("celery.")
 
-    found = {name: member for name, member in vars(signals).items() if isinstance(member, signals.Signal)}
-    return [name for name, signal in found.items() if any(is_foreign(receiver) for _, receiver in signal.receivers)]
+    signals_by_name = {name: member for name, member in vars(signals).items() if isinstance(member, signals.Signal)}
+    return [
+        name
+        for name, signal in signals_by_name.items()
+        if any(is_foreign(receiver) for _, receiver in signal.receivers)
+    ]
 
 
 def task_options() -> set[str]:
@@ -143,10 +147,10 @@ def options_of(task: Any) -> dict[str, Any]:
 def static_routes(app: Any) -> list[tuple[str, dict[str, Any]]]:
     """Each task name or pattern in `task_routes`, with its options. Routers that are functions are left out."""
     maps = [router for router in app.amqp.routes if type(router) is MapRoute]
-    found = [pair for router in maps for pair in (*router.map.items(), *router.patterns.items())]
+    routes = [pair for router in maps for pair in (*router.map.items(), *router.patterns.items())]
     return [
         (getattr(name, "pattern", name), route if isinstance(route, dict) else {"queue": route})
-        for name, route in found
+        for name, route in routes
     ]
 
 
@@ -179,8 +183,8 @@ def has_default_format(formatter: Any) -> bool:
 
 @cache
 def _tracer(task: Any) -> Callable[..., Any]:
-    made: Callable[..., Any] = trace.build_tracer(task.name, task, task.app.loader, hostname(), app=task.app)
-    return made
+    tracer: Callable[..., Any] = trace.build_tracer(task.name, task, task.app.loader, hostname(), app=task.app)
+    return tracer
 
 
 class TracerFailed(RuntimeError):
@@ -192,12 +196,12 @@ def run(task: Any, request: dict[str, Any]) -> tuple[str, Any]:
     if signals.task_received.receivers:
         message = SimpleNamespace(delivery_info=request["delivery_info"], properties=request["properties"])
         body = (request["args"], request["kwargs"], request)
-        received = Request(message, app=task.app, task=task, body=body, headers=request, decoded=True)
-        signals.task_received.send(sender=worker_of(task.app), request=received)
+        worker_request = Request(message, app=task.app, task=task, body=body, headers=request, decoded=True)
+        signals.task_received.send(sender=worker_of(task.app), request=worker_request)
     # The flag that forbids `get` in a task is global, so threads cannot switch it.
     with denied_join_result() if threading.current_thread() is threading.main_thread() else nullcontext():
-        value, info, took_s, _ = _tracer(task)(request["id"], request["args"], request["kwargs"], request)
-    if info is None and took_s is None and isinstance(value, ExceptionInfo):  # the tracer itself has failed
+        value, info, runtime_s, _ = _tracer(task)(request["id"], request["args"], request["kwargs"], request)
+    if info is None and runtime_s is None and isinstance(value, ExceptionInfo):  # the tracer itself has failed
         return states.FAILURE, TracerFailed(value.traceback)
     return (states.SUCCESS, None) if info is None else (info.state, info.retval)
 
@@ -218,12 +222,17 @@ def announce_failure(task: Any, request: dict[str, Any], error: Exception) -> No
 
 def announce_revoked(task: Any, request: dict[str, Any], *, expired: bool, signum: int | None) -> None:
     """Do all that follows if *task* is revoked: its state, its chord and the signal. *signum* has terminated it."""
-    killed = signum is not None
+    terminated = signum is not None
     context = Context(request)
-    stored = not request.get("ignore_result", task.ignore_result) or task.store_errors_even_if_ignored
-    reason = "terminated" if killed else "expired" if expired else "revoked"
-    task.backend.mark_as_revoked(context.id, reason, request=context, store_result=stored)
-    signals.task_revoked.send(task, request=context, terminated=killed, signum=signum, expired=expired)
+    store_result = not request.get("ignore_result", task.ignore_result) or task.store_errors_even_if_ignored
+    if terminated:
+        reason = "terminated"
+    elif expired:
+        reason = "expired"
+    else:
+        reason = "revoked"
+    task.backend.mark_as_revoked(context.id, reason, request=context, store_result=store_result)
+    signals.task_revoked.send(task, request=context, terminated=terminated, signum=signum, expired=expired)
 
 
 def state_document(backend: Any, result: Any, state: str, traceback: str | None, request: Any) -> dict[str, Any]:

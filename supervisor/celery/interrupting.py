@@ -32,35 +32,35 @@ class _Task(NamedTuple):
     id: str
 
 
-_running: _Task | None = None
-_sent: Final[dict[int, _Task]] = {}  # by signal, the task that it is on its way to
+_running_task: _Task | None = None
+_pending_signals: Final[dict[int, _Task]] = {}  # by signal, the task that it is on its way to
 _has_terminated = False
 
 
 @contextmanager
 def interruptible(job: Job, task_id: str) -> Iterator[None]:
     """Let `interrupt` reach the task that runs in this block."""
-    global _running
+    global _running_task
     if this_worker.facts is None or not _is_main_thread():
         yield
         return
     _install_handlers()
-    _running = _Task((job.id, job.token), task_id)
+    _running_task = _Task((job.id, job.token), task_id)
     try:
         if job.cancelled:  # the request came before this block
             interrupt(job.id, job.token, "cancel")
         yield
     finally:
-        _running = None
+        _running_task = None
 
 
-def interrupt(job_id: int, token: int, why: str) -> None:
+def interrupt(job_id: int, token: int, reason: str) -> None:
     """Signal the task of a run that has to stop. It does not block."""
-    if (task := _running) is None or task.run != (job_id, token):
+    if (task := _running_task) is None or task.run != (job_id, token):
         return
-    if why == "cancel":
+    if reason == "cancel":
         threading.Thread(target=_terminate_if_revoked, args=(task,), name="celery revoke", daemon=True).start()
-    elif why != "lease":
+    elif reason != "lease":
         _send(task, signal.SIGTERM)
 
 
@@ -76,21 +76,21 @@ def soft_limit(seconds: float) -> Iterator[None]:
         yield
         return
 
-    def exceeded(*_: object) -> None:
-        if applies:
+    def raise_exceeded(*_: object) -> None:
+        if is_armed:
             raise SoftTimeLimitExceeded
 
-    applies = True
-    before = signal.signal(signal.SIGUSR1, exceeded)
+    is_armed = True
+    previous_handler = signal.signal(signal.SIGUSR1, raise_exceeded)
     timer = threading.Timer(seconds, signal.pthread_kill, (threading.get_ident(), signal.SIGUSR1))
     timer.start()
     try:
         yield
     finally:
-        applies = False
+        is_armed = False
         timer.cancel()
         timer.join()
-        signal.signal(signal.SIGUSR1, before)
+        signal.signal(signal.SIGUSR1, previous_handler)
 
 
 def _is_main_thread() -> bool:
@@ -99,29 +99,29 @@ def _is_main_thread() -> bool:
 
 def _terminate_if_revoked(task: _Task) -> None:
     """Send the signal that the revoke has named. A cancel without `terminate` lets the task finish."""
-    with database.setting(database.patience, lambda: None):
-        number = control.termination_signal(task.id)
-    if number is not None and number != signal.SIGKILL:  # the parent sends that one
-        _send(task, number if forks.has_own_handler(number) else signal.SIGTERM)
+    with database.set_variable(database.retry_check, lambda: None):
+        signum = control.termination_signal(task.id)
+    if signum is not None and signum != signal.SIGKILL:  # the parent sends that one
+        _send(task, signum if forks.has_own_handler(signum) else signal.SIGTERM)
 
 
-def _send(task: _Task, number: int) -> None:
+def _send(task: _Task, signum: int) -> None:
     global _has_terminated
-    if task is _running:
-        _has_terminated |= number == signal.SIGTERM
-        _sent[number] = task
-        signal.pthread_kill(threading.main_thread().ident or 0, number)
+    if task is _running_task:
+        _has_terminated |= signum == signal.SIGTERM
+        _pending_signals[signum] = task
+        signal.pthread_kill(threading.main_thread().ident or 0, signum)
 
 
 @cache
 def _install_handlers() -> None:
-    for number in (signal.SIGTERM, signal.SIGUSR1):
-        signal.signal(number, partial(_on_signal, signal.getsignal(number)))
+    for signum in (signal.SIGTERM, signal.SIGUSR1):
+        signal.signal(signum, partial(_on_signal, signal.getsignal(signum)))
 
 
-def _on_signal(before: Any, number: int, frame: Any) -> None:
-    if (task := _sent.pop(number, None)) is None:
-        if callable(before):
-            before(number, frame)
-    elif task is _running:
-        raise SoftTimeLimitExceeded if number == signal.SIGUSR1 else SystemExit(number - 256)  # billiard's exit code
+def _on_signal(previous_handler: Any, signum: int, frame: Any) -> None:
+    if (task := _pending_signals.pop(signum, None)) is None:
+        if callable(previous_handler):
+            previous_handler(signum, frame)
+    elif task is _running_task:
+        raise SoftTimeLimitExceeded if signum == signal.SIGUSR1 else SystemExit(signum - 256)  # billiard's exit code

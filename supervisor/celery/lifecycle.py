@@ -41,7 +41,7 @@ class _Lifecycle:
         self._app = app
         self._declare_tasks = declare_tasks
         self._worker = worker_of(app)
-        self._is_repeated = False
+        self._repeats_signals = False
 
     def prepare(self) -> None:
         app, worker = self._app, self._worker
@@ -53,8 +53,8 @@ class _Lifecycle:
                 send(signals.celeryd_after_setup, sender=worker.hostname, instance=worker, conf=app.conf)
             self._declare_tasks()  # receivers may have added tasks, or changed their settings
         database.close_own_connections()
-        self._is_repeated = this_worker.facts is not None
-        if self._is_repeated:  # the fork server has no log, so it leaves this to the companion
+        self._repeats_signals = this_worker.facts is not None
+        if self._repeats_signals:  # the fork server has no log, so it leaves this to the companion
             receiver_errors.report()
 
     def run_companion(self, companion: Companion, settings: Settings) -> None:
@@ -63,7 +63,7 @@ class _Lifecycle:
         removed_log_handlers.restore_if_expected()
         removed_log_handlers.warn()
         with logs.redirecting_print(app, only_in_tasks=False), beat.running(app, companion):
-            _log_findings(app, settings, is_repeated=self._is_repeated)
+            _log_findings(app, settings, repeats_signals=self._repeats_signals)
             send(signals.worker_ready, sender=worker)
             close_all_connections()  # this thread now rests until the stop
             companion.say_ready()
@@ -77,10 +77,10 @@ class _Lifecycle:
             send(signals.worker_shutdown, sender=worker)
 
 
-def _log_findings(app: Any, settings: Settings, *, is_repeated: bool) -> None:
+def _log_findings(app: Any, settings: Settings, *, repeats_signals: bool) -> None:
     try:
-        found = remarks(app, settings, is_guessed=settings.celery is None)
-        for rule, text in chain(found, repeated_signals() if is_repeated else ()):
+        findings = remarks(app, settings, is_guessed=settings.celery is None)
+        for rule, text in chain(findings, repeated_signals() if repeats_signals else ()):
             (log.info if rule == "differs" else log.warning)("celery.setting", check=rule, reason=text)
     except Exception as error:  # a setting that the check cannot read must not stop beat or `worker_ready`
         log.error("celery.check_failed", reason=repr(error), exc_info=error)

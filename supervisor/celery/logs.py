@@ -27,23 +27,25 @@ _SIGNALS: Final = (signals.setup_logging, signals.after_setup_logger, signals.af
 @contextmanager
 def set_up(app: Any, log_level: str) -> Iterator[None]:
     """Set logging up at the start of the block. The application may add handlers until its end."""
-    root, tasks, level = logging.getLogger(), logging.getLogger("celery.task"), log_level.upper()
+    root = logging.getLogger()
+    task_logger = logging.getLogger("celery.task")
+    level = log_level.upper()
     if not (tracer_log := logging.getLogger("celery.app.trace")).level:
         tracer_log.setLevel(logging.WARNING)  # Celery's default; below it, each result would be logged
     if not any(signal.receivers for signal in _SIGNALS):
         yield
-        if tasks.handlers and not tasks.level:
-            tasks.setLevel(level)
+        if task_logger.handlers and not task_logger.level:
+            task_logger.setLevel(level)
         return
-    before = [handler.formatter for handler in (*root.handlers, *tasks.handlers)]
+    earlier_formatters = [handler.formatter for handler in (*root.handlers, *task_logger.handlers)]
     if not signals.setup_logging.receivers:  # otherwise Celery leaves the handlers to that receiver
         removed_log_handlers.remember()
     app.log.setup(level, colorize=False, hostname=internals.hostname())
     yield
-    adopt_too(tasks)
-    for logger in (root, tasks):
+    adopt_too(task_logger)
+    for logger in (root, task_logger):
         for handler in list(logger.handlers):
-            if type(handler) is logging.StreamHandler and handler.formatter not in before:
+            if type(handler) is logging.StreamHandler and handler.formatter not in earlier_formatters:
                 _choose_format(logger, handler)
 
 
@@ -55,18 +57,18 @@ def _choose_format(logger: logging.Logger, handler: logging.Handler) -> None:
         logger.removeHandler(handler)
         logger.addHandler(handler)  # a line is written once, by the first handler that takes it
     elif type(formatter) is logging.Formatter:
-        handler.setFormatter(_ChosenFormat(formatter))
+        handler.setFormatter(_ApplicationFormatter(formatter))
 
 
-class _ChosenFormat(logging.Formatter):
+class _ApplicationFormatter(logging.Formatter):
     """The supervisor's log would replace a plain Formatter with its own layout."""
 
-    def __init__(self, chosen: logging.Formatter) -> None:
+    def __init__(self, formatter: logging.Formatter) -> None:
         super().__init__()
-        self._chosen = chosen
+        self._formatter = formatter
 
     def format(self, record: logging.LogRecord) -> str:
-        return self._chosen.format(record)
+        return self._formatter.format(record)
 
 
 @contextmanager
@@ -74,15 +76,15 @@ def redirecting_print(app: Any, *, only_in_tasks: bool) -> Iterator[None]:
     """Log what is written to stdout and stderr. With *only_in_tasks*, native handlers keep the real streams."""
     out, err = sys.stdout, sys.stderr
     with ExitStack() as stack:
-        wanted = app.conf.worker_redirect_stdouts and not signals.setup_logging.receivers
-        if wanted and not removed_log_handlers.is_old_logging_kept():
+        should_redirect = app.conf.worker_redirect_stdouts and not signals.setup_logging.receivers
+        if should_redirect and not removed_log_handlers.is_old_logging_kept():
             app.log.redirect_stdouts(app.conf.worker_redirect_stdouts_level)
-            stack.enter_context(redirect_stdout(cast("TextIO", _Redirected(sys.stdout, out, only_in_tasks))))
-            stack.enter_context(redirect_stderr(cast("TextIO", _Redirected(sys.stderr, err, only_in_tasks))))
+            stack.enter_context(redirect_stdout(cast("TextIO", _RedirectedStream(sys.stdout, out, only_in_tasks))))
+            stack.enter_context(redirect_stderr(cast("TextIO", _RedirectedStream(sys.stderr, err, only_in_tasks))))
         yield
 
 
-class _Redirected:
+class _RedirectedStream:
     """Celery's *proxy* for a *real* stream. What the proxy lacks, such as `fileno` and `buffer`, is the real one's."""
 
     def __init__(self, proxy: TextIO, real: TextIO, only_in_tasks: bool) -> None:

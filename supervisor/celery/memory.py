@@ -20,9 +20,9 @@ from supervisor.errors import SchemaMissing
 from supervisor.runtime import this_worker
 from supervisor.runtime.advice import warn
 
-POINT: Final = "memory_broker"
-_URLS: Final = ("memory:", "memory://localhost")
-_IN_TESTS: Final = (
+COMPATIBILITY_POINT: Final = "memory_broker"
+_MEMORY_URLS: Final = ("memory:", "memory://localhost")
+_TEST_WARNING: Final = (
     "broker_url is memory:// and this seems to be a test, so tasks stay in memory. To enqueue them as jobs, set "
     'broker_url = "supervisor://". To turn this warning off, set broker_transport = None in your test settings'
 )
@@ -31,21 +31,25 @@ _releases: Final[dict[str | None, str]] = {}  # by the URL of the database
 
 def stays_in_memory(client: Any) -> bool:
     """Whether kombu's connection *client* must use kombu's in-memory transport."""
-    if (client.hostname or "").rstrip("/") not in _URLS or this_worker.facts or this_worker.imports_handlers:
+    if (client.hostname or "").rstrip("/") not in _MEMORY_URLS or this_worker.facts or this_worker.imports_handlers:
         return False
     settings = [app.conf for app in internals.applications() if app.configured]
-    of_tests = [conf for conf in settings if conf.broker_write_url == client.hostname and _are_for_tests(conf)]
-    if client.transport_options.get("queues") is not None and not of_tests:  # the URL names the old broker
+    test_settings = [conf for conf in settings if conf.broker_write_url == client.hostname and _are_test_settings(conf)]
+    if client.transport_options.get("queues") is not None and not test_settings:  # the URL names the old broker
         return False
-    chosen = compatibility.chosen()
-    if chosen and POINT in compatibility.kept_by(chosen) and not (of_tests and _is_in_test_runner()):
-        _warn(f"tasks become jobs, as in release 0.4, while {compatibility.VARIABLE} is {chosen}")
+    chosen_release = compatibility.chosen()
+    if (
+        chosen_release
+        and COMPATIBILITY_POINT in compatibility.kept_by(chosen_release)
+        and not (test_settings and _is_in_test_runner())
+    ):
+        _warn(f"tasks become jobs, as in release 0.4, while {compatibility.VARIABLE} is {chosen_release}")
         return False
-    if of_tests or _is_in_test_runner():
-        if not chosen and not any(conf.task_always_eager for conf in of_tests):
-            warn(_IN_TESTS)
+    if test_settings or _is_in_test_runner():
+        if not chosen_release and not any(conf.task_always_eager for conf in test_settings):
+            warn(_TEST_WARNING)
         return True
-    if not chosen and POINT in compatibility.kept_by(_expected_release()):
+    if not chosen_release and COMPATIBILITY_POINT in compatibility.kept_by(_expected_release()):
         _warn("tasks become jobs, as in release 0.4, until you run `supervisor migrate --as-release`")
         return False
     _warn("tasks stay in the memory of this process, and no supervisor runs them")
@@ -55,26 +59,26 @@ def stays_in_memory(client: Any) -> bool:
 def is_placeholder(app: Any) -> bool:
     """Whether *app* has the URL `memory://`, although its settings are not those of tests and all queues have moved."""
     conf = app.conf
-    has_url = str(conf.broker_write_url).rstrip("/") in _URLS
-    return has_url and not _are_for_tests(conf) and conf.broker_transport_options.get("queues") is None
+    has_url = str(conf.broker_write_url).rstrip("/") in _MEMORY_URLS
+    return has_url and not _are_test_settings(conf) and conf.broker_transport_options.get("queues") is None
 
 
-def _are_for_tests(conf: Any) -> bool:
+def _are_test_settings(conf: Any) -> bool:
     backend = (str(conf.result_backend), conf.cache_backend)
     return bool(conf.task_always_eager or backend[0].startswith("cache+memory") or backend == ("cache", "memory"))
 
 
 def _is_in_test_runner() -> bool:
     """The mail outbox is no sign of Django's test runner: the locmem backend creates it in any process."""
-    of_django = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
-    return "PYTEST_CURRENT_TEST" in os.environ or hasattr(of_django, "saved_data")
+    django_test_state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
+    return "PYTEST_CURRENT_TEST" in os.environ or hasattr(django_test_state, "saved_data")
 
 
 def _expected_release() -> str:
     if (url := os.environ.get("SUPERVISOR_DATABASE_URL")) not in _releases:
-        with send_errors.reported(in_transaction=False), database.commit_with(None):
+        with send_errors.as_kombu_errors(in_transaction=False), database.commit_with(None):
             try:
-                _releases[url] = store.ask("celery_expected_release")[0][0]
+                _releases[url] = store.execute("celery_expected_release")[0][0]
             except SchemaMissing:  # producers may be upgraded before the database
                 _releases[url] = "0.4"
     return _releases[url]

@@ -22,16 +22,16 @@ from kombu.exceptions import DecodeError
 from kombu.utils import json as typed_json
 
 from supervisor.celery import bodies
-from supervisor.celery.arguments import ReadableArguments, is_kept
+from supervisor.celery.arguments import ReadableArguments, survives_jsonb
 from supervisor.errors import InvalidJob
 from supervisor.model.options import MAX_TAG_CHARACTERS
 from supervisor.model.payload import MAX_PAYLOAD_BYTES, encode
 from supervisor.runtime.encryption import seal
 
 _JSON: Final = bodies.JSON
-_ALWAYS_FITS: Final = MAX_PAYLOAD_BYTES // 32  # a body of this size, with its escapes and a readable copy
+_ALWAYS_FITS_BYTES: Final = MAX_PAYLOAD_BYTES // 32  # a body of this size, with its escapes and a readable copy
 PICKLE: Final = "application/x-python-serialize"
-_USUAL: Final[dict[str, Any]] = {
+_DEFAULT_HEADERS: Final[dict[str, Any]] = {
     "lang": "py", "retries": 0, "timelimit": [None, None],
     **dict.fromkeys(("shadow", "eta", "expires", "group", "group_index", "parent_id", "stamped_headers")),
 }  # fmt: skip
@@ -59,7 +59,7 @@ class TaskMessage:
     @classmethod
     def sent(cls, message: dict[str, Any]) -> TaskMessage:
         """Read what kombu publishes. Raises InvalidJob."""
-        headers, body = {**_USUAL, **message["headers"]}, message["body"]
+        headers, body = {**_DEFAULT_HEADERS, **message["headers"]}, message["body"]
         if "task" not in headers:
             raise InvalidJob("message", "is not a Celery task in protocol 2: set task_protocol = 2")
         if message["content-type"] == PICKLE:
@@ -74,49 +74,55 @@ class TaskMessage:
     @classmethod
     def of_job(cls, job_id: int, kind: str, args: Any = (), kwargs: Any = None, celery: str = "{}") -> TaskMessage:
         """Read a payload. One that Celery has not sent needs only `args` or `kwargs`."""
-        rest = typed_json.loads(celery) if "__type__" in celery else json.loads(celery)  # the second is much faster
-        headers = {**_USUAL, "id": f"job-{job_id}", "task": kind, **rest.get("headers", {})}
-        readable = ReadableArguments(args or [], kwargs or {}, rest["digests"]) if "digests" in rest else None
-        if "bytes" in rest:
+        envelope = typed_json.loads(celery) if "__type__" in celery else json.loads(celery)  # the second is much faster
+        headers = {**_DEFAULT_HEADERS, "id": f"job-{job_id}", "task": kind, **envelope.get("headers", {})}
+        readable = ReadableArguments(args or [], kwargs or {}, envelope["digests"]) if "digests" in envelope else None
+        if "bytes" in envelope:
             if readable is None and (args or kwargs):
                 readable = ReadableArguments(args or [], kwargs or {}, None)
-            content_type, encoding = rest["format"]
-            return cls(headers, rest["properties"], base64.b64decode(rest["bytes"]), content_type, encoding, readable)
-        body = rest.get("body") or f"{json.dumps([args or (), kwargs or {}])[:-1]},{rest.get('canvas', '{}')}]"
-        return cls(headers, rest.get("properties", {}), body, readable=readable)
+            content_type, encoding = envelope["format"]
+            return cls(
+                headers, envelope["properties"], base64.b64decode(envelope["bytes"]), content_type, encoding, readable
+            )
+        body = envelope.get("body") or f"{json.dumps([args or (), kwargs or {}])[:-1]},{envelope.get('canvas', '{}')}]"
+        return cls(headers, envelope.get("properties", {}), body, readable=readable)
 
     def payload(self) -> dict[str, Any]:
         """The payload of its job. Raises InvalidJob if the arguments are too large."""
         data = self.body.encode() if isinstance(self.body, str) else self.body
-        parts = bodies.in_clear(data, self.content_type)
+        parts = bodies.parse_plain_body(data, self.content_type)
         if len(data) > MAX_PAYLOAD_BYTES:
             if parts is not None and self.content_type == _JSON:
                 data = bodies.compact(parts)
-            bodies.check_size(self.headers["task"], data, self._content())
-        headers = {name: value for name, value in self.headers.items() if name not in _USUAL or value != _USUAL[name]}
+            bodies.check_size(self.headers["task"], data, self._try_decode())
+        headers = {
+            name: value
+            for name, value in self.headers.items()
+            if name not in _DEFAULT_HEADERS or value != _DEFAULT_HEADERS[name]
+        }
         if parts is None or self.content_type not in bodies.PLAIN_TYPES:  # Celery writes these before it serializes
             headers |= {"argsrepr": "(...)", "kwargsrepr": "{...}"}
-        rest: dict[str, Any] = {"headers": headers, "properties": self.properties}
+        envelope: dict[str, Any] = {"headers": headers, "properties": self.properties}
         if parts is not None and len(data) <= MAX_PAYLOAD_BYTES:
-            payload = self._readable_payload(data, parts, rest)
-            if len(data) <= _ALWAYS_FITS or len(bodies.compact(payload)) <= MAX_PAYLOAD_BYTES:
+            payload = self._readable_payload(data, parts, envelope)
+            if len(data) <= _ALWAYS_FITS_BYTES or len(bodies.compact(payload)) <= MAX_PAYLOAD_BYTES:
                 return payload
-        return {"args": [], "kwargs": {}, "celery": typed_json.dumps(rest | self._exactly(data))}
+        return {"args": [], "kwargs": {}, "celery": typed_json.dumps(envelope | self._exact_body(data))}
 
-    def _readable_payload(self, data: bytes, parts: tuple[Any, Any, Any], rest: dict[str, Any]) -> dict[str, Any]:
+    def _readable_payload(self, data: bytes, parts: tuple[Any, Any, Any], envelope: dict[str, Any]) -> dict[str, Any]:
         args, kwargs, canvas = parts
-        if self.content_type != _JSON or not (is_kept(args) and is_kept(kwargs)):
-            exact = {"body": data.decode()} if self.content_type == _JSON else self._exactly(data)
+        if self.content_type != _JSON or not (survives_jsonb(args) and survives_jsonb(kwargs)):
+            exact_body = {"body": data.decode()} if self.content_type == _JSON else self._exact_body(data)
             args, kwargs, digests = ReadableArguments.of(args, kwargs)
-            rest = rest | exact | {"digests": digests}
+            envelope = envelope | exact_body | {"digests": digests}
         elif canvas and any(canvas.values()):
-            rest = rest | {"canvas": json.dumps(canvas)}
-        return {"args": args, "kwargs": kwargs, "celery": typed_json.dumps(rest)}
+            envelope = envelope | {"canvas": json.dumps(canvas)}
+        return {"args": args, "kwargs": kwargs, "celery": typed_json.dumps(envelope)}
 
-    def _exactly(self, data: bytes) -> dict[str, Any]:
+    def _exact_body(self, data: bytes) -> dict[str, Any]:
         return {"bytes": base64.b64encode(data).decode(), "format": [self.content_type, self.encoding]}
 
-    def _content(self) -> tuple[Any, Any, Any] | None:
+    def _try_decode(self) -> tuple[Any, Any, Any] | None:
         """What `decoded` returns. None for a caller that has only the key to encrypt."""
         try:
             return self.decoded(None)
@@ -125,22 +131,22 @@ class TaskMessage:
 
     def decoded(self, accept: Any) -> tuple[Any, Any, Any]:
         """The arguments, the keywords and the canvas. Raises if the serializer is not one of *accept*."""
-        allowed = serialization.prepare_accept_content(accept or [self.content_type]) - {PICKLE}
-        args, kwargs, canvas = serialization.loads(self.body, self.content_type, self.encoding, accept=allowed)
+        allowed_types = serialization.prepare_accept_content(accept or [self.content_type]) - {PICKLE}
+        args, kwargs, canvas = serialization.loads(self.body, self.content_type, self.encoding, accept=allowed_types)
         if self.readable is not None:
             args, kwargs = self.readable.applied_to(args, kwargs)
         return args, kwargs, canvas or {}
 
     def task_ids(self) -> set[str]:
         """Its own id, and those of the tasks that follow it in its chain or chord."""
-        parts = bodies.in_clear(self.body, _JSON) if self.content_type == _JSON else None
-        canvas = (parts or self._content() or ((), {}, {}))[2] or {}
+        parts = bodies.parse_plain_body(self.body, _JSON) if self.content_type == _JSON else None
+        canvas = (parts or self._try_decode() or ((), {}, {}))[2] or {}
         return {str(self.headers["id"]), *_ids_in([canvas.get("chain"), canvas.get("chord")])}
 
     def time(self, header: str) -> datetime | None:
         """Its `eta` or `expires`. Without a zone it is UTC, as in Celery."""
-        found = datetime.fromisoformat(text) if (text := self.headers[header]) else None
-        return found if found is None or found.tzinfo else found.replace(tzinfo=UTC)
+        timestamp = datetime.fromisoformat(text) if (text := self.headers[header]) else None
+        return timestamp if timestamp is None or timestamp.tzinfo else timestamp.replace(tzinfo=UTC)
 
     @property
     def is_expired(self) -> bool:

@@ -34,7 +34,7 @@ class RedisStandIn:
         """How many tasks wait in the queue *name*, of any priority. Redis's further list for each priority is empty."""
         if not self._transport.has_moved(queue := bytes_to_str(name)):
             return int(self._transport.old.redis_client().llen(queue))
-        with database.for_caller():
+        with database.translate_errors():
             try:
                 return queues.length(queue)
             except SchemaMissing:  # Django runs its system checks before the migration that creates the queue
@@ -42,8 +42,8 @@ class RedisStandIn:
 
     def ping(self) -> bool:
         """Return True if the database answers. Raises kombu's OperationalError otherwise."""
-        with database.for_caller():
-            store.ask("celery_ping")
+        with database.translate_errors():
+            store.execute("celery_ping")
         return True
 
     def __getattr__(self, name: str) -> NoReturn:

@@ -21,32 +21,34 @@ from supervisor.runtime.advice import warn
 
 reply_queues: Final[dict[str, dict[str, Any]]] = {}
 """How each reply queue was declared."""
-pending: Final[dict[str, Replies]] = {}
+pending_replies: Final[dict[str, Replies]] = {}
 
 
 class Replies:
-    """The replies to one command: first those of supervisors, then those of the workers at the *old* broker."""
+    """The replies to one command: first those of supervisors, then those of the workers at the *old_broker*."""
 
-    def __init__(self, ticket: str, own: list[dict[str, Any]], old: OldBroker | None) -> None:
-        self._ticket, self._own, self._old = ticket, deque(own), old
-        self._is_unanswered = not own
+    def __init__(self, ticket: str, own_replies: list[dict[str, Any]], old_broker: OldBroker | None) -> None:
+        self._ticket = ticket
+        self._own_replies = deque(own_replies)
+        self._old_broker = old_broker
+        self._is_unanswered = not own_replies
 
     def next(self, timeout: float | None) -> dict[str, Any]:
         """The next reply, as a message of kombu's virtual transports. Raises TimeoutError after the last one."""
-        if self._own:  # it is not serialized, so it passes any `accept_content`
-            return self._message(self._own.popleft(), "application/data", "binary", {"ticket": self._ticket})
-        if self._old is not None:
-            got = self._old.reply(timeout)
-            headers = {name: value for name, value in got.headers.items() if name != "compression"}
-            return self._message(got.body, got.content_type, got.content_encoding, headers)
+        if self._own_replies:  # it is not serialized, so it passes any `accept_content`
+            return self._message(self._own_replies.popleft(), "application/data", "binary", {"ticket": self._ticket})
+        if self._old_broker is not None:
+            reply = self._old_broker.reply(timeout)
+            headers = {name: value for name, value in reply.headers.items() if name != "compression"}
+            return self._message(reply.body, reply.content_type, reply.content_encoding, headers)
         if self._is_unanswered:  # a loop that waits for the first worker counts on this pause
             time.sleep(timeout or 0)
         raise TimeoutError
 
     def close(self) -> None:
         """Stop waiting for old workers."""
-        if self._old is not None:
-            self._old.stop_listening()
+        if self._old_broker is not None:
+            self._old_broker.stop_listening()
 
     def _message(self, body: Any, content_type: str, encoding: str, headers: dict[str, Any]) -> dict[str, Any]:
         properties = {"delivery_tag": self._ticket, "delivery_info": {}}
@@ -54,64 +56,67 @@ class Replies:
         return {**content, "headers": headers, "properties": properties}
 
 
-def carry_out(transport: Any, message: dict[str, Any], exchange: str) -> None:
+def handle_command(transport: Any, message: dict[str, Any], exchange: str) -> None:
     """Carry out the command in *message*. While only some queues have moved, the old workers get it too."""
-    kind = message["content-type"]
-    command = serialization.loads(message["body"], kind, message["content-encoding"], accept=[kind])
-    if reads := inspection.is_question(command["method"]):
-        own = inspection.replies(command, transport.moved)
+    content_type = message["content-type"]
+    command = serialization.loads(message["body"], content_type, message["content-encoding"], accept=[content_type])
+    if read_only := inspection.is_read_only(command["method"]):
+        own_replies = inspection.replies(command, transport.moved)
     else:
-        with database.setting(database.patience, database.patience.get() or _patience(transport.client)):
-            own = control.obey(command["method"], command["arguments"])
-    is_complete = reads and own and len(own) == len(command["destination"] or ())
-    for_old = transport.moved is not None and not is_complete
+        with database.set_variable(
+            database.retry_check, database.retry_check.get() or _connect_deadline_check(transport.client)
+        ):
+            own_replies = control.execute_command(command["method"], command["arguments"])
+    is_complete = read_only and own_replies and len(own_replies) == len(command["destination"] or ())
+    needs_old_broker = transport.moved is not None and not is_complete
     if not (ticket := command.get("ticket")):
-        if for_old:
+        if needs_old_broker:
             transport.old.broadcast(message, exchange)
         return
-    name, old = "{routing_key}.{exchange}".format(**command["reply_to"]), None
-    if for_old:
+    name = "{routing_key}.{exchange}".format(**command["reply_to"])
+    old_broker = None
+    if needs_old_broker:
         try:
-            old = _ask_old_workers(transport, message, exchange, _reply_queue(name, **command["reply_to"]))
+            old_broker = _ask_old_workers(transport, message, exchange, _reply_queue(name, **command["reply_to"]))
         except (OperationalError, InvalidJob) as error:
-            if not reads:
+            if not read_only:
                 raise
             warn(f"the workers of the old broker were not asked: {error}")
-    pending[name] = Replies(ticket, own, old)
+    pending_replies[name] = Replies(ticket, own_replies, old_broker)
 
 
 def forget(queue: str) -> None:
     """The caller has collected its replies from *queue*."""
     reply_queues.pop(queue, None)
-    if (replies := pending.pop(queue, None)) is not None:
+    if (replies := pending_replies.pop(queue, None)) is not None:
         replies.close()
 
 
-def _patience(client: Any) -> Callable[[], None]:
+def _connect_deadline_check(client: Any) -> Callable[[], None]:
     """A revoke waits out an outage for `broker_connection_timeout`, as kombu does to connect to a broker."""
-    until = time.monotonic() + (client.connect_timeout or 0)
+    deadline = time.monotonic() + (client.connect_timeout or 0)
 
     def raise_if_over() -> None:
-        if time.monotonic() >= until:
-            raise  # noqa: PLE0704 - `repeated` calls this while it handles the error
+        if time.monotonic() >= deadline:
+            raise  # noqa: PLE0704 - `run_with_retry` calls this while it handles the error
 
     return raise_if_over
 
 
 def _reply_queue(name: str, exchange: str, routing_key: str) -> Queue:
-    declared = reply_queues.get(name, {})
-    flags = {option: declared[option] for option in ("durable", "exclusive", "auto_delete") if option in declared}
+    declaration = reply_queues.get(name, {})
+    flags = {option: declaration[option] for option in ("durable", "exclusive", "auto_delete") if option in declaration}
     replies = Exchange(exchange, "direct", durable=False, delivery_mode="transient")
-    return Queue(name, replies, routing_key, queue_arguments=declared.get("arguments"), **flags)
+    return Queue(name, replies, routing_key, queue_arguments=declaration.get("arguments"), **flags)
 
 
 def _ask_old_workers(transport: Any, message: dict[str, Any], exchange: str, replies: Queue) -> OldBroker:
     """Each command has a connection of its own, because the transport's connection may pass to another thread."""
-    old = OldBroker(transport.client)
+    old_broker = OldBroker(transport.client)
     try:
-        old.listen(replies)
-        old.broadcast(message, exchange)
+        old_broker.listen(replies)
+        old_broker.broadcast(message, exchange)
     except BaseException:
-        old.close()
+        old_broker.close()
         raise
-    return old
+    return old_broker

@@ -12,7 +12,7 @@ from supervisor import compatibility
 from supervisor.runtime.log import get_logger
 
 _LOGGERS: Final = ("root", "celery", "celery.task", "celery.redirected")  # each parent before its children
-_before: Final[list[tuple[logging.Logger, logging.Handler]]] = []
+_original_handlers: Final[list[tuple[logging.Logger, logging.Handler]]] = []
 
 log = get_logger("celery")
 
@@ -25,21 +25,23 @@ def is_old_logging_kept() -> bool:
 def remember() -> None:
     """Note which handlers get the lines of each logger. Call this before Celery sets logging up."""
     for logger in map(logging.getLogger, _LOGGERS):
-        _before.extend((logger, handler) for handler in _reached_from(logger) if _has_own_destination(handler))
+        _original_handlers.extend(
+            (logger, handler) for handler in _effective_handlers(logger) if _has_own_destination(handler)
+        )
 
 
 def restore_if_expected() -> None:
     """Give the handlers back, if the application expects the logging of release 0.4."""
     if is_old_logging_kept():
-        for logger, handler in _before:
+        for logger, handler in _original_handlers:
             if not _reaches(logger, handler):
                 logger.addHandler(handler)
 
 
 def warn() -> None:
     """Name the handlers that no longer get any lines."""
-    in_use = {handler for logger, handler in _before if _reaches(logger, handler)}
-    if removed := {handler for _, handler in _before} - in_use:
+    in_use = {handler for logger, handler in _original_handlers if _reaches(logger, handler)}
+    if removed := {handler for _, handler in _original_handlers} - in_use:
         log.warning(
             "celery.log_handlers_removed",
             handlers=sorted(map(repr, removed)),
@@ -48,13 +50,13 @@ def warn() -> None:
         )
 
 
-def _reached_from(logger: logging.Logger) -> list[logging.Handler]:
-    return logger.handlers + (_reached_from(logger.parent) if logger.propagate and logger.parent else [])
+def _effective_handlers(logger: logging.Logger) -> list[logging.Handler]:
+    return logger.handlers + (_effective_handlers(logger.parent) if logger.propagate and logger.parent else [])
 
 
 def _reaches(logger: logging.Logger, handler: logging.Handler) -> bool:
     """A receiver may have added a new handler for the same destination."""
-    return _destination(handler) in map(_destination, _reached_from(logger))
+    return _destination(handler) in map(_destination, _effective_handlers(logger))
 
 
 def _destination(handler: logging.Handler) -> object:

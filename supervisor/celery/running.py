@@ -35,10 +35,10 @@ from supervisor.model.ended import Ended
 from supervisor.model.job import Job
 from supervisor.model.outcome import CANCELLED_PREFIX, MAX_DELAY_S, TIMEOUT_PREFIX, Cancel, Retry, Snooze, Unavailable
 
-_SENT_FOR_S: Final = 3 * 86_400.0
+_DEDUPLICATE_FOR_S: Final = 3 * 86_400.0
 _SIGKILL: Final = 9
-_CUT_SHORT: Final = ("crashed", "suspect", "interrupted")
-_ANNOUNCED: Final = ("no_retry", "cancel")
+_INTERRUPTION_EVENTS: Final = ("crashed", "suspect", "interrupted")
+_ANNOUNCED_REASONS: Final = ("no_retry", "cancel")
 """The reasons of a dead job whose handler has raised, so that Celery knows of its end."""
 
 
@@ -49,53 +49,55 @@ class TaskRun:
         self._task, self._job, self._message = task, job, message
         self._request = _request_of(message, job.queue)
         self._request["retries"] += job.attempt - 1
-        self._by_operator = job.rehearsal  # whether an operator has retried it, which overrules a revoke
+        self._retried_by_operator = job.rehearsal  # whether an operator has retried it, which overrules a revoke
         self._retry: SentTask | None = None
-        self._next: set[str] = set()
-        self._sent: Counter[str] = Counter()
+        self._successor_names: set[str] = set()
+        self._send_counts: Counter[str] = Counter()
 
     def perform(self) -> None:
         """Run the task, and raise what makes its job end accordingly."""
         task, request = self._task, self._request
-        with _for_job(self._job), database.setting(sending.sender, self._send):
+        with _database_context(self._job), database.set_variable(sending.sender, self._send):
             try:
                 canvas = _read_body(task, self._message, request)
             except Exception as error:
                 self._fail(error)
             self._check_start()
             if canvas:
-                self._next = set(_names([canvas.get("callbacks"), (canvas.get("chain") or [])[-1:]]))
-            soft_s = request["timelimit"][1] or task.soft_time_limit or task.app.conf.task_soft_time_limit
+                self._successor_names = set(
+                    _task_identifiers([canvas.get("callbacks"), (canvas.get("chain") or [])[-1:]])
+                )
+            soft_limit_s = request["timelimit"][1] or task.soft_time_limit or task.app.conf.task_soft_time_limit
             with (
                 interrupting.interruptible(self._job, request["id"]),
-                interrupting.soft_limit(float(soft_s)) if soft_s else nullcontext(),
+                interrupting.soft_limit(float(soft_limit_s)) if soft_limit_s else nullcontext(),
             ):
-                state, raised = internals.run(task, request)
+                state, task_error = internals.run(task, request)
             if self._retry is not None:
-                self._try_again(self._retry, raised if state == states.RETRY else None)
+                self._schedule_retry(self._retry, task_error if state == states.RETRY else None)
             if state == states.REJECTED:
-                if raised.requeue and task.acks_late:
+                if task_error.requeue and task.acks_late:
                     raise Snooze(0)
-                self._fail(raised)
-        if isinstance(raised, Retry | Snooze | Unavailable):  # for Celery the task has failed
-            raise Cancel(f"a Celery task cannot raise {type(raised).__name__}: use self.retry")
-        if state == states.FAILURE and (not _is_expected(task, raised) or keeps("expected_error", task.name)):
-            raise raised
+                self._fail(task_error)
+        if isinstance(task_error, Retry | Snooze | Unavailable):  # for Celery the task has failed
+            raise Cancel(f"a Celery task cannot raise {type(task_error).__name__}: use self.retry")
+        if state == states.FAILURE and (not _is_expected(task, task_error) or keeps("expected_error", task.name)):
+            raise task_error
 
     def _check_start(self) -> None:
         """Raise if the task must not start."""
         job, request = self._job, self._request
         if (job.token > 1 or job.max_attempts > 1) and job.services is not None and not job.rehearsal:
-            rows = store.ask("celery_resume", id=job.id, token=job.token)
+            rows = store.execute("celery_resume", id=job.id, token=job.token)
             if not rows:
                 raise Snooze(0)  # another run has the job, so this changes nothing
-            [(event, error, self._by_operator)] = rows
+            [(event, error, self._retried_by_operator)] = rows
             request["delivery_info"]["redelivered"] = job.token > job.attempt
-            if event in _CUT_SHORT and not self._task.acks_late:
+            if event in _INTERRUPTION_EVENTS and not self._task.acks_late:
                 if _has_succeeded(self._task, request):
                     raise Cancel(f"its run was interrupted just after the task had succeeded: {error}")
                 self._fail(WorkerLostError(f"it has no acks_late, and its last run was interrupted: {error}"))
-        if not self._by_operator and (self._message.is_expired or control.is_revoked(request, job.created_at)):
+        if not self._retried_by_operator and (self._message.is_expired or control.is_revoked(request, job.created_at)):
             self._cancel()
 
     def _cancel(self) -> NoReturn:
@@ -111,51 +113,65 @@ class TaskRun:
 
     def _send(self, task: SentTask) -> None:
         """Take a task that is sent during this run."""
-        headers, own = task.message.headers, self._request
-        is_retry = (headers["id"], headers["task"], headers["retries"]) == (own["id"], own["task"], own["retries"] + 1)
-        name = next((identifier for identifier in (headers["id"], headers["task"]) if identifier in self._next), None)
+        headers, request = task.message.headers, self._request
+        is_retry = (headers["id"], headers["task"], headers["retries"]) == (
+            request["id"],
+            request["task"],
+            request["retries"] + 1,
+        )
+        name = next(
+            (identifier for identifier in (headers["id"], headers["task"]) if identifier in self._successor_names), None
+        )
         if is_retry and self._retry is None:
             self._retry = task
-        elif database.of_caller() is not None and self._is_awaited(task.message):
+        elif database.caller_connection() is not None and self._is_awaited(task.message):
             with database.commit_with(None):  # `replace` raises Ignore, which rolls the task's transaction back
                 sending.add(task)
-        elif name is None or database.pinned.get() is not None or database.of_caller() is not None:
+        elif name is None or database.pinned_connection.get() is not None or database.caller_connection() is not None:
             sending.add(task)
         else:
             if name != headers["id"]:  # a link has no id, and an errback or the task itself may send one of its name
                 name += hashlib.sha256(ascii(task.message.body).encode()).hexdigest()
-            self._sent[name] += 1
-            sending.add_once(task, f"{self._job.id} {own['retries']} {name} {self._sent[name]}", _SENT_FOR_S)
+            self._send_counts[name] += 1
+            sending.add_once(
+                task, f"{self._job.id} {request['retries']} {name} {self._send_counts[name]}", _DEDUPLICATE_FOR_S
+            )
 
     def _is_awaited(self, message: TaskMessage) -> bool:
         """Whether *message* replaces this task or joins its chord. Then a result depends on it, rollback or not."""
-        own, headers = self._request, message.headers
+        request, headers = self._request, message.headers
         return (
-            (headers.get("replaced_task_nesting") or 0) > (own.get("replaced_task_nesting") or 0)
-            or str(own["id"]) in message.task_ids()
-            or (own["group"] is not None and headers["group"] == own["group"])
+            (headers.get("replaced_task_nesting") or 0) > (request.get("replaced_task_nesting") or 0)
+            or str(request["id"]) in message.task_ids()
+            or (request["group"] is not None and headers["group"] == request["group"])
         )
 
-    def _try_again(self, retry: SentTask, raised: Exception | None) -> None:
+    def _schedule_retry(self, retry: SentTask, task_error: Exception | None) -> None:
         """Make *retry* the next attempt, or a job of its own if this one cannot stand for it."""
-        job, old, new = self._job, self._message, retry.message
-        eta = new.time("eta")
+        job, old_message, new_message = self._job, self._message, retry.message
+        eta = new_message.time("eta")
         wait_s = 0.0 if eta is None else max(0.0, (eta - datetime.now(UTC)).total_seconds())
-        was, will = (
+        old_options, new_options = (
             (message.properties.get("priority") or 0, message.headers["timelimit"][0] or hard_limit(self._task))
-            for message in (old, new)
+            for message in (old_message, new_message)
         )
-        if raised is None or retry.queue != job.queue or was != will or wait_s > MAX_DELAY_S:
-            sending.add_once(retry, f"{job.id} retry", _SENT_FOR_S)
+        if task_error is None or retry.queue != job.queue or old_options != new_options or wait_s > MAX_DELAY_S:
+            sending.add_once(retry, f"{job.id} retry", _DEDUPLICATE_FOR_S)
             return
-        if not self._by_operator and control.is_revoked(self._request, job.created_at):
+        if not self._retried_by_operator and control.is_revoked(self._request, job.created_at):
             self._cancel()
-        stored = replace(new, headers={**new.headers, "retries": old.headers["retries"]})  # attempts count the rest
-        held = store.ask("celery_retry", id=job.id, token=job.token, payload=as_stored(stored.payload()))
-        if not held and job.services is not None and not self._task.acks_late:  # its lease has expired in an outage
-            sending.add_once(retry, f"{job.id} retry", _SENT_FOR_S)
+        # Attempts count the rest.
+        stored_message = replace(
+            new_message, headers={**new_message.headers, "retries": old_message.headers["retries"]}
+        )
+        holds_job = store.execute(
+            "celery_retry", id=job.id, token=job.token, payload=as_stored(stored_message.payload())
+        )
+        # Its lease has expired in an outage.
+        if not holds_job and job.services is not None and not self._task.acks_late:
+            sending.add_once(retry, f"{job.id} retry", _DEDUPLICATE_FOR_S)
             return
-        cause = getattr(raised, "exc", None)
+        cause = getattr(task_error, "exc", None)
         raise Retry(wait_s, None if cause is None else f"{type(cause).__name__}: {cause}")
 
 
@@ -171,16 +187,17 @@ def hard_limit(task: Any) -> float | None:
 
 def announce(app: Any, job: Job, ended: Ended) -> None:
     """Tell Celery that a job is dead or cancelled, unless its task has done that itself."""
-    if ended.reason in (*_ANNOUNCED, "payload"):
+    if ended.reason in (*_ANNOUNCED_REASONS, "payload"):
         return
     task = app.tasks.get(ended.kind) or internals.unregistered_task(app, ended.kind)
     message = TaskMessage.of_job(ended.id, ended.kind, **ended.payload)
-    request, error = _request_of(message, job.queue), ended.error or ended.reason
+    request = _request_of(message, job.queue)
+    error = ended.error or ended.reason
     try:
         _read_body(task, message, request)
     except (KombuError, InvalidJob):  # the caller still gets the state, although the errbacks are unknown
         request |= {"args": (), "kwargs": {}}
-    with _for_job(job):
+    with _database_context(job):
         if _has_succeeded(task, request):
             return
         if ended.status == "cancelled":
@@ -197,11 +214,11 @@ def announce(app: Any, job: Job, ended: Ended) -> None:
 
 
 @contextmanager
-def _for_job(job: Job) -> Iterator[None]:
+def _database_context(job: Job) -> Iterator[None]:
     """In a worker, writes wait out an outage. In a test or a rehearsal, they go to its connection."""
     with (
-        database.setting(database.patience, job.raise_if_cancelled),
-        database.setting(database.pinned, getattr(job.services, "conn", None)),
+        database.set_variable(database.retry_check, job.raise_if_cancelled),
+        database.set_variable(database.pinned_connection, getattr(job.services, "conn", None)),
     ):
         yield
 
@@ -235,12 +252,12 @@ def _read_body(task: Any, message: TaskMessage, request: dict[str, Any]) -> Any:
     return canvas
 
 
-def _names(signatures: Any) -> Iterator[str]:
+def _task_identifiers(signatures: Any) -> Iterator[str]:
     """The id of each task in *signatures*, or its name if it has no id yet."""
     if isinstance(signatures, list | tuple):
         for signature in signatures:
-            yield from _names(signature)
+            yield from _task_identifiers(signature)
     elif signatures and signatures.get("subtask_type") in ("chain", "group", "chord"):
-        yield from _names([signatures["kwargs"].get(part) for part in ("tasks", "header", "body")])
+        yield from _task_identifiers([signatures["kwargs"].get(part) for part in ("tasks", "header", "body")])
     elif signatures:
         yield signatures.get("options", {}).get("task_id") or signatures["task"]

@@ -25,12 +25,12 @@ class NotSent(Exception):
 
 
 @contextmanager
-def reported(*, in_transaction: bool, may_retry: bool = False) -> Iterator[None]:
+def as_kombu_errors(*, in_transaction: bool, may_retry: bool = False) -> Iterator[None]:
     """Raise the database errors of this block as kombu's OperationalError too."""
     try:
         yield
     except Exception as error:
-        if in_transaction or isinstance(error, OperationalError) or not _is_of_database(error):
+        if in_transaction or isinstance(error, OperationalError) or not _is_database_error(error):
             raise
         raise for_kombu(error, may_retry=may_retry) from error.__cause__ or error  # Django has the driver's error there
 
@@ -41,21 +41,21 @@ def for_kombu(error: Exception, *, may_retry: bool) -> Exception:
     return _combined(original, may_retry and not getattr(original, "unsure", True))
 
 
-def _is_of_database(error: Exception) -> bool:
-    libraries = [sys.modules[name].Error for name in ("psycopg", "django.db") if name in sys.modules]
-    return isinstance(error, (DatabaseUnavailable, SchemaMissing, *libraries))
+def _is_database_error(error: Exception) -> bool:
+    library_errors = [sys.modules[name].Error for name in ("psycopg", "django.db") if name in sys.modules]
+    return isinstance(error, (DatabaseUnavailable, SchemaMissing, *library_errors))
 
 
-def _combined(error: Exception, again: bool = False) -> Exception:
+def _combined(error: Exception, may_retry: bool = False) -> Exception:
     original: type = type(error)
-    made: Exception = Exception.__new__(_class_of(original, again))
-    made.args = error.args
-    vars(made).update(vars(error), _original=error)
-    return made
+    combined_error: Exception = Exception.__new__(_combined_class(original, may_retry))
+    combined_error.args = error.args
+    vars(combined_error).update(vars(error), _original=error)
+    return combined_error
 
 
 @cache
-def _class_of(original: type, again: bool) -> Any:
+def _combined_class(original: type, may_retry: bool) -> Any:
     """It has the name of kombu's class, so a result backend that stores the name gives that class back."""
     members = {"__module__": OperationalError.__module__, "__reduce__": lambda self: (_combined, (self._original,))}
-    return type("OperationalError", (original, OperationalError, *([NotSent] if again else [])), members)
+    return type("OperationalError", (original, OperationalError, *([NotSent] if may_retry else [])), members)

@@ -23,7 +23,7 @@ from supervisor.model.job_options import MAX_DELAY_S
 from supervisor.model.options import MAX_STARTS_PER_S
 from supervisor.model.payload import MAX_PAYLOAD_BYTES
 
-_LARGE: Final = MAX_PAYLOAD_BYTES * 7 // 8
+_LARGE_MESSAGE_BYTES: Final = MAX_PAYLOAD_BYTES * 7 // 8
 
 
 class SentTask(NamedTuple):
@@ -38,8 +38,12 @@ def rate_options(task: Any) -> dict[str, Any]:
     """The `rate_limit` of *task* as options of its jobs."""
     if task is None or not (per_s := rate(task.rate_limit)) or task.app.conf.worker_disable_rate_limits:
         return {}
-    each = Fraction(min(per_s, MAX_STARTS_PER_S)).limit_denominator(max(100, round(100 / per_s)))
-    return {"rate_key": f"celery:{task.name}", "rate_limit": each.numerator, "rate_period": each.denominator}
+    exact_rate = Fraction(min(per_s, MAX_STARTS_PER_S)).limit_denominator(max(100, round(100 / per_s)))
+    return {
+        "rate_key": f"celery:{task.name}",
+        "rate_limit": exact_rate.numerator,
+        "rate_period": exact_rate.denominator,
+    }
 
 
 def add(task: SentTask) -> None:
@@ -53,32 +57,38 @@ def add(task: SentTask) -> None:
     if limit := message.headers["timelimit"][0]:
         options["timeout"] = float(limit)
     options |= {"queue": task.queue, "priority": task.priority, "run_at": eta, "schema": database.schema()}
-    payload, callers = message.payload(), database.of_caller()
+    payload = message.payload()
+    caller_conn = database.caller_connection()
     with (
-        send_errors.reported(in_transaction=callers is not None or database.pinned.get() is not None, may_retry=True),
-        database.connection(for_task=True) if callers is None else nullcontext(callers) as conn,
+        send_errors.as_kombu_errors(
+            in_transaction=caller_conn is not None or database.pinned_connection.get() is not None, may_retry=True
+        ),
+        database.connection(for_task=True) if caller_conn is None else nullcontext(caller_conn) as conn,
     ):
-        if len(payload["celery"]) < _LARGE:
+        if len(payload["celery"]) < _LARGE_MESSAGE_BYTES:
             _enqueue(conn, message, payload, options)
         else:  # `enqueue` would count the base64 of the arguments against its limit
             text = as_stored(payload)
             with adapter_of(conn).block():
-                job = _enqueue(conn, message, {**payload, "celery": "{}"}, options)
-                store.ask_on(conn, "celery_fill", id=job, payload=text)
-    waits.remember(message, callers)
+                job_id = _enqueue(conn, message, {**payload, "celery": "{}"}, options)
+                store.execute_on(conn, "celery_fill", id=job_id, payload=text)
+    waits.remember(message, caller_conn)
 
 
 def _enqueue(conn: Any, message: TaskMessage, payload: dict[str, Any], options: dict[str, Any]) -> int:
-    name, label = message.headers["task"], label_of(message.headers["id"])
+    name = message.headers["task"]
+    label = label_of(message.headers["id"])
     job = enqueue(conn, name, payload, max_attempts=1, unique_key=label, **options)
     if not job.created:  # Celery lets tasks share an id
         job = enqueue(conn, name, payload, max_attempts=1, tags=[label], **options)
     return int(job.id)
 
 
-def add_once(task: SentTask, cause: str, within_s: float) -> None:
-    """Add the job of *task*, unless one was added for the same *cause* within so many seconds."""
-    database.together(lambda: add(task) if store.hold(f"sent:{cause}", uuid.uuid4().hex, within_s) else None)
+def add_once(task: SentTask, deduplication_key: str, within_s: float) -> None:
+    """Add the job of *task*, unless one was added for the same *deduplication_key* within so many seconds."""
+    database.run_atomically(
+        lambda: add(task) if store.hold(f"sent:{deduplication_key}", uuid.uuid4().hex, within_s) else None
+    )
 
 
 sender: Final[ContextVar[Callable[[SentTask], None]]] = ContextVar("celery_sender", default=add)

@@ -16,42 +16,42 @@ if TYPE_CHECKING:
     from supervisor.adapters.operation import Rows
 
 
-def ask_on(conn: object, name: str, **arguments: Any) -> Rows:
+def execute_on(conn: object, name: str, **arguments: Any) -> Rows:
     """Send a statement of celery/queries.sql on *conn*."""
     return adapter_of(conn).run(ask_often(database.schema(), name, **arguments))
 
 
-def ask(name: str, **arguments: Any) -> Rows:
+def execute(name: str, **arguments: Any) -> Rows:
     """Send such a statement, which does no harm if it is sent twice."""
-    return database.repeated(lambda conn: ask_on(conn, name, **arguments))
+    return database.run_with_retry(lambda conn: execute_on(conn, name, **arguments))
 
 
-def stored(value: str | bytes) -> str:
+def encode_value(value: str | bytes) -> str:
     """*value* as the table has it."""
     return seal(json.dumps(value if isinstance(value, str) else [base64.b64encode(value).decode()]))
 
 
 def put(key: str, value: str | bytes, keep_s: float | None, *, final: bool = False) -> None:
     """Store *value*, unless the key has a *final* one."""
-    ask("celery_put", key=key, value=stored(value), final=final, keep_s=keep_s)
+    execute("celery_put", key=key, value=encode_value(value), final=final, keep_s=keep_s)
 
 
 def publish(key: str, value: str) -> None:
     """Store *value* unencrypted, so that supervisors with other payload keys can read it."""
-    ask("celery_put", key=key, value=json.dumps(value), final=False, keep_s=None)
+    execute("celery_put", key=key, value=json.dumps(value), final=False, keep_s=None)
 
 
 def hold(key: str, holder: str, for_s: float) -> bool:
     """Take or keep *key* for *holder*. False if another one has it."""
-    return bool(ask("celery_put", key=key, value=json.dumps(holder), final=True, keep_s=for_s)[0][0])
+    return bool(execute("celery_put", key=key, value=json.dumps(holder), final=True, keep_s=for_s)[0][0])
 
 
 def read(keys: Iterable[str]) -> list[tuple[str, Any]]:
     """Each of *keys* that has a value, with that value."""
-    return [(key, _opened(text)) for key, text in ask("celery_get", keys=array(keys))]
+    return [(key, _decode_value(text)) for key, text in execute("celery_get", keys=array(keys))]
 
 
-def _opened(text: str) -> str | bytes:
+def _decode_value(text: str) -> str | bytes:
     value = json.loads(open_(text))
     return value if isinstance(value, str) else base64.b64decode(value[0])
 
@@ -60,12 +60,12 @@ def increment(key: str) -> int:
     """Add 1 to the value of *key*. The database cannot add it, because the value may be encrypted."""
     with database.connection() as conn:  # not repeated after a lost reply, which could count twice
         while True:
-            old = next((text for _, text in ask_on(conn, "celery_get", keys=array([key]))), None)
-            count = 1 if old is None else int(_opened(old)) + 1
-            if ask_on(conn, "celery_swap", key=key, old=old, value=stored(str(count)))[0][0]:
+            old_text = next((text for _, text in execute_on(conn, "celery_get", keys=array([key]))), None)
+            count = 1 if old_text is None else int(_decode_value(old_text)) + 1
+            if execute_on(conn, "celery_swap", key=key, old=old_text, value=encode_value(str(count)))[0][0]:
                 return count
 
 
 def forget(key: str) -> None:
     """Erase *key*."""
-    ask("celery_forget", key=key)
+    execute("celery_forget", key=key)

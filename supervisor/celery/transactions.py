@@ -34,43 +34,52 @@ def has_failed(conn: Any) -> bool:
 
 def id_of(conn: object) -> str | None:
     """The id of the open transaction of *conn*. None if it has written nothing."""
-    found: str | None = adapter_of(conn).fetch(Statement("select pg_current_xact_id_if_assigned()::text"))[0][0]
-    return found
+    transaction_id: str | None = adapter_of(conn).fetch(Statement("select pg_current_xact_id_if_assigned()::text"))[0][
+        0
+    ]
+    return transaction_id
 
 
 class NamedConnection:
     """What a block of `commit_with` was given."""
 
     def __init__(self, conn: Any) -> None:
-        self._given, self._has_committed = conn, False
+        self._conn_or_scope, self._has_committed = conn, False
 
     @property
     def conn(self) -> Any:
         """The connection, or the present session of a scoped one."""
-        return self._given() if _is_a(self._given, "orm", "scoped_session") else self._given
+        return (
+            self._conn_or_scope()
+            if _is_sqlalchemy(self._conn_or_scope, "orm", "scoped_session")
+            else self._conn_or_scope
+        )
 
     @contextmanager
     def watched(self) -> Iterator[None]:
         """Notice the commits of SQLAlchemy in this block."""
         conn = self.conn
-        if not (is_session := _is_a(conn, "orm", "Session")) and not _is_a(conn, "engine", "Connection"):
+        if not (is_session := _is_sqlalchemy(conn, "orm", "Session")) and not _is_sqlalchemy(
+            conn, "engine", "Connection"
+        ):
             yield
             return
         from sqlalchemy import event
 
-        def committed(_: object) -> None:
+        def on_commit(_: object) -> None:
             self._has_committed |= not (is_session and conn.in_nested_transaction())
 
         name = "after_commit" if is_session else "commit"
-        event.listen(conn, name, committed)
+        event.listen(conn, name, on_commit)
         try:
             yield
         finally:
-            event.remove(conn, name, committed)
+            event.remove(conn, name, on_commit)
 
     def takes_tasks(self) -> bool:
         """Whether a task that is sent now belongs to its transaction."""
-        is_session = _is_a(conn := self.conn, "orm", "Session")
+        conn = self.conn
+        is_session = _is_sqlalchemy(conn, "orm", "Session")
         if conn is None or (is_session and not conn.is_active):
             return False
         if not self._has_committed:
@@ -86,5 +95,5 @@ def _will_commit(session: Any) -> bool:
     return bool(session.new or session.dirty or session.deleted or (origin is not None and origin.name == "BEGIN"))
 
 
-def _is_a(conn: object, module: str, name: str) -> bool:
+def _is_sqlalchemy(conn: object, module: str, name: str) -> bool:
     return isinstance(conn, getattr(sys.modules.get(f"sqlalchemy.{module}"), name, ()))

@@ -24,13 +24,15 @@ from supervisor.errors import DatabaseUnavailable, InvalidJob
 from supervisor.model.options import MAX_PRIORITY, MIN_PRIORITY
 from supervisor.runtime.version import VERSION
 
-_CONTROL: Final = ".pidbox"
+_CONTROL_SUFFIX: Final = ".pidbox"
 
 
 def moved_queues(options: dict[str, Any]) -> list[str] | None:
     """The queues that have moved, by the options of the transport. None: all."""
-    found = options.get("queues")
-    return found if found is None else found.replace(" ", "").split(",") if isinstance(found, str) else list(found)
+    names = options.get("queues")
+    if names is None:
+        return None
+    return names.replace(" ", "").split(",") if isinstance(names, str) else list(names)
 
 
 def larger_runs_first(url: str | None, has_max_priority: bool) -> bool:
@@ -46,20 +48,20 @@ class JobChannel(virtual.Channel):
 
     def basic_publish(self, message: dict[str, Any], exchange: str, routing_key: str, **_: Any) -> None:
         """Send *message* where it belongs."""
-        if exchange.endswith(_CONTROL):
-            with database.for_caller():
-                remote.carry_out(self.connection, message, exchange)
+        if exchange.endswith(_CONTROL_SUFFIX):
+            with database.translate_errors():
+                remote.handle_command(self.connection, message, exchange)
         elif "hostname" in message["headers"] and "task" not in message["headers"]:
             warnings.warn("pg-supervisor drops Celery's events: use its dashboard", RuntimeWarning, stacklevel=1)
         else:
-            for number, queue in enumerate(self._bound(exchange, routing_key) if exchange else [routing_key]):
+            for number, queue in enumerate(self._bound_queues(exchange, routing_key) if exchange else [routing_key]):
                 try:
                     self._send(message, queue, {"exchange": exchange, "routing_key": routing_key})
                 except (DatabaseUnavailable, send_errors.NotSent) as error:
                     # kombu would publish to all queues again, also to those that have the task.
                     raise send_errors.for_kombu(error, may_retry=number == 0) from error.__cause__ or error
 
-    def _bound(self, exchange: str, routing_key: str) -> list[str]:
+    def _bound_queues(self, exchange: str, routing_key: str) -> list[str]:
         """The queues that get such a message. With a broker, the workers would have declared them."""
         for app in internals.applications():
             for queue in list(app.amqp.queues.values()) if app.configured else ():
@@ -67,24 +69,26 @@ class JobChannel(virtual.Channel):
                     if queue.auto_delete and queue.alias:
                         raise InvalidJob("queue", f"{queue.alias!r} is a Broadcast, but a job runs in one worker")
                     queue(self).declare()
-        if not (found := sorted(self._lookup(exchange, routing_key))):
+        if not (names := sorted(self._lookup(exchange, routing_key))):
             raise InvalidJob("routing_key", f"{routing_key!r} leads from {exchange!r} to no queue of task_queues")
-        return found
+        return names
 
     def _send(self, message: dict[str, Any], queue: str, route: dict[str, str]) -> None:
         transport = self.connection
         if queue not in transport.queues:  # the caller has given only a routing key, or has declared nothing
             self._declare_as_configured(queue)
-        declared = transport.queues[queue]
+        declaration = transport.queues[queue]
         if not transport.has_moved(queue):
-            there = Queue(queue, durable=declared.get("durable", True), queue_arguments=declared.get("arguments"))
-            transport.old.publish(message, routing_key=queue, declare=[there])
+            old_queue = Queue(
+                queue, durable=declaration.get("durable", True), queue_arguments=declaration.get("arguments")
+            )
+            transport.old.publish(message, routing_key=queue, declare=[old_queue])
             return
         message["properties"]["delivery_info"] = route
         priority = int(message["properties"]["priority"] or 0)
-        highest = (declared.get("arguments") or {}).get("x-max-priority")
-        if larger_runs_first(transport.client.hostname, highest is not None):
-            priority = -min(priority, int(highest or priority))  # RabbitMQ treats a higher one as the highest
+        max_priority = (declaration.get("arguments") or {}).get("x-max-priority")
+        if larger_runs_first(transport.client.hostname, max_priority is not None):
+            priority = -min(priority, int(max_priority or priority))  # RabbitMQ treats a higher one as the highest
         priority = max(MIN_PRIORITY, min(priority, MAX_PRIORITY))
         sending.sender.get()(sending.SentTask(TaskMessage.sent(message), queue, priority))
 
@@ -96,7 +100,7 @@ class JobChannel(virtual.Channel):
 
     def basic_consume(self, queue: str, *args: Any, **options: Any) -> None:
         """Refuse a worker of Celery. Only replies to commands can be consumed."""
-        if queue not in remote.pending:
+        if queue not in remote.pending_replies:
             raise NotImplementedError(
                 "only `supervisor run --celery` runs the tasks of this transport. To empty the old broker, start "
                 "Celery's workers without the setting broker_transport"
@@ -107,14 +111,14 @@ class JobChannel(virtual.Channel):
         """Write the keywords of a Queue, such as `max_priority`, as the arguments that RabbitMQ has for them."""
         return base.to_rabbitmq_queue_arguments(arguments, **keywords)
 
-    def queue_declare(self, queue: str | None = None, passive: bool = False, **declared: Any) -> Any:
+    def queue_declare(self, queue: str | None = None, passive: bool = False, **declaration: Any) -> Any:
         """Note how *queue* is declared. Only a *passive* call, as monitoring makes it, counts tasks and workers."""
         if not passive or not queue:
-            self._new_queue(name := queue or f"amq.gen-{uuid()}", **declared)
+            self._new_queue(name := queue or f"amq.gen-{uuid()}", **declaration)
             return queue_declare_ok_t(name, 0, 0)
         if not self.connection.has_moved(queue):
             return self.connection.old.declare_passively(queue)
-        with database.for_caller():
+        with database.translate_errors():
             workers = sum(node.works_on(queue) for node in inspection.running_nodes())
             return queue_declare_ok_t(queue, queues.length(queue), workers)
 
@@ -147,8 +151,8 @@ class JobChannel(virtual.Channel):
         super().after_reply_message_received(queue)
         remote.forget(queue)
 
-    def _new_queue(self, queue: str, **declared: Any) -> None:
-        (remote.reply_queues if queue.endswith(_CONTROL) else self.connection.queues)[queue] = declared
+    def _new_queue(self, queue: str, **declaration: Any) -> None:
+        (remote.reply_queues if queue.endswith(_CONTROL_SUFFIX) else self.connection.queues)[queue] = declaration
 
     def _delete(self, queue: str, *_: Any, **__: Any) -> None:
         self.connection.queues.pop(queue, None)
@@ -156,7 +160,7 @@ class JobChannel(virtual.Channel):
     def _purge(self, queue: str) -> int:
         if not self.connection.has_moved(queue):
             return int(self.connection.old.purge(queue))
-        with database.for_caller():
+        with database.translate_errors():
             return queues.purge(queue)
 
 
@@ -211,12 +215,12 @@ class Transport(virtual.Transport):
     def drain_events(self, connection: Any, timeout: float | None = None) -> None:
         """Deliver the next reply to a command. Raises TimeoutError after the last one."""
         for queue, deliver in self._callbacks.items():
-            deliver(remote.pending[queue].next(timeout))
+            deliver(remote.pending_replies[queue].next(timeout))
             return
         super().drain_events(connection, timeout)
 
     def close_connection(self, connection: Any) -> None:
         """Close the connection to the old broker too."""
-        if (old := self.__dict__.pop("old", None)) is not None:
-            old.close()
+        if (old_broker := self.__dict__.pop("old", None)) is not None:
+            old_broker.close()
         super().close_connection(connection)

@@ -17,9 +17,9 @@ from supervisor.celery.message import TaskMessage, label_of
 from supervisor.db.sending import array, send
 from supervisor.errors import DatabaseUnavailable
 
-_REMEMBERED: Final = 1000
-_LOOKS_OF_A_LOOP: Final = 5  # a view may well show the state of the task that it has just sent
-_ANY_IS_OPEN: Final = "select bool_or(pg_xact_status(x::xid8) = 'in progress') from unnest(%s::text[]) x"
+_MAX_RECORDS: Final = 1000
+_READS_BEFORE_WARNING: Final = 5  # a view may well show the state of the task that it has just sent
+_ANY_OPEN_QUERY: Final = "select bool_or(pg_xact_status(x::xid8) = 'in progress') from unnest(%s::text[]) x"
 _ADVICE: Final = (
     "this task cannot run until the transaction that sent it commits: wait for its result after the commit, or send "
     "it inside `supervisor.celery.commit_with(None)`. With ATOMIC_REQUESTS, decorate the view with "
@@ -28,73 +28,79 @@ _ADVICE: Final = (
 
 
 @dataclass(slots=True)
-class _Sending:
+class _SendRecord:
     first_task: str
     transaction: str | None  # None in Django's atomic, whose connection can be asked at any time
     kind: str | None = None
-    looks: int = 0
+    state_reads: int = 0
 
 
-class _LastSendings(threading.local):
+class _RecentSends(threading.local):
     def __init__(self) -> None:
-        self.by_task: OrderedDict[str, _Sending] = OrderedDict()
+        self.by_task: OrderedDict[str, _SendRecord] = OrderedDict()
 
 
-_last: Final = _LastSendings()
+_recent_sends: Final = _RecentSends()
 
 
 def remember(message: TaskMessage, conn: object) -> None:
     """Note that *message* was sent in the transaction of *conn*, or at once if that is None."""
-    transaction = None if conn is None or database.named.get() is None else transactions.id_of(conn)
+    transaction = None if conn is None or database.named_connection.get() is None else transactions.id_of(conn)
     for task_id in message.task_ids():
-        _last.by_task[task_id] = _Sending(message.headers["id"], transaction, message.headers["task"])
-    while len(_last.by_task) > _REMEMBERED:
-        _last.by_task.popitem(last=False)
+        _recent_sends.by_task[task_id] = _SendRecord(message.headers["id"], transaction, message.headers["task"])
+    while len(_recent_sends.by_task) > _MAX_RECORDS:
+        _recent_sends.by_task.popitem(last=False)
 
 
-def refuse_wait(result: Any) -> None:
+def raise_if_uncommitted(result: Any) -> None:
     """Raise if the wait for *result* could never end."""
-    found, left = {}, [result]
-    while left:
-        if (one := left.pop()) is not None and id(one) not in found:
-            found[id(one)] = str(getattr(one, "id", None))
-            left += [one.parent, *getattr(one, "results", ())]
-    if _is_any_open([_last.by_task.get(task_id) or _Sending(task_id, None) for task_id in found.values()]):
+    task_ids, to_visit = {}, [result]
+    while to_visit:
+        if (member := to_visit.pop()) is not None and id(member) not in task_ids:
+            task_ids[id(member)] = str(getattr(member, "id", None))
+            to_visit += [member.parent, *getattr(member, "results", ())]
+    if _is_any_uncommitted(
+        [_recent_sends.by_task.get(task_id) or _SendRecord(task_id, None) for task_id in task_ids.values()]
+    ):
         raise RuntimeError(_ADVICE)
 
 
-def count_look(task_id: str) -> None:
+def count_state_read(task_id: str) -> None:
     """Warn once if the state of a task is read again and again before its commit."""
-    if (sending := _last.by_task.get(str(task_id))) is not None:
-        sending.looks += 1
-        if sending.looks == _LOOKS_OF_A_LOOP and _is_any_open([sending]):
+    if (record := _recent_sends.by_task.get(str(task_id))) is not None:
+        record.state_reads += 1
+        if record.state_reads == _READS_BEFORE_WARNING and _is_any_uncommitted([record]):
             warnings.warn(_ADVICE, RuntimeWarning, stacklevel=1)
 
 
 def warn_of_unknown(task_ids: Iterable[str]) -> None:
     """Warn if supervisors run, but none has one of these tasks. It is no error: a deploy may bring the task."""
-    if not (kinds := {sent.kind for task_id in task_ids if (sent := _last.by_task.get(task_id)) and sent.kind}):
+    kinds = {record.kind for task_id in task_ids if (record := _recent_sends.by_task.get(task_id)) and record.kind}
+    if not kinds:
         return
-    if (known := _answer("select {schema}.running_kinds()")) and (unknown := kinds.difference(known)):
-        text = f"no running supervisor has the task {', '.join(sorted(unknown))}: check its name, or deploy it"
+    running_kinds = _fetch_value("select {schema}.running_kinds()")
+    if running_kinds and (unknown_kinds := kinds.difference(running_kinds)):
+        text = f"no running supervisor has the task {', '.join(sorted(unknown_kinds))}: check its name, or deploy it"
         warnings.warn(text, RuntimeWarning, stacklevel=1)
 
 
-def _answer(question: str, *args: str) -> Any:
+def _fetch_value(query: str, *args: str) -> Any:
     """Its one value. None if the database is away: the wait itself reports or outlasts that."""
     try:
         with database.connection() as conn:
-            return transactions.adapter_of(conn).run(send(database.schema(), question, *args))[0][0]
+            return transactions.adapter_of(conn).run(send(database.schema(), query, *args))[0][0]
     except DatabaseUnavailable:
         return None
 
 
-def _is_any_open(sendings: list[_Sending]) -> bool:
-    ids = {sending.transaction for sending in sendings if sending.transaction}
-    if ids and _answer(_ANY_IS_OPEN, array(ids)):
+def _is_any_uncommitted(records: list[_SendRecord]) -> bool:
+    ids = {record.transaction for record in records if record.transaction}
+    if ids and _fetch_value(_ANY_OPEN_QUERY, array(ids)):
         return True
-    if (conn := database.of_caller()) is None:
+    if (conn := database.caller_connection()) is None:
         return False
     return bool(
-        store.ask_on(conn, "celery_uncommitted", keys=array(label_of(sending.first_task) for sending in sendings))[0][0]
+        store.execute_on(conn, "celery_uncommitted", keys=array(label_of(record.first_task) for record in records))[0][
+            0
+        ]
     )

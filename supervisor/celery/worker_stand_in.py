@@ -18,7 +18,7 @@ from celery.utils.timer2 import Timer
 
 from supervisor.runtime import this_worker
 
-_FROM_SETTINGS: Final = {
+_SETTING_BY_ATTRIBUTE: Final = {
     "time_limit": "task_time_limit",
     "soft_time_limit": "task_soft_time_limit",
     "max_tasks_per_child": "worker_max_tasks_per_child",
@@ -31,11 +31,11 @@ _FROM_SETTINGS: Final = {
     "schedule_filename": "beat_schedule_filename",
 }
 _UNSET_OPTIONS: Final = ("autoscale", "beat", "logfile", "pidfile", "purge", "quiet", "statedb", "task_events")
-_QUEUES: Final = "Choose the queues with `supervisor run --queues`, and pause one with `supervisor queues pause`"
-_POOL: Final = "Set the pool's size with `--processes`. `app.control.inspect().stats()` lists its processes"
+_QUEUES_REMEDY: Final = "Choose the queues with `supervisor run --queues`, and pause one with `supervisor queues pause`"
+_POOL_REMEDY: Final = "Set the pool's size with `--processes`. `app.control.inspect().stats()` lists its processes"
 _REPLACEMENTS: Final = {
-    "add_task_queue cancel_task_queue setup_queues": _QUEUES,
-    "autoscaler max_concurrency min_concurrency": _POOL,
+    "add_task_queue cancel_task_queue setup_queues": _QUEUES_REMEDY,
+    "autoscaler max_concurrency min_concurrency": _POOL_REMEDY,
     "qos initial_prefetch_count": "Set `SUPERVISOR_PREFETCH`",
     "stop terminate shutdown": "Send SIGTERM to the supervisor, or call `sys.exit` in `worker_init` to fail its start",
     "event_dispatcher heart gossip": "There are no events. Use the dashboard, `/metrics` or `/livez`",
@@ -43,10 +43,10 @@ _REPLACEMENTS: Final = {
     "blueprint steps": "Bootsteps do not run. Use the signal `worker_ready` or `worker_process_init`",
     "strategies update_strategies": "Use `app.tasks`, and register each task in `worker_init` at the latest",
 }
-_INSPECT: Final = "Read the state of workers with `app.control.inspect()`, and their settings from `app.conf`"
+_INSPECT_REMEDY: Final = "Read the state of workers with `app.control.inspect()`, and their settings from `app.conf`"
 
 
-def _missing(name: str, remedy: str) -> NoReturn:
+def _raise_unavailable(name: str, remedy: str) -> NoReturn:
     raise AttributeError(f"`{name}` of Celery's worker is not available in pg-supervisor. {remedy}")
 
 
@@ -59,7 +59,7 @@ class _Options(dict[str, Any]):
 
 class _Pool(SimpleNamespace):
     def __getattr__(self, name: str) -> NoReturn:
-        _missing(f"pool.{name}", _POOL)
+        _raise_unavailable(f"pool.{name}", _POOL_REMEDY)
 
 
 class _TaskConsumer(SimpleNamespace):
@@ -67,7 +67,7 @@ class _TaskConsumer(SimpleNamespace):
         return bool({"*", getattr(queue, "name", queue)} & set(this_worker.run_options.queues))
 
     def __getattr__(self, name: str) -> NoReturn:
-        _missing(f"task_consumer.{name}", _QUEUES)
+        _raise_unavailable(f"task_consumer.{name}", _QUEUES_REMEDY)
 
 
 class WorkerStandIn:
@@ -76,25 +76,27 @@ class WorkerStandIn:
     pool_cls = "solo"  # with "prefork", Celery would close Django's connection pools after each task
 
     def __init__(self, app: Any) -> None:
-        given = this_worker.run_options
-        self.app, self.hostname, self.pid = app, default_nodename(None), os.getpid()
+        run_options = this_worker.run_options
+        self.app = app
+        self.hostname = default_nodename(None)
+        self.pid = os.getpid()
         self.controller = self.consumer = self
         self.startup_time = datetime.now(UTC)
-        self.concurrency = given.concurrency
-        self.loglevel = logging.getLevelNamesMapping()[given.log_level.upper()]
-        self.pool = _Pool(limit=given.concurrency, num_processes=given.concurrency)
+        self.concurrency = run_options.concurrency
+        self.loglevel = logging.getLevelNamesMapping()[run_options.log_level.upper()]
+        self.pool = _Pool(limit=run_options.concurrency, num_processes=run_options.concurrency)
         self.options = _Options(
             hostname=self.hostname, concurrency=self.concurrency, loglevel=self.loglevel, pool=self.pool_cls,
             pool_cls=self.pool_cls,
         )  # fmt: skip
-        if "*" not in given.queues:
-            self.options["queues"] = list(given.queues)
+        if "*" not in run_options.queues:
+            self.options["queues"] = list(run_options.queues)
 
     def select_queues(self) -> None:
         """Let `app.amqp.queues.consume_from` show the supervisor's queues, as it does after `celery worker -Q`."""
         if "*" not in (names := this_worker.run_options.queues):
-            known = self.app.amqp.queues
-            known.select([name for name in names if known.create_missing or name in known])
+            app_queues = self.app.amqp.queues
+            app_queues.select([name for name in names if app_queues.create_missing or name in app_queues])
 
     @property
     def task_consumer(self) -> _TaskConsumer:
@@ -112,15 +114,17 @@ class WorkerStandIn:
         return vars(self)["timer"] if "timer" in vars(self) else _timer_of(os.getpid())
 
     @timer.setter
-    def timer(self, own: Any) -> None:
-        vars(self)["timer"] = own
+    def timer(self, timer: Any) -> None:
+        vars(self)["timer"] = timer
 
     def __getattr__(self, name: str) -> Any:
-        if name in _FROM_SETTINGS:
-            return self.app.conf[_FROM_SETTINGS[name]]
+        if name in _SETTING_BY_ATTRIBUTE:
+            return self.app.conf[_SETTING_BY_ATTRIBUTE[name]]
         if name in _UNSET_OPTIONS:
             return None
-        _missing(name, next((text for names, text in _REPLACEMENTS.items() if name in names.split()), _INSPECT))
+        _raise_unavailable(
+            name, next((text for names, text in _REPLACEMENTS.items() if name in names.split()), _INSPECT_REMEDY)
+        )
 
 
 @cache

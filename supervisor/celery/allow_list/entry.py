@@ -56,9 +56,9 @@ def unsupported(text: str, rule: str | None = WARNING, **conditions: Any) -> Lis
 def table(*rows: tuple[str, ListEntry]) -> dict[str, ListEntry]:
     """Map each name to its entry. A row lists its names separated by spaces."""
     pairs = [(name, entry) for names, entry in rows for name in names.split()]
-    if len(found := dict(pairs)) != len(pairs):
+    if len(entries := dict(pairs)) != len(pairs):
         raise ValueError("a table of the allow-list has the same name twice")
-    return found
+    return entries
 
 
 UNKNOWN: Final = unsupported(

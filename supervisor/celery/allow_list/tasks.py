@@ -35,7 +35,7 @@ _PRIORITY: Final = supported(
 _DELIVERY_MODE: Final = different("Every job is durable, even if its message is transient.", None)
 _COMPRESSION: Final = different("The job is stored uncompressed. PostgreSQL compresses large values itself.", None)
 _DEPRECATED: Final = unsupported("These deprecated flags of AMQP have no effect.", None)
-_OF_TASKS_AND_CALLS: Final = (
+_SHARED_OPTIONS: Final = (
     ("queue exchange exchange_type routing_key", _ROUTING),
     ("time_limit soft_time_limit", _TIME_LIMIT),
     ("priority", _PRIORITY),
@@ -52,7 +52,7 @@ TASK_OPTIONS: Final = table(
      "retry_jitter", supported("A retry is another attempt of the same job.")),
     ("throws", supported("An expected error leaves no dead job, except in a database that keeps the "
                          "behaviour of an earlier release.")),
-    *_OF_TASKS_AND_CALLS,
+    *_SHARED_OPTIONS,
     ("rate_limit", different(
         "The limit applies to all workers together, not to each worker. To keep the same total rate, multiply it by "
         "the number of Celery workers that you ran.",
@@ -99,7 +99,7 @@ CALL_OPTIONS: Final = table(
     ("add_to_parent router route_name result_cls declare retries", supported()),
     ("chain chord group_id group_index parent_id root_id reply_to task_type replaced_task_nesting stamped_headers",
      supported("Celery sets these itself, for the canvas.")),
-    *_OF_TASKS_AND_CALLS,
+    *_SHARED_OPTIONS,
     ("retry retry_policy", different(
         "A send is not retried if its commit may have succeeded, because the task could then run twice.", None
     )),

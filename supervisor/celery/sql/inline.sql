@@ -4,7 +4,8 @@
 -- erase(ids): delete the stored states of these tasks. The jobs must still exist.
 if exists (select from {schema}.celery_state s order by s.key) then  -- the label of a task: celery/message.py
     delete from {schema}.celery_state s where s.key = any (array(
-        select 'celery-task-meta-' || substr(label, 8) from {schema}.jobs_of($ids) j, unnest(j.tags || j.unique_key) label
+        select 'celery-task-meta-' || substr(label, length('celery:') + 1)
+          from {schema}.jobs_of($ids) j, unnest(j.tags || j.unique_key) label
          where starts_with(label, 'celery:')));
 end if;
 

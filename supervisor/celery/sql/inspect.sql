@@ -18,7 +18,7 @@ begin
            coalesce(p.detail -> 'queues', '["*"]'), t.tasks
       from running p
      cross join lateral (
-           select jsonb_object_agg(k.kind, substr(k.options #>> '{when_dead,job,kind}', 14)) as tasks
+           select jsonb_object_agg(k.kind, substr(k.options #>> '{when_dead,job,kind}', length('celery.ended.') + 1)) as tasks
              from {schema}.handler_version v cross join lateral jsonb_each(v.kinds) as k (kind, options)
             where case when p.detail ? 'handlers' then v.digest = p.detail ->> 'handlers'
                        else v.expires_at > clock_timestamp()
@@ -89,11 +89,11 @@ returns table (id bigint, kind text, queue text, label text, at float8, parent b
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 #variable_conflict use_column
 declare
-    v_now  constant timestamptz := clock_timestamp();
-    v_room bigint := 64 * 1024 * 1024;
-    v_ids  bigint[];
-    v_job  {schema}.job;
-    v_at   timestamptz;
+    v_now        constant timestamptz := clock_timestamp();
+    v_bytes_left bigint := 64 * 1024 * 1024;
+    v_ids        bigint[];
+    v_job        {schema}.job;
+    v_at         timestamptz;
 begin
     if p_which = 'named' then
         v_ids := array(select j.id from {schema}.celery_jobs(p_labels) j);
@@ -138,8 +138,8 @@ begin
         label := {schema}.celery_label(v_job.unique_key, v_job.tags);
         at := extract(epoch from v_at);
         worker := v_job.lease;
-        payload := case when v_room > 0 then v_job.payload::text end;
-        v_room := v_room - coalesce(octet_length(payload), 0);
+        payload := case when v_bytes_left > 0 then v_job.payload::text end;
+        v_bytes_left := v_bytes_left - coalesce(octet_length(payload), 0);
         return next;
         p_most := p_most - 1;
         exit when p_most <= 0;
@@ -152,7 +152,7 @@ create or replace function {schema}.celery_revoked(p_most integer) returns setof
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} set enable_sort = off as $fn$
 begin
     return query
-    select substr(r.key, 9) collate "default"
+    select substr(r.key, length('revoked:') + 1) collate "default"
       from (select s.key, s.expires_at from {schema}.celery_state s
              where s.key >= 'revoked:' and s.key < 'revoked;' order by s.key limit p_most) r
      where r.expires_at > clock_timestamp();
@@ -176,11 +176,11 @@ declare
     v_id       constant bigint := coalesce(p_after ->> 2, '0');
     v_ids      bigint[];
 begin
-    select array_agg(p.id) filter (where p.counts), (array_agg(jsonb_build_array(p.priority, p.run_at, p.id)))[p_most]
+    select array_agg(p.id) filter (where p.is_counted), (array_agg(jsonb_build_array(p.priority, p.run_at, p.id)))[p_most]
       into v_ids, after
       from (select j.id, j.priority, j.run_at,
                    (j.lease is null or {schema}.is_unstarted(j)) and {schema}.celery_is_task(j)
-                   and (p_purge or coalesce(case when j.gated then {schema}.due_at_gate(j.id) end, j.run_at) <= clock_timestamp()) as counts
+                   and (p_purge or coalesce(case when j.gated then {schema}.due_at_gate(j.id) end, j.run_at) <= clock_timestamp()) as is_counted
               from {schema}.job j
              where j.queue = p_queue and (j.priority, j.run_at, j.id + 0) > (v_priority, v_at, v_id)
              order by j.queue, j.priority, j.run_at, j.id + 0 limit p_most) p;
@@ -205,12 +205,12 @@ $fn$;
 create or replace function {schema}.celery_follow_up(p_job jsonb, p_queue text) returns jsonb
 language plpgsql as $fn$
 declare
-    v_usual constant text := substring(p_job ->> 'kind' from '^celery[.]ended[.](.*)');
+    v_usual_queue constant text := substring(p_job ->> 'kind' from '^celery[.]ended[.](.*)');
 begin
-    if v_usual is null or v_usual = p_queue then
+    if v_usual_queue is null or v_usual_queue = p_queue then
         return p_job;
     end if;
-    if (select not bool_or(p.detail -> 'queues' ?| array['*', p_queue]) and bool_or(p.detail -> 'queues' ? v_usual and v.kinds ? (p_job ->> 'kind'))
+    if (select not bool_or(p.detail -> 'queues' ?| array['*', p_queue]) and bool_or(p.detail -> 'queues' ? v_usual_queue and v.kinds ? (p_job ->> 'kind'))
           from {schema}.parent p join {schema}.handler_version v on v.digest = p.detail ->> 'handlers'
          where p.expires_at > clock_timestamp() and v.kinds ? 'celery.accumulate') then
         return p_job;

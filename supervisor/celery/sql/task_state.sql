@@ -168,12 +168,14 @@ $fn$;
 create or replace function {schema}.celery_uncommitted(p_labels text[]) returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 declare
-    v_own constant bigint := pg_current_xact_id_if_assigned()::text::bigint;
+    v_own_xid      constant bigint := pg_current_xact_id_if_assigned()::text::bigint;
+    v_xid_mask     constant bigint := 4294967295;  -- xmin has 32 bits, and wraps around
+    v_max_distance constant bigint := 100000000;  -- an xid that seems further ahead is an older one
 begin
-    return v_own is not null and exists (
+    return v_own_xid is not null and exists (
         select from {schema}.celery_jobs(p_labels) j
-         cross join lateral (select (j.writer::text::bigint - v_own) & 4294967295 as later) d
-         where case when d.later < 100000000 then pg_xact_status((v_own + d.later)::text::xid8) = 'in progress' end);
+         cross join lateral (select (j.writer::text::bigint - v_own_xid) & v_xid_mask as distance) d
+         where case when d.distance < v_max_distance then pg_xact_status((v_own_xid + d.distance)::text::xid8) = 'in progress' end);
 end
 $fn$;
 
