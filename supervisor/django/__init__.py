@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Backend", "TaskContext", "embedded_database", "job_atomic", "task", "worker_database"]
 
-_PLACES: Final = {
+_MODULE_BY_NAME: Final = {
     "Backend": "backend",
     "TaskContext": "context",
     "embedded_database": "embedded",
@@ -43,6 +43,6 @@ _PLACES: Final = {
 
 
 def __getattr__(name: str) -> Any:
-    if name in _PLACES:
-        return getattr(import_module(f"{__name__}.{_PLACES[name]}"), name)
+    if name in _MODULE_BY_NAME:
+        return getattr(import_module(f"{__name__}.{_MODULE_BY_NAME[name]}"), name)
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

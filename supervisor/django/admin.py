@@ -58,33 +58,33 @@ if TYPE_CHECKING:
 else:
     Base = admin.ModelAdmin
 
-MOST_COUNTED: Final = 10_000
-_MOST_BYTES: Final = 100_000
-_MOST_STEPS: Final = 100
-_BEFORE_PAYLOAD: Final = 4  # id, kind, queue and status
-_COMMON: Final = ("status", "queue", "kind", "payload_contains", "error_contains")
-_MOST_OF_VALUE: Final = 2_000
+MOST_COUNTED: Final = 10_000  # the maximum number of jobs that a page counts, lists or selects
+_MAX_JSON_BYTES: Final = 100_000
+_MAX_STEPS: Final = 100
+_FIELDS_BEFORE_PAYLOAD: Final = 4  # id, kind, queue and status
+_COMMON_CONDITIONS: Final = ("status", "queue", "kind", "payload_contains", "error_contains")
+_MAX_VALUE_LENGTH: Final = 2_000
 _ENCRYPTED: Final = re.compile(r'{"key_id": "([^"]*)", "encrypted": "[^"]*$')  # the beginning of a long one
-_NOT_DONE: Final = {"retry": "Not dead, or its unique key is taken", "cancel": "Already finished"}
+_SKIPPED_LABELS: Final = {"retry": "Not dead, or its unique key is taken", "cancel": "Already finished"}
 
 
 class LimitedPaginator(Paginator):  # type: ignore[type-arg]  # Django's own class takes no arguments at run time
     """Counts no further than MOST_COUNTED: the history may have millions of jobs."""
 
     @cached_property
-    def _found(self) -> int:
+    def _probed_count(self) -> int:
         objects: Any = self.object_list
         return int(objects.values("pk")[: MOST_COUNTED + 1].count())
 
     @cached_property
     def count(self) -> int:
         """How many objects there are, at most MOST_COUNTED."""
-        return min(self._found, MOST_COUNTED)
+        return min(self._probed_count, MOST_COUNTED)
 
     @property
     def is_capped(self) -> bool:
         """Whether there are more objects than `count`."""
-        return self._found > MOST_COUNTED
+        return self._probed_count > MOST_COUNTED
 
 
 class QueueAdminBase(Base):
@@ -108,24 +108,29 @@ class QueueAdminBase(Base):
         return super().get_queryset(request).using(queue_alias())
 
     def command(
-        self, request: HttpRequest, objects: Iterable[Model], do: Callable[[Model], object], did: str, not_done: str
+        self,
+        request: HttpRequest,
+        objects: Iterable[Model],
+        action: Callable[[Model], object],
+        done_label: str,
+        skipped_label: str,
     ) -> None:
-        """Apply a command to each of *objects*, and report how many it changed. *did* is the verb for that."""
+        """Apply a command to each of *objects*, and report how many it changed. *done_label* is the verb for that."""
         changed = unchanged = 0
         for instance in objects:
             try:
-                if do(instance) is False:
+                if action(instance) is False:
                     unchanged += 1
                     continue
             except SupervisorError as error:
                 self.message_user(request, f"{instance}: {clean(error)}", messages.ERROR)
                 continue
             changed += 1
-            self.log_change(request, instance, f"{did}.")
+            self.log_change(request, instance, f"{done_label}.")
         if changed:
-            self.message_user(request, f"{did}: {changed}", messages.SUCCESS)
+            self.message_user(request, f"{done_label}: {changed}", messages.SUCCESS)
         if unchanged:
-            self.message_user(request, f"{not_done}: {unchanged}", messages.WARNING)
+            self.message_user(request, f"{skipped_label}: {unchanged}", messages.WARNING)
 
 
 class JobListFilter(admin.ListFilter):
@@ -136,8 +141,10 @@ class JobListFilter(admin.ListFilter):
 
     def __init__(self, request: HttpRequest, params: dict[str, Any], model: Any, model_admin: Any) -> None:
         super().__init__(request, params, model, model_admin)
-        given = {name: params.pop(name, [""]) for name in CONDITIONS}
-        texts = {name: ",".join(each) if CONDITIONS[name].many else each[-1] for name, each in given.items()}
+        values_by_name = {name: params.pop(name, [""]) for name in CONDITIONS}
+        texts = {
+            name: ",".join(values) if CONDITIONS[name].many else values[-1] for name, values in values_by_name.items()
+        }
         self.texts = {name: text if CONDITIONS[name].exact else text.strip() for name, text in texts.items()}
         self.search = request.GET.get("q", "")
         self.has_lookups = bool(params)
@@ -152,11 +159,13 @@ class JobListFilter(admin.ListFilter):
 
     def choices(self, changelist: Any) -> Iterator[Any]:
         """The fields. One whose values are all known is a list to choose from."""
-        adapter, schema = adapters.of(queue_connection()), queue_schema(None)
+        adapter = adapters.of(queue_connection())
+        schema = queue_schema(None)
         status.register_lanes(adapter.driver, schema)
-        known: Any = adapter.run(filter_choices.choices(schema))
+        known_values: Any = adapter.run(filter_choices.choices(schema))
         for name, condition in CONDITIONS.items():
-            text, values = self.texts[name], known.get(name, [])
+            text = self.texts[name]
+            values = known_values.get(name, [])
             yield {
                 "name": name,
                 "label": name.replace("_", " "),
@@ -164,7 +173,7 @@ class JobListFilter(admin.ListFilter):
                 "text": text,
                 "known": [(value, clean(value)) for value in dict.fromkeys([*values, text]) if value and values],
                 "is_list": 0 < len(values) < filter_choices.MOST_NAMES,
-                "is_folded": not text and name not in _COMMON,
+                "is_folded": not text and name not in _COMMON_CONDITIONS,
             }
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
@@ -176,11 +185,11 @@ class JobListFilter(admin.ListFilter):
                 return queryset
             return queryset.filter(pk__gte=admin_search.window_start(MOST_COUNTED + 1))
         try:
-            wanted = select(from_texts(texts), any_name=True)
+            selection = select(from_texts(texts), any_name=True)
         except InvalidJob as error:
             messages.error(request, f"{error.field.replace('_', ' ')} {error.reason}")
             return queryset.none()
-        ids: Any = adapters.of(queue_connection()).run(paging.latest(queue_schema(None), wanted, MOST_COUNTED + 1))
+        ids: Any = adapters.of(queue_connection()).run(paging.latest(queue_schema(None), selection, MOST_COUNTED + 1))
         if len(ids) > MOST_COUNTED:
             messages.warning(
                 request,
@@ -204,9 +213,9 @@ class JobAdmin(QueueAdminBase):
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
         """The jobs without their JSON: it may be large, and SQL can store what Python cannot read."""
-        added = {name: RawSQL(name, ()) for name in job_columns.ADDED}  # noqa: S611 - names of our columns
-        added["waiting"] = RawSQL(render("{row_is_waiting}", queue_schema(None)), ())  # noqa: S611 - a constant
-        return super().get_queryset(request).defer("payload", "headers").annotate(**added)
+        annotations = {name: RawSQL(name, ()) for name in job_columns.ADDED}  # noqa: S611 - names of our columns
+        annotations["waiting"] = RawSQL(render("{row_is_waiting}", queue_schema(None)), ())  # noqa: S611 - a constant
+        return super().get_queryset(request).defer("payload", "headers").annotate(**annotations)
 
     @admin.display(description="status")
     def status_(self, job: Any) -> str:
@@ -216,8 +225,8 @@ class JobAdmin(QueueAdminBase):
     @admin.display(description="more")
     def more(self, job: Job) -> str:
         """The columns that the model has no fields for."""
-        shown = job_columns.shown(vars(job))
-        return clean("; ".join(f"{name.replace('_', ' ')}: {', '.join(texts)}" for name, texts in shown.items()))
+        columns = job_columns.shown(vars(job))
+        return clean("; ".join(f"{name.replace('_', ' ')}: {', '.join(texts)}" for name, texts in columns.items()))
 
     @admin.display(description="kind")
     def kind_(self, job: Job) -> str:
@@ -253,63 +262,79 @@ class JobAdmin(QueueAdminBase):
     def commands(self, request: HttpRequest) -> dict[str, type[JobCommand]]:
         """The commands that the user may give, by the names of their actions."""
         user: Any = request.user
-        allowed = (kind for kind in COMMANDS if user.has_perm(f"supervisor.{kind.permission}_job"))
-        return {kind.name.partition("-")[0]: kind for kind in allowed}
+        allowed = (
+            command_class for command_class in COMMANDS if user.has_perm(f"supervisor.{command_class.permission}_job")
+        )
+        return {command_class.name.partition("-")[0]: command_class for command_class in allowed}
 
     def get_actions(self, request: HttpRequest, action_location: Any = None) -> dict[str, Any]:
         """An action for each command, in the list of jobs. Django 6.1 also asks for those of one job's page."""
         if action_location is not None and action_location.name != "CHANGE_LIST":
             return {}
         return super().get_actions(request) | {
-            name: (partial(JobAdmin.give, kind=kind), name, _label(kind, "selected jobs"))
-            for name, kind in self.commands(request).items()
+            name: (
+                partial(JobAdmin.run_job_command, command_class=command_class),
+                name,
+                _label(command_class, "selected jobs"),
+            )
+            for name, command_class in self.commands(request).items()
         }
 
-    def give(self, request: HttpRequest, jobs: Iterable[Any], kind: type[JobCommand]) -> HttpResponse | None:
+    def run_job_command(
+        self, request: HttpRequest, jobs: Iterable[Any], command_class: type[JobCommand]
+    ) -> HttpResponse | None:
         """Give a command for *jobs*. If it is final, or reverses or repeats steps, first ask on a page."""
-        upto = request.POST.get("_sure", "")
+        max_id = request.POST.get("_sure", "")
         if isinstance(jobs, QuerySet):
             # Leave out jobs that were added after the question, and those beyond the last page of the list.
-            jobs = (jobs.filter(pk__lte=int(upto[:20])) if upto.isdecimal() else jobs)[:MOST_COUNTED]
-        if "_sure" not in request.POST and (question := self.question(request, jobs, kind)) is not None:
-            return question
+            jobs = (jobs.filter(pk__lte=int(max_id[:20])) if max_id.isdecimal() else jobs)[:MOST_COUNTED]
+        if (
+            "_sure" not in request.POST
+            and (confirmation_page := self.confirmation_page(request, jobs, command_class)) is not None
+        ):
+            return confirmation_page
 
         # All in one command: if they went one by one, the end of one could start another.
-        chosen, changed = list(jobs), [0]
-        operation = _chosen(request, kind).carry_out(
+        selected_jobs = list(jobs)
+        changed_counts = [0]
+        operation = _build_command(request, command_class).carry_out(
             queue_schema(None),
-            sorted(job.pk for job in chosen),
-            watch=lambda so_far, _: changed.append(so_far.done + so_far.asked),
+            sorted(job.pk for job in selected_jobs),
+            watch=lambda progress, _: changed_counts.append(progress.done + progress.asked),
         )
         try:
             answer: Any = adapters.of(queue_connection()).run(operation)
         except SupervisorError as error:
-            self.message_user(request, f"Stopped after {changed[-1]:,} of the jobs: {clean(error)}", messages.ERROR)
+            self.message_user(
+                request, f"Stopped after {changed_counts[-1]:,} of the jobs: {clean(error)}", messages.ERROR
+            )
             return None
-        unchanged = {*answer.left, *answer.missing}
-        reasons = ", or ".join(filter(None, (kind.unfit, kind.why_left)))
-        not_done = _NOT_DONE.get(kind.name, f"Skipped ({reasons})")
-        self.command(request, chosen, lambda job: job.pk not in unchanged, kind.past, not_done)
+        unchanged_ids = {*answer.left, *answer.missing}
+        reasons = ", or ".join(filter(None, (command_class.unfit, command_class.why_left)))
+        skipped_label = _SKIPPED_LABELS.get(command_class.name, f"Skipped ({reasons})")
+        self.command(request, selected_jobs, lambda job: job.pk not in unchanged_ids, command_class.past, skipped_label)
         return None
 
-    def question(self, request: HttpRequest, jobs: Iterable[Any], kind: type[JobCommand]) -> HttpResponse | None:
+    def confirmation_page(
+        self, request: HttpRequest, jobs: Iterable[Any], command_class: type[JobCommand]
+    ) -> HttpResponse | None:
         """The page that asks before a command for *jobs*, or None if the command needs no confirmation."""
         ids = list(jobs.values_list("pk", flat=True)) if isinstance(jobs, QuerySet) else [job.pk for job in jobs]
         try:
-            found: Any = adapters.of(queue_connection()).run(
-                consequences.preview(queue_schema(None), _chosen(request, kind), ids)
+            preview: Any = adapters.of(queue_connection()).run(
+                consequences.preview(queue_schema(None), _build_command(request, command_class), ids)
             )
         except SupervisorError as error:
             self.message_user(request, f"Nothing was changed: {clean(error)}", messages.ERROR)
             return HttpResponseRedirect(request.get_full_path())
-        if not (kind.final or found.lines):
+        if not (command_class.final or preview.lines):
             return None
         context = self.admin_site.each_context(request) | {
-            "title": f"{kind.verb.capitalize()} {len(ids):,} of the jobs?",
-            "effect": kind.effect,
-            "final": kind.final,
-            "choices": CHOICES if found.has_choice and request.POST.get("_dependent") not in CHOICES else {},
-            "consequences": [clean(line) for line in found.lines],
+            "title": f"{command_class.verb.capitalize()} {len(ids):,} of the jobs?",
+            "effect": command_class.effect,
+            "final": command_class.final,
+            "choices": CHOICES if preview.has_choice and request.POST.get("_dependent") not in CHOICES else {},
+            "consequences": [clean(line) for line in preview.lines],
             "fields": [(name, value) for name in request.POST for value in request.POST.getlist(name)],
             "upto": max(ids, default=0),
         }
@@ -317,11 +342,17 @@ class JobAdmin(QueueAdminBase):
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         """What is shown of one job."""
-        shown = [field.name for field in Job._meta.fields if field.name not in ("payload", "headers", "last_error")]
-        more = ["more"] if obj is not None and self.more(obj) else []
-        filled = [name for name in shown if getattr(obj, name, None) not in (None, "")]
-        fields = ["status_" if name == "status" else name for name in filled]
-        return [*fields[:_BEFORE_PAYLOAD], "payload_", *fields[_BEFORE_PAYLOAD:], *more, "headers_"]
+        names = [field.name for field in Job._meta.fields if field.name not in ("payload", "headers", "last_error")]
+        extra_fields = ["more"] if obj is not None and self.more(obj) else []
+        names_with_values = [name for name in names if getattr(obj, name, None) not in (None, "")]
+        fields = ["status_" if name == "status" else name for name in names_with_values]
+        return [
+            *fields[:_FIELDS_BEFORE_PAYLOAD],
+            "payload_",
+            *fields[_FIELDS_BEFORE_PAYLOAD:],
+            *extra_fields,
+            "headers_",
+        ]
 
     def get_readonly_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         """All fields are read-only."""
@@ -330,12 +361,12 @@ class JobAdmin(QueueAdminBase):
     @admin.display(description="payload")
     def payload_(self, job: Job) -> str:
         """The payload as JSON."""
-        return _json(job, "payload")
+        return _format_json(job, "payload")
 
     @admin.display(description="headers")
     def headers_(self, job: Job) -> str:
         """The headers as JSON."""
-        return _json(job, "headers")
+        return _format_json(job, "headers")
 
     @method_decorator(csrf_protect)
     def change_view(
@@ -345,67 +376,77 @@ class JobAdmin(QueueAdminBase):
         job = self.get_object(request, object_id)
         commands = self.commands(request)
         if request.method == "POST":
-            kind = next((kind for name, kind in commands.items() if f"_{name}" in request.POST), None)
-            if job is None or kind is None:
+            command_class = next(
+                (command_class for name, command_class in commands.items() if f"_{name}" in request.POST), None
+            )
+            if job is None or command_class is None:
                 raise PermissionDenied
-            return self.give(request, [job], kind) or HttpResponseRedirect(
+            return self.run_job_command(request, [job], command_class) or HttpResponseRedirect(
                 request.path if self.get_object(request, object_id) else "../../"
             )
-        more = {**(extra_context or {}), "title": "Job"}
+        context = {**(extra_context or {}), "title": "Job"}
         if job is not None and self.has_view_permission(request, job):
-            fitting = {name: _label(kind, "this job") for name, kind in commands.items() if job.status in kind.statuses}
-            if "compensate" in fitting and not _is_held(job):
-                del fitting["compensate"]
-            more |= {"story": _story(job), "commands": fitting, **_last_error(job)}
-        return super().change_view(request, object_id, form_url, more)
+            applicable_commands = {
+                name: _label(command_class, "this job")
+                for name, command_class in commands.items()
+                if job.status in command_class.statuses
+            }
+            if "compensate" in applicable_commands and not _is_compensation_held(job):
+                del applicable_commands["compensate"]
+            context |= {"story": _event_history(job), "commands": applicable_commands, **_last_error(job)}
+        return super().change_view(request, object_id, form_url, context)
 
 
-def _chosen(request: HttpRequest, kind: type[JobCommand]) -> JobCommand:
+def _build_command(request: HttpRequest, command_class: type[JobCommand]) -> JobCommand:
     """The command, with the operator's choice about dependent work."""
     choice = request.POST.get("_dependent")
-    return RetryJobs(dependent=choice) if kind is RetryJobs and choice in CHOICES else kind()
+    return RetryJobs(dependent=choice) if command_class is RetryJobs and choice in CHOICES else command_class()
 
 
-def _label(kind: type[JobCommand], jobs: str) -> str:
-    return f"{kind.verb.capitalize()} {jobs}{' to run now' if kind.name == 'reschedule' else ''}"
+def _label(command_class: type[JobCommand], jobs: str) -> str:
+    return f"{command_class.verb.capitalize()} {jobs}{' to run now' if command_class.name == 'reschedule' else ''}"
 
 
-def _is_held(job: Any) -> bool:
+def _is_compensation_held(job: Any) -> bool:
     row = operator.show_job(adapters.of(queue_connection()).driver, queue_schema(None), job.pk, most=0)
     return row is not None and bool(row["compensation_held"])
 
 
 def _last_error(job: Any) -> dict[str, str]:
-    first, _, rest = shorten_traceback(job.last_error or "").strip().partition("\n")
-    return {"last_error": clean(first), "traceback": rest}
+    summary, _, traceback = shorten_traceback(job.last_error or "").strip().partition("\n")
+    return {"last_error": clean(summary), "traceback": traceback}
 
 
-def _story(job: Any) -> list[dict[str, Any]]:
-    conn, schema = adapters.of(queue_connection()).driver, queue_schema(None)
-    found = describe(conn, schema, job.pk, max_bytes=_MOST_BYTES, max_steps=_MOST_STEPS, max_chars=_MOST_OF_VALUE)
-    if found is None:
+def _event_history(job: Any) -> list[dict[str, Any]]:
+    conn = adapters.of(queue_connection()).driver
+    schema = queue_schema(None)
+    description = describe(
+        conn, schema, job.pk, max_bytes=_MAX_JSON_BYTES, max_steps=_MAX_STEPS, max_chars=_MAX_VALUE_LENGTH
+    )
+    if description is None:
         return []
-    row = {**found.row, "steps": found.steps, "follow_up_kind": found.follow_up_kind}  # without messages
+    # Messages are left out.
+    row = {**description.row, "steps": description.steps, "follow_up_kind": description.follow_up_kind}
     return [
         {"at": step.at, "text": clean(step.text), "error": shorten_traceback(step.error or "")}
         for step in tell(row, operator.now(conn, schema)).steps
     ]
 
 
-def _json(job: Job, column: str) -> str:
+def _format_json(job: Job, column: str) -> str:
     """The beginning of a column of JSON. What Python cannot read is shown as the database writes it."""
-    beginning = Left(Cast(column, TextField()), _MOST_BYTES + 1)
+    beginning = Left(Cast(column, TextField()), _MAX_JSON_BYTES + 1)
     text = Job.objects.using(queue_alias()).filter(pk=job.pk).values_list(beginning, flat=True).first() or "null"
     with suppress(RecursionError, ValueError):
         value = json.loads(text)
         if (key_id := key_of(value)) is not None:
             return f"encrypted with key {clean(key_id)}"
         text = json.dumps(value, indent=2, ensure_ascii=False, allow_nan=False)
-    if len(text) > _MOST_BYTES:
+    if len(text) > _MAX_JSON_BYTES:
         encrypted = _ENCRYPTED.match(text)
         if encrypted:
             return f"encrypted with key {clean(encrypted[1])}"
-        text = f"{text[:_MOST_BYTES]}... (more than {_MOST_BYTES} characters)"
+        text = f"{text[:_MAX_JSON_BYTES]}... (more than {_MAX_JSON_BYTES} characters)"
     return format_html("<pre>{}</pre>", text)
 
 
@@ -455,11 +496,11 @@ class ScheduleAdmin(QueueAdminBase):
     @admin.action(permissions=["change"], description="Pause selected schedules")
     def pause(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
         """Pause the schedules: they add no jobs until they are resumed."""
-        by = _user(request)
+        username = _username(request)
         self.command(
             request,
             queryset,
-            lambda instance: schedule_commands.pause_schedule(queue_connection(), instance.pk, by=by),
+            lambda instance: schedule_commands.pause_schedule(queue_connection(), instance.pk, by=username),
             "Paused",
             "Already paused",
         )
@@ -478,11 +519,11 @@ class ScheduleAdmin(QueueAdminBase):
     @admin.action(permissions=["change"], description="Run selected schedules now")
     def run(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
         """Add a job for each schedule now."""
-        by = _user(request)
+        username = _username(request)
         self.command(
             request,
             queryset,
-            lambda instance: schedule_commands.run_schedule(queue_connection(), instance.pk, by=by).created,
+            lambda instance: schedule_commands.run_schedule(queue_connection(), instance.pk, by=username).created,
             "Enqueued a job",
             "Another job has its unique key",
         )
@@ -503,10 +544,10 @@ class QueueAdmin(QueueAdminBase):
         if not self.has_view_or_change_permission(request):
             raise PermissionDenied
         if request.method == "POST":
-            return self._changed(request)
+            return self._pause_or_resume(request)
         conn = adapters.of(queue_connection()).driver
-        found = status.depths(conn, queue_schema(None), most=MOST_COUNTED)
-        ages = [depth.counted_s_ago for depth in found if depth.counted_s_ago is not None]
+        depths = status.depths(conn, queue_schema(None), most=MOST_COUNTED)
+        ages = [depth.counted_s_ago for depth in depths if depth.counted_s_ago is not None]
         return TemplateResponse(
             request,
             "admin/supervisor/queue/change_list.html",
@@ -522,49 +563,51 @@ class QueueAdmin(QueueAdminBase):
                         "name": depth.queue,
                         "shown": clean(depth.queue),
                         "paused": depth.paused,
-                        "numbers": [_count(depth, name) for name in ("due", "running", "scheduled", "waiting", "dead")],
+                        "numbers": [
+                            _format_count(depth, name) for name in ("due", "running", "scheduled", "waiting", "dead")
+                        ],
                         "oldest": length(depth.oldest_due_s) if depth.oldest_due_s else "",
-                        "limits": _limits(depth),
+                        "limits": _format_limits(depth),
                     }
-                    for depth in found
+                    for depth in depths
                 ],
             },
         )
 
-    def _changed(self, request: HttpRequest) -> HttpResponse:
+    def _pause_or_resume(self, request: HttpRequest) -> HttpResponse:
         if not self.has_change_permission(request):
             raise PermissionDenied
-        for name, do, did, not_done in (
+        for name, action, done_label, skipped_label in (
             ("_pause", queue_commands.pause_queue, "Paused", "Already paused"),
             ("_resume", queue_commands.resume_queue, "Resumed", "Not paused"),
         ):
             if name in request.POST:
-                by = {"by": _user(request)} if name == "_pause" else {}
+                user_option = {"by": _username(request)} if name == "_pause" else {}
                 queue = Queue(name=request.POST[name])
                 self.command(
                     request,
                     [queue],
-                    lambda instance: do(queue_connection(), instance.pk, **by),  # noqa: B023
-                    did,
-                    not_done,
+                    lambda instance: action(queue_connection(), instance.pk, **user_option),  # noqa: B023
+                    done_label,
+                    skipped_label,
                 )
         return HttpResponseRedirect(request.path)
 
 
-def _count(depth: status.QueueDepth, name: str) -> str:
-    found = getattr(depth, name)
-    text = "?" if found is None else f"{found}{'+' if name in depth.at_least else ''}"
+def _format_count(depth: status.QueueDepth, name: str) -> str:
+    count = getattr(depth, name)
+    text = "?" if count is None else f"{count}{'+' if name in depth.at_least else ''}"
     if name != "waiting" or text == "0":
         return text
     query = urlencode({"queue": depth.queue, "status": name})
     return format_html('<a href="../job/?{}">{}</a>', query, text)
 
 
-def _limits(depth: status.QueueDepth) -> str:
+def _format_limits(depth: status.QueueDepth) -> str:
     running = f"{depth.max_running} at once" if depth.max_running else None
     return ", ".join(filter(None, (running, rate(depth.rate_limit, depth.rate_period_s))))
 
 
-def _user(request: HttpRequest) -> str:
+def _username(request: HttpRequest) -> str:
     """The name of the user, as commands store it: at most 200 bytes."""
     return clean(request.user.get_username()).encode()[:200].decode(errors="ignore")

@@ -23,41 +23,42 @@ WINDOW: Final = 10_000
 """How many jobs of each table one statement searches for a part of a kind."""
 
 
-def window_start(window: int, upto: int = _HIGHEST_ID) -> int:
-    """An id from which on there are the latest *window* jobs up to *upto*, and at most three times as many.
+def window_start(window: int, max_id: int = _HIGHEST_ID) -> int:
+    """An id from which on there are the latest *window* jobs up to *max_id*, and at most three times as many.
 
     Without such a bound, ordering the view of all jobs by id reads the whole table of queued jobs.
     """
-    operation = paging.window_start(queue_schema(None), Selection(STATUSES), upto, window)
+    operation = paging.window_start(queue_schema(None), Selection(STATUSES), max_id, window)
     start: Any = adapters.of(queue_connection()).run(operation)
     return int(start)
 
 
 def condition(term: str) -> Q:
     """The condition that a job matches *term*."""
-    held = render("select job_id from {schema}.unique_hold where unique_key = %s", queue_schema(None))
-    by_key = Q(unique_key=term) | Q(pk__in=RawSQL(held, [term]))  # noqa: S611 - a constant
+    holder_query = render("select job_id from {schema}.unique_hold where unique_key = %s", queue_schema(None))
+    by_key = Q(unique_key=term) | Q(pk__in=RawSQL(holder_query, [term]))  # noqa: S611 - a constant
     return Q(kind__icontains=term) | by_key | Q(pk__in=_as_ids(term))
 
 
-def candidates(jobs: QuerySet[Any], term: str, most: int) -> list[int]:
-    """Ids that include the *most* latest of *jobs* that match *term*."""
-    adapter, schema = adapters.of(queue_connection()), queue_schema(None)
-    by_key: Any = adapter.run(paging.latest(schema, Selection(STATUSES, {"key": term}), most))
-    known: Any = adapter.run(filter_choices.choices(schema))
-    kinds = known["kind"]
+def candidates(jobs: QuerySet[Any], term: str, limit: int) -> list[int]:
+    """Ids that include the *limit* latest of *jobs* that match *term*."""
+    adapter = adapters.of(queue_connection())
+    schema = queue_schema(None)
+    by_key: Any = adapter.run(paging.latest(schema, Selection(STATUSES, {"key": term}), limit))
+    choices: Any = adapter.run(filter_choices.choices(schema))
+    kinds = choices["kind"]
     may_match = len(kinds) == filter_choices.MOST_NAMES or any(term.upper() in kind.upper() for kind in kinds)
     matching = jobs.filter(kind__icontains=term).order_by("-pk").values_list("pk", flat=True)
-    exact = [*jobs.filter(pk__in=_as_ids(term)).values_list("pk", flat=True), *by_key]
+    exact_ids = [*jobs.filter(pk__in=_as_ids(term)).values_list("pk", flat=True), *by_key]
     by_kind: list[int] = []
-    upto = _HIGHEST_ID
-    while upto > 0 and len(by_kind) < most:
-        start = window_start(WINDOW, upto)
-        by_kind += matching.filter(pk__range=(start, upto))[: most - len(by_kind)]
-        if exact and not (may_match or by_kind):
+    max_id = _HIGHEST_ID
+    while max_id > 0 and len(by_kind) < limit:
+        start = window_start(WINDOW, max_id)
+        by_kind += matching.filter(pk__range=(start, max_id))[: limit - len(by_kind)]
+        if exact_ids and not (may_match or by_kind):
             break
-        upto = start - 1
-    return exact + by_kind
+        max_id = start - 1
+    return exact_ids + by_kind
 
 
 def _as_ids(term: str) -> list[int]:

@@ -18,13 +18,13 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from supervisor.adapters.django import address
 from supervisor.db.queries.database_identity import BehindAddress, identify
 from supervisor.db.statements import queue_schema
-from supervisor.django.database import LABEL, belongs, database_name, has_tenant_databases, queue_alias
+from supervisor.django.database import LABEL, allows_queue, database_name, has_tenant_databases, queue_alias
 
 SHARING_REMEDY: Final = (
     f"Give each tenant a database of its own. Alternatively, make allow_migrate allow the app {LABEL!r} in only one "
     "alias, and pass the tenant in a job header (docs/tenants.md)"
 )
-_AT_ONCE: Final = 32
+_MAX_THREADS: Final = 32
 
 
 def queues() -> list[str]:
@@ -32,66 +32,81 @@ def queues() -> list[str]:
 
     Unless the router gives each tenant a database, only queues count that a service has run, or that have jobs.
     """
-    usual = queue_alias()
-    others = [alias for alias in connections if alias != usual and belongs(alias)]
-    if not others or not belongs(usual):
-        return [usual]
-    tenants, answers = has_tenant_databases(), _ask([usual, *others])
+    usual_alias = queue_alias()
+    other_aliases = [alias for alias in connections if alias != usual_alias and allows_queue(alias)]
+    if not other_aliases or not allows_queue(usual_alias):
+        return [usual_alias]
+    has_tenants = has_tenant_databases()
+    databases = _identify_databases([usual_alias, *other_aliases])
 
-    def is_named_so(alias: str) -> bool:
-        return (one := answers[alias]) is not None and one.identity.name == database_name(alias)
+    def matches_database_name(alias: str) -> bool:
+        return (database := databases[alias]) is not None and database.identity.name == database_name(alias)
 
-    found: dict[object, str] = {}
-    for alias in [usual, *sorted(others, key=is_named_so, reverse=True)]:
-        one = answers[alias]
-        if alias == usual or (tenants if one is None else not one.standby and (tenants or one.in_use)):
-            found.setdefault(_database(alias) if one is None else one.identity.place, alias)
-    return list(found.values())
+    alias_by_database: dict[object, str] = {}
+    for alias in [usual_alias, *sorted(other_aliases, key=matches_database_name, reverse=True)]:
+        database = databases[alias]
+        counts_as_queue = has_tenants if database is None else not database.standby and (has_tenants or database.in_use)
+        if alias == usual_alias or counts_as_queue:
+            alias_by_database.setdefault(_database_key(alias) if database is None else database.identity.place, alias)
+    return list(alias_by_database.values())
 
 
-def are_same(alias: str, other: str) -> bool:
+def are_same_database(alias: str, other_alias: str) -> bool:
     """Whether DATABASES shows that the two aliases are one database."""
-    return _database(alias) == _database(other)
+    return _database_key(alias) == _database_key(other_alias)
 
 
-def sharing_by_settings(alias: str) -> str | None:
+def sharing_problem_in_settings(alias: str) -> str | None:
     """Why *alias* cannot have a worker of its own, if DATABASES alone shows that."""
-    for other in connections:
-        if are_same(other, alias) and _path(other) != _path(alias) and belongs(other):
-            return _problem(alias, other)
+    for other_alias in connections:
+        if (
+            are_same_database(other_alias, alias)
+            and _search_path(other_alias) != _search_path(alias)
+            and allows_queue(other_alias)
+        ):
+            return _describe_sharing(alias, other_alias)
     return None
 
 
-def sharing(alias: str) -> str | None:
+def find_sharing_problem(alias: str) -> str | None:
     """Why *alias* cannot have a worker of its own. A role or another host may hide that, so the server is asked too.
 
     Only the default database is compared in that way: any other has a name, and refuses a second one.
     """
-    if (problem := sharing_by_settings(alias)) or alias == DEFAULT_DB_ALIAS or not belongs(DEFAULT_DB_ALIAS):
+    if (
+        (problem := sharing_problem_in_settings(alias))
+        or alias == DEFAULT_DB_ALIAS
+        or not allows_queue(DEFAULT_DB_ALIAS)
+    ):
         return problem
-    ours, theirs = _ask([alias, DEFAULT_DB_ALIAS]).values()
-    if ours and theirs and ours.identity.place == theirs.identity.place and ours.schemas != theirs.schemas:
-        return _problem(alias, DEFAULT_DB_ALIAS)
+    database, default = _identify_databases([alias, DEFAULT_DB_ALIAS]).values()
+    if (
+        database
+        and default
+        and database.identity.place == default.identity.place
+        and database.schemas != default.schemas
+    ):
+        return _describe_sharing(alias, DEFAULT_DB_ALIAS)
     return None
 
 
-def _problem(alias: str, other: str) -> str:
+def _describe_sharing(alias: str, other_alias: str) -> str:
     return (
-        f"The aliases {alias!r} and {other!r} differ by search_path, but point to the same database and so share one "
-        "queue. A worker would run the jobs of both aliases against the tables of only one"
+        f"The aliases {alias!r} and {other_alias!r} differ by search_path, but point to the same database and so share "
+        "one queue. A worker would run the jobs of both aliases against the tables of only one"
     )
 
 
-def _ask(aliases: list[str]) -> dict[str, BehindAddress | None]:
+def _identify_databases(aliases: list[str]) -> dict[str, BehindAddress | None]:
     addresses = [address(connections[alias]) for alias in aliases]
-    with ThreadPoolExecutor(_AT_ONCE) as pool:
+    with ThreadPoolExecutor(_MAX_THREADS) as pool:
         return dict(zip(aliases, pool.map(partial(identify, schema=queue_schema(None)), addresses), strict=True))
 
 
-def _database(alias: str) -> tuple[str, ...]:
-    given = connections.settings[alias]
-    return (*(str(given[key]) for key in ("HOST", "PORT", "NAME")), str(given["OPTIONS"].get("service")))
+def _database_key(alias: str) -> tuple[str, ...]:
+    settings = connections.settings[alias]
+    return (*(str(settings[key]) for key in ("HOST", "PORT", "NAME")), str(settings["OPTIONS"].get("service")))
 
 
-def _path(alias: str) -> list[str]:
+def _search_path(alias: str) -> list[str]:
     return re.findall(r"search[_-]path=((?:\\.|\S)+)", connections.settings[alias]["OPTIONS"].get("options", ""))

@@ -23,16 +23,16 @@ class SupervisorConfig(AppConfig):
 
     def __init__(self, app_name: str, app_module: Any) -> None:
         super().__init__(app_name, app_module)
-        from supervisor.django.settings import at_setup, current, export
-        from supervisor.django.settings_changes import copied
+        from supervisor.django.settings import current_settings, export, settings_at_setup
+        from supervisor.django.settings_changes import copy_containers
 
-        at_setup.update(copied(current()))
+        settings_at_setup.update(copy_containers(current_settings()))
         export()  # before the models are imported: the name of the schema is part of their tables' names
 
     def ready(self) -> None:
         """Register the system checks, and what is to follow each `migrate`, `flush`, request and connect."""
         from supervisor.django.checks import check_queue, check_schema
-        from supervisor.django.schema import after_migrate, empty
+        from supervisor.django.schema import after_migrate, empty_queue
         from supervisor.django.surrounding import note_request
         from supervisor.patches.django_flush import after_flush
         from supervisor.patches.django_nesting import number_blocks
@@ -45,4 +45,4 @@ class SupervisorConfig(AppConfig):
         connection_created.connect(number_blocks)
         for connection in connections.all(initialized_only=True):
             number_blocks(connection)
-        after_flush(empty)
+        after_flush(empty_queue)

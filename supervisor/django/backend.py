@@ -30,7 +30,7 @@ from supervisor.client.enqueueing import enqueue
 from supervisor.db.queries import tasks as tasks_sql
 from supervisor.db.statements import queue_schema
 from supervisor.django import backport
-from supervisor.django.declaration import FOR_JOBS, Task, options_of
+from supervisor.django.declaration import JOB_OPTIONS, Task, options_of
 from supervisor.django.interface import (
     BaseTaskBackend,
     InvalidTask,
@@ -68,7 +68,7 @@ class Backend(BaseTaskBackend):
                 message += f" Add {task.queue_name!r} to the setting TASKS[{self.alias!r}]['QUEUES']."
             raise backport.error(InvalidTask, message) from None
         try:
-            NewJob(task.module_path, **job_options(self._job(task)))
+            NewJob(task.module_path, **job_options(self._job_options(task)))
         except InvalidJob as error:
             raise backport.error(InvalidTask, f"{task.module_path}: {error.field}: {error.reason}") from None
 
@@ -82,7 +82,7 @@ class Backend(BaseTaskBackend):
         databases, the innermost one is used, regardless of the router. A task is never enqueued on a replica. A task
         that you enqueue in `on_commit` goes to the database that just committed.
         """
-        payload, options = self._described(task, args, kwargs)
+        payload, options = self._payload_and_options(task, args, kwargs)
         try:
             database = enqueue_alias()
             refuse_task_in(database)
@@ -93,7 +93,7 @@ class Backend(BaseTaskBackend):
         if job.created and not _may_read(database, connections[database].settings_dict["USER"]):
             result = new_result(task, database, job.id, payload["args"], payload["kwargs"])
         else:
-            result = self._result(database, job.id)
+            result = self._fetch_result(database, job.id)
         if job.created:
             result = replace(result, task=task)
             backport.send("task_enqueued", type(self), result)
@@ -101,13 +101,15 @@ class Backend(BaseTaskBackend):
 
     def job_for(self, task: AnyTask[..., Any], args: Any, kwargs: Any) -> NewJob:
         """Describe the job that `enqueue` would add for *task*."""
-        payload, options = self._described(task, args, kwargs)
+        payload, options = self._payload_and_options(task, args, kwargs)
         try:
             return NewJob(task.module_path, payload, **job_options(options))
         except InvalidJob as error:
             raise backport.error(InvalidTask, f"{task.module_path}: {error.field}: {error.reason}") from None
 
-    def _described(self, task: AnyTask[..., Any], args: Any, kwargs: Any) -> tuple[dict[str, Any], dict[str, Any]]:
+    def _payload_and_options(
+        self, task: AnyTask[..., Any], args: Any, kwargs: Any
+    ) -> tuple[dict[str, Any], dict[str, Any]]:
         """The payload and the options of a job for *task*. Raises InvalidTask."""
         self.validate_task(task)
         if task_of(task.module_path) is None:
@@ -115,7 +117,7 @@ class Backend(BaseTaskBackend):
                 InvalidTask, f"{task.module_path} is not a task, so workers would not find it: decorate the function"
             )
         payload: dict[str, Any] = {"args": normalize_json(args), "kwargs": normalize_json(kwargs)}
-        options = self._job(task)
+        options = self._job_options(task)
         try:
             if keys := with_braces(options):
                 options |= filled(keys, encode(payload), arguments_of_call(task.func, task.takes_context))
@@ -131,16 +133,18 @@ class Backend(BaseTaskBackend):
                 raised if the id is a plain number that matches a task in both the router's database and the default
                 database.
         """
-        found = {}
+        results = {}
         for database, job_id in jobs_of(result_id):
             with suppress(TaskResultDoesNotExist):
-                found[f"{database}:{job_id}"] = self._result(database, job_id)
-        if len(found) > 1:
-            either = " or ".join(map(repr, found))
-            raise backport.error(TaskResultDoesNotExist, f"{result_id} matches tasks in two databases: use {either}")
-        if not found:
+                results[f"{database}:{job_id}"] = self._fetch_result(database, job_id)
+        if len(results) > 1:
+            alternatives = " or ".join(map(repr, results))
+            raise backport.error(
+                TaskResultDoesNotExist, f"{result_id} matches tasks in two databases: use {alternatives}"
+            )
+        if not results:
             raise backport.error(TaskResultDoesNotExist, result_id)
-        return found.popitem()[1]
+        return results.popitem()[1]
 
     def check(self, **kwargs: Any) -> list[Any]:
         """Run the system checks for this backend."""
@@ -148,34 +152,34 @@ class Backend(BaseTaskBackend):
 
         return check_backend(self.alias, self.options)
 
-    def _result(self, database: str, job_id: int) -> TaskResult[..., Any]:
-        found: Any = adapters.of(connections[database]).run(tasks_sql.job(queue_schema(None), job_id))
-        task = task_of(found["kind"]) if found else None
-        if found is None or task is None:
+    def _fetch_result(self, database: str, job_id: int) -> TaskResult[..., Any]:
+        job: Any = adapters.of(connections[database]).run(tasks_sql.job(queue_schema(None), job_id))
+        task = task_of(job["kind"]) if job else None
+        if job is None or task is None:
             raise backport.error(TaskResultDoesNotExist, str(job_id))
-        return read(found, task, self.alias, database)
+        return read(job, task, self.alias, database)
 
-    def _job(self, task: AnyTask[..., Any]) -> dict[str, Any]:
+    def _job_options(self, task: AnyTask[..., Any]) -> dict[str, Any]:
         """The options of a job for *task*."""
-        chosen = {name: value for name, value in options_of(task).items() if name in FOR_JOBS and value is not None}
-        if "after" in chosen:
-            chosen["after"] = [
-                _number(parent) if isinstance(parent, TaskResult) else parent for parent in chosen["after"]
+        options = {name: value for name, value in options_of(task).items() if name in JOB_OPTIONS and value is not None}
+        if "after" in options:
+            options["after"] = [
+                _job_id(parent) if isinstance(parent, TaskResult) else parent for parent in options["after"]
             ]
         run_at = task.run_after
         if run_at is not None and not settings.USE_TZ and timezone.is_naive(run_at):
             run_at = timezone.make_aware(run_at)
-        return {**combined(chosen, {}), "queue": task.queue_name, "priority": -task.priority, "run_at": run_at}
+        return {**combined(options, {}), "queue": task.queue_name, "priority": -task.priority, "run_at": run_at}
 
 
-def _number(result: TaskResult[..., Any]) -> int:
+def _job_id(result: TaskResult[..., Any]) -> int:
     return int(result.id.rpartition(":")[2])
 
 
 def _check_parents(task: AnyTask[..., Any], database: str) -> None:
     """Raise InvalidJob if *task* is to run after one of another database."""
     for parent in options_of(task).get("after") or ():
-        if isinstance(parent, TaskResult) and parent.id != result_id(database, _number(parent)):
+        if isinstance(parent, TaskResult) and parent.id != result_id(database, _job_id(parent)):
             raise InvalidJob("after", f"refers to the task {parent.id}, which is not in the database {database!r}")
 
 

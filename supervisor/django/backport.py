@@ -13,14 +13,14 @@ from typing import Any, Final
 
 from supervisor.django import interface
 
-_THEIR_NAMES: Final = {"InvalidTask": "InvalidTaskError"}
+_BACKPORT_NAMES: Final = {"InvalidTask": "InvalidTaskError"}
 
 
 def signals(name: str) -> list[Any]:
     """The signals of this *name*, such as task_started."""
-    ours = getattr(interface, name)
-    theirs = getattr(sys.modules.get("django_tasks.signals"), name, ours)
-    return [ours] if theirs is ours else [ours, theirs]
+    django_signal = getattr(interface, name)
+    backport_signal = getattr(sys.modules.get("django_tasks.signals"), name, django_signal)
+    return [django_signal] if backport_signal is django_signal else [django_signal, backport_signal]
 
 
 def send(name: str, sender: type, result: interface.TaskResult[..., Any]) -> None:
@@ -35,15 +35,18 @@ async def asend(name: str, sender: type, result: interface.TaskResult[..., Any])
         await signal.asend(sender, task_result=result)
 
 
-def error(ours: type[Exception], *args: object) -> Exception:
-    """An exception of the class *ours*, which is also one of the same class of the package."""
-    name = _THEIR_NAMES.get(ours.__name__, ours.__name__)
-    theirs = getattr(sys.modules.get("django_tasks.exceptions"), name, ours)
-    classes: Any = (ours, theirs)
-    return ours(*args) if theirs is ours else _both(*classes)(*args)
+def error(django_class: type[Exception], *args: object) -> Exception:
+    """An exception of the class *django_class*, which is also one of the same class of the package."""
+    name = _BACKPORT_NAMES.get(django_class.__name__, django_class.__name__)
+    backport_class = getattr(sys.modules.get("django_tasks.exceptions"), name, django_class)
+    classes: Any = (django_class, backport_class)
+    return django_class(*args) if backport_class is django_class else _combined_class(*classes)(*args)
 
 
 @cache
-def _both(ours: Any, theirs: Any) -> type[Exception]:
-    members = {"__module__": ours.__module__, "__reduce__": lambda made: (error, (ours, *made.args))}
-    return type(ours.__name__, (ours, theirs), members)
+def _combined_class(django_class: Any, backport_class: Any) -> type[Exception]:
+    members = {
+        "__module__": django_class.__module__,
+        "__reduce__": lambda instance: (error, (django_class, *instance.args)),
+    }
+    return type(django_class.__name__, (django_class, backport_class), members)

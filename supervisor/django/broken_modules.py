@@ -29,8 +29,8 @@ def loses_handlers(app: AppConfig, error: HandlersFailed) -> bool:
 
 def _lost_files(app: AppConfig, error: HandlersFailed) -> Iterator[Path]:
     """The module's files, the app's modules that they have not got to import, and the modules that have raised."""
-    place = Path(app.path, *error.module.removeprefix(f"{app.name}.").split("."))
-    for file in (place.with_suffix(".py"), *place.glob("*.py")):
+    module_path = Path(app.path, *error.module.removeprefix(f"{app.name}.").split("."))
+    for file in (module_path.with_suffix(".py"), *module_path.glob("*.py")):
         yield file
         for module, names in _IMPORT.findall(_source(file)):
             for name in re.findall(r"\w+", f"{module} {names}") if module.startswith((".", app.name)) else ():

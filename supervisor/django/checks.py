@@ -34,29 +34,38 @@ from django.conf import settings as project
 from django.core.checks import CheckMessage, Error, Warning
 from django.db import connections
 
-from supervisor.adapters.django import differs
+from supervisor.adapters.django import compare_databases
 from supervisor.db.schema.migrate import Installed, check_version
 from supervisor.db.statements import queue_schema, statement
 from supervisor.django import settings
-from supervisor.django.aliases import SHARING_REMEDY, sharing, sharing_by_settings
-from supervisor.django.database import belongs, has_tenant_databases, queue_alias, queue_connection, worker_database
+from supervisor.django.aliases import SHARING_REMEDY, find_sharing_problem, sharing_problem_in_settings
+from supervisor.django.database import (
+    allows_queue,
+    has_tenant_databases,
+    queue_alias,
+    queue_connection,
+    worker_database,
+)
 from supervisor.errors import HandlersFailed, SchemaMissing, SchemaTooNew, SettingsInvalid, SupervisorError
 from supervisor.model.handler import registry
 
-_LEVELS: Final = {1: "READ UNCOMMITTED", 2: "READ COMMITTED", 3: "REPEATABLE READ", 4: "SERIALIZABLE"}  # of psycopg
+# By the values of psycopg's IsolationLevel.
+_ISOLATION_LEVELS: Final = {1: "READ UNCOMMITTED", 2: "READ COMMITTED", 3: "REPEATABLE READ", 4: "SERIALIZABLE"}
 
 
 def check_queue(app_configs: Any = None, **_: Any) -> list[CheckMessage]:
     """Check the settings and the tasks of the project."""
-    found = [*_check_database(), *_check_settings(), *_check_tasks(), *_check_zones(), *check_address()]
-    return [*found, *_check_level(_level_of_settings()), *_check_driver(), *_check_sharing()]
+    messages = [*_check_database(), *_check_settings(), *_check_tasks(), *_check_zones(), *check_address()]
+    return [*messages, *_check_isolation_level(_configured_isolation_level()), *_check_driver(), *_check_sharing()]
 
 
 def _check_sharing() -> list[CheckMessage]:
-    return _shared(next(filter(None, map(sharing_by_settings, filter(belongs, connections))), None))
+    return _sharing_messages(
+        next(filter(None, map(sharing_problem_in_settings, filter(allows_queue, connections))), None)
+    )
 
 
-def _shared(problem: str | None) -> list[CheckMessage]:
+def _sharing_messages(problem: str | None) -> list[CheckMessage]:
     if problem is None:
         return []
     if has_tenant_databases():
@@ -83,15 +92,15 @@ def _check_database() -> list[CheckMessage]:
 
 def _check_driver() -> list[CheckMessage]:
     """Django prefers psycopg 3, so the installation of this package changes the driver of a psycopg2 project."""
-    installed = [name for name in ("psycopg2", "psycopg2-binary") if any(metadata.distributions(name=name))]
-    if not installed or not any(connection.vendor == "postgresql" for connection in connections.all()):
+    packages = [name for name in ("psycopg2", "psycopg2-binary") if any(metadata.distributions(name=name))]
+    if not packages or not any(connection.vendor == "postgresql" for connection in connections.all()):
         return []
     return [
         Warning(
-            f"{installed[0]} is installed, but Django uses psycopg 3, which pg-supervisor needs. Code written for "
+            f"{packages[0]} is installed, but Django uses psycopg 3, which pg-supervisor needs. Code written for "
             "psycopg2 fails on Django's connections: `in %s` with a tuple, copy_expert, psycopg2.extras, psycopg2.sql. "
             "An `except` for psycopg2's errors catches nothing there.",
-            hint=f"Change such code as docs/django.md says. Then uninstall {' and '.join(installed)}, or add this "
+            hint=f"Change such code as docs/django.md says. Then uninstall {' and '.join(packages)}, or add this "
             "check to SILENCED_SYSTEM_CHECKS if another library needs it.",
             id="supervisor.W006",
         )
@@ -100,27 +109,28 @@ def _check_driver() -> list[CheckMessage]:
 
 def _check_settings() -> list[CheckMessage]:
     from supervisor.settings import Settings
-    from supervisor.settings.environment import strangers
+    from supervisor.settings.environment import unknown_variable_warnings
 
-    given = settings.given()
-    if not given:
+    project_settings = settings.supervisor_settings()
+    if not project_settings:
         return []
-    found: list[CheckMessage] = [
-        Warning(line, id="supervisor.W002") for line in strangers(given, Settings.model_fields)
+    messages: list[CheckMessage] = [
+        Warning(line, id="supervisor.W002")
+        for line in unknown_variable_warnings(project_settings, Settings.model_fields)
     ]
     try:
         Settings.load()
     except SettingsInvalid as error:
         hint = "Change it in settings.py, or the environment variable of the same name. docs/settings.md lists them."
-        found += [Error(problem, hint=hint, id="supervisor.E002") for problem in error.problems]
-    return found
+        messages += [Error(problem, hint=hint, id="supervisor.E002") for problem in error.problems]
+    return messages
 
 
 def _check_tasks() -> list[CheckMessage]:
     from supervisor.django.discovery import declare_tasks, import_tasks, import_urls
 
     try:
-        skipped = import_tasks()
+        failures = import_tasks()
         import_urls()
         declare_tasks()
     except HandlersFailed as error:
@@ -130,12 +140,13 @@ def _check_tasks() -> list[CheckMessage]:
     hint = "Workers skip this module, unless Celery imports it. Fix the import if it has tasks that you need."
     return [
         Warning(f"{failure.module} cannot be imported: {failure.__cause__!r}", hint=hint, id="supervisor.W008")
-        for failure in skipped
+        for failure in failures
     ]
 
 
 def _check_zones() -> list[CheckMessage]:
-    zone, year = project.TIME_ZONE, datetime.now(UTC).year
+    zone = project.TIME_ZONE
+    year = datetime.now(UTC).year
     if not zone or not any(datetime(year, month, 1, tzinfo=ZoneInfo(zone)).utcoffset() for month in (1, 7)):
         return []
     return [
@@ -164,7 +175,7 @@ def check_address() -> list[CheckMessage]:
         url = Settings.load().database_url
     except SettingsInvalid:
         return []  # E002 reports it, and so does each command
-    difference = url and differs(connection, url.get_secret_value())
+    difference = url and compare_databases(connection, url.get_secret_value())
     if not difference:
         return []
     return [
@@ -177,17 +188,17 @@ def check_address() -> list[CheckMessage]:
     ]
 
 
-def _level_of_settings() -> str | None:
+def _configured_isolation_level() -> str | None:
     """The isolation level that DATABASES sets for the queue's database."""
     connection = queue_connection()
     options = connection.settings_dict["OPTIONS"] if connection.vendor == "postgresql" else {}
     if "isolation_level" in options:
-        return _LEVELS.get(options["isolation_level"])
-    found = re.search(r"default_transaction_isolation=\W*(repeatable|serializable)", options.get("options", ""), re.I)
-    return found and ("SERIALIZABLE" if found[1].lower() == "serializable" else "REPEATABLE READ")
+        return _ISOLATION_LEVELS.get(options["isolation_level"])
+    match = re.search(r"default_transaction_isolation=\W*(repeatable|serializable)", options.get("options", ""), re.I)
+    return match and ("SERIALIZABLE" if match[1].lower() == "serializable" else "REPEATABLE READ")
 
 
-def _check_level(level: str | None) -> list[CheckMessage]:
+def _check_isolation_level(level: str | None) -> list[CheckMessage]:
     if level in (None, "READ COMMITTED") or "supervisor.django.transactions" not in sys.modules:  # job_atomic is unused
         return []
     return [
@@ -202,40 +213,40 @@ def _check_level(level: str | None) -> list[CheckMessage]:
 
 def check_backend(alias: str, options: Iterable[str]) -> list[CheckMessage]:
     """Check the options of one entry of TASKS."""
-    from supervisor.django.declaration import KNOWN
+    from supervisor.django.declaration import TASK_OPTIONS
     from supervisor.django.interface import IN_DJANGO
 
-    found: list[CheckMessage] = [
+    messages: list[CheckMessage] = [
         Error(
             f"TASKS[{alias!r}]: OPTIONS has {name!r}, which is not an option.",
-            hint=f"The options are {', '.join(sorted(KNOWN))}.",
+            hint=f"The options are {', '.join(sorted(TASK_OPTIONS))}.",
             id="supervisor.E004",
         )
-        for name in sorted(set(options) - KNOWN)
+        for name in sorted(set(options) - TASK_OPTIONS)
     ]
     if not IN_DJANGO and find_spec("django_tasks") is not None and not apps.is_installed("django_tasks"):
-        found.append(
+        messages.append(
             Error(
                 "TASKS is set, but django_tasks is not an installed app.",
                 hint="Add 'django_tasks' to INSTALLED_APPS.",
                 id="supervisor.E005",
             )
         )
-    return found
+    return messages
 
 
 def check_schema(app_configs: Any = None, databases: Sequence[str] | None = None, **_: Any) -> list[CheckMessage]:
     """Check what only the database knows."""
-    found = [message for alias in databases or () if belongs(alias) for message in _check_version(alias)]
-    for alias in filter(belongs, databases or ()):
-        found += _shared(sharing(alias))
+    messages = [message for alias in databases or () if allows_queue(alias) for message in _check_version(alias)]
+    for alias in filter(allows_queue, databases or ()):
+        messages += _sharing_messages(find_sharing_problem(alias))
     alias = queue_alias()
-    if alias in (databases or ()) and belongs(alias) and _level_of_settings() is None:
+    if alias in (databases or ()) and allows_queue(alias) and _configured_isolation_level() is None:
         _check_tasks()  # they import job_atomic, and Django runs checks in any order
         with connections[alias].cursor() as cursor:
             cursor.execute("select upper(current_setting('default_transaction_isolation'))")
-            found += _check_level(cursor.fetchone()[0])
-    return found
+            messages += _check_isolation_level(cursor.fetchone()[0])
+    return messages
 
 
 def _check_version(alias: str) -> list[CheckMessage]:

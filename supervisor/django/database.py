@@ -30,8 +30,8 @@ LABEL: Final = "supervisor"
 """The label of this app."""
 NAME_VARIABLE: Final = "SUPERVISOR_DATABASE_NAME"
 
-_served: Final[set[tuple[str, str]]] = set()  # aliases, each with the name of its database
-_answers: Final[dict[tuple[object, ...], list[str | None]]] = {}  # by an alias and the classes of the routers
+_served: Final[set[tuple[str, str]]] = set()  # (alias, database name) of queues that a supervisor has run
+_routing_cache: Final[dict[tuple[object, ...], list[str | None]]] = {}  # by an alias and the classes of the routers
 
 
 def database_name(alias: str) -> str:
@@ -56,47 +56,46 @@ def worker_database() -> str | None:
 
 def has_tenant_databases() -> bool:
     """Whether the project has several queues, and its router follows `worker_database`."""
-    alias = next((alias for alias in connections if alias != DEFAULT_DB_ALIAS and belongs(alias)), None)
+    alias = next((alias for alias in connections if alias != DEFAULT_DB_ALIAS and allows_queue(alias)), None)
     if alias is None or not router.routers:
         return False
-    answers = _routed_for_workers(alias)
-    return bool(answers) and answers[0] == alias != answers[1]
+    routed_aliases = _routed_for_workers(alias)
+    return bool(routed_aliases) and routed_aliases[0] == alias != routed_aliases[1]
 
 
-def is_always(alias: str) -> bool:
+def is_always_queue_alias(alias: str) -> bool:
     """Whether *alias* is the usual database for every worker, and without a tenant."""
-    return {routed_alias or DEFAULT_DB_ALIAS for routed_alias in _routed_for_workers(alias)} == {
-        alias
-    } and not has_tenant_databases()
+    usual_aliases = {routed_alias or DEFAULT_DB_ALIAS for routed_alias in _routed_for_workers(alias)}
+    return usual_aliases == {alias} and not has_tenant_databases()
 
 
 def _routed_for_workers(alias: str) -> list[str | None]:
     """What the routers name for a worker of *alias*, and for one of the default database. Empty if they refuse."""
-    if (key := (alias, *map(type, router.routers))) not in _answers:
-        with ThreadPoolExecutor(1) as elsewhere:  # a new thread has no tenant of a request
-            _answers[key] = elsewhere.submit(_ask_routers, alias).result()
-    return _answers[key]
+    if (key := (alias, *map(type, router.routers))) not in _routing_cache:
+        with ThreadPoolExecutor(1) as executor:  # a new thread has no tenant of a request
+            _routing_cache[key] = executor.submit(_ask_routers, alias).result()
+    return _routing_cache[key]
 
 
 def _ask_routers(alias: str) -> list[str | None]:
-    answers = []
+    routed_aliases = []
     try:
         for candidate in (alias, DEFAULT_DB_ALIAS):
             drained_alias.set(candidate)
-            answers.append(routed())
+            routed_aliases.append(alias_from_routers())
     except Exception:  # this router demands a tenant, so the worker's database is not enough for it
         return []
     finally:
         connections.close_all()
-    return answers
+    return routed_aliases
 
 
 def queue_alias() -> str:
     """The alias of the database that has the queue, whatever transaction the caller is in."""
-    return routed() or worker_database() or DEFAULT_DB_ALIAS
+    return alias_from_routers() or worker_database() or DEFAULT_DB_ALIAS
 
 
-def routed() -> str | None:
+def alias_from_routers() -> str | None:
     """The alias that the routers name for the queue now; None if they have no opinion."""
     if apps.is_installed("supervisor.django"):
         model = apps.get_model(LABEL, "Job")
@@ -111,23 +110,23 @@ def queue_connection() -> Any:
     return connections[queue_alias()]
 
 
-def belongs(alias: str) -> bool:
+def allows_queue(alias: str) -> bool:
     """Whether the project's router lets a queue be in the database *alias*, and that is PostgreSQL."""
     return connections[alias].vendor == "postgresql" and bool(router.allow_migrate(alias, LABEL))
 
 
-def is_one_of_several(alias: str) -> bool:
+def needs_alias_in_ids(alias: str) -> bool:
     """Whether the ids of jobs in *alias* have to name it."""
     if len(connections.settings) == 1:
         return False
     if alias == DEFAULT_DB_ALIAS:
         return has_tenant_databases()  # other projects may keep these ids as numbers
-    return any(other != alias and belongs(other) for other in connections)
+    return any(other_alias != alias and allows_queue(other_alias) for other_alias in connections)
 
 
 def has_queue(alias: str) -> bool:
     """Whether a queue is installed in the database *alias*."""
-    return belongs(alias) and was_served(alias) is not None
+    return allows_queue(alias) and was_served(alias) is not None
 
 
 def was_served(alias: str) -> bool | None:

@@ -46,16 +46,16 @@ if TYPE_CHECKING:
     from supervisor.model.options import AfterFailed, OnConflict
     from supervisor.model.retry_on import RetryOn
 
-    Plain = interface.Task
+    DjangoTask = interface.Task
 else:
 
-    class _Plain:
+    class _SubscriptableTask:
         """Lets Django's class have type parameters at run time too."""
 
         def __getitem__(self, _: object) -> type:
             return interface.Task
 
-    Plain = _Plain()
+    DjangoTask = _SubscriptableTask()
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -101,30 +101,34 @@ class TaskOptions(UsingOptions, total=False):
     max_memory_mb: int
 
 
-FOR_JOBS: Final = frozenset(UsingOptions.__annotations__)
+JOB_OPTIONS: Final = frozenset(UsingOptions.__annotations__)
 """The options that a job is enqueued with."""
-KNOWN: Final = frozenset(TaskOptions.__annotations__)
-FOR_HANDLERS: Final = KNOWN - {name for name, option in OPTIONS.items() if Where.HANDLER not in option.where}
+TASK_OPTIONS: Final = frozenset(TaskOptions.__annotations__)
+HANDLER_OPTIONS: Final = TASK_OPTIONS - {name for name, option in OPTIONS.items() if Where.HANDLER not in option.where}
 """The options that a worker must know before it runs the task."""
 DEFAULTS: Final[Mapping[str, Any]] = {"max_attempts": 1, "result_for": 86_400}
 """As with Django's own backends, a task that raises an exception has failed, and its result can be read."""
-_OF_DJANGO: Final = ("django.tasks.base", "django_tasks.base")
-_USUAL: Final = {"priority": 0, "queue_name": "default", "backend": "default", "takes_context": False}
+_DJANGO_MODULES: Final = ("django.tasks.base", "django_tasks.base")
+_DJANGO_DEFAULTS: Final = {"priority": 0, "queue_name": "default", "backend": "default", "takes_context": False}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, init=False)
-class Task(Plain[P, R]):
+class Task(DjangoTask[P, R]):
     """A task of Django, with `options`."""
 
     options: Mapping[str, Any] = field(default_factory=dict, hash=False)
 
-    def __init__(self, *, options: Mapping[str, Any] | None = None, **given: Any) -> None:
-        names = interface.Task.__dataclass_fields__
-        own = {**(options or {}), **{name: value for name, value in given.items() if name not in names}}
-        own.pop("enqueue_on_commit", None)  # older releases of django-tasks pass it; a job commits with its transaction
-        check_names(own, KNOWN, "@task")
-        object.__setattr__(self, "options", own)
-        interface.Task.__init__(self, **{name: value for name, value in given.items() if name in names})
+    def __init__(self, *, options: Mapping[str, Any] | None = None, **kwargs: Any) -> None:
+        django_fields = interface.Task.__dataclass_fields__
+        job_options = {
+            **(options or {}),
+            **{name: value for name, value in kwargs.items() if name not in django_fields},
+        }
+        # Older releases of django-tasks pass it; a job commits with its transaction.
+        job_options.pop("enqueue_on_commit", None)
+        check_names(job_options, TASK_OPTIONS, "@task")
+        object.__setattr__(self, "options", job_options)
+        interface.Task.__init__(self, **{name: value for name, value in kwargs.items() if name in django_fields})
 
     def using(
         self,
@@ -136,10 +140,10 @@ class Task(Plain[P, R]):
         **options: Unpack[UsingOptions],
     ) -> Task[P, R]:
         """Return a copy of this task with different settings. Additional *options* are those of `enqueue`."""
-        check_names(options, FOR_JOBS, "using()")
-        given = {"priority": priority, "queue_name": queue_name, "run_after": run_after, "backend": backend}
-        chosen: dict[str, Any] = {name: value for name, value in given.items() if value is not None}
-        return replace(self, options=overridden(self.options, options), **chosen)
+        check_names(options, JOB_OPTIONS, "using()")
+        django_options = {"priority": priority, "queue_name": queue_name, "run_after": run_after, "backend": backend}
+        changes: dict[str, Any] = {name: value for name, value in django_options.items() if value is not None}
+        return replace(self, options=overridden(self.options, options), **changes)
 
     def new_job(self, *args: P.args, **kwargs: P.kwargs) -> NewJob:
         """Describe a job without enqueueing it, for `job.gather` or `enqueue_many`. Raises InvalidTask."""
@@ -150,17 +154,17 @@ class Task(Plain[P, R]):
 
     def get_result(self, result_id: str) -> interface.TaskResult[P, R]:
         """Read a result of this task. Raises TaskResultDoesNotExist, TaskResultMismatch."""
-        with _mismatch():
+        with _translate_mismatch():
             return interface.Task.get_result(self, result_id)
 
     async def aget_result(self, result_id: str) -> interface.TaskResult[P, R]:
         """Do what `get_result` does, in async code."""
-        with _mismatch():
+        with _translate_mismatch():
             return await interface.Task.aget_result(self, result_id)
 
     def call(self, *args: Any, **kwargs: Any) -> R:
         """Run the function, as other backends do. Their context gets a `job`."""
-        if not (self.takes_context and args and type(args[0]).__module__ in _OF_DJANGO):
+        if not (self.takes_context and args and type(args[0]).__module__ in _DJANGO_MODULES):
             return interface.Task.call(self, *args, **kwargs)
         job = immediate.job_of(self.module_path, self.queue_name)
         context = TaskContext(task_result=args[0].task_result, job=job)
@@ -169,7 +173,7 @@ class Task(Plain[P, R]):
 
 
 @contextmanager
-def _mismatch() -> Iterator[None]:
+def _translate_mismatch() -> Iterator[None]:
     try:
         yield
     except interface.TaskResultMismatch as error:
@@ -234,31 +238,34 @@ def task(function: Callable[..., Any] | None = None, /, **options: Any) -> Any:
         raise TypeError(
             "@task got an unexpected option 'run_after': it is a point in time, so use using(run_after=...)"
         )
-    given: dict[str, Any] = {**_USUAL, **options, "run_after": None}
+    arguments: dict[str, Any] = {**_DJANGO_DEFAULTS, **options, "run_after": None}
 
     def declare(func: Callable[..., Any]) -> Any:
-        wanted: Any = interface.task_backends[given["backend"]].task_class
-        if wanted.__module__ in _OF_DJANGO:
-            return Task(func=func, **given)
-        if issubclass(wanted, Task):
-            return wanted(func=func, **given)
-        ignored = KNOWN - wanted.__dataclass_fields__.keys()  # the backend needs its own class
-        return wanted(func=func, **{name: value for name, value in given.items() if name not in ignored})
+        task_class: Any = interface.task_backends[arguments["backend"]].task_class
+        if task_class.__module__ in _DJANGO_MODULES:
+            return Task(func=func, **arguments)
+        if issubclass(task_class, Task):
+            return task_class(func=func, **arguments)
+        ignored_options = TASK_OPTIONS - task_class.__dataclass_fields__.keys()  # the backend needs its own class
+        return task_class(
+            func=func, **{name: value for name, value in arguments.items() if name not in ignored_options}
+        )
 
     return declare if function is None else declare(function)
 
 
-def check_names(options: Mapping[str, Any], known: frozenset[str], where: str) -> None:
-    """Raise TypeError if one of *options* is not *known*."""
+def check_names(options: Mapping[str, Any], known_names: frozenset[str], caller: str) -> None:
+    """Raise TypeError if one of *options* is not in *known_names*."""
     for name in options:
-        if name not in known:
-            other = {"queue": "queue_name", "run_at": "run_after", "in_": "run_after"}.get(name)
-            hint = f": use {other}" if other else f"; it takes {', '.join(sorted(known))}"
-            raise TypeError(f"{where} got an unexpected option {name!r}{hint}")
+        if name not in known_names:
+            django_name = {"queue": "queue_name", "run_at": "run_after", "in_": "run_after"}.get(name)
+            hint = f": use {django_name}" if django_name else f"; it takes {', '.join(sorted(known_names))}"
+            raise TypeError(f"{caller} got an unexpected option {name!r}{hint}")
 
 
 def options_of(task: interface.Task[..., Any]) -> dict[str, Any]:
     """The options of *task*, with those of its backend and the defaults."""
     backend = task.get_backend()
-    of_all = backend.options if issubclass(backend.task_class, Task) else {}  # other backends have other options
-    return overridden({**DEFAULTS, **of_all}, getattr(task, "options", {}))
+    # Other backends have other options.
+    backend_options = backend.options if issubclass(backend.task_class, Task) else {}
+    return overridden({**DEFAULTS, **backend_options}, getattr(task, "options", {}))

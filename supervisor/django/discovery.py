@@ -63,7 +63,7 @@ def import_tasks() -> list[HandlersFailed]:
         if app.module is None or not module_has_submodule(app.module, "tasks"):
             continue
         for error in failed_imports(f"{app.name}.tasks"):
-            if _is_installed(app) and isinstance(error.__cause__, ImportError):
+            if _is_in_site_packages(app) and isinstance(error.__cause__, ImportError):
                 log_skipped(error)
             elif loses_handlers(app, error):
                 raise error
@@ -86,8 +86,8 @@ def _uses_celery() -> bool:
 
 def _has_moved_celery() -> bool:
     """Whether Django's settings tell Celery to send its tasks here."""
-    way = getattr(settings, "CELERY_BROKER_TRANSPORT", None) or getattr(settings, "CELERY_BROKER_URL", None)
-    return str(way).removeprefix("pg_").startswith(("supervisor.celery", "supervisor://"))
+    transport = getattr(settings, "CELERY_BROKER_TRANSPORT", None) or getattr(settings, "CELERY_BROKER_URL", None)
+    return str(transport).removeprefix("pg_").startswith(("supervisor.celery", "supervisor://"))
 
 
 def import_urls() -> None:
@@ -99,20 +99,20 @@ def import_urls() -> None:
             log.warning("tasks.skipped", module=urls, reason=repr(error), did="continued without its tasks")
 
 
-def found_tasks() -> Iterator[Any]:
+def find_tasks() -> Iterator[Any]:
     """Each task of the imported modules, once, as it was defined."""
     from supervisor.django.interface import Task
     from supervisor.django.results import task_of
 
-    seen = set()
+    seen_paths = set()
     for module in list(sys.modules.values()):
         for value in list(getattr(module, "__dict__", {}).values()):
             # isinstance() would ask lazy objects, such as settings, for their class, and so load them.
-            if issubclass(type(value), Task) and value.module_path not in seen:
-                seen.add(value.module_path)
-                defined = task_of(value.module_path)
-                if defined is not None:
-                    yield defined
+            if issubclass(type(value), Task) and value.module_path not in seen_paths:
+                seen_paths.add(value.module_path)
+                original_task = task_of(value.module_path)
+                if original_task is not None:
+                    yield original_task
 
 
 def declare_tasks() -> None:
@@ -120,7 +120,7 @@ def declare_tasks() -> None:
     if why_no_tasks() is None:
         from supervisor.django.running import declare
 
-        for task in found_tasks():
+        for task in find_tasks():
             declare(task)
         finders.add(_declare_late)
 
@@ -155,8 +155,8 @@ def _declare_late(kind: str) -> None:
     try:
         if module not in sys.modules and not _may_define(module, name):
             return
-        found = vars(import_module(module)).get(name)
-        if issubclass(type(found), Task) and found is not None and found.module_path == kind and declare(found).entries:
+        task = vars(import_module(module)).get(name)
+        if issubclass(type(task), Task) and task is not None and task.module_path == kind and declare(task).entries:
             log.warning("tasks.not_scheduled", kind=kind, remedy=f"import {module} in the tasks.py of an app")
     except (Exception, SystemExit) as error:
         log.error("tasks.skipped", module=module, reason=repr(error), did="requeued its jobs", exc_info=error)
@@ -164,9 +164,9 @@ def _declare_late(kind: str) -> None:
 
 def _may_define(module: str, name: str) -> bool:
     """Whether the source of *module* may define the task *name*. It imports nothing: producers choose kinds."""
-    first, *rest = module.split(".")
-    spec = find_spec(first) if first.isidentifier() and first != "__main__" else None
-    for part in rest:
+    top_level, *submodules = module.split(".")
+    spec = find_spec(top_level) if top_level.isidentifier() and top_level != "__main__" else None
+    for part in submodules:
         if spec is None or not spec.submodule_search_locations:
             return False
         spec = PathFinder.find_spec(part, list(spec.submodule_search_locations))
@@ -176,6 +176,6 @@ def _may_define(module: str, name: str) -> bool:
     return "task" in source and re.search(rf"^\s*(async )?def {re.escape(name)}\b", source, re.MULTILINE) is not None
 
 
-def _is_installed(app: AppConfig) -> bool:
-    places = {sysconfig.get_path("purelib"), sysconfig.get_path("platlib")}
-    return any(Path(app.path).is_relative_to(place) for place in places)
+def _is_in_site_packages(app: AppConfig) -> bool:
+    site_dirs = {sysconfig.get_path("purelib"), sysconfig.get_path("platlib")}
+    return any(Path(app.path).is_relative_to(site_dir) for site_dir in site_dirs)

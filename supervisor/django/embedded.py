@@ -30,12 +30,12 @@ def embedded_database(project: str | Path) -> dict[str, Any]:
         SettingsInvalid: The `embedded` extra is not installed.
     """
     with redirect_stdout(sys.stderr):  # no log line may get into the output of dumpdata
-        address = urlsplit(SERVER.start(project=root_of(Path(project).resolve())))
-    given = dict(parse_qsl(address.query))
+        url = urlsplit(SERVER.start(project=root_of(Path(project).resolve())))
+    params = dict(parse_qsl(url.query))
     return {
         "ENGINE": "django.db.backends.postgresql",
-        "NAME": address.path.lstrip("/"),
-        "USER": address.username,
-        "HOST": given["host"],
-        "PORT": given["port"],
+        "NAME": url.path.lstrip("/"),
+        "USER": url.username,
+        "HOST": params["host"],
+        "PORT": params["port"],
     }

@@ -41,11 +41,11 @@ class ImmediateServices:
 
     def transaction(self, lend: Lend | None = None) -> Any:
         """Nothing is to be finished in the transaction of a library. Others need the queue."""
-        return self._lacks("job.transaction()") if lend is None else lend()
+        return self._raise_unsupported("job.transaction()") if lend is None else lend()
 
     def transaction_of_all(self) -> NoReturn:
         """Fail."""
-        self._lacks("a batch")
+        self._raise_unsupported("a batch")
 
     def progress(self, share: float, note: str | None) -> None:
         """Do nothing."""
@@ -60,10 +60,10 @@ class ImmediateServices:
     @property
     def steps(self) -> NoReturn:
         """Fail."""
-        self._lacks("a step")
+        self._raise_unsupported("a step")
 
-    def _lacks(self, what: str) -> NoReturn:
+    def _raise_unsupported(self, feature: str) -> NoReturn:
         raise RuntimeError(
-            f"{self._kind}: {what} needs the job queue: put supervisor.django.Backend into TASKS, and in tests run the "
-            "task with supervisor.testing.drain"
+            f"{self._kind}: {feature} needs the job queue: put supervisor.django.Backend into TASKS, and in tests run "
+            "the task with supervisor.testing.drain"
         )

@@ -32,15 +32,15 @@ import django
 from django.apps import apps
 from django.conf import ENVIRONMENT_VARIABLE, global_settings, settings
 
-from supervisor.django.settings import at_setup, current
-from supervisor.django.settings_changes import Change, Outline, apply, changes, copied, outline
+from supervisor.django.settings import current_settings, settings_at_setup
+from supervisor.django.settings_changes import Change, Outline, apply, changes, copy_containers, outline
 from supervisor.runtime.log import get_logger
 from supervisor.worker.starting.preload_names import DJANGO_VARIABLE
 
-_IMPORT_S: Final = 120.0
-_MOST_CHARACTERS: Final = 30_000 if sys.platform == "win32" else 120_000  # of one environment variable
-_PROGRAM: Final = "import pg_supervisor.django.launcher as launcher; launcher.answer()"
-_ANSWER: Final = b"\nsettings: "
+_IMPORT_TIMEOUT_S: Final = 120.0
+_MAX_VARIABLE_LENGTH: Final = 30_000 if sys.platform == "win32" else 120_000  # of one environment variable
+_PROGRAM: Final = "import pg_supervisor.django.launcher as launcher; launcher.print_outline()"
+_OUTPUT_MARKER: Final = b"\nsettings: "
 
 log = get_logger("handlers")
 
@@ -64,7 +64,7 @@ class _Launched(NamedTuple):
     after_setup: list[Change]
 
 
-_after_setup: list[Change] = []
+_changes_after_setup: list[Change] = []
 
 
 def hand_over() -> None:
@@ -73,10 +73,13 @@ def hand_over() -> None:
     base = _outline_in_subprocess(source) if source.module else None
     if base is None:
         source, base = source._replace(module=None, file=None), _outlines(_values(global_settings))
-    early, late = list(changes(base, at_setup)), list(changes(_outlines(at_setup), current()))
-    while len(text := _packed(_Launched(source, early, late))) > _MOST_CHARACTERS:
-        largest = max((*early, *late), key=lambda change: len(pickle.dumps(change)))
-        (early if largest in early else late).remove(largest)
+    early_changes, late_changes = (
+        list(changes(base, settings_at_setup)),
+        list(changes(_outlines(settings_at_setup), current_settings())),
+    )
+    while len(text := _pack(_Launched(source, early_changes, late_changes))) > _MAX_VARIABLE_LENGTH:
+        largest = max((*early_changes, *late_changes), key=lambda change: len(pickle.dumps(change)))
+        (early_changes if largest in early_changes else late_changes).remove(largest)
         _warn(largest, "its value is too large for an environment variable")
     os.environ[DJANGO_VARIABLE] = text
 
@@ -84,23 +87,24 @@ def hand_over() -> None:
 def adopt() -> None:
     """Before and after an import of handlers: apply the changes that are due."""
     if not settings.configured and (text := os.environ.pop(DJANGO_VARIABLE, None)):
-        source, early, _after_setup[:] = _unpacked(text)
-        if early or source.file or source.module is None:
-            _configure(source, early)
+        source, early_changes, _changes_after_setup[:] = _unpack(text)
+        if early_changes or source.file or source.module is None:
+            _configure(source, early_changes)
             django.setup()  # as the launcher has done before any handler was imported
-    if apps.ready and _after_setup:
-        _change(settings, current(), _after_setup)
-        _after_setup.clear()
+    if apps.ready and _changes_after_setup:
+        _apply_changes(settings, current_settings(), _changes_after_setup)
+        _changes_after_setup.clear()
 
 
 def _source() -> _Source:
-    name, path = settings.SETTINGS_MODULE, [os.path.abspath(entry) for entry in sys.path]
+    name = settings.SETTINGS_MODULE
+    path = [os.path.abspath(entry) for entry in sys.path]
     file = getattr(sys.modules.get(name or ""), "__file__", None)
     if file is None or name == "__main__":
         return _Source(None, None, path)
     package = name.rpartition(".")[0]
-    found = PathFinder.find_spec(name, getattr(sys.modules.get(package), "__path__", None))
-    return _Source(name, None if found is not None and found.origin == file else os.path.abspath(file), path)
+    spec = PathFinder.find_spec(name, getattr(sys.modules.get(package), "__path__", None))
+    return _Source(name, None if spec is not None and spec.origin == file else os.path.abspath(file), path)
 
 
 def _load(source: _Source) -> ModuleType:
@@ -125,23 +129,23 @@ class _FileFinder:
         return importlib.util.spec_from_file_location(name, self._file, loader=SourceFileLoader(name, self._file))
 
 
-def _configure(source: _Source, early: list[Change]) -> None:
+def _configure(source: _Source, early_changes: list[Change]) -> None:
     module = _load(source)
-    _change(module, copied(_values(global_settings)) | _values(module), early)
+    _apply_changes(module, copy_containers(_values(global_settings)) | _values(module), early_changes)
     if source.module is None:
         settings.configure(**_values(module))
     elif settings.configured:  # the import of the module has read a setting
-        _change(settings, current(), early)
+        _apply_changes(settings, current_settings(), early_changes)
 
 
-def _change(target: object, values: dict[str, Any], wanted: list[Change]) -> None:
-    """Apply the *wanted* changes to *values*, and set each changed setting on *target*."""
-    for change in wanted:
+def _apply_changes(target: object, values: dict[str, Any], pending_changes: list[Change]) -> None:
+    """Apply the *pending_changes* to *values*, and set each changed setting on *target*."""
+    for change in pending_changes:
         try:
             apply(change, values)
         except Exception as error:  # its text may contain the value
             _warn(change, f"its value cannot be copied to another process with pickle ({type(error).__name__})")
-    for name in {change.path[0] for change in wanted}:
+    for name in {change.path[0] for change in pending_changes}:
         if name in values:
             setattr(target, name, values[name])
         elif hasattr(target, name):
@@ -169,32 +173,32 @@ def _outlines(values: dict[str, Any]) -> dict[str, Outline]:
 def _outline_in_subprocess(source: _Source) -> dict[str, Outline] | None:
     """The settings as a worker would find them. None if the module cannot be imported without the launcher."""
     try:
-        done = subprocess.run(
+        process = subprocess.run(
             [sys.executable, "-P", "-c", _PROGRAM],
-            input=_packed(source).encode(),
+            input=_pack(source).encode(),
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,  # the launcher's own import has shown its warnings
             env={**os.environ, "PYTHONPATH": os.pathsep.join(source.path)},
-            timeout=_IMPORT_S,
+            timeout=_IMPORT_TIMEOUT_S,
             check=False,
         )
     except subprocess.TimeoutExpired:
         return None
-    _, found, answer = done.stdout.rpartition(_ANSWER)
-    return _unpacked(answer.split()[0].decode()) if found else None
+    _, marker, output = process.stdout.rpartition(_OUTPUT_MARKER)
+    return _unpack(output.split()[0].decode()) if marker else None
 
 
-def _packed(value: object) -> str:
+def _pack(value: object) -> str:
     return base64.b64encode(zlib.compress(pickle.dumps(value))).decode()
 
 
-def _unpacked(text: str) -> Any:
+def _unpack(text: str) -> Any:
     return pickle.loads(zlib.decompress(base64.b64decode(text)))  # noqa: S301 - it comes from this module
 
 
-def answer() -> None:
+def print_outline() -> None:
     """In the subprocess: print the outline of the settings."""
-    found = _outlines(_values(global_settings) | _values(_load(_unpacked(sys.stdin.read()))))
+    outlines = _outlines(_values(global_settings) | _values(_load(_unpack(sys.stdin.read()))))
     with open(1, "wb", closefd=False) as out:
-        out.write(_ANSWER + _packed(found).encode() + b"\n")
+        out.write(_OUTPUT_MARKER + _pack(outlines).encode() + b"\n")
     os._exit(0)  # threads and exit functions of the module must not delay the command or remove its files

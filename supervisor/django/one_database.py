@@ -12,16 +12,17 @@ open_block: Final[ContextVar[tuple[Job, str] | None]] = ContextVar("job_atomic",
 """The job and the alias of the block around the caller."""
 
 
-def refuse_task_in(other: str) -> None:
-    """Raise NotExactlyOnce if the caller is in `job_atomic`, and that is not of the database *other*."""
-    if (block := open_block.get()) and block[1] != other and connections[block[1]].in_atomic_block:
-        raise written_elsewhere(*block, other)
+def refuse_task_in(other_alias: str) -> None:
+    """Raise NotExactlyOnce if the caller is in `job_atomic`, and that is not of the database *other_alias*."""
+    if (block := open_block.get()) and block[1] != other_alias and connections[block[1]].in_atomic_block:
+        raise other_database_error(*block, other_alias)
 
 
-def written_elsewhere(job: Job, alias: str, other: str) -> NotExactlyOnce:
-    """The error for a write to *other* in a block of *alias*."""
+def other_database_error(job: Job, alias: str, other_alias: str) -> NotExactlyOnce:
+    """The error for a write to *other_alias* in a block of *alias*."""
     return NotExactlyOnce(
         job.id,
-        f"job_atomic would write to the database {other!r}, which cannot commit together with the job in {alias!r}",
+        f"job_atomic would write to the database {other_alias!r}, which cannot commit together with the job in "
+        f"{alias!r}",
         "Keep the queue in the database of these models, or write them outside of job_atomic, idempotently",
     )

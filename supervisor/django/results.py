@@ -29,7 +29,7 @@ from django.utils.module_loading import import_string
 
 import supervisor
 from supervisor import errors
-from supervisor.django.database import belongs, has_queue, is_one_of_several, queue_alias
+from supervisor.django.database import allows_queue, has_queue, needs_alias_in_ids, queue_alias
 from supervisor.django.interface import Task, TaskError, TaskResult, TaskResultStatus
 from supervisor.model.outcome import CLASS_PREFIX, TIMEOUT_PREFIX, TRACEBACK_HEADER
 from supervisor.model.steps import WAITS
@@ -43,14 +43,14 @@ _STATUS: Final = {
     "dead": TaskResultStatus.FAILED,
     "cancelled": TaskResultStatus.FAILED,
 }
-_FAILURES: Final = ("failed", "dead", "crashed")
+_FAILURE_EVENTS: Final = ("failed", "dead", "crashed")
 _NAME: Final = re.compile(r"\w+")
 _CLASS: Final = re.compile(rf"^{CLASS_PREFIX}(\S+)$", re.MULTILINE)
 
 
 def result_id(database: str, job_id: int) -> str:
     """The id of a task's result: that of its job, after the alias of its *database* if the project has several."""
-    return f"{database}:{job_id}" if is_one_of_several(database) else str(job_id)
+    return f"{database}:{job_id}" if needs_alias_in_ids(database) else str(job_id)
 
 
 def jobs_of(result: object) -> list[tuple[str, int]]:
@@ -62,45 +62,46 @@ def jobs_of(result: object) -> list[tuple[str, int]]:
     if not (number.isascii() and number.isdecimal() and len(number) < 20 and 0 < int(number) < 2**63):
         return []
     if colon:
-        return [(database, int(number))] if database in connections and belongs(database) else []
-    usual = queue_alias()
-    or_default = usual != DEFAULT_DB_ALIAS and has_queue(DEFAULT_DB_ALIAS)
-    return [(alias, int(number)) for alias in (usual, DEFAULT_DB_ALIAS)[: 1 + or_default]]
+        return [(database, int(number))] if database in connections and allows_queue(database) else []
+    usual_alias = queue_alias()
+    include_default = usual_alias != DEFAULT_DB_ALIAS and has_queue(DEFAULT_DB_ALIAS)
+    aliases = [usual_alias, DEFAULT_DB_ALIAS] if include_default else [usual_alias]
+    return [(alias, int(number)) for alias in aliases]
 
 
 def task_of(kind: str) -> Task[..., Any] | None:
     """The task whose jobs have this *kind*. None if there is none: the job belongs to no task, or its code is gone."""
     try:
-        found = import_string(kind)
+        task = import_string(kind)
     except ImportError:
         return None
-    return found if isinstance(found, Task) else None
+    return task if isinstance(task, Task) else None
 
 
 def read(job: Mapping[str, Any], task: Task[..., Any], backend: str, database: str) -> TaskResult[..., Any]:
     """The result of *task* whose job is *job*, a document of the statement `task_job`."""
     in_step = job["waits_for"] in WAITS
-    waits = not in_step and job["attempts"] == 0 and job["run_at"] > job["created_at"]
-    stored = _changed(
+    is_deferred = not in_step and job["attempts"] == 0 and job["run_at"] > job["created_at"]
+    stored_task = _copy_task(
         task,
         priority=-job["priority"],
         queue_name=job["queue"],
         backend=backend,
-        run_after=moment(job["run_at"]) if waits else None,
+        run_after=parse_time(job["run_at"]) if is_deferred else None,
     )
     payload = job["payload"] or {}
-    started_at = moment(job["started_at"] or _last_end(job))
-    workers = runs_of(job["id"], job["attempts"])
+    started_at = parse_time(job["started_at"] or _last_failure_time(job))
+    workers = attempt_names(job["id"], job["attempts"])
     if job["locked_by"] and workers:
         workers[-1] = job["locked_by"]
     result: TaskResult[..., Any] = TaskResult(
-        task=stored,
+        task=stored_task,
         id=result_id(database, job["id"]),
         status=_STATUS["running" if in_step else job["status"]],
-        enqueued_at=moment(job["created_at"]),
+        enqueued_at=parse_time(job["created_at"]),
         started_at=started_at,
         last_attempted_at=started_at,
-        finished_at=moment(job["finished_at"]),
+        finished_at=parse_time(job["finished_at"]),
         args=payload.get("args", []),
         kwargs=payload.get("kwargs", {}),
         backend=backend,
@@ -111,12 +112,12 @@ def read(job: Mapping[str, Any], task: Task[..., Any], backend: str, database: s
     return result
 
 
-def _changed(task: Task[..., Any], **changes: Any) -> Task[..., Any]:
+def _copy_task(task: Task[..., Any], **changes: Any) -> Task[..., Any]:
     """A copy of *task* with other settings. They are not checked: those of old jobs may no longer be allowed."""
-    made = object.__new__(type(task))
+    copy = object.__new__(type(task))
     for field in fields(task):
-        object.__setattr__(made, field.name, changes.get(field.name, getattr(task, field.name)))
-    return made
+        object.__setattr__(copy, field.name, changes.get(field.name, getattr(task, field.name)))
+    return copy
 
 
 def new_result(
@@ -136,7 +137,7 @@ def new_result(
         task=task,
         id=result_id(database, job_id),
         status=TaskResultStatus.RUNNING if attempts else TaskResultStatus.READY,
-        enqueued_at=now if enqueued_at is None else of_project(enqueued_at),
+        enqueued_at=now if enqueued_at is None else to_project_time(enqueued_at),
         started_at=started_at,
         last_attempted_at=started_at,
         finished_at=None,
@@ -144,37 +145,37 @@ def new_result(
         kwargs=kwargs,
         backend=task.backend,
         errors=[],
-        worker_ids=runs_of(job_id, attempts),
+        worker_ids=attempt_names(job_id, attempts),
     )
 
 
-def runs_of(job_id: int, attempts: int) -> list[str]:
+def attempt_names(job_id: int, attempts: int) -> list[str]:
     """A name for each attempt of a job."""
     return [f"{job_id}/{number}" for number in range(1, attempts + 1)]
 
 
-def moment(text: str | None) -> datetime | None:
-    """A time of the database, as `of_project` returns it."""
-    return None if text is None else of_project(datetime.fromisoformat(text))
+def parse_time(text: str | None) -> datetime | None:
+    """A time of the database, as `to_project_time` returns it."""
+    return None if text is None else to_project_time(datetime.fromisoformat(text))
 
 
-def of_project(when: datetime) -> datetime:
-    """The aware time *when*, naive if the project's times are."""
-    return when.astimezone(UTC) if settings.USE_TZ else timezone.make_naive(when)
+def to_project_time(timestamp: datetime) -> datetime:
+    """The aware time *timestamp*, naive if the project's times are."""
+    return timestamp.astimezone(UTC) if settings.USE_TZ else timezone.make_naive(timestamp)
 
 
-def _last_end(job: Mapping[str, Any]) -> str | None:
+def _last_failure_time(job: Mapping[str, Any]) -> str | None:
     """When the last attempt ended. The database does not keep the start of a short attempt that failed."""
-    kept = job["errors"] if isinstance(job["errors"], list) else []
-    return next((entry["at"] for entry in reversed(kept) if entry.get("event") in _FAILURES), None)
+    entries = job["errors"] if isinstance(job["errors"], list) else []
+    return next((entry["at"] for entry in reversed(entries) if entry.get("event") in _FAILURE_EVENTS), None)
 
 
 def _errors(job: Mapping[str, Any]) -> list[TaskError]:
-    kept = job["errors"] if isinstance(job["errors"], list) else []
-    texts = [str(entry.get("error") or "") for entry in kept if entry.get("event") in _FAILURES]
-    last = job["last_error"]
-    if texts and last and last.startswith(texts[-1][:KEPT_START_CHARS]):
-        texts[-1] = last  # long texts are shortened in the entries
+    entries = job["errors"] if isinstance(job["errors"], list) else []
+    texts = [str(entry.get("error") or "") for entry in entries if entry.get("event") in _FAILURE_EVENTS]
+    last_error = job["last_error"]
+    if texts and last_error and last_error.startswith(texts[-1][:KEPT_START_CHARS]):
+        texts[-1] = last_error  # long texts are shortened in the entries
     return [as_error(text) for text in texts if text]
 
 
@@ -186,7 +187,7 @@ def as_error(text: str) -> TaskError:
         lines.pop()
     message = "\n".join(lines)
     name = _NAME.match(message)
-    path = _path(name[0] if name else "", head)
+    path = _class_path(name[0] if name else "", head)
     if path.partition(".")[0] != "builtins" and name:
         message = path + message[name.end() :]
     return TaskError(
@@ -194,17 +195,17 @@ def as_error(text: str) -> TaskError:
     )
 
 
-def _path(name: str, head: str) -> str:
+def _class_path(name: str, head: str) -> str:
     """The import path of an error's class. A failure without an exception, such as a crash, is a RuntimeError."""
-    written = _CLASS.search(head)
-    if written:
-        return written[1]
+    match = _CLASS.search(head)
+    if match:
+        return match[1]
     if name == "InvalidResult":  # Django raises this for a value without a JSON form
         return "builtins.TypeError"
     if name == TIMEOUT_PREFIX.removesuffix(":"):
         return "builtins.TimeoutError"
-    for place in (builtins, supervisor, errors):
-        found = getattr(place, name, None)
-        if isinstance(found, type) and issubclass(found, BaseException):
-            return f"{place.__name__}.{name}"
+    for module in (builtins, supervisor, errors):
+        error_class = getattr(module, name, None)
+        if isinstance(error_class, type) and issubclass(error_class, BaseException):
+            return f"{module.__name__}.{name}"
     return "builtins.RuntimeError"

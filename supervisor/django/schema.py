@@ -2,7 +2,7 @@
 
     migrate --0001_initial--> the schema, in the version of this release
             --after_migrate-> what a newer release has changed: tables and functions
-    flush   --empty---------> no jobs, as the other tables have no rows
+    flush   --empty_queue---> no jobs, as the other tables have no rows
     migrate supervisor zero -> no schema; refused while the queue still has jobs
 
 Django's migrations have no entry for each version of the schema, because a release may change only functions. So each
@@ -31,51 +31,52 @@ from supervisor.db.queries.operator import connect, refusals
 from supervisor.db.schema import citus, migrate, naming
 from supervisor.db.schema.test_databases import forget_all
 from supervisor.db.statements import queue_schema
-from supervisor.django.database import LABEL, belongs, database_name, is_one_of_several
+from supervisor.django.database import LABEL, allows_queue, database_name, needs_alias_in_ids
 from supervisor.errors import DatabaseUnavailable, SchemaTooNew, SettingsInvalid
 from supervisor.runtime.id_ranges import check_ranges
 
-FIRST: Final = "0001_initial"
-_PATIENCE_S: Final = 10.0
+FIRST_MIGRATION: Final = "0001_initial"
+_TIMEOUT_S: Final = 10.0
 
 
 def install(alias: str) -> migrate.MigrationReport:
     """Create the schema in the database *alias*, or upgrade it. Raises SchemaTooNew, SettingsInvalid."""
     schema = queue_schema(None)
     with refusals(schema):
-        return migrate.migrate(address(connections[alias]), schema, database_name=_name(alias, schema))
+        return migrate.migrate(address(connections[alias]), schema, database_name=_id_range_name(alias, schema))
 
 
-def _name(alias: str, schema: str) -> str | None:
+def _id_range_name(alias: str, schema: str) -> str | None:
     """The name that gives the queue in *alias* its own job ids. None if it needs none, or can have none."""
-    if alias == DEFAULT_DB_ALIAS or not is_one_of_several(alias):
+    if alias == DEFAULT_DB_ALIAS or not needs_alias_in_ids(alias):
         return None
-    name, found = database_name(alias), _identity(alias, schema)
-    if found.name is not None:
+    name = database_name(alias)
+    identity = _identity(alias, schema)
+    if identity.name is not None:
         return name
     # Many projects migrate their only database by a second alias, which bypasses a pooler.
     with suppress(DatabaseUnavailable):  # this one answers, so one that does not is another database
-        if belongs(DEFAULT_DB_ALIAS) and _identity(DEFAULT_DB_ALIAS, schema).place == found.place:
+        if allows_queue(DEFAULT_DB_ALIAS) and _identity(DEFAULT_DB_ALIAS, schema).place == identity.place:
             return None
-    for other in filter(belongs, connections):
+    for other_alias in filter(allows_queue, connections):
         try:
-            check_ranges([database_name(other), name])
+            check_ranges([database_name(other_alias), name])
         except ValueError as error:
             raise SettingsInvalid([str(error)]) from None
     return name
 
 
 def _identity(alias: str, schema: str) -> naming.DatabaseIdentity:
-    patience = {"statement_timeout_s": _PATIENCE_S, "connect_timeout_s": _PATIENCE_S}
-    with connect(address(connections[alias]), schema, name=None, **patience) as conn:
+    timeouts = {"statement_timeout_s": _TIMEOUT_S, "connect_timeout_s": _TIMEOUT_S}
+    with connect(address(connections[alias]), schema, name=None, **timeouts) as conn:
         return naming.identity(conn, schema)
 
 
-def after_migrate(sender: AppConfig, using: str, verbosity: int = 1, **given: Any) -> None:
+def after_migrate(sender: AppConfig, using: str, verbosity: int = 1, **kwargs: Any) -> None:
     """Upgrade the schema after `migrate`. A receiver of post_migrate."""
-    if "plan" not in given or not belongs(using) or not _is_wanted(using):  # after a flush there is no plan
+    if "plan" not in kwargs or not allows_queue(using) or not _is_app_migrated(using):  # after a flush there is no plan
         return
-    out = given.get("stdout") or sys.stdout
+    out = kwargs.get("stdout") or sys.stdout
     try:
         report = install(using)
     except SchemaTooNew as error:
@@ -85,22 +86,22 @@ def after_migrate(sender: AppConfig, using: str, verbosity: int = 1, **given: An
         out.write(f"  Upgraded the job queue in schema {report.schema} to version {report.after}\n")
 
 
-def empty(alias: str) -> None:
+def empty_queue(alias: str) -> None:
     """Delete what the application has put into the queue, if that is in the database *alias*."""
-    if belongs(alias) and _is_there(alias):
+    if allows_queue(alias) and _schema_exists(alias):
         forget_all(address(connections[alias]), queue_schema(None))
 
 
-def _is_there(alias: str) -> bool:
+def _schema_exists(alias: str) -> bool:
     with connections[alias].cursor() as cursor:
         cursor.execute("select to_regclass(%s) is not null", [f"{queue_schema(None)}.job"])
         return bool(cursor.fetchone()[0])
 
 
-def _is_wanted(alias: str) -> bool:
+def _is_app_migrated(alias: str) -> bool:
     """Whether the app is installed in this database: it was migrated, or the project uses no migrations (in tests)."""
     loader = MigrationLoader(connections[alias])
-    return LABEL not in loader.migrated_apps or (LABEL, FIRST) in loader.applied_migrations
+    return LABEL not in loader.migrated_apps or (LABEL, FIRST_MIGRATION) in loader.applied_migrations
 
 
 class InstallSchema(Operation):
@@ -115,7 +116,7 @@ class InstallSchema(Operation):
     def database_forwards(self, app_label: str, schema_editor: Any, from_state: Any, to_state: Any) -> None:
         """Create the schema, or upgrade one that `supervisor migrate` has created."""
         alias = schema_editor.connection.alias
-        if belongs(alias) and not schema_editor.collect_sql:
+        if allows_queue(alias) and not schema_editor.collect_sql:
             with suppress(SchemaTooNew):  # it exists, and after_migrate reports its version
                 install(alias)
 
@@ -125,9 +126,9 @@ class InstallSchema(Operation):
         Raises:
             IrreversibleError: Jobs are queued or running. Nothing was changed.
         """
-        if not belongs(schema_editor.connection.alias) or schema_editor.collect_sql:
+        if not allows_queue(schema_editor.connection.alias) or schema_editor.collect_sql:
             return
-        if not _is_there(schema_editor.connection.alias):
+        if not _schema_exists(schema_editor.connection.alias):
             return
         schema = queue_schema(None)
         with schema_editor.connection.cursor() as cursor:

@@ -18,17 +18,17 @@ PREFIX: Final = "SUPERVISOR_"  # not imported from supervisor.settings, which we
 
 exported: Final[set[str]] = set()
 """The variables that `export` has set in this process."""
-at_setup: Final[dict[str, Any]] = {}
+settings_at_setup: Final[dict[str, Any]] = {}
 """All of Django's settings as they were before the apps could change them."""
 
 
-def current() -> dict[str, Any]:
+def current_settings() -> dict[str, Any]:
     """All of Django's settings, as they were given: reading MEDIA_URL from `settings` would cache a script prefix."""
     wrapped = settings._wrapped
     return {name: getattr(wrapped, name) for name in dir(settings) if name.isupper() and name != "SETTINGS_MODULE"}
 
 
-def given() -> dict[str, str]:
+def supervisor_settings() -> dict[str, str]:
     """The settings of the service that settings.py defines, as texts."""
     names = [name for name in dir(settings) if name.startswith(PREFIX)]
     return {name: _text(value) for name in names if (value := getattr(settings, name)) is not None}
@@ -36,7 +36,7 @@ def given() -> dict[str, str]:
 
 def export() -> None:
     """Make the settings of settings.py the defaults of the environment variables."""
-    for name, text in given().items():
+    for name, text in supervisor_settings().items():
         if f"{name}_FILE" not in os.environ and name not in os.environ:
             os.environ[name] = text
             exported.add(name)
@@ -44,7 +44,9 @@ def export() -> None:
 
 def names_database() -> bool:
     """Whether the service has an address of its own, and does not take that of the project."""
-    return any(f"{PREFIX}{name}{end}" in os.environ for name in ("DATABASE_URL", "DATABASES") for end in ("", "_FILE"))
+    return any(
+        f"{PREFIX}{name}{suffix}" in os.environ for name in ("DATABASE_URL", "DATABASES") for suffix in ("", "_FILE")
+    )
 
 
 def _text(value: Any) -> str:

@@ -29,11 +29,11 @@ class Change(NamedTuple):
     pickled: bytes | None
 
 
-def copied(value: Any) -> Any:
+def copy_containers(value: Any) -> Any:
     """Copy the containers in *value*, and nothing else. Lazy objects are not evaluated."""
     if type(value) is dict:
-        return {key: copied(item) for key, item in value.items()}
-    return type(value)(map(copied, value)) if type(value) in (list, tuple, set) else value
+        return {key: copy_containers(item) for key, item in value.items()}
+    return type(value)(map(copy_containers, value)) if type(value) in (list, tuple, set) else value
 
 
 def outline(value: Any) -> Outline:
@@ -44,8 +44,11 @@ def outline(value: Any) -> Outline:
         items = [repr(outline(item)) for item in value]
         data = repr((type(value), items if isinstance(value, list | tuple) else sorted(items))).encode()
     else:
-        named = value if type(value) is FunctionType else type(value)
-        data = _pickled(value, comparable=True) or f"{named.__module__} {named.__qualname__}".encode()
+        function_or_class = value if type(value) is FunctionType else type(value)
+        data = (
+            _try_pickle(value, comparable=True)
+            or f"{function_or_class.__module__} {function_or_class.__qualname__}".encode()
+        )
     return hashlib.sha256(data).digest()
 
 
@@ -53,13 +56,14 @@ def changes(base: dict[str, Outline], values: dict[str, Any], path: tuple[str, .
     """What turns the settings with the outline *base* into *values*."""
     yield from (Change((*path, key), None, None) for key in base if key not in values)
     for key, value in values.items():
-        old, new = base.get(key), outline(value)
+        old = base.get(key)
+        new = outline(value)
         if old == new:
             continue
         if isinstance(old, dict) and isinstance(new, dict):
             yield from changes(old, value, (*path, key))
-        elif (pickled := _pickled(value)) is None and isinstance(new, dict):  # pass on as much as possible
-            yield Change((*path, key), {}, _pickled({}))
+        elif (pickled := _try_pickle(value)) is None and isinstance(new, dict):  # pass on as much as possible
+            yield Change((*path, key), {}, _try_pickle({}))
             yield from changes({}, value, (*path, key))
         else:
             yield Change((*path, key), new, pickled)
@@ -67,33 +71,36 @@ def changes(base: dict[str, Outline], values: dict[str, Any], path: tuple[str, .
 
 def apply(change: Change, values: dict[str, Any]) -> None:
     """Make *change* in *values*, unless it is there already. Raises an Exception if the value cannot be restored."""
-    *outer, last = change.path
-    for key in outer:
+    *parent_keys, last_key = change.path
+    for key in parent_keys:
         values = values.setdefault(key, {})
     if change.outline is None:
-        values.pop(last, None)
-    elif change.outline == {} and isinstance(values.get(last), dict):
+        values.pop(last_key, None)
+    elif change.outline == {} and isinstance(values.get(last_key), dict):
         return
-    elif last not in values or outline(values[last]) != change.outline:
+    elif last_key not in values or outline(values[last_key]) != change.outline:
         if change.pickled is None:
             raise pickle.PicklingError
-        values[last] = pickle.loads(change.pickled)  # noqa: S301 - it comes from the command that started this process
+        values[last_key] = pickle.loads(change.pickled)  # noqa: S301 - it comes from the command that started this process
 
 
 class _Pickler(pickle.Pickler):
     def reducer_override(self, value: Any) -> Any:
         """Refuse lazy objects, which pickling would evaluate, and what only the launcher's script defines."""
-        kind = type(value)
-        if issubclass(kind, LazyObject) or (issubclass(kind, type | FunctionType) and value.__module__ == "__main__"):
+        value_type = type(value)
+        if issubclass(value_type, LazyObject) or (
+            issubclass(value_type, type | FunctionType) and value.__module__ == "__main__"
+        ):
             raise pickle.PicklingError
         return NotImplemented
 
 
-def _pickled(value: Any, *, comparable: bool = False) -> bytes | None:
-    pickler = _Pickler(written := io.BytesIO())
+def _try_pickle(value: Any, *, comparable: bool = False) -> bytes | None:
+    buffer = io.BytesIO()
+    pickler = _Pickler(buffer)
     pickler.fast = comparable  # otherwise the bytes depend on which equal strings are one object
     try:
         pickler.dump(value)
     except Exception:  # a class may raise anything to refuse it
         return None
-    return written.getvalue()
+    return buffer.getvalue()

@@ -29,70 +29,89 @@ from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.recorder import MigrationRecorder
 
 from supervisor import adapters, compatibility
-from supervisor.adapters.django import divert
+from supervisor.adapters.django import divert_tasks
 from supervisor.db.queries import tasks as tasks_sql
 from supervisor.db.statements import queue_schema
-from supervisor.django.aliases import are_same
-from supervisor.django.database import LABEL, belongs, has_tenant_databases, is_always, queue_alias, routed, was_served
+from supervisor.django.aliases import are_same_database
+from supervisor.django.database import (
+    LABEL,
+    alias_from_routers,
+    allows_queue,
+    has_tenant_databases,
+    is_always_queue_alias,
+    queue_alias,
+    was_served,
+)
 from supervisor.errors import InvalidJob
 from supervisor.patches.django_internals import is_of_test
 from supervisor.patches.django_nesting import Nesting, committed_aliases, nesting_of
 
-_thread: Final = threading.local()
+_thread_state: Final = threading.local()
 
 
 def note_request(signal: object, **_: Any) -> None:
     """Note whether this thread serves a request. A receiver of request_started and request_finished."""
-    _thread.in_request = signal is request_started
+    _thread_state.in_request = signal is request_started
 
 
 def enqueue_alias() -> str:
     """The alias of the database to which a task is added now. Raises InvalidJob."""
-    usual = queue_alias()
+    usual_alias = queue_alias()
     if len(connections.settings) == 1:
-        return usual
-    alias = _surrounding(usual)
-    if alias != usual and not has_tenant_databases() and not was_served(alias):
+        return usual_alias
+    alias = _surrounding_alias(usual_alias)
+    if alias != usual_alias and not has_tenant_databases() and not was_served(alias):
         warnings.warn(
             f"a task enqueued in a transaction on {alias!r} waits in the queue of {alias!r}, where no supervisor "
             f"has ever run. Start `manage.py supervisor run --database {alias}`, or call "
-            f"`drain(connections[{alias!r}])` in a test. To send such tasks to {usual!r}, let a router's allow_migrate "
-            f"keep the app {LABEL!r} out of {alias!r}",
+            f"`drain(connections[{alias!r}])` in a test. To send such tasks to {usual_alias!r}, let a router's "
+            f"allow_migrate keep the app {LABEL!r} out of {alias!r}",
             RuntimeWarning,
             stacklevel=2,
         )
     return alias
 
 
-def _surrounding(usual: str) -> str:
-    hooks = committed_aliases()
-    committed = next(iter(hooks), None)
-    own, of_request = _open_transactions(committed)
-    if alias := _innermost(own, hooks, usual):
+def _surrounding_alias(usual_alias: str) -> str:
+    on_commit_aliases = committed_aliases()
+    committed_alias = next(iter(on_commit_aliases), None)
+    atomic_aliases, request_aliases = _open_transactions(committed_alias)
+    if alias := _innermost_alias(atomic_aliases, on_commit_aliases, usual_alias):
         return alias
-    if routed() is not None:  # the other transactions do not hold the rows of this tenant
-        return usual
-    if DEFAULT_DB_ALIAS in own and (alias := _one_of([DEFAULT_DB_ALIAS], usual)):
+    if alias_from_routers() is not None:  # the other transactions do not hold the rows of this tenant
+        return usual_alias
+    if DEFAULT_DB_ALIAS in atomic_aliases and (alias := _choose_alias([DEFAULT_DB_ALIAS], usual_alias)):
         return alias
-    if committed is None and not connections.settings[usual]["ATOMIC_REQUESTS"]:
-        return _one_of(of_request, usual) or usual
-    return usual
+    if committed_alias is None and not connections.settings[usual_alias]["ATOMIC_REQUESTS"]:
+        return _choose_alias(request_aliases, usual_alias) or usual_alias
+    return usual_alias
 
 
-def _innermost(own: list[str], hooks: list[str], usual: str) -> str | None:
-    """Which database gets the task by the caller's *own* blocks and the calls of `on_commit`, if any does."""
-    nestings = {alias: nesting_of(connections[alias]) for alias in own}
-    for alias in hooks[:1]:
-        nestings[alias] = max(Nesting(len(hooks), 0), nestings.get(alias) or Nesting(0, 0))
-    around = [alias for alias in nestings if alias != DEFAULT_DB_ALIAS and (alias == usual or belongs(alias))]
+def _innermost_alias(atomic_aliases: list[str], on_commit_aliases: list[str], usual_alias: str) -> str | None:
+    """Which database gets the task by the caller's own blocks and the calls of `on_commit`, if any does."""
+    nestings = {alias: nesting_of(connections[alias]) for alias in atomic_aliases}
+    for alias in on_commit_aliases[:1]:
+        nestings[alias] = max(Nesting(len(on_commit_aliases), 0), nestings.get(alias) or Nesting(0, 0))
+    open_aliases = [
+        alias for alias in nestings if alias != DEFAULT_DB_ALIAS and (alias == usual_alias or allows_queue(alias))
+    ]
     # `migrate` gives queues also to the other databases of a project that uses only one.
-    if len(around) > 1 and usual in around and connections[usual].in_atomic_block and is_always(usual):
-        around = [alias for alias in around if alias == usual or was_served(alias)]
-    inner_first = sorted(around, key=lambda alias: nestings[alias] or Nesting(0, 0), reverse=True)
-    takers = (alias for alias in inner_first if alias == usual or _takes_tasks(alias, usual, warn=alias in own))
-    if (first := next(takers, None)) is None:
+    if (
+        len(open_aliases) > 1
+        and usual_alias in open_aliases
+        and connections[usual_alias].in_atomic_block
+        and is_always_queue_alias(usual_alias)
+    ):
+        open_aliases = [alias for alias in open_aliases if alias == usual_alias or was_served(alias)]
+    inner_first = sorted(open_aliases, key=lambda alias: nestings[alias] or Nesting(0, 0), reverse=True)
+    candidates = (
+        alias
+        for alias in inner_first
+        if alias == usual_alias or _takes_tasks(alias, usual_alias, warn=alias in atomic_aliases)
+    )
+    if (first := next(candidates, None)) is None:
         return None
-    if not all(nestings[alias] for alias in around) and (second := next(takers, None)):
+    if not all(nestings[alias] for alias in open_aliases) and (second := next(candidates, None)):
         raise InvalidJob(
             "transaction",
             f"is open in {first!r} and {second!r}, and it is not known which is the inner one. Put 'supervisor.django' "
@@ -101,43 +120,50 @@ def _innermost(own: list[str], hooks: list[str], usual: str) -> str | None:
     return first
 
 
-def _open_transactions(committed: str | None) -> tuple[list[str], list[str]]:
+def _open_transactions(committed_alias: str | None) -> tuple[list[str], list[str]]:
     """The aliases in a transaction that the application has begun, and those only in that of ATOMIC_REQUESTS."""
-    own, of_request = [], []
-    in_request = getattr(_thread, "in_request", not apps.is_installed("supervisor.django"))
+    atomic_aliases, request_aliases = [], []
+    in_request = getattr(_thread_state, "in_request", not apps.is_installed("supervisor.django"))
     for connection in connections.all(initialized_only=True):
         blocks = sum(not is_of_test(block) for block in connection.atomic_blocks)
-        if blocks == 1 and in_request and connection.settings_dict["ATOMIC_REQUESTS"] and connection.alias != committed:
-            of_request.append(connection.alias)
+        if (
+            blocks == 1
+            and in_request
+            and connection.settings_dict["ATOMIC_REQUESTS"]
+            and connection.alias != committed_alias
+        ):
+            request_aliases.append(connection.alias)
         elif blocks:
-            own.append(connection.alias)
-    return own, of_request
+            atomic_aliases.append(connection.alias)
+    return atomic_aliases, request_aliases
 
 
-def _one_of(around: list[str], usual: str) -> str | None:
-    """Which of the aliases *around* the task gets it, if any does. Their order means nothing."""
-    if usual in around:
-        return usual
-    found = [alias for alias in around if _takes_tasks(alias, usual, warn=True)]
-    if len(found) < 2:
-        return next(iter(found), None)
-    if connections[usual].in_atomic_block and not any(map(was_served, found)):  # the project may use only one queue
-        return usual
-    both = " and ".join(map(repr, found))
-    raise InvalidJob("transaction", f"is open in {both}: let a router choose one for the app {LABEL!r}")
+def _choose_alias(open_aliases: list[str], usual_alias: str) -> str | None:
+    """Which of the *open_aliases* gets the task, if any does. Their order means nothing."""
+    if usual_alias in open_aliases:
+        return usual_alias
+    candidates = [alias for alias in open_aliases if _takes_tasks(alias, usual_alias, warn=True)]
+    if len(candidates) < 2:
+        return next(iter(candidates), None)
+    # The project may use only one queue.
+    if connections[usual_alias].in_atomic_block and not any(map(was_served, candidates)):
+        return usual_alias
+    names = " and ".join(map(repr, candidates))
+    raise InvalidJob("transaction", f"is open in {names}: let a router choose one for the app {LABEL!r}")
 
 
-def _takes_tasks(alias: str, usual: str, *, warn: bool) -> bool:
-    if not belongs(alias) or are_same(alias, usual) or (served := was_served(alias)) is None:
+def _takes_tasks(alias: str, usual_alias: str, *, warn: bool) -> bool:
+    if not allows_queue(alias) or are_same_database(alias, usual_alias) or (served := was_served(alias)) is None:
         return False
     if adapters.of(connections[alias]).run(tasks_sql.is_read_only()):
         return False
-    if served or (alias != DEFAULT_DB_ALIAS and not is_always(usual)):  # the usual queue may be another tenant's
+    # The usual queue may be another tenant's.
+    if served or (alias != DEFAULT_DB_ALIAS and not is_always_queue_alias(usual_alias)):
         return True
-    if not ((belongs(usual) and was_served(usual)) or _has_apps_of_its_own(alias)):
-        if router.routers or not _is_a_side_effect(alias) or _is_of_0_3(alias):
+    if not ((allows_queue(usual_alias) and was_served(usual_alias)) or _has_apps_of_its_own(alias)):
+        if router.routers or not _is_queue_incidental(alias) or _expects_release_0_3(alias):
             return True
-        divert(alias, usual)
+        divert_tasks(alias, usual_alias)
     if warn:
         warnings.warn(
             f"a task enqueued in a transaction on {alias!r} goes to another database, and a rollback does not "
@@ -149,7 +175,7 @@ def _takes_tasks(alias: str, usual: str, *, warn: bool) -> bool:
     return False
 
 
-def _is_a_side_effect(alias: str) -> bool:
+def _is_queue_incidental(alias: str) -> bool:
     """Whether the queue in *alias* is only there because Django has migrated every app in that database."""
     if not apps.is_installed("supervisor.django"):
         return False
@@ -158,7 +184,7 @@ def _is_a_side_effect(alias: str) -> bool:
     return any(app == LABEL for app, _ in MigrationRecorder(connections[alias]).applied_migrations())
 
 
-def _is_of_0_3(alias: str) -> bool:
+def _expects_release_0_3(alias: str) -> bool:
     """Whether the project is known to expect that release, which lets the task wait in *alias*."""
     if (release := compatibility.chosen()) is not None:
         return release.removesuffix(compatibility.VIA_0_4) == "0.3"

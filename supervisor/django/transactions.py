@@ -21,9 +21,9 @@ from typing import Any
 from django.db import connections, transaction
 
 from supervisor.adapters.django import own_transaction
-from supervisor.adapters.exactly_once import is_tolerated, may_end_early
+from supervisor.adapters.exactly_once import may_end_early, tolerates_mismatch
 from supervisor.django.database import queue_alias, worker_database
-from supervisor.django.one_database import open_block, written_elsewhere
+from supervisor.django.one_database import open_block, other_database_error
 from supervisor.errors import NotExactlyOnce
 from supervisor.model.job import Job
 from supervisor.model.run_services import InStep
@@ -55,25 +55,27 @@ def job_atomic(job: Job, *, read_committed: bool = False) -> Iterator[None]:
     alias = worker_database() or queue_alias()
     with ExitStack() as stack:
         was_open = connections[alias].in_atomic_block
-        block = job.services.transaction(partial(_lend, job, alias, read_committed, in_test=job.services.in_test))
+        block = job.services.transaction(
+            partial(_open_transaction, job, alias, read_committed, in_test=job.services.in_test)
+        )
         stack.enter_context(block)
         if isinstance(block, InStep):
             transaction.on_commit(block.has_committed, using=alias)  # before those of the block, which may raise
             if was_open:  # by an earlier block of the step
                 stack.enter_context(transaction.atomic(using=alias))
-        stack.enter_context(connections[alias].execute_wrapper(partial(_refuse_end, job)))
-        for other in connections.all():
-            if other.alias != alias:
-                stack.enter_context(other.execute_wrapper(partial(_refuse_writes, job, alias)))
+        stack.enter_context(connections[alias].execute_wrapper(partial(_refuse_transaction_end, job)))
+        for other_conn in connections.all():
+            if other_conn.alias != alias:
+                stack.enter_context(other_conn.execute_wrapper(partial(_refuse_writes, job, alias)))
         stack.callback(open_block.reset, open_block.set((job, alias)))
         yield
-        _check_not_marked(job, alias)
+        _raise_if_needs_rollback(job, alias)
 
 
 @contextmanager
-def _lend(job: Job, alias: str, read_committed: bool, *, in_test: bool) -> Iterator[Any]:
-    of_caller = [block for _, block in getattr(job.services, "outer_blocks", ())]
-    if any(block not in of_caller and not is_of_test(block) for block in connections[alias].atomic_blocks):
+def _open_transaction(job: Job, alias: str, read_committed: bool, *, in_test: bool) -> Iterator[Any]:
+    caller_blocks = [block for _, block in getattr(job.services, "outer_blocks", ())]
+    if any(block not in caller_blocks and not is_of_test(block) for block in connections[alias].atomic_blocks):
         raise RuntimeError(
             "job_atomic cannot be nested in transaction.atomic(), because it is a durable block that must commit by "
             "itself. Remove the outer atomic() block or @transaction.atomic decorator: job_atomic replaces it"
@@ -82,10 +84,10 @@ def _lend(job: Job, alias: str, read_committed: bool, *, in_test: bool) -> Itera
     block = transaction.atomic(using=alias) if in_test else own_transaction(alias, job, read_committed)
     with block as conn, connections[alias].wrap_database_errors if in_test else nullcontext():
         yield conn
-        _check_not_marked(job, alias)  # the function of a step goes on after the block
+        _raise_if_needs_rollback(job, alias)  # the function of a step goes on after the block
 
 
-def _check_not_marked(job: Job, alias: str) -> None:
+def _raise_if_needs_rollback(job: Job, alias: str) -> None:
     if connections[alias].needs_rollback:  # Django would roll back without an error, with the end of the job
         raise NotExactlyOnce(
             job.id,
@@ -94,18 +96,18 @@ def _check_not_marked(job: Job, alias: str) -> None:
         )
 
 
-def _refuse_end(job: Job, send: Callable[..., Any], text: Any, *more: Any) -> Any:
-    if ends_transaction(text_of(text, more[-1]["connection"].connection)) and not may_end_early(job.kind):
+def _refuse_transaction_end(job: Job, execute: Callable[..., Any], sql: Any, *args: Any) -> Any:
+    if ends_transaction(text_of(sql, args[-1]["connection"].connection)) and not may_end_early(job.kind):
         raise NotExactlyOnce(
             job.id,
             "a statement in job_atomic would end its transaction before the job has finished",
             "Remove the statement: the end of the block commits, and an error rolls back",
         )
-    return send(text, *more)
+    return execute(sql, *args)
 
 
-def _refuse_writes(job: Job, alias: str, send: Callable[..., Any], text: Any, *more: Any) -> Any:
-    other = more[-1]["connection"]
-    if writes(text_of(text, other.connection)) and not is_tolerated(job.kind):
-        raise written_elsewhere(job, alias, other.alias)
-    return send(text, *more)
+def _refuse_writes(job: Job, alias: str, execute: Callable[..., Any], sql: Any, *args: Any) -> Any:
+    other_conn = args[-1]["connection"]
+    if writes(text_of(sql, other_conn.connection)) and not tolerates_mismatch(job.kind):
+        raise other_database_error(job, alias, other_conn.alias)
+    return execute(sql, *args)

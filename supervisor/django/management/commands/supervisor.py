@@ -27,11 +27,11 @@ from supervisor.cli.app import main, run
 from supervisor.cli.common import before_leaving
 from supervisor.cli.error_report import report, say
 from supervisor.django import launcher
-from supervisor.django.aliases import SHARING_REMEDY, queues, sharing
+from supervisor.django.aliases import SHARING_REMEDY, find_sharing_problem, queues
 from supervisor.django.checks import check_address
 from supervisor.django.database import (
     NAME_VARIABLE,
-    belongs,
+    allows_queue,
     database_name,
     has_tenant_databases,
     queue_alias,
@@ -44,19 +44,19 @@ from supervisor.runtime import exit_codes
 from supervisor.runtime.address_setting import note_copied_from
 from supervisor.worker.starting.preload_names import DJANGO_VARIABLE
 
-_OF_DJANGO = ("--settings", "--pythonpath")
-_DATABASES = "Django's DATABASES"
-_ON_ALL = ("status", "check", "doctor")
-_ON_ONE = ("migrate", "dashboard")
-_LISTEN = "SUPERVISOR_LISTEN_DATABASE_URL"
-_IMPORTING = frozenset({"run", "check", "doctor", "dashboard", "mcp", "correct", "retry"})
+_DJANGO_OPTIONS = ("--settings", "--pythonpath")
+_URL_SOURCE = "Django's DATABASES"
+_ALL_QUEUES_COMMANDS = ("status", "check", "doctor")
+_ONE_QUEUE_COMMANDS = ("migrate", "dashboard")
+_LISTEN_VARIABLE = "SUPERVISOR_LISTEN_DATABASE_URL"
+_IMPORTING_COMMANDS = frozenset({"run", "check", "doctor", "dashboard", "mcp", "correct", "retry"})
 """The commands that may import the handlers in another process."""
-_CHANGED = (
+_CHANGED_VARIABLES = (
     DJANGO_VARIABLE,
     NAME_VARIABLE,
     "SUPERVISOR_DATABASE_URL",
     "SUPERVISOR_DATABASES",
-    _LISTEN,
+    _LISTEN_VARIABLE,
     "SUPERVISOR_LISTEN_DATABASES",
 )
 
@@ -69,22 +69,22 @@ class Command(BaseCommand):
 
     def run_from_argv(self, argv: list[str]) -> None:
         """Pass the words of the command line on as they are: the options are not Django's."""
-        words = without_django(argv[2:])
-        start_again_with_env_files(words)
-        pass_settings_on(words)
+        cli_args = without_django_options(argv[2:])
+        start_again_with_env_files(cli_args)
+        pass_settings_on(cli_args)
         try:
-            words = choose_database(words)
+            cli_args = choose_database(cli_args)
         except CommandError as error:
             self.stderr.write(str(error))
             sys.exit(exit_codes.USAGE)
-        if words[:1] in (["run"], ["doctor"]):
+        if cli_args[:1] in (["run"], ["doctor"]):
             for problem in check_address():
                 if not problem.is_silenced():
                     self.stderr.write(str(problem))
-        choose_all(words)
+        choose_all_databases(cli_args)
         prepare()
         before_leaving.add(SERVER.stop)  # if settings.py has started it
-        main(words, f"{os.path.basename(argv[0])} {argv[1]}")
+        main(cli_args, f"{os.path.basename(argv[0])} {argv[1]}")
 
     def add_arguments(self, parser: argparse.ArgumentParser) -> None:
         """Take any words, for call_command("supervisor", "status", "--json")."""
@@ -92,79 +92,92 @@ class Command(BaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Run the command of call_command in this process."""
-        before = {name: os.environ.get(name) for name in _CHANGED}
+        saved_env = {name: os.environ.get(name) for name in _CHANGED_VARIABLES}
         try:
-            words = [*args, *options["words"]]
-            pass_settings_on(words)
-            words = choose_database(words)
-            choose_all(words)
+            cli_args = [*args, *options["words"]]
+            pass_settings_on(cli_args)
+            cli_args = choose_database(cli_args)
+            choose_all_databases(cli_args)
             prepare()
-            code = run(words, "manage.py supervisor")
+            code = run(cli_args, "manage.py supervisor")
         finally:  # the next call may be for another database, and this process is no worker
             note_copied_from(None)
-            for name, value in before.items():
-                os.environ.pop(name, None) if value is None else os.environ.update({name: value})
+            for name, value in saved_env.items():
+                if value is None:
+                    os.environ.pop(name, None)
+                else:
+                    os.environ[name] = value
         if code:
             raise CommandError(f"supervisor ended with code {code}", returncode=code)
 
 
-def start_again_with_env_files(words: list[str]) -> None:
+def start_again_with_env_files(cli_args: list[str]) -> None:
     """If --env-file adds variables, start manage.py again with them: settings.py has been read without them."""
     parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
     parser.add_argument(env_files.OPTION, action="append", nargs="?", default=[])
-    paths = filter(None, parser.parse_known_args(words)[0].env_file)
+    paths = filter(None, parser.parse_known_args(cli_args)[0].env_file)
     environment = {name: value for name, value in os.environ.items() if name not in exported}
     try:
-        added, _ = env_files.read(paths, environment)
+        new_variables, _ = env_files.read(paths, environment)
     except SettingsInvalid as error:
         sys.exit(report(error))
-    if not added:
+    if not new_variables:
         return
     sys.stdout.flush()
-    again = [sys.executable, *sys.orig_argv[1:]]
+    command = [sys.executable, *sys.orig_argv[1:]]
     if sys.platform == "win32":  # its exec does not wait for the program
-        sys.exit(subprocess.call(again, env=environment | added))
-    os.execve(sys.executable, again, environment | added)  # noqa: S606 - it starts only itself
+        sys.exit(subprocess.call(command, env=environment | new_variables))
+    os.execve(sys.executable, command, environment | new_variables)  # noqa: S606 - it starts only itself
 
 
-def choose_database(words: list[str]) -> list[str]:
-    """Let `--database ALIAS` choose one of the project's databases. Return the other *words*. Raises CommandError."""
+def choose_database(cli_args: list[str]) -> list[str]:
+    """Let `--database ALIAS` choose one of the project's databases. Return the other args. Raises CommandError."""
     parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
     parser.add_argument("--database", nargs="?", const="")
-    given, others = parser.parse_known_args(words)
-    if given.database is None:
-        return words
-    if given.database not in connections or not belongs(given.database):
-        known = ", ".join(filter(belongs, connections)) or "none"
-        raise CommandError(f"--database {given.database!r} is not a database with a queue. Choose from: {known}")
-    if given.database != DEFAULT_DB_ALIAS and (problem := sharing(given.database)):
-        raise CommandError(f"--database {given.database}: {problem}. {SHARING_REMEDY}.")
-    os.environ[NAME_VARIABLE] = database_name(given.database)
+    options, other_args = parser.parse_known_args(cli_args)
+    if options.database is None:
+        return cli_args
+    if options.database not in connections or not allows_queue(options.database):
+        choices = ", ".join(filter(allows_queue, connections)) or "none"
+        raise CommandError(f"--database {options.database!r} is not a database with a queue. Choose from: {choices}")
+    if options.database != DEFAULT_DB_ALIAS and (problem := find_sharing_problem(options.database)):
+        raise CommandError(f"--database {options.database}: {problem}. {SHARING_REMEDY}.")
+    os.environ[NAME_VARIABLE] = database_name(options.database)
     if names_database() and (difference := check_address()):
-        raise CommandError(f"--database {given.database}: {difference[0].msg} {difference[0].hint}")
-    return others
+        raise CommandError(f"--database {options.database}: {difference[0].msg} {difference[0].hint}")
+    return other_args
 
 
-def choose_all(words: list[str]) -> None:
-    """If nothing chooses a database, let the command of *words* work on all queues, or say which it leaves out."""
-    command, options = next(iter(words), None), {word.partition("=")[0] for word in words}
-    if command not in _ON_ALL + _ON_ONE or options & {"--database-url", "--help", "-h"} or worker_database():
+def choose_all_databases(cli_args: list[str]) -> None:
+    """If nothing chooses a database, let the command of *cli_args* work on all queues, or say which it leaves out."""
+    command = next(iter(cli_args), None)
+    options = {arg.partition("=")[0] for arg in cli_args}
+    if (
+        command not in _ALL_QUEUES_COMMANDS + _ONE_QUEUE_COMMANDS
+        or options & {"--database-url", "--help", "-h"}
+        or worker_database()
+    ):
         return
-    if len(found := queues()) < 2:
+    if len(aliases := queues()) < 2:
         return
-    usual, *others = found
+    usual_alias, *other_aliases = aliases
     # Scripts of other projects read the document of one database.
-    keeps_form = "--json" in options and not has_tenant_databases()
-    if command in _ON_ONE or keeps_form or names_database() or f"{_LISTEN}_FILE" in os.environ:
-        if not any(f"SUPERVISOR_DATABASES{end}" in os.environ for end in ("", "_FILE")):
-            say(f"this command skips the queues in {', '.join(others)}: choose one with --database ALIAS")
+    keeps_json_format = "--json" in options and not has_tenant_databases()
+    if (
+        command in _ONE_QUEUE_COMMANDS
+        or keeps_json_format
+        or names_database()
+        or f"{_LISTEN_VARIABLE}_FILE" in os.environ
+    ):
+        if not any(f"SUPERVISOR_DATABASES{suffix}" in os.environ for suffix in ("", "_FILE")):
+            say(f"this command skips the queues in {', '.join(other_aliases)}: choose one with --database ALIAS")
         return
     os.environ["SUPERVISOR_DATABASES"] = json.dumps(
-        {database_name(alias): address(connections[alias]) for alias in found}
+        {database_name(alias): address(connections[alias]) for alias in aliases}
     )
-    note_copied_from(_DATABASES)
-    if direct := os.environ.pop(_LISTEN, None):
-        os.environ["SUPERVISOR_LISTEN_DATABASES"] = json.dumps({database_name(usual): direct})
+    note_copied_from(_URL_SOURCE)
+    if listen_url := os.environ.pop(_LISTEN_VARIABLE, None):
+        os.environ["SUPERVISOR_LISTEN_DATABASES"] = json.dumps({database_name(usual_alias): listen_url})
 
 
 def prepare() -> None:
@@ -177,29 +190,30 @@ def prepare() -> None:
                 "DATABASES, or let a router send the app 'supervisor' to a PostgreSQL database"
             )
         os.environ["SUPERVISOR_DATABASE_URL"] = address(connection)
-        note_copied_from(_DATABASES)
+        note_copied_from(_URL_SOURCE)
     os.environ.setdefault("SUPERVISOR_HANDLERS", "supervisor.django.handlers")
     # Commands that start others import the project. Under `python -m django`, the script's folder is Django's own.
-    place, script = os.path.split(os.path.abspath(sys.argv[0]))
+    project_dir, script = os.path.split(os.path.abspath(sys.argv[0]))
     if script == "__main__.py":
-        place = os.getcwd()
-    known = os.environ.get("PYTHONPATH", "").split(os.pathsep)
-    if place not in known:
-        os.environ["PYTHONPATH"] = os.pathsep.join([place, *filter(None, known)])
+        project_dir = os.getcwd()
+    python_path = os.environ.get("PYTHONPATH", "").split(os.pathsep)
+    if project_dir not in python_path:
+        os.environ["PYTHONPATH"] = os.pathsep.join([project_dir, *filter(None, python_path)])
 
 
-def pass_settings_on(words: list[str]) -> None:
-    """If the command of *words* needs that, let its subprocesses get the settings that manage.py has made."""
-    if {"--help", "-h"}.isdisjoint(words) and _IMPORTING.intersection(words):
+def pass_settings_on(cli_args: list[str]) -> None:
+    """If the command of *cli_args* needs that, let its subprocesses get the settings that manage.py has made."""
+    if {"--help", "-h"}.isdisjoint(cli_args) and _IMPORTING_COMMANDS.intersection(cli_args):
         launcher.hand_over()
 
 
-def without_django(words: list[str]) -> list[str]:
-    """The *words* without the options that manage.py itself has read."""
-    kept, rest = [], iter(words)
-    for word in rest:
-        if word in _OF_DJANGO:
-            next(rest, None)
-        elif not word.startswith(tuple(f"{option}=" for option in _OF_DJANGO)):
-            kept.append(word)
-    return kept
+def without_django_options(cli_args: list[str]) -> list[str]:
+    """The *cli_args* without the options that manage.py itself has read."""
+    kept_args = []
+    remaining_args = iter(cli_args)
+    for arg in remaining_args:
+        if arg in _DJANGO_OPTIONS:
+            next(remaining_args, None)
+        elif not arg.startswith(tuple(f"{option}=" for option in _DJANGO_OPTIONS)):
+            kept_args.append(arg)
+    return kept_args
