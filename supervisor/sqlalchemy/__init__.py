@@ -103,11 +103,11 @@ class JobSession:
         self._job = job
         self._sessions = sessions
         self._read_committed = read_committed
-        self._undone = job.services is not None and job.services.undone
+        self._will_roll_back = job.services is not None and job.services.undone
         self._block: Any = None
 
     def __enter__(self) -> Session:
-        self._block = self._plain()
+        self._block = self._sync_block()
         session: Session = self._block.__enter__()
         return session
 
@@ -115,7 +115,7 @@ class JobSession:
         return bool(self._block.__exit__(*ending))
 
     async def __aenter__(self) -> AsyncSession:
-        self._block = self._async()
+        self._block = self._async_block()
         session: AsyncSession = await self._block.__aenter__()
         return session
 
@@ -123,47 +123,51 @@ class JobSession:
         return bool(await self._block.__aexit__(*ending))
 
     @contextmanager
-    def _plain(self) -> Iterator[Session]:
-        session = (self._sessions or _usual("sqlmodel", "sqlalchemy.orm").Session)()
-        self._check_fresh(session)
+    def _sync_block(self) -> Iterator[Session]:
+        session = (self._sessions or _session_module("sqlmodel", "sqlalchemy.orm").Session)()
+        self._require_no_transaction(session)
         with ExitStack() as transaction, ExitStack() as stack:
-            conn = transaction.enter_context(block := self._job.transaction())
+            block = self._job.transaction()
+            conn = transaction.enter_context(block)
             binding = stack.enter_context(self._binding(session, conn, scoped_session))
-            commits = stack.enter_context(Commits(session, undone=self._undone))
+            commits = stack.enter_context(Commits(session, undone=self._will_roll_back))
             # A scoped session is used after the block too.
             stack.callback(session.rollback if isinstance(self._sessions, scoped_session) else session.close)
             binding.begin()
             yield session
-            commits.last(
-                binding.end, transaction.close, later=block.after_commit if isinstance(block, InStep) else None
+            commits.final_commit(
+                binding.end, transaction.close, defer=block.after_commit if isinstance(block, InStep) else None
             )
 
     @asynccontextmanager
-    async def _async(self) -> AsyncIterator[AsyncSession]:
+    async def _async_block(self) -> AsyncIterator[AsyncSession]:
         from sqlalchemy.ext.asyncio import async_scoped_session
 
-        session = (self._sessions or _usual("sqlmodel.ext.asyncio.session", "sqlalchemy.ext.asyncio").AsyncSession)()
-        self._check_fresh(session.sync_session)
+        session = (
+            self._sessions or _session_module("sqlmodel.ext.asyncio.session", "sqlalchemy.ext.asyncio").AsyncSession
+        )()
+        self._require_no_transaction(session.sync_session)
         async with AsyncExitStack() as transaction, AsyncExitStack() as stack:
-            conn = await transaction.enter_async_context(block := self._job.transaction())
+            block = self._job.transaction()
+            conn = await transaction.enter_async_context(block)
             binding = self._binding(session, conn, async_scoped_session)
             stack.push_async_callback(session.run_sync, lambda _: binding.close())
-            commits = stack.enter_context(Commits(session.sync_session, undone=self._undone))
+            commits = stack.enter_context(Commits(session.sync_session, undone=self._will_roll_back))
             stack.push_async_callback(
                 session.rollback if isinstance(self._sessions, async_scoped_session) else session.close
             )
             await session.run_sync(lambda _: binding.begin())
             yield session
-            later = partial(_in_greenlet, block, session) if isinstance(block, InStep) else None
+            defer = partial(_after_commit_in_greenlet, block, session) if isinstance(block, InStep) else None
             await session.run_sync(
-                lambda _: commits.last(binding.end, lambda: await_only(transaction.aclose()), later=later)
+                lambda _: commits.final_commit(binding.end, lambda: await_only(transaction.aclose()), defer=defer)
             )
 
-    def _binding(self, session: object, conn: object, scoped: type[Any]) -> Binding:
-        scope = self._sessions.registry if isinstance(self._sessions, scoped) else None
+    def _binding(self, session: object, conn: object, scoped_class: type[Any]) -> Binding:
+        scope = self._sessions.registry if isinstance(self._sessions, scoped_class) else None
         return Binding(self._job, session, conn, scope=scope, read_committed=self._read_committed)
 
-    def _check_fresh(self, session: Session) -> None:
+    def _require_no_transaction(self, session: Session) -> None:
         if session.in_transaction():
             raise NotExactlyOnce(
                 self._job.id,
@@ -172,11 +176,11 @@ class JobSession:
             )
 
 
-def _in_greenlet(block: InStep, session: AsyncSession, tell: Callable[[], None]) -> None:
-    if (at_once := block.after_commit(lambda: session.run_sync(lambda _: tell()))) is not None:
-        await_only(at_once)
+def _after_commit_in_greenlet(block: InStep, session: AsyncSession, call_listeners: Callable[[], None]) -> None:
+    if (awaitable := block.after_commit(lambda: session.run_sync(lambda _: call_listeners()))) is not None:
+        await_only(awaitable)
 
 
-def _usual(of_sqlmodel: str, of_sqlalchemy: str) -> Any:
+def _session_module(sqlmodel_module: str, sqlalchemy_module: str) -> Any:
     """The module with the class of sessions that the program uses. Those of SQLModel only add `exec`."""
-    return import_module(of_sqlmodel if "sqlmodel" in sys.modules else of_sqlalchemy)
+    return import_module(sqlmodel_module if "sqlmodel" in sys.modules else sqlalchemy_module)

@@ -26,22 +26,22 @@ from sqlalchemy import Connection, Engine, event, inspect
 from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session
 
-from supervisor.adapters.exactly_once import is_tolerated
+from supervisor.adapters.exactly_once import tolerates_mismatch
 from supervisor.adapters.step_writes import buffers
 from supervisor.errors import NotExactlyOnce
 from supervisor.model.job import Job
 from supervisor.model.steps import inside_step
 from supervisor.patches.sql_text import ends_transaction, writes
 from supervisor.patches.sqlalchemy_session import choosing_by, private
-from supervisor.sqlalchemy.dialect import Loan
+from supervisor.sqlalchemy.dialect import BorrowedConnection
 
-_ASK: Final = """
+_TARGET_QUERY: Final = """
 select current_database() || ' ' || extract(epoch from pg_postmaster_start_time()),
        replace(current_setting('search_path'), '"$user"', quote_ident(current_user)), current_setting('TimeZone')
 """
 
 
-class _Place(NamedTuple):
+class _Target(NamedTuple):
     """Which database a connection is on, and the settings that decide where a row goes and what it holds."""
 
     database: str
@@ -53,8 +53,8 @@ class _Place(NamedTuple):
         return {"search_path": self.search_path, "timezone": self.timezone}
 
 
-_places: Final[WeakKeyDictionary[Any, _Place]] = WeakKeyDictionary()  # by dialect: copies of an engine share it
-_scoped: Final[ContextVar[Binding | None]] = ContextVar("supervisor_scoped_binding", default=None)
+_targets: Final[WeakKeyDictionary[Any, _Target]] = WeakKeyDictionary()  # by dialect: copies of an engine share it
+_scoped_binding: Final[ContextVar[Binding | None]] = ContextVar("supervisor_scoped_binding", default=None)
 
 
 class Binding(AbstractContextManager["Binding"]):
@@ -68,60 +68,63 @@ class Binding(AbstractContextManager["Binding"]):
         self._scope = scope
         self._step = inside_step.get()
         self._job = job
-        self._given = session
+        self._user_session = session
         self._session: Session = getattr(session, "sync_session", session)
         self._driver = driver
         self._read_committed = read_committed
-        self._choose = self._session.get_bind
-        self._replaced: dict[Engine | Connection, Engine | Connection] = {}
-        self._main: Engine | Connection | None = None
-        self._wanted: _Place | None = None
-        self._undo = ExitStack()
+        self._original_get_bind = self._session.get_bind
+        self._replacements: dict[Engine | Connection, Engine | Connection] = {}
+        self._main_bind: Engine | Connection | None = None
+        self._engine_target: _Target | None = None
+        self._exit_stack = ExitStack()
 
     def begin(self) -> None:
         """Send the statements of the session to the job's connection. Raises NotExactlyOnce."""
-        session, is_async = self._session, self._given is not self._session
-        self._loan = self._undo.enter_context(closing(Loan(self._driver, self._refuse_end, is_async=is_async)))
+        session, is_async = self._session, self._user_session is not self._session
+        self._borrowed = self._exit_stack.enter_context(
+            closing(BorrowedConnection(self._driver, self._refuse_transaction_end, is_async=is_async))
+        )
         with suppress(UnboundExecutionError):
-            self._main = self._choose()
-        main = self._get_bind()
-        if isinstance(main, Connection) and main in self._loan:  # programs pass `session.bind` on to other libraries
-            self._set(self._given, "bind", _as_async(main) if is_async else main)
-            self._set(session, "bind", main)
-        self._set(session, "join_transaction_mode", "create_savepoint")
-        self._undo.enter_context(choosing_by(session, self._get_bind))
-        self._listen(session, "after_begin", self._began)
+            self._main_bind = self._original_get_bind()
+        main_bind = self._get_bind()
+        # Programs pass `session.bind` on to other libraries.
+        if isinstance(main_bind, Connection) and main_bind in self._borrowed:
+            self._override(self._user_session, "bind", _as_async(main_bind) if is_async else main_bind)
+            self._override(session, "bind", main_bind)
+        self._override(session, "join_transaction_mode", "create_savepoint")
+        self._exit_stack.enter_context(choosing_by(session, self._get_bind))
+        self._listen(session, "after_begin", self._after_begin)
         buffers[self._driver] = self
-        self._undo.callback(buffers.pop, self._driver, None)
+        self._exit_stack.callback(buffers.pop, self._driver, None)
         if self._scope is not None:
-            self._undo.callback(_scoped.set, _scoped.get())
-            self._undo.callback(setattr, self, "_scope", None)  # tasks of the block keep its context
-            _scoped.set(self)
+            self._exit_stack.callback(_scoped_binding.set, _scoped_binding.get())
+            self._exit_stack.callback(setattr, self, "_scope", None)  # tasks of the block keep its context
+            _scoped_binding.set(self)
 
     def end(self) -> None:
         """Give the connection its own settings again, after the session's last statement."""
-        if (other := self._successor()) is not None and _unsent(other):
-            raise self._escaped()
-        if self._wanted is not None and self._wanted != self._here:
-            self._loan.set(self._here.settings)
+        if (successor := self._successor()) is not None and _unflushed_changes(successor):
+            raise self._new_session_error()
+        if self._engine_target is not None and self._engine_target != self._job_target:
+            self._borrowed.set(self._job_target.settings)
 
     def close(self) -> None:
         """Let the session use its engines again."""
-        self._undo.close()
+        self._exit_stack.close()
 
-    def __exit__(self, *ending: object) -> None:
+    def __exit__(self, *exc_info: object) -> None:
         self.close()
 
-    def _set(self, target: object, name: str, value: object) -> None:
-        self._undo.callback(setattr, target, name, getattr(target, name, None))
+    def _override(self, target: object, name: str, value: object) -> None:
+        self._exit_stack.callback(setattr, target, name, getattr(target, name, None))
         setattr(target, name, value)
 
     def _listen(self, target: object, name: str, listener: Any) -> None:
         if not event.contains(target, name, listener):
             event.listen(target, name, listener)
-            self._undo.callback(event.remove, target, name, listener)
+            self._exit_stack.callback(event.remove, target, name, listener)
 
-    def _refuse_end(self, connection: Connection, cursor: object, text: str, *_: object) -> None:
+    def _refuse_transaction_end(self, connection: Connection, cursor: object, text: str, *_: object) -> None:
         if ends_transaction(text):
             raise NotExactlyOnce(
                 self._job.id,
@@ -132,19 +135,19 @@ class Binding(AbstractContextManager["Binding"]):
     # ---- steps in the block (adapters/step_writes.py)
 
     @property
-    def sending(self) -> bool:
+    def is_flushing(self) -> bool:
         """Whether the session is flushing."""
         return bool(private(self._session, "flushing"))
 
     @contextmanager
-    def unchanged(self, changed: Callable[[], None]) -> Iterator[None]:
-        """Call *changed* if the session has got further changes: before a flush, and at the end."""
-        before = _unsent(self._session)
+    def watch_changes(self, on_change: Callable[[], None]) -> Iterator[None]:
+        """Call *on_change* if the session has got further changes: before a flush, and at the end."""
+        changes_before = _unflushed_changes(self._session)
 
         def check(*_: object) -> None:
-            now = _unsent(self._session)
-            if any(key not in before or before[key] is not value for key, value in now.items()):
-                changed()
+            changes = _unflushed_changes(self._session)
+            if any(key not in changes_before or changes_before[key] is not value for key, value in changes.items()):
+                on_change()
 
         event.listen(self._session, "before_flush", check, insert=True)
         try:
@@ -157,38 +160,38 @@ class Binding(AbstractContextManager["Binding"]):
 
     def _get_bind(self, *args: Any, **kwargs: Any) -> Engine | Connection:
         try:
-            bind: Engine | Connection = self._choose(*args, **kwargs)
+            bind: Engine | Connection = self._original_get_bind(*args, **kwargs)
         except UnboundExecutionError:
-            if self._main is not None:  # the session has an engine, and refuses it for this statement
+            if self._main_bind is not None:  # the session has an engine, and refuses it for this statement
                 raise
-            return self._loan.own
-        if bind in self._loan:
+            return self._borrowed.plain_connection
+        if bind in self._borrowed:
             return bind
-        if bind not in self._replaced:
-            self._replaced[bind] = self._replacement(bind)
-        return self._replaced[bind]
+        if bind not in self._replacements:
+            self._replacements[bind] = self._replacement(bind)
+        return self._replacements[bind]
 
     def _replacement(self, bind: Engine | Connection) -> Engine | Connection:
-        place = self._place_of(bind.engine)
-        if place is None and bind is self._main and is_tolerated(self._job.kind):
-            place = self._here
-        if place is None or bind.get_execution_options().get("postgresql_readonly"):
+        target = self._target_of(bind.engine)
+        if target is None and bind is self._main_bind and tolerates_mismatch(self._job.kind):
+            target = self._job_target
+        if target is None or bind.get_execution_options().get("postgresql_readonly"):
             return bind
-        self._check_level(bind)
-        if self._wanted is None:
-            self._wanted = place
-            if place != self._here:
-                self._loan.set(place.settings)
-        elif place != self._wanted:
+        self._check_isolation_level(bind)
+        if self._engine_target is None:
+            self._engine_target = target
+            if target != self._job_target:
+                self._borrowed.set(target.settings)
+        elif target != self._engine_target:
             raise NotExactlyOnce(
                 self._job.id,
-                f"its session has engines with different settings, {self._wanted.settings} and {place.settings}, and "
-                "the job has one connection",
+                f"its session has engines with different settings, {self._engine_target.settings} and "
+                f"{target.settings}, and the job has one connection",
                 "Give the engines the same settings, and choose schemas by schema_translate_map",
             )
-        return self._loan.like(bind)
+        return self._borrowed.connection_like(bind)
 
-    def _check_level(self, bind: Engine | Connection) -> None:
+    def _check_isolation_level(self, bind: Engine | Connection) -> None:
         level = bind.get_execution_options().get("isolation_level") or private(
             bind.dialect, "on_connect_isolation_level"
         )
@@ -196,7 +199,7 @@ class Binding(AbstractContextManager["Binding"]):
         if (
             level in ("REPEATABLE READ", "SERIALIZABLE")
             and not self._read_committed
-            and not is_tolerated(self._job.kind)
+            and not tolerates_mismatch(self._job.kind)
         ):
             raise NotExactlyOnce(
                 self._job.id,
@@ -205,40 +208,41 @@ class Binding(AbstractContextManager["Binding"]):
             )
 
     @cached_property
-    def _here(self) -> _Place:
-        return _Place(*self._loan.own.exec_driver_sql(_ASK).one())
+    def _job_target(self) -> _Target:
+        return _Target(*self._borrowed.plain_connection.exec_driver_sql(_TARGET_QUERY).one())
 
-    def _place_of(self, engine: Engine) -> _Place | None:
-        """The place of *engine*; None if it is on another database than the job."""
+    def _target_of(self, engine: Engine) -> _Target | None:
+        """The target of *engine*; None if it is on another database than the job."""
         if self._job.services is not None and self._job.services.stands_in:
-            is_main = self._main is not None and engine.dialect is self._main.dialect
+            is_main = self._main_bind is not None and engine.dialect is self._main_bind.dialect
             is_named = engine.url.database == self._driver.info.dbname
             if (is_main or is_named) if self._job.rehearsal else (is_main and not is_named):
-                return self._wanted or self._here  # a rehearsal may open no connection, and a test need not
+                # A rehearsal may open no connection, and a test need not.
+                return self._engine_target or self._job_target
         if engine.dialect.name != "postgresql":
             return None
-        known = _places.get(engine.dialect)
+        target = _targets.get(engine.dialect)
         # The server may have been restarted. Listeners may choose another schema at each checkout.
-        if known is None or known.database != self._here.database or engine.pool.dispatch.checkout:
+        if target is None or target.database != self._job_target.database or engine.pool.dispatch.checkout:
             try:
                 with closing(engine.raw_connection()) as conn, closing(conn.cursor()) as cursor:
-                    cursor.execute(_ASK)
-                    known = _Place(*cursor.fetchall()[0])
+                    cursor.execute(_TARGET_QUERY)
+                    target = _Target(*cursor.fetchall()[0])
             except Exception:  # each driver has its own errors
-                if not is_tolerated(self._job.kind):
+                if not tolerates_mismatch(self._job.kind):
                     raise
-                known = self._here
-            _places[engine.dialect] = known
-        return known if known.database == self._here.database else None
+                target = self._job_target
+            _targets[engine.dialect] = target
+        return target if target.database == self._job_target.database else None
 
     # ---- other connections
 
-    def _began(self, session: Session, transaction: object, connection: Connection) -> None:
-        if connection not in self._loan:
+    def _after_begin(self, session: Session, transaction: object, connection: Connection) -> None:
+        if connection not in self._borrowed:
             self._listen(connection, "before_cursor_execute", self._refuse_writes)
 
     def _refuse_writes(self, connection: Connection, cursor: object, text: str, *_: object) -> None:
-        if writes(text) and not is_tolerated(self._job.kind):
+        if writes(text) and not tolerates_mismatch(self._job.kind):
             raise NotExactlyOnce(
                 self._job.id,
                 f"its session would write on a connection of its own, to the database "
@@ -250,23 +254,23 @@ class Binding(AbstractContextManager["Binding"]):
 
     def _successor(self) -> Session | None:
         """The session that the scoped session stands for now, if that is not the job's."""
-        if self._scope is None or not self._scope.has() or (now := self._scope()) is self._given:
+        if self._scope is None or not self._scope.has() or (current_session := self._scope()) is self._user_session:
             return None
-        session: Session = getattr(now, "sync_session", now)
+        session: Session = getattr(current_session, "sync_session", current_session)
         return session
 
-    def other_began(self, session: Session, connection: Connection) -> None:
+    def on_other_session_begin(self, session: Session, connection: Connection) -> None:
         """Some *session* has begun to use *connection* in the block."""
         if session is not self._session and inside_step.get() is self._step:
             with suppress(RuntimeError):  # Flask has no scope outside of an application context
                 if session is self._successor():
-                    self._listen(connection, "before_cursor_execute", self._refuse_escape)
+                    self._listen(connection, "before_cursor_execute", self._refuse_new_session_writes)
 
-    def _refuse_escape(self, connection: Connection, cursor: object, text: str, *_: object) -> None:
-        if writes(text) and not is_tolerated(self._job.kind):
-            raise self._escaped()
+    def _refuse_new_session_writes(self, connection: Connection, cursor: object, text: str, *_: object) -> None:
+        if writes(text) and not tolerates_mismatch(self._job.kind):
+            raise self._new_session_error()
 
-    def _escaped(self) -> NotExactlyOnce:
+    def _new_session_error(self) -> NotExactlyOnce:
         return NotExactlyOnce(
             self._job.id,
             "the scoped session has made a new session in the block, whose writes cannot commit together with the job",
@@ -275,18 +279,18 @@ class Binding(AbstractContextManager["Binding"]):
 
 
 @event.listens_for(Session, "after_begin")
-def _any_began(session: Session, transaction: object, connection: Connection) -> None:
-    if (binding := _scoped.get()) is not None:
-        binding.other_began(session, connection)
+def _on_any_session_begin(session: Session, transaction: object, connection: Connection) -> None:
+    if (binding := _scoped_binding.get()) is not None:
+        binding.on_other_session_begin(session, connection)
 
 
-def _unsent(session: Session) -> dict[tuple[object, str], object]:
+def _unflushed_changes(session: Session) -> dict[tuple[object, str], object]:
     """What the next flush would write: the objects that are added or deleted, and the values that are set."""
-    found: dict[tuple[object, str], object] = {(inspect(instance), "+"): None for instance in session.new}
-    found |= {(inspect(instance), "-"): None for instance in session.deleted}
+    changes: dict[tuple[object, str], object] = {(inspect(instance), "+"): None for instance in session.new}
+    changes |= {(inspect(instance), "-"): None for instance in session.deleted}
     for state in map(inspect, (*session.new, *session.dirty)):
-        found |= {(state, name): state.dict.get(name) for name in state.committed_state}
-    return found
+        changes |= {(state, name): state.dict.get(name) for name in state.committed_state}
+    return changes
 
 
 def _as_async(connection: Connection) -> Any:

@@ -23,7 +23,7 @@ from sqlalchemy.orm import Session, SessionTransaction
 
 from supervisor.patches.sqlalchemy_session import commits_told_to
 
-_ENDS: Final = ("after_transaction_end", "after_soft_rollback")
+_END_EVENTS: Final = ("after_transaction_end", "after_soft_rollback")
 
 
 class Commits(AbstractContextManager["Commits"]):
@@ -31,76 +31,78 @@ class Commits(AbstractContextManager["Commits"]):
 
     def __init__(self, session: Session, *, undone: bool) -> None:
         self._session = session
-        self._undone = undone
-        self._open = ExitStack()
-        self._listeners = self._open.enter_context(commits_told_to(session, self))
-        self._later: Callable[[Callable[[], None]], None] | None = None
-        self._held = False
-        self._commit: Sequence[Callable[[], object]] = ()
+        self._will_roll_back = undone
+        self._exit_stack = ExitStack()
+        self._listeners = self._exit_stack.enter_context(commits_told_to(session, self))
+        self._defer: Callable[[Callable[[], None]], None] | None = None
+        self._has_withheld_commit = False
+        self._commit_actions: Sequence[Callable[[], object]] = ()
         self._failure: BaseException | None = None
-        self._collected: dict[Any, Any] = {}
-        for name in _ENDS:
-            event.listen(session, name, self._keep_collected)
+        self._saved_info: dict[Any, Any] = {}
+        for name in _END_EVENTS:
+            event.listen(session, name, self._restore_info)
 
-    def __exit__(self, *ending: object) -> None:
-        self._open.close()
-        for name in _ENDS:
-            event.remove(self._session, name, self._keep_collected)
+    def __exit__(self, *exc_info: object) -> None:
+        self._exit_stack.close()
+        for name in _END_EVENTS:
+            event.remove(self._session, name, self._restore_info)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._listeners, name)
 
     def __call__(self, session: Session) -> None:
         """The session has ended a savepoint."""
-        if not self._commit or session.in_nested_transaction():
-            self._held = True
+        if not self._commit_actions or session.in_nested_transaction():
+            self._has_withheld_commit = True
             if self._listeners and not session.in_nested_transaction():
-                self._collected = _containers(session.info)
+                self._saved_info = _copy_containers(session.info)
             return
-        self._collected = {}
+        self._saved_info = {}
         try:
-            for step in self._commit:
-                step()
-        except BaseException as error:  # `last` raises it, when the session can be closed again
+            for action in self._commit_actions:
+                action()
+        except BaseException as error:  # `final_commit` raises it, when the session can be closed again
             self._failure = error
         else:
-            if self._undone or not self._listeners:
+            if self._will_roll_back or not self._listeners:
                 return
-            if self._later is None:
+            if self._defer is None:
                 self._listeners(session)
             else:
-                self._later(partial(self._tell, _containers(session.info)))
+                self._defer(partial(self._call_listeners, _copy_containers(session.info)))
 
-    def _tell(self, collected: dict[Any, Any]) -> None:
-        self._session.info.update(collected)
+    def _call_listeners(self, saved_info: dict[Any, Any]) -> None:
+        self._session.info.update(saved_info)
         self._listeners(self._session)
 
-    def _keep_collected(self, session: Session, ended: SessionTransaction) -> None:
+    def _restore_info(self, session: Session, transaction: SessionTransaction) -> None:
         """Put back what `session.info` had at the last commit: other listeners clear it when a transaction ends."""
-        if ended.parent is None:
-            session.info.update(_containers(self._collected))
+        if transaction.parent is None:
+            session.info.update(_copy_containers(self._saved_info))
 
-    def last(self, *commit: Callable[[], object], later: Callable[[Callable[[], None]], None] | None) -> None:
+    def final_commit(
+        self, *commit_actions: Callable[[], object], defer: Callable[[Callable[[], None]], None] | None
+    ) -> None:
         """Commit the session, and in that the job's transaction, by calling each of *commit*.
 
         Args:
-            later: In a step, which commits only when its function returns: takes what is to be called then.
+            defer: In a step, which commits only when its function returns: takes what is to be called then.
         """
         session = self._session
-        if self._held and self._listeners:  # they cannot load what an earlier commit has expired
+        if self._has_withheld_commit and self._listeners:  # they cannot load what an earlier commit has expired
             for state in [inspect(instance) for instance in session]:
                 if state.expired and state.identity is not None:
                     session.get(state.mapper, state.identity, identity_token=state.identity_token)
-        self._commit, self._later = commit, later
-        if later is not None:  # the listeners and the rest of the function could load nothing
-            self._open.callback(setattr, session, "expire_on_commit", session.expire_on_commit)
+        self._commit_actions, self._defer = commit_actions, defer
+        if defer is not None:  # the listeners and the rest of the function could load nothing
+            self._exit_stack.callback(setattr, session, "expire_on_commit", session.expire_on_commit)
             session.expire_on_commit = False
         session.commit()
-        for step in commit if self._listeners is None else ():  # the session has not called this object
-            step()
+        for action in commit_actions if self._listeners is None else ():  # the session has not called this object
+            action()
         if self._failure is not None:
             raise self._failure
 
 
-def _containers(info: dict[Any, Any]) -> dict[Any, Any]:
+def _copy_containers(info: dict[Any, Any]) -> dict[Any, Any]:
     return {name: copy(value) for name, value in info.items() if isinstance(value, list | set | dict)}

@@ -1,7 +1,7 @@
 """Connections of SQLAlchemy on the psycopg connection of a job.
 
 A session may use several engines. Each gets a Connection with its options, and all of these share the job's
-transaction: `Loan` keeps their savepoints in one order.
+transaction: `BorrowedConnection` keeps their savepoints in one order.
 
 Always true: nothing here commits, rolls back or closes the job's connection, or changes its adapters.
 
@@ -30,20 +30,20 @@ from supervisor.patches.sqlalchemy_session import private, share_listeners
 
 _URL: Final = "postgresql+supervisor_job://"
 #: Execution options that would change the job's connection itself.
-_OF_CONNECTIONS: Final = frozenset({"isolation_level", "postgresql_readonly", "postgresql_deferrable"})
+_CONNECTION_OPTIONS: Final = frozenset({"isolation_level", "postgresql_readonly", "postgresql_deferrable"})
 
-_lent: Final[ContextVar[Any]] = ContextVar("supervisor_sqlalchemy_connection")
-_twins: Final[WeakKeyDictionary[Any, Engine]] = WeakKeyDictionary()
+_job_connection: Final[ContextVar[Any]] = ContextVar("supervisor_sqlalchemy_connection")
+_engine_by_dialect: Final[WeakKeyDictionary[Any, Engine]] = WeakKeyDictionary()
 
 
-class Loan:
+class BorrowedConnection:
     """The psycopg connection *driver*, for the time of one block. If it is async, call the methods in a greenlet.
 
     Args:
         check: Listens to `before_cursor_execute` of each Connection.
 
     Attributes:
-        own: A Connection without the options of any engine.
+        plain_connection: A Connection without the options of any engine.
     """
 
     def __init__(self, driver: Any, check: Callable[..., None], *, is_async: bool) -> None:
@@ -53,34 +53,38 @@ class Loan:
         self._connections: list[Connection] = []
         self._savepoints: list[tuple[Connection, str]] = []
         self._settings: Mapping[str, str] = {}
-        self.own = self._connect(_without_options(is_async))
+        self.plain_connection = self._connect(_plain_engine(is_async))
 
     def __contains__(self, connection: object) -> bool:
         return connection in self._connections
 
-    def like(self, bind: Engine | Connection) -> Connection:
+    def connection_like(self, bind: Engine | Connection) -> Connection:
         """A new Connection with the execution options, JSON functions and listeners of *bind*."""
-        theirs: Any = bind.dialect
-        if theirs not in _twins:
-            _twins[theirs] = _engine(
+        dialect: Any = bind.dialect
+        if dialect not in _engine_by_dialect:
+            _engine_by_dialect[dialect] = _engine(
                 self._is_async,
-                json_serializer=private(theirs, "json_serializer"),
-                json_deserializer=private(theirs, "json_deserializer"),
+                json_serializer=private(dialect, "json_serializer"),
+                json_deserializer=private(dialect, "json_deserializer"),
             )
-        options = {name: value for name, value in bind.get_execution_options().items() if name not in _OF_CONNECTIONS}
-        twin: Any = _twins[theirs].execution_options(**options)
-        share_listeners(twin, bind.engine)
-        twin.hide_parameters, twin.echo = bind.engine.hide_parameters, bind.engine.echo
-        connection = self._connect(twin)
+        options = {
+            name: value for name, value in bind.get_execution_options().items() if name not in _CONNECTION_OPTIONS
+        }
+        engine: Any = _engine_by_dialect[dialect].execution_options(**options)
+        share_listeners(engine, bind.engine)
+        engine.hide_parameters, engine.echo = bind.engine.hide_parameters, bind.engine.echo
+        connection = self._connect(engine)
         # Listeners of `begin` may have changed the settings, and a rollback to a savepoint must not undo that.
-        now = "select current_setting(%s)"
-        self._settings = {name: self.own.exec_driver_sql(now, (name,)).scalar_one() for name in self._settings}
+        query = "select current_setting(%s)"
+        self._settings = {
+            name: self.plain_connection.exec_driver_sql(query, (name,)).scalar_one() for name in self._settings
+        }
         return connection
 
     def _connect(self, engine: Engine) -> Connection:
-        _lent.set(self._driver)
+        _job_connection.set(self._driver)
         connection = engine.connect()
-        connection.info[Loan] = self
+        connection.info[BorrowedConnection] = self
         event.listen(connection, "before_cursor_execute", self._check)
         self._connections.append(connection)
         connection.begin()  # this is what makes the transactions of a session savepoints
@@ -106,15 +110,15 @@ class Loan:
         """End it, and all that began later. A session ends those of its Connections together, in any order."""
         if (connection, name) not in self._savepoints:
             return
-        place = self._savepoints.index((connection, name))
+        index = self._savepoints.index((connection, name))
         if not keep:
-            self._send(f"rollback to savepoint job_session_{place}")
+            self._send(f"rollback to savepoint job_session_{index}")
             self.set(self._settings)
-        self._send(f"release savepoint job_session_{place}")
-        del self._savepoints[place:]
+        self._send(f"release savepoint job_session_{index}")
+        del self._savepoints[index:]
 
     def _send(self, text: str, values: tuple[str, ...] | None = None) -> None:
-        self.own.exec_driver_sql(text, values).close()
+        self.plain_connection.exec_driver_sql(text, values).close()
 
 
 class _Context(PGExecutionContext_psycopg):
@@ -122,12 +126,12 @@ class _Context(PGExecutionContext_psycopg):
         """A cursor with the JSON functions of the engine. Other engines give them to their connections."""
         cursor: Any = super().create_cursor()
         dialect: Any = self.dialect
-        if (of_driver := private(cursor, "cursor") if dialect.is_async else cursor) is not None:
-            dialect.adapt_json(of_driver.adapters)
+        if (driver_cursor := private(cursor, "cursor") if dialect.is_async else cursor) is not None:
+            dialect.adapt_json(driver_cursor.adapters)
         return cursor
 
 
-class _LeavesOpen:
+class _LeaveOpenMixin:
     """The part of a dialect that would end the transaction or the connection. Both belong to the job."""
 
     execution_ctx_cls: Any = _Context
@@ -152,25 +156,25 @@ class _LeavesOpen:
         """Do nothing."""
 
     def do_savepoint(self, connection: Connection, name: str) -> None:
-        """Leave it to the loan."""
-        connection.info[Loan].savepoint(connection, name)
+        """Delegate to the BorrowedConnection."""
+        connection.info[BorrowedConnection].savepoint(connection, name)
 
     def do_release_savepoint(self, connection: Connection, name: str) -> None:
-        """Leave it to the loan."""
-        connection.info[Loan].end_savepoint(connection, name, keep=True)
+        """Delegate to the BorrowedConnection."""
+        connection.info[BorrowedConnection].end_savepoint(connection, name, keep=True)
 
     def do_rollback_to_savepoint(self, connection: Connection, name: str) -> None:
-        """Leave it to the loan."""
-        connection.info[Loan].end_savepoint(connection, name, keep=False)
+        """Delegate to the BorrowedConnection."""
+        connection.info[BorrowedConnection].end_savepoint(connection, name, keep=False)
 
 
-class AsyncDialect(_LeavesOpen, PGDialectAsync_psycopg):
+class AsyncDialect(_LeaveOpenMixin, PGDialectAsync_psycopg):
     """The dialect of `async with job_session(...)`."""
 
     supports_statement_cache = True
 
 
-class Dialect(_LeavesOpen, PGDialect_psycopg):
+class Dialect(_LeaveOpenMixin, PGDialect_psycopg):
     """The dialect of `with job_session(...)`."""
 
     supports_statement_cache = True
@@ -186,36 +190,36 @@ registry.register("postgresql.supervisor_job", __name__, Dialect.__name__)
 
 def _json_adapter(dumps: Any, loads: Any) -> Callable[[AdaptersMap], None]:
     """A function that makes the adapters of a cursor use *dumps* and *loads*. Each may be None."""
-    made = AdaptersMap(adapters)  # psycopg makes classes for the functions, so this is done once
+    json_adapters = AdaptersMap(adapters)  # psycopg makes classes for the functions, so this is done once
     dumpers: list[tuple[type, Any]] = []
     loaders: list[tuple[int, Any]] = []
     if dumps is not None:
-        set_json_dumps(dumps, made)
-        dumpers = [(wrapper, made.get_dumper(wrapper, PyFormat.AUTO)) for wrapper in (Json, Jsonb)]
+        set_json_dumps(dumps, json_adapters)
+        dumpers = [(wrapper, json_adapters.get_dumper(wrapper, PyFormat.AUTO)) for wrapper in (Json, Jsonb)]
     if loads is not None:
-        set_json_loads(loads, made)
-        loaders = [(oid, made.get_loader(oid, Format.TEXT)) for oid in (types["json"].oid, types["jsonb"].oid)]
+        set_json_loads(loads, json_adapters)
+        loaders = [(oid, json_adapters.get_loader(oid, Format.TEXT)) for oid in (types["json"].oid, types["jsonb"].oid)]
 
-    def adapt(of_cursor: AdaptersMap) -> None:
+    def adapt(cursor_adapters: AdaptersMap) -> None:
         for wrapper, dumper in dumpers:
-            of_cursor.register_dumper(wrapper, dumper)
+            cursor_adapters.register_dumper(wrapper, dumper)
         for oid, loader in loaders:
-            of_cursor.register_loader(oid, loader)
+            cursor_adapters.register_loader(oid, loader)
 
     return adapt
 
 
 @cache
-def _without_options(is_async: bool) -> Engine:
+def _plain_engine(is_async: bool) -> Engine:
     return _engine(is_async)
 
 
 def _engine(is_async: bool, **options: Any) -> Engine:
     if not is_async:
-        return create_engine(_URL, creator=_lent.get, poolclass=NullPool, **options)
+        return create_engine(_URL, creator=_job_connection.get, poolclass=NullPool, **options)
     from sqlalchemy.ext.asyncio import create_async_engine
 
-    async def lend() -> Any:
-        return _lent.get()
+    async def get_connection() -> Any:
+        return _job_connection.get()
 
-    return create_async_engine(_URL, async_creator=lend, poolclass=NullPool, **options).sync_engine
+    return create_async_engine(_URL, async_creator=get_connection, poolclass=NullPool, **options).sync_engine
