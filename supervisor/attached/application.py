@@ -59,7 +59,7 @@ class ApplicationService:
     database_url: str
 
     def __init__(self, settings: dict[str, Any], *, migrate: bool, start_timeout_s: float) -> None:
-        self._given = settings
+        self._settings = settings
         self._migrate = migrate
         self._start_timeout_s = start_timeout_s
         self._stack = ExitStack()
@@ -71,7 +71,7 @@ class ApplicationService:
         from supervisor.runtime.platform.windows import refuse_on_windows
         from supervisor.settings import Settings
 
-        settings = Settings.load_with(_DEFAULTS, **self._given)
+        settings = Settings.load_with(_DEFAULTS, **self._settings)
         settings = settings.model_copy(update={"until_idle_s": None})  # it ends with the application
         if settings.application_service:
             refuse_on_windows("the supervisor", "use WSL or a container, or set SUPERVISOR_APPLICATION_SERVICE=false")
@@ -96,16 +96,16 @@ class ApplicationService:
         self._stack.close()
 
     async def __aenter__(self) -> Self:
-        starting = asyncio.create_task(asyncio.to_thread(self.__enter__))
+        start_task = asyncio.create_task(asyncio.to_thread(self.__enter__))
         try:
-            return await asyncio.shield(starting)
+            return await asyncio.shield(start_task)
         except asyncio.CancelledError:
-            starting.add_done_callback(self._unwanted)
+            start_task.add_done_callback(self._stop_after_cancelled_start)
             raise
 
-    def _unwanted(self, started: asyncio.Task[Self]) -> None:
+    def _stop_after_cancelled_start(self, start_task: asyncio.Task[Self]) -> None:
         """End a service whose start was cancelled."""
-        if not started.cancelled() and started.exception() is None:
+        if not start_task.cancelled() and start_task.exception() is None:
             self._stack.close()
 
     async def __aexit__(

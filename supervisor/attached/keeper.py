@@ -17,15 +17,15 @@ from multiprocessing.connection import Pipe
 from typing import Final
 
 from supervisor.attached.service_lock import ServiceLock
-from supervisor.attached.service_process import AttachedProcess, ServiceSpec, hold, let_go
+from supervisor.attached.service_process import AttachedProcess, ServiceSpec, forget_fd, hide_from_forks
 from supervisor.errors import SupervisorError
 from supervisor.runtime.pauses import Pauses
 from supervisor.runtime.secrets import mask
 
-_LOOK_EVERY_S: Final = 0.05
-_LOCK_EVERY_S: Final = 0.5
-_PAUSES_S: Final = (0.5, 30.0)
-_CALM_S: Final = 60.0
+_STARTUP_POLL_S: Final = 0.05
+_LOCK_POLL_S: Final = 0.5
+_RESTART_BACKOFF_S: Final = (0.5, 30.0)
+_RESET_BACKOFF_AFTER_S: Final = 60.0
 
 log = logging.getLogger("supervisor")
 
@@ -35,15 +35,15 @@ class Keeper:
 
     def __init__(self, spec: ServiceSpec, start_timeout_s: float) -> None:
         self._spec = spec
-        self._owner = os.getpid()
+        self._owner_pid = os.getpid()
         self._start_timeout_s = start_timeout_s
         self._service_lock = ServiceLock(spec.settings)
         self._stopping = threading.Event()
         self._stop_read, self._stop_write = Pipe(duplex=False)
-        for end in (self._stop_read, self._stop_write):
-            hold(end.fileno())
-        self._begun = threading.Event()
-        self._refusal: BaseException | None = None
+        for pipe_end in (self._stop_read, self._stop_write):
+            hide_from_forks(pipe_end.fileno())
+        self._startup_finished = threading.Event()
+        self._startup_error: BaseException | None = None
         self._thread = threading.Thread(target=self._run, name="supervisor_service", daemon=True)
 
     def start(self) -> None:
@@ -53,49 +53,49 @@ class Keeper:
             SupervisorError: It cannot start. Nothing is left of it.
         """
         self._thread.start()
-        self._begun.wait()
-        if self._refusal is not None:
+        self._startup_finished.wait()
+        if self._startup_error is not None:
             self.stop()
-            raise self._refusal
+            raise self._startup_error
 
     def stop(self) -> None:
         """End the service. Running jobs may finish until the drain deadline.
 
         A fork of the owner inherits its blocks and exit functions, but not its service. There this does nothing.
         """
-        if self._stopping.is_set() or os.getpid() != self._owner:
+        if self._stopping.is_set() or os.getpid() != self._owner_pid:
             return
         self._stopping.set()
         self._stop_write.send_bytes(b"stop")
         self._thread.join()
-        for end in (self._stop_read, self._stop_write):
-            let_go(end.fileno())
-            end.close()
+        for pipe_end in (self._stop_read, self._stop_write):
+            forget_fd(pipe_end.fileno())
+            pipe_end.close()
 
     def _run(self) -> None:
         try:
-            self._keep()
+            self._keep_running()
         except BaseException as error:
-            if self._begun.is_set():
+            if self._startup_finished.is_set():
                 raise
-            self._refusal = error
+            self._startup_error = error
         finally:
             self._service_lock.leave()
-            self._begun.set()
+            self._startup_finished.set()
 
-    def _keep(self) -> None:
-        pauses = Pauses(*_PAUSES_S)
+    def _keep_running(self) -> None:
+        pauses = Pauses(*_RESTART_BACKOFF_S)
         while self._wait_for_lock():
-            began = time.monotonic()
+            started_at = time.monotonic()
             try:
                 if not self._serve():
                     return
                 reason = "it exited unexpectedly"
             except SupervisorError as error:
-                if not self._begun.is_set():
+                if not self._startup_finished.is_set():
                     raise
                 reason = mask(str(error))
-            if time.monotonic() - began > _CALM_S:
+            if time.monotonic() - started_at > _RESET_BACKOFF_AFTER_S:
                 pauses.reset()
             pause_s = pauses.next_s()
             log.warning("this application's supervisor has stopped: %s; restarting it in %g s", reason, pause_s)
@@ -107,8 +107,8 @@ class Keeper:
             if self._service_lock.take():
                 return True
             if self._service_lock.other_is_ready():
-                self._begun.set()
-            self._stopping.wait(_LOCK_EVERY_S if self._begun.is_set() else _LOOK_EVERY_S)
+                self._startup_finished.set()
+            self._stopping.wait(_LOCK_POLL_S if self._startup_finished.is_set() else _STARTUP_POLL_S)
         return False
 
     def _serve(self) -> bool:
@@ -116,7 +116,7 @@ class Keeper:
         process = AttachedProcess(self._spec, self._stop_read)
         if process.ready(self._start_timeout_s):
             self._service_lock.note_ready()
-            self._begun.set()
+            self._startup_finished.set()
             if process.until_gone():
                 process.wait()
                 return True

@@ -18,7 +18,7 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from supervisor.attached.service_process import hold, let_go
+from supervisor.attached.service_process import forget_fd, hide_from_forks
 from supervisor.runtime.platform.this_process import pid_namespace
 
 if TYPE_CHECKING:
@@ -32,8 +32,8 @@ class ServiceLock:
     """The lock that a process holds while it runs the service of *settings*."""
 
     def __init__(self, settings: Settings) -> None:
-        what = (settings.redacted(), os.getcwd(), pid_namespace())  # containers may share a directory
-        digest = hashlib.sha256(repr(what).encode()).hexdigest()[:16]
+        identity = (settings.redacted(), os.getcwd(), pid_namespace())  # containers may share a directory
+        digest = hashlib.sha256(repr(identity).encode()).hexdigest()[:16]
         self._path = Path(settings.run_dir, f"{_PREFIX}{os.getpgrp()}-{digest}")
         self._fd: int | None = None
 
@@ -45,7 +45,7 @@ class ServiceLock:
             self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             while not self._lock():
                 pass
-            self._remove_left()
+            self._remove_stale_files()
         except BlockingIOError:
             return False
         except OSError:  # there is no place for the file: each process runs a service
@@ -67,10 +67,10 @@ class ServiceLock:
             os.close(fd)
             raise
         self._fd = fd
-        hold(fd)
+        hide_from_forks(fd)
         return True
 
-    def _remove_left(self) -> None:
+    def _remove_stale_files(self) -> None:
         """Remove the files of killed processes: no later process group looks for them."""
         for path in self._path.parent.glob(f"{_PREFIX}*"):
             if path != self._path:
@@ -96,5 +96,5 @@ class ServiceLock:
             fd, self._fd = self._fd, None
             with contextlib.suppress(OSError):
                 self._path.unlink()
-            let_go(fd)
+            forget_fd(fd)
             os.close(fd)

@@ -29,29 +29,29 @@ if TYPE_CHECKING:
     from supervisor.settings import Settings
 
 _PROGRAM: Final = "pg_supervisor.cli.attached"
-_SAYS_WHY_S: Final = 5.0
+_STATE_REPORT_TIMEOUT_S: Final = 5.0
 
-_held: set[int] = set()  # descriptors that a forked child must not keep
+_private_fds: set[int] = set()  # descriptors that a forked child must not keep
 
 
-def hold(fd: int) -> None:
+def hide_from_forks(fd: int) -> None:
     """Keep *fd* from every process that is forked from now on."""
-    _held.add(fd)
+    _private_fds.add(fd)
 
 
-def let_go(fd: int) -> None:
+def forget_fd(fd: int) -> None:
     """Note that *fd* is about to be closed here."""
-    _held.discard(fd)
+    _private_fds.discard(fd)
 
 
 def _close_in_fork() -> None:
     """Let the descriptors lead nowhere. Their numbers stay taken, because objects in the fork still close them."""
-    if _held:
-        nothing = os.open(os.devnull, os.O_RDWR)
-        for fd in _held:
-            os.dup2(nothing, fd, inheritable=False)
-        os.close(nothing)
-        _held.clear()
+    if _private_fds:
+        null_fd = os.open(os.devnull, os.O_RDWR)
+        for fd in _private_fds:
+            os.dup2(null_fd, fd, inheritable=False)
+        os.close(null_fd)
+        _private_fds.clear()
 
 
 os.register_at_fork(after_in_child=_close_in_fork)
@@ -70,17 +70,17 @@ class ServiceSpec(NamedTuple):
 
 
 class AttachedProcess:
-    """One service. *events* becomes readable when its owner wants it to end.
+    """One service. *stop_requests* becomes readable when its owner wants it to end.
 
     Raises:
         ServiceNotReady: The system cannot start a process.
     """
 
-    def __init__(self, spec: ServiceSpec, events: Connection) -> None:
+    def __init__(self, spec: ServiceSpec, stop_requests: Connection) -> None:
         self._spec = spec
-        self._events = events
-        ours, theirs = Pipe()
-        fd = theirs.fileno()
+        self._stop_requests = stop_requests
+        owner_end, service_end = Pipe()
+        fd = service_end.fileno()
         try:
             self._process = subprocess.Popen(
                 [interpreter(), "-m", _PROGRAM, str(fd)],
@@ -96,14 +96,14 @@ class AttachedProcess:
                 },
             )
         except OSError as error:
-            ours.close()
+            owner_end.close()
             raise ServiceNotReady(f"the supervisor's process cannot be started: {error}") from error
         finally:
-            theirs.close()
-        self._link = ours
-        hold(ours.fileno())
+            service_end.close()
+        self._pipe = owner_end
+        hide_from_forks(owner_end.fileno())
         with contextlib.suppress(ConnectionError):  # it has died already: `ready` finds out
-            ours.send(spec)
+            owner_end.send(spec)
 
     @property
     def pid(self) -> int:
@@ -116,26 +116,26 @@ class AttachedProcess:
         Raises:
             SupervisorError: It cannot run, or is not ready after *timeout_s*. It has ended then.
         """
-        if not wait([self._link, self._events], timeout_s):
-            reason = self._why()
+        if not wait([self._pipe, self._stop_requests], timeout_s):
+            reason = self._stop_and_get_reason()
             raise ServiceNotReady(f"the supervisor is not ready after {timeout_s:g} s{reason and ': '}{reason}")
-        if not self._link.poll():
+        if not self._pipe.poll():
             return False
         try:
-            refusal = self._link.recv()
+            startup_error = self._pipe.recv()
         except (EOFError, ConnectionError):
             code = self.wait()
             raise ServiceNotReady(f"the supervisor exited during startup with code {code}; see its log") from None
-        if refusal is not None:
+        if startup_error is not None:
             self.wait()
-            raise refusal
+            raise startup_error
         return True
 
-    def _why(self) -> str:
+    def _stop_and_get_reason(self) -> str:
         """End the service, and return what it says about its state."""
         self._process.send_signal(signal.SIGTERM)
         try:
-            error = self._link.recv() if self._link.poll(_SAYS_WHY_S) else None
+            error = self._pipe.recv() if self._pipe.poll(_STATE_REPORT_TIMEOUT_S) else None
         except (EOFError, ConnectionError):
             error = None
         self.stop()
@@ -143,11 +143,11 @@ class AttachedProcess:
 
     def until_gone(self) -> bool:
         """Wait until the service ends by itself. Returns False if the owner wants it to end."""
-        while wait([self._link, self._events]):
-            if self._events.poll():
+        while wait([self._pipe, self._stop_requests]):
+            if self._stop_requests.poll():
                 return False
             try:
-                self._link.recv()
+                self._pipe.recv()
             except (EOFError, ConnectionError):
                 break
         return True
@@ -170,6 +170,6 @@ class AttachedProcess:
             self._process.kill()
             return self._process.wait()
         finally:
-            if not self._link.closed:
-                let_go(self._link.fileno())
-                self._link.close()
+            if not self._pipe.closed:
+                forget_fd(self._pipe.fileno())
+                self._pipe.close()
