@@ -80,7 +80,7 @@ class Context:
     limits: Thresholds = field(default_factory=Thresholds)
     cgroup: Path = ROOT
     queues: frozenset[str] = frozenset()
-    _known: dict[str, Any] = field(default_factory=dict)
+    _cache: dict[str, Any] = field(default_factory=dict)
 
     @property
     def schema(self) -> str:
@@ -95,27 +95,27 @@ class Context:
 
     async def server(self) -> ServerFacts:
         """The server's version and settings, and the role's."""
-        return await self._once("server", self.db.server)
+        return await self._cached("server", self.db.server)
 
     async def pooled(self) -> bool:
         """Whether the address leads through a connection pooler."""
-        return await self._once("pooled", self.db.pooled)
+        return await self._cached("pooled", self.db.pooled)
 
     async def hears(self) -> Hearing:
         """Whether a test notification arrives at `address`, which must be set. Raises DatabaseUnavailable."""
-        address, patience_s = self.address, self.settings.connect_timeout_s
+        address, timeout_s = self.address, self.settings.connect_timeout_s
         assert address is not None
-        main = self.settings.database_url if self.settings.listen_database_url else None
-        queue_at = main.get_secret_value() if main else address
-        return await self._once(
-            "hears", lambda: hears(address, self.schema, queue_at=queue_at, connect_timeout_s=patience_s)
+        main_url = self.settings.database_url if self.settings.listen_database_url else None
+        queue_url = main_url.get_secret_value() if main_url else address
+        return await self._cached(
+            "hears", lambda: hears(address, self.schema, queue_at=queue_url, connect_timeout_s=timeout_s)
         )
 
     async def health(self) -> TableHealth:
         """Sizes, dead rows, old transactions and replication slots."""
-        return await self._once("health", self.db.health)
+        return await self._cached("health", self.db.health)
 
-    async def _once(self, name: str, question: Callable[[], Awaitable[T]]) -> T:
-        if name not in self._known:
-            self._known[name] = await question()
-        return cast(T, self._known[name])
+    async def _cached(self, name: str, query: Callable[[], Awaitable[T]]) -> T:
+        if name not in self._cache:
+            self._cache[name] = await query()
+        return cast(T, self._cache[name])

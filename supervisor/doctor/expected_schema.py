@@ -25,7 +25,7 @@ class ExpectedIndex:
     """An index: its table, and the statement or command that creates it, with the placeholder {schema}."""
 
     table: str
-    made_by: str
+    create_command: str
 
 
 @dataclass(slots=True)
@@ -39,38 +39,42 @@ class ExpectedSchema:
 @cache
 def shipped() -> ExpectedSchema:
     """The storage parameters and indexes after all migrations."""
-    found = ExpectedSchema({"migration": {}})
-    found.indexes["migration_pkey"] = _key("migration", "version")
+    schema = ExpectedSchema({"migration": {}})
+    schema.indexes["migration_pkey"] = _primary_key("migration", "version")
     partitioned = set()
     for _, text in scripts("schema/migrations"):
         for statement in re.sub(r"--[^\n]*", "", text).split(";"):
             statement = statement.strip()
             if table := _TABLE.fullmatch(statement):
-                name, part, body = table.groups()
+                name, partition_of, body = table.groups()
                 if "partition by" in body:
                     partitioned.add(name)
                 else:
                     options = _WITH.search(statement)
-                    found.options[name] = _pairs(options[1]) if options else {}
+                    schema.options[name] = _parse_options(options[1]) if options else {}
                 key = _KEY_OF_TABLE.search(body) or _KEY_OF_COLUMN.search(body)
-                if key and not part:
-                    found.indexes[f"{name}_pkey"] = _key(name, key[1])
-            elif later := _SET.fullmatch(statement):
-                found.options[later[1]].update(_pairs(later[2]))
+                if key and not partition_of:
+                    schema.indexes[f"{name}_pkey"] = _primary_key(name, key[1])
+            elif alteration := _SET.fullmatch(statement):
+                schema.options[alteration[1]].update(_parse_options(alteration[2]))
             elif key := _NEW_KEY.match(statement):
-                found.indexes[f"{key[1]}_pkey"] = _key(key[1], key[2])
+                schema.indexes[f"{key[1]}_pkey"] = _primary_key(key[1], key[2])
             elif index := _INDEX.fullmatch(statement):
-                unique, late, name, on, rest = index.groups()
-                how = "" if on in partitioned else " concurrently"
-                made_by = f"create {unique or ''}index{how} {name} on {{schema}}.{on}{rest}"
-                found.indexes[name] = ExpectedIndex(on, "supervisor migrate" if late else " ".join(made_by.split()))
-    return found
+                unique, is_concurrent, name, table_name, definition = index.groups()
+                concurrently = "" if table_name in partitioned else " concurrently"
+                create_command = (
+                    f"create {unique or ''}index{concurrently} {name} on {{schema}}.{table_name}{definition}"
+                )
+                schema.indexes[name] = ExpectedIndex(
+                    table_name, "supervisor migrate" if is_concurrent else " ".join(create_command.split())
+                )
+    return schema
 
 
-def _key(table: str, columns: str) -> ExpectedIndex:
+def _primary_key(table: str, columns: str) -> ExpectedIndex:
     return ExpectedIndex(table, f"alter table {{schema}}.{table} add primary key ({columns})")
 
 
-def _pairs(text: str) -> dict[str, str]:
+def _parse_options(text: str) -> dict[str, str]:
     pairs = (pair.partition("=") for pair in text.split(","))
     return {name.strip(): value.strip() for name, _, value in pairs}

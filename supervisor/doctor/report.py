@@ -34,36 +34,36 @@ _RANKS: Final[Mapping[Level, int]] = {level: rank for rank, level in enumerate(L
 
 
 class Verdict(NamedTuple):
-    """One result of a check. The runner adds the check's name."""
+    """One result of a check. *what* is its message. The runner adds the check's name."""
 
     level: Level
     what: str
     remedy: str = ""
 
 
-def ok(what: str) -> Verdict:
+def ok(message: str) -> Verdict:
     """A verdict for what is as it should be."""
-    return Verdict(Level.OK, what)
+    return Verdict(Level.OK, message)
 
 
-def note(what: str, remedy: str = "") -> Verdict:
+def note(message: str, remedy: str = "") -> Verdict:
     """A verdict for what is worth knowing, although nothing is wrong."""
-    return Verdict(Level.NOTE, what, remedy)
+    return Verdict(Level.NOTE, message, remedy)
 
 
-def warning(what: str, remedy: str) -> Verdict:
+def warning(message: str, remedy: str) -> Verdict:
     """A verdict for what works now, but costs time or safety."""
-    return Verdict(Level.WARNING, what, remedy)
+    return Verdict(Level.WARNING, message, remedy)
 
 
-def problem(what: str, remedy: str) -> Verdict:
+def problem(message: str, remedy: str) -> Verdict:
     """A verdict for what stops jobs from running, or can lose them."""
-    return Verdict(Level.PROBLEM, what, remedy)
+    return Verdict(Level.PROBLEM, message, remedy)
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One finding of one check. *remedy* is empty if there is nothing to do."""
+    """One finding of one check. *what* is its message. *remedy* is empty if there is nothing to do."""
 
     check: str
     level: Level
@@ -85,8 +85,8 @@ class Report:
 
     def at_least(self, level: Level) -> tuple[Finding, ...]:
         """The findings of *level* and of worse levels, the worst first."""
-        found = [finding for finding in self.findings if finding.level.rank >= level.rank]
-        return tuple(sorted(found, key=lambda finding: -finding.level.rank))
+        findings = [finding for finding in self.findings if finding.level.rank >= level.rank]
+        return tuple(sorted(findings, key=lambda finding: -finding.level.rank))
 
     def counts(self) -> dict[str, int]:
         """The number of findings of each level."""

@@ -98,7 +98,7 @@ CHECKS: Final[tuple[Check, ...]] = (
     Check("follow-ups", Prerequisite.SCHEMA, follow_ups.blocking),
     Check("compensations", Prerequisite.SCHEMA, follow_ups.held),
     Check("rollbacks", Prerequisite.SCHEMA, follow_ups.stranded),
-    Check("gates", Prerequisite.SCHEMA, gates.odd),
+    Check("gates", Prerequisite.SCHEMA, gates.damaged_gates),
     Check("set-aside", Prerequisite.SCHEMA, gates.set_aside),
     Check("schedules", Prerequisite.SCHEMA, schedules.schedules),
     Check("outbox", Prerequisite.SCHEMA, outbox.outbox),
@@ -129,19 +129,19 @@ async def examine(
         queues: The queues that the configured handlers declare.
     """
     limits = limits or Thresholds()
-    ask = None if conn is None else Asker(conn, settings.schema_, patience_s=limits.patience_s)
-    context = Context(settings, ask, address, kinds, purpose, limits, cgroup or ROOT, queues)
+    queries = None if conn is None else Asker(conn, settings.schema_, patience_s=limits.patience_s)
+    context = Context(settings, queries, address, kinds, purpose, limits, cgroup or ROOT, queues)
     findings: list[Finding] = []
     skipped: list[str] = []
     schema_missing = False
 
     def add(name: str, verdicts: Iterable[Verdict]) -> None:
         findings.extend(
-            Finding(name, level, clean(mask(what)), clean(mask(remedy))) for level, what, remedy in verdicts
+            Finding(name, level, clean(mask(message)), clean(mask(remedy))) for level, message, remedy in verdicts
         )
 
     if conn is None:
-        add("database", [_unreachable(unreachable or "no connection")])
+        add("database", [_unreachable_verdict(unreachable or "no connection")])
     for check in CHECKS:
         if check.needs is not Prerequisite.NOTHING and (
             conn is None or (schema_missing and check.needs is Prerequisite.SCHEMA)
@@ -154,14 +154,14 @@ async def examine(
             else:
                 verdicts = list(await answered(conn, _as_coroutine(check, context), limits.check_s))
         except TimeoutError:
-            add("database", [_unreachable(f"no answer within {limits.check_s:g} s to check {check.name}")])
+            add("database", [_unreachable_verdict(f"no answer within {limits.check_s:g} s to check {check.name}")])
             conn = None
         except DatabaseError as error:
             if conn is None or conn.closed or conn.broken:
-                add("database", [_unreachable(first_line(error))])
+                add("database", [_unreachable_verdict(first_line(error))])
                 conn = None
             else:
-                add(check.name, [_refused(error)])
+                add(check.name, [_error_verdict(error)])
         else:
             add(check.name, verdicts)
             if check.name == "schema":
@@ -175,7 +175,7 @@ async def _as_coroutine(check: Check, context: Context) -> Iterable[Verdict]:
     return await check.run(context)
 
 
-def _unreachable(reason: str) -> Verdict:
+def _unreachable_verdict(reason: str) -> Verdict:
     return problem(
         f"the database cannot be reached: {reason}",
         remedy_for(fault_of(reason))
@@ -183,7 +183,7 @@ def _unreachable(reason: str) -> Verdict:
     )
 
 
-def _refused(error: DatabaseError) -> Verdict:
+def _error_verdict(error: DatabaseError) -> Verdict:
     reason = first_line(error)
     if error.sqlstate == "42501":
         return note(

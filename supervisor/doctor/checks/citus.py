@@ -17,8 +17,8 @@ async def cluster(context: Context) -> Iterable[Verdict]:
     if facts.managed:
         return [problem(managed_problem(facts, context.schema), MANAGED_REMEDY)]
     if (await context.db.installed()).version is None:
-        return await _without_queue(context, facts)
-    found = [
+        return await _check_without_queue(context, facts)
+    verdicts = [
         warning(
             f"table {table} has a foreign key to the queue. If it also gets a foreign key to a reference table, Citus "
             "permanently takes over the queue's table, and no job can finish after that",
@@ -27,34 +27,34 @@ async def cluster(context: Context) -> Iterable[Verdict]:
         for table, key in await context.db.citus_referring()
     ]
     if facts.place == "coordinator":
-        found += await _coordinator(context, facts)
+        verdicts += await _check_coordinator(context, facts)
     elif facts.place == "node":
-        found += await _node(context)
+        verdicts += await _check_node(context)
     else:
-        found.append(
+        verdicts.append(
             note("this Citus server is not part of a cluster yet", "after it joins a cluster, run `supervisor migrate`")
         )
-    return found or [ok(f"the queue is local to this Citus {facts.place}")]
+    return verdicts or [ok(f"the queue is local to this Citus {facts.place}")]
 
 
-async def _without_queue(context: Context, facts: CitusFacts) -> list[Verdict]:
+async def _check_without_queue(context: Context, facts: CitusFacts) -> list[Verdict]:
     if facts.place != "node":
         return []
-    what = "this Citus node has no queue, and it cannot enqueue jobs in a queue on the coordinator"
+    message = "this Citus node has no queue, and it cannot enqueue jobs in a queue on the coordinator"
     if await context.db.citus_copies():
         return [
             problem(
-                f"{what}. Schema {context.schema} only holds copies of that queue's functions",
+                f"{message}. Schema {context.schema} only holds copies of that queue's functions",
                 "connect to the coordinator, or give the nodes queues of their own under another SUPERVISOR_SCHEMA",
             )
         ]
-    return [problem(what, "connect to the coordinator, or give this node a queue of its own: `supervisor migrate`")]
+    return [problem(message, "connect to the coordinator, or give this node a queue of its own: `supervisor migrate`")]
 
 
-async def _coordinator(context: Context, facts: CitusFacts) -> list[Verdict]:
-    found = []
+async def _check_coordinator(context: Context, facts: CitusFacts) -> list[Verdict]:
+    verdicts = []
     if facts.one_phase:
-        found.append(
+        verdicts.append(
             problem(
                 "this Citus coordinator commits a node's rows before the queue's: a crash can lose a job, or repeat "
                 "what job.transaction() has written",
@@ -62,7 +62,7 @@ async def _coordinator(context: Context, facts: CitusFacts) -> list[Verdict]:
             )
         )
     if facts.others:
-        found.append(
+        verdicts.append(
             warning(
                 "the queue is on a Citus coordinator: after a node fails, a job can run before its rows on that node "
                 "are visible",
@@ -71,27 +71,27 @@ async def _coordinator(context: Context, facts: CitusFacts) -> list[Verdict]:
             )
         )
     if copies := await context.db.citus_copies():
-        found.append(
+        verdicts.append(
             note(
                 f"Citus has copied {copies} functions of schema {context.schema} to the nodes",
                 "queues on the nodes need another SUPERVISOR_SCHEMA",
             )
         )
-    return found
+    return verdicts
 
 
-async def _node(context: Context) -> list[Verdict]:
-    found = []
+async def _check_node(context: Context) -> list[Verdict]:
+    verdicts = []
     for server, answered, sessions in await context.db.citus_crossing():
         if not answered:
-            found.append(note(f"Citus server {server} did not say whether sessions of this node use its rows"))
+            verdicts.append(note(f"Citus server {server} did not say whether sessions of this node use its rows"))
         elif sessions:
             names = ", ".join(f"{n} of {name or 'no name'}" for name, n in Counter(sessions).most_common(5))
-            found.append(
+            verdicts.append(
                 warning(
                     f"sessions of this node have used rows on {server} ({names}). If they enqueue or run jobs, they "
                     "are on the wrong node: a crash can lose a job, or repeat what job.transaction() has written",
                     "connect to the node that node_of() returns, and drain a tenant before its shard moves",
                 )
             )
-    return found
+    return verdicts

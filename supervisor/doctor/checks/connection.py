@@ -22,21 +22,21 @@ async def pooler(context: Context) -> Iterable[Verdict]:
                 f"set SUPERVISOR_DIRECT_HOSTS={context.db.host}",
             )
         ]
-    found = [
+    verdicts = [
         note(
             "connected through a pooler: jobs run, but statements are not prepared, which is slower",
             "set SUPERVISOR_DATABASE_URL to a direct URL of the server if it allows enough connections",
         )
     ]
     if context.settings.wake and context.settings.listen_database_url is None:
-        found.append(
+        verdicts.append(
             warning(
                 "LISTEN also connects through the pooler, and a pooler in transaction mode does not deliver "
                 "notifications",
                 "set SUPERVISOR_LISTEN_DATABASE_URL to a direct URL of the server, or SUPERVISOR_WAKE=false to poll",
             )
         )
-    return found
+    return verdicts
 
 
 async def _keeps_sessions(context: Context) -> bool:
@@ -55,28 +55,28 @@ async def listening(context: Context) -> Iterable[Verdict]:
         return [ok("notifications are not used: SUPERVISOR_WAKE is off")]
     if context.address is None:
         return [ok("not tested here")]
-    named = "SUPERVISOR_LISTEN_DATABASE_URL" if context.settings.listen_database_url else address_setting()
+    setting = "SUPERVISOR_LISTEN_DATABASE_URL" if context.settings.listen_database_url else address_setting()
     try:
-        heard, elsewhere = await context.hears()
+        has_arrived, wrong_target = await context.hears()
     except DatabaseUnavailable as error:
         return [
             problem(
-                f"LISTEN cannot be tested on {named}: {error.reason}",
-                f"correct {named}: it must point to a server that accepts writes",
+                f"LISTEN cannot be tested on {setting}: {error.reason}",
+                f"correct {setting}: it must point to a server that accepts writes",
             )
         ]
-    if elsewhere:
-        late = (
+    if wrong_target:
+        consequence = (
             f"The supervisor polls for jobs instead, so they start up to {context.settings.poll_without_listen_s:g} s "
             "late"
         )
-        return [problem(f"the URL for LISTEN {elsewhere}. {late}", CORRECT_THE_ADDRESS)]
-    if heard:
-        return [ok(f"a test notification arrived on {named}")]
+        return [problem(f"the URL for LISTEN {wrong_target}. {consequence}", CORRECT_THE_ADDRESS)]
+    if has_arrived:
+        return [ok(f"a test notification arrived on {setting}")]
     return [
         warning(
-            f"a test notification did not arrive on {named}: it points to a pooler in transaction mode. The supervisor "
-            f"polls for jobs instead, so they start up to {context.settings.poll_without_listen_s:g} s late",
+            f"a test notification did not arrive on {setting}: it points to a pooler in transaction mode. The "
+            f"supervisor polls for jobs instead, so they start up to {context.settings.poll_without_listen_s:g} s late",
             "set SUPERVISOR_LISTEN_DATABASE_URL to a direct URL of the server, or SUPERVISOR_WAKE=false to poll",
         )
     ]

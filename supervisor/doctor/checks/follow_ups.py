@@ -8,7 +8,7 @@ from supervisor.doctor.report import Verdict, note, ok, warning
 from supervisor.runtime.formatting import count, length
 from supervisor.runtime.suggestions import quoted
 
-_NAMED: Final = 5
+_MAX_LISTED: Final = 5
 
 
 async def held(context: Context) -> Iterable[Verdict]:
@@ -41,7 +41,7 @@ async def blocking(context: Context) -> Iterable[Verdict]:
 
     One that fails is a warning. Any other may be a compensation that takes long.
     """
-    found = await context.db.blocking_follow_ups(older_s=context.limits.late_s, limit=context.limits.gates)
+    follow_ups = await context.db.blocking_follow_ups(older_s=context.limits.late_s, limit=context.limits.gates)
     verdicts = [
         (warning if follow_up.is_failing else note)(
             f"job {follow_up.id} ({follow_up.kind}), a failure handler or compensation "
@@ -51,9 +51,11 @@ async def blocking(context: Context) -> Iterable[Verdict]:
             "If it is a when_dead handler that "
             "only sends a notification, cancel it, and declare it with on_failure= instead, so that it blocks nothing",
         )
-        for follow_up in found[:_NAMED]
+        for follow_up in follow_ups[:_MAX_LISTED]
     ]
-    if len(found) > _NAMED:
-        verdicts.append(note(f"{count(len(found) - _NAMED)} more failure handlers or compensations block other jobs"))
+    if len(follow_ups) > _MAX_LISTED:
+        verdicts.append(
+            note(f"{count(len(follow_ups) - _MAX_LISTED)} more failure handlers or compensations block other jobs")
+        )
     limit = length(context.limits.late_s)
     return verdicts or [ok(f"no failure handler (when_dead) that is older than {limit} is blocking another job")]

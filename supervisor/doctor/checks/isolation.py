@@ -11,17 +11,17 @@ from supervisor.model.bottleneck import WAITS_FOR_PROCESS
 
 async def isolation(context: Context) -> Iterable[Verdict]:
     """Finds quarantined kinds, extra workers that cannot start, and jobs that wait for one."""
-    living = [supervisor for supervisor in await context.db.supervisors() if supervisor.alive]
-    found = [verdict for supervisor in living for verdict in _of_supervisor(supervisor)]
+    live_supervisors = [supervisor for supervisor in await context.db.supervisors() if supervisor.alive]
+    verdicts = [verdict for supervisor in live_supervisors for verdict in _check_supervisor(supervisor)]
     for kind, cause in sorted(
-        {kind: cause for supervisor in living for kind, cause in supervisor.quarantined.items()}.items()
+        {kind: cause for supervisor in live_supervisors for kind, cause in supervisor.quarantined.items()}.items()
     ):
-        did = "has crashed a worker" if cause == "crash" else "has ignored its timeout, so a worker was killed"
+        incident = "has crashed a worker" if cause == "crash" else "has ignored its timeout, so a worker was killed"
         remedy = "fix the handler, or declare it as isolated"
-        if any(_isolates(parent, kind) for parent in living):
+        if any(_isolates(parent, kind) for parent in live_supervisors):
             remedy = f"it has its own processes now, so run `supervisor kinds end-quarantine {shlex.quote(kind)}`"
-        found.append(note(f"kind {kind} is in quarantine: one of its jobs {did}", remedy))
-    return found or [ok("no kind is in quarantine, and no job waits for an extra worker")]
+        verdicts.append(note(f"kind {kind} is in quarantine: one of its jobs {incident}", remedy))
+    return verdicts or [ok("no kind is in quarantine, and no job waits for an extra worker")]
 
 
 def _isolates(parent: ParentRow, kind: str) -> bool:
@@ -29,25 +29,25 @@ def _isolates(parent: ParentRow, kind: str) -> bool:
     return isinstance(kinds, list) and kind in kinds
 
 
-def _of_supervisor(one: ParentRow) -> Iterator[Verdict]:
-    who, detail = f"supervisor {one.name} on {one.host}", one.detail
+def _check_supervisor(parent: ParentRow) -> Iterator[Verdict]:
+    subject, detail = f"supervisor {parent.name} on {parent.host}", parent.detail
     if detail.get("isolation_suspended"):
         yield warning(
-            f"{who} runs isolated jobs in its regular workers, without their memory limits, because extra workers keep "
-            f"failing to start: {detail.get('start_failure')}",
+            f"{subject} runs isolated jobs in its regular workers, without their memory limits, because extra workers "
+            f"keep failing to start: {detail.get('start_failure')}",
             "make the start hooks work in any number of processes; for example, do not bind a fixed port",
         )
     elif failure := detail.get("start_failure"):
         yield warning(
-            f"{who} could not start an extra worker, so isolated and quarantined jobs may wait: {failure}",
+            f"{subject} could not start an extra worker, so isolated and quarantined jobs may wait: {failure}",
             "see extra_workers.unavailable in the log of that supervisor",
         )
     if obstacle := detail.get("suspects_wait"):
         yield note(
-            f"in {who}, suspects wait to run alone after a crash: {obstacle}",
+            f"in {subject}, suspects wait to run alone after a crash: {obstacle}",
             "nothing, if they can wait; another supervisor would run them sooner",
         )
     waits = detail.get("kinds_wait")
-    for cause, (words, remedy) in WAITS_FOR_PROCESS.items():
+    for cause, (description, remedy) in WAITS_FOR_PROCESS.items():
         if isinstance(waits, dict) and (kinds := [kind for kind, name in waits.items() if name == cause.name.lower()]):
-            yield note(f"in {who}, jobs of {', '.join(sorted(kinds))} are limited by {words}", remedy)
+            yield note(f"in {subject}, jobs of {', '.join(sorted(kinds))} are limited by {description}", remedy)

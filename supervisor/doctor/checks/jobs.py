@@ -8,26 +8,28 @@ from supervisor.doctor.report import Verdict, note, ok, problem, warning
 from supervisor.runtime.formatting import counted, length
 from supervisor.settings import ALL_QUEUES
 
-_NAMES = 10
+_MAX_NAMES = 10
 
 
 async def presence(context: Context) -> Iterable[Verdict]:
     """Checks that a supervisor runs if jobs are due, and that nothing is left of stopped ones."""
-    limits, facts, due = context.limits, await context.db.presence(late_s=context.limits.late_s), await context.db.due()
-    found = []
-    late = {queue: waited for queue, waited in due.items() if waited > limits.waited_s}
-    if not facts.living and late:
-        found.append(
+    limits = context.limits
+    facts = await context.db.presence(late_s=context.limits.late_s)
+    due_s_by_queue = await context.db.due()
+    verdicts = []
+    late_queues = {queue: waited_s for queue, waited_s in due_s_by_queue.items() if waited_s > limits.waited_s}
+    if not facts.living and late_queues:
+        verdicts.append(
             problem(
-                f"no supervisor runs, and jobs are due in {_some(sorted(late))}, the oldest for "
-                f"{length(max(late.values()))}",
+                f"no supervisor runs, and jobs are due in {_format_names(sorted(late_queues))}, the oldest for "
+                f"{length(max(late_queues.values()))}",
                 "start one: `supervisor run`",
             )
         )
     elif not facts.living:
-        found.append(note("no supervisor runs", "start one: `supervisor run`"))
+        verdicts.append(note("no supervisor runs", "start one: `supervisor run`"))
     if facts.late_sessions:
-        found.append(
+        verdicts.append(
             warning(
                 f"{counted(facts.late_sessions, 'worker lease', 'worker leases')} expired more than "
                 f"{length(limits.late_s)} ago, and no supervisor has queued the jobs again",
@@ -36,7 +38,7 @@ async def presence(context: Context) -> Iterable[Verdict]:
         )
     if facts.wishes:
         table = f"{identifier(context.schema)}.waiting"
-        found.append(
+        verdicts.append(
             warning(
                 f"{counted(facts.wishes, 'supervisor has exited but is', 'supervisors have exited but are')} still "
                 "registered for notifications, so every enqueue sends a notification needlessly",
@@ -45,16 +47,20 @@ async def presence(context: Context) -> Iterable[Verdict]:
                 f"(select from {identifier(context.schema)}.parent p where p.id = w.parent and p.expires_at > now())`",
             )
         )
-    mine = {queue.name for queue in context.settings.queues}
-    others = sorted(queue for queue in late if queue not in mine) if ALL_QUEUES not in mine else []
-    if others and facts.living:
-        found.append(
+    own_queues = {queue.name for queue in context.settings.queues}
+    other_queues = (
+        sorted(queue for queue in late_queues if queue not in own_queues) if ALL_QUEUES not in own_queues else []
+    )
+    if other_queues and facts.living:
+        verdicts.append(
             note(
-                f"jobs are due in {_some(others)}, which a supervisor with these settings does not run",
+                f"jobs are due in {_format_names(other_queues)}, which a supervisor with these settings does not run",
                 "if no other supervisor runs these queues, add them, or *, to SUPERVISOR_QUEUES",
             )
         )
-    return found or [ok(f"{counted(facts.living, 'supervisor runs', 'supervisors run')}: {_some(facts.names)}")]
+    return verdicts or [
+        ok(f"{counted(facts.living, 'supervisor runs', 'supervisors run')}: {_format_names(facts.names)}")
+    ]
 
 
 async def leases(context: Context) -> Iterable[Verdict]:
@@ -67,15 +73,15 @@ async def leases(context: Context) -> Iterable[Verdict]:
             "if the log has lease.renewal_failed, set SUPERVISOR_LISTEN_DATABASE_URL to a URL that bypasses any "
             "pooler, or raise SUPERVISOR_LEASE_S. Otherwise see docs/service.md#long-jobs-and-frequent-deploys",
         )
-        for kind, count, ids in (await context.db.restarts(limit=limits.sample * 10))[:_NAMES]
+        for kind, count, ids in (await context.db.restarts(limit=limits.sample * 10))[:_MAX_NAMES]
     ]
-    strays, examples = await context.db.stray_leases(late_s=limits.late_s, limit=limits.sample * 10)
-    if not strays:
+    stray_count, examples = await context.db.stray_leases(late_s=limits.late_s, limit=limits.sample * 10)
+    if not stray_count:
         return restarts or [ok("every running job belongs to a live worker")]
     return [
         *restarts,
         problem(
-            f"{counted(strays, 'job has', 'jobs have')} been leased to dead workers for more than "
+            f"{counted(stray_count, 'job has', 'jobs have')} been leased to dead workers for more than "
             f"{length(limits.late_s)} (ids {', '.join(map(str, examples))}), and no supervisor has queued them again",
             "run a supervisor, which does that within a minute: `supervisor run`",
         ),
@@ -84,42 +90,47 @@ async def leases(context: Context) -> Iterable[Verdict]:
 
 async def kinds(context: Context) -> Iterable[Verdict]:
     """Finds waiting jobs whose kind seems to have no handler, and those that no worker could decrypt."""
-    found = await context.db.kinds(limit=context.limits.sample)
-    known = context.kinds or frozenset()
-    put_back = [kind for kind, _, unknown, _ in found if unknown and kind not in known]
-    strange = (
-        [kind for kind, _, unknown, keys in found if not unknown and not keys and kind not in known]
+    sample = await context.db.kinds(limit=context.limits.sample)
+    known_kinds = context.kinds or frozenset()
+    returned_kinds = [kind for kind, _, unknown, _ in sample if unknown and kind not in known_kinds]
+    unhandled_kinds = (
+        [kind for kind, _, unknown, keys in sample if not unknown and not keys and kind not in known_kinds]
         if context.kinds is not None
         else []
     )
     verdicts = []
-    if lacked := sorted({key for *_, keys in found for key in keys}):
+    if missing_keys := sorted({key for *_, keys in sample for key in keys}):
         verdicts.append(
             problem(
-                f"jobs were returned to the queue because a worker lacks the key that decrypts them: {_some(lacked)}",
+                "jobs were returned to the queue because a worker lacks the key that decrypts them: "
+                f"{_format_names(missing_keys)}",
                 "add the key to SUPERVISOR_PAYLOAD_KEYS of every supervisor, and restart them; the jobs are marked "
                 f"dead after {length(context.settings.unknown_kind_limit_s)}",
             )
         )
-    has_celery = (put_back or strange) and (context.settings.celery is not None or await context.db.celery_kinds())
+    has_celery = (returned_kinds or unhandled_kinds) and (
+        context.settings.celery is not None or await context.db.celery_kinds()
+    )
     setting = "SUPERVISOR_HANDLERS" if context.settings.celery is None else "SUPERVISOR_CELERY"
-    place = "Celery's `imports` (or, for native handlers, SUPERVISOR_HANDLERS)" if has_celery else setting
-    if put_back:
+    module_setting = "Celery's `imports` (or, for native handlers, SUPERVISOR_HANDLERS)" if has_celery else setting
+    if returned_kinds:
         verdicts.append(
             warning(
-                f"jobs of kind {_some(put_back)} were returned to the queue by workers that have no handler for them",
-                f"deploy the handlers, or add their module to {place}; the jobs are marked dead after "
+                f"jobs of kind {_format_names(returned_kinds)} were returned to the queue by workers that have no "
+                "handler for them",
+                f"deploy the handlers, or add their module to {module_setting}; the jobs are marked dead after "
                 f"{length(context.settings.unknown_kind_limit_s)}",
             )
         )
-    if strange and has_celery and context.settings.celery is None:  # this command has not imported their application
-        strange = sorted(set(strange) - await context.db.celery_kinds(), key=strange.index)
-    if strange:
+    # This command has not imported their application.
+    if unhandled_kinds and has_celery and context.settings.celery is None:
+        unhandled_kinds = sorted(set(unhandled_kinds) - await context.db.celery_kinds(), key=unhandled_kinds.index)
+    if unhandled_kinds:
         verdicts.append(
             warning(
-                f"jobs of kind {_some(strange)} wait, and the modules of {setting} "
+                f"jobs of kind {_format_names(unhandled_kinds)} wait, and the modules of {setting} "
                 f"({', '.join(context.settings.modules)}) have no handler for them",
-                f"add the module with their handlers to {place}, unless other supervisors run these jobs",
+                f"add the module with their handlers to {module_setting}, unless other supervisors run these jobs",
             )
         )
     if verdicts:
@@ -134,6 +145,6 @@ async def kinds(context: Context) -> Iterable[Verdict]:
     return [ok("every waiting job has a handler here (checked on a sample of each queue and priority)")]
 
 
-def _some(names: list[str]) -> str:
-    more = f" and {len(names) - _NAMES} more" if len(names) > _NAMES else ""
-    return ", ".join(names[:_NAMES]) + more
+def _format_names(names: list[str]) -> str:
+    suffix = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
+    return ", ".join(names[:_MAX_NAMES]) + suffix

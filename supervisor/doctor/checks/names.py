@@ -13,32 +13,34 @@ async def names(context: Context) -> Iterable[Verdict]:
 
     These are only notes: a producer may choose any queue, and another service may have the handler.
     """
-    named = list(_named(context.settings))
-    if not named:
+    configured_names = list(_configured_names(context.settings))
+    if not configured_names:
         return [ok("the settings name no queue and no kind")]
     kinds, queues = await context.db.names()
     if context.kinds is None and not kinds:
         return [ok("not checked, because no handlers are known here")]
-    known = {"kind": {*kinds, *(context.kinds or ())}, "queue": {*queues, *context.queues}}
-    found = []
-    for field, sort, name in named:
-        if name not in known[sort]:
-            similar = difflib.get_close_matches(name, known[sort], n=1)
-            found.append(
+    known_names = {"kind": {*kinds, *(context.kinds or ())}, "queue": {*queues, *context.queues}}
+    verdicts = []
+    for field, category, name in configured_names:
+        if name not in known_names[category]:
+            close_matches = difflib.get_close_matches(name, known_names[category], n=1)
+            verdicts.append(
                 note(
-                    f"{variable(field)} names the {sort} {name!r}, which matches no handler"
-                    + (" and no queue in use" if sort == "queue" else ""),
-                    f"correct the name: did you mean {similar[0]!r}?" if similar else "correct the name, or remove it",
+                    f"{variable(field)} names the {category} {name!r}, which matches no handler"
+                    + (" and no queue in use" if category == "queue" else ""),
+                    f"correct the name: did you mean {close_matches[0]!r}?"
+                    if close_matches
+                    else "correct the name, or remove it",
                 )
             )
-    return found or [ok("each queue and kind in the settings matches a handler or a queue in use")]
+    return verdicts or [ok("each queue and kind in the settings matches a handler or a queue in use")]
 
 
-def _named(settings: Settings) -> Iterator[tuple[str, str, str]]:
+def _configured_names(settings: Settings) -> Iterator[tuple[str, str, str]]:
     """For each name in the settings: its field, "queue" or "kind", and the name."""
     yield from (("queues", "queue", queue.name) for queue in settings.queues if queue.name != ALL_QUEUES)
     for field in ("keep_history_by", "keep_dead_by"):
-        for jobs, _ in getattr(settings, field):
-            sort, _, name = jobs.partition(":")
-            yield field, sort, name
+        for selector, _ in getattr(settings, field):
+            category, _, name = selector.partition(":")
+            yield field, category, name
     yield from (("consume", "kind", kind) for _, kind in settings.consume)

@@ -12,21 +12,22 @@ async def outbox(context: Context) -> Iterable[Verdict]:
 
     Events can be parked in both directions: to a broker, and from one.
     """
-    state, limits = await context.db.outbox(), context.limits
-    found = []
+    state = await context.db.outbox()
+    limits = context.limits
+    verdicts = []
     connector = await context.db.debezium()
     by_debezium = connector is not None and connector.used  # then the check debezium explains waiting events
-    late = state.oldest_s or 0.0
+    oldest_s = state.oldest_s or 0.0
     if state.pending and not state.relays and not by_debezium:
-        found.append(
+        verdicts.append(
             problem(
                 f"{counted(state.pending, 'event waits', 'events wait')} to be published, the oldest for "
-                f"{length(late)}, and no relay runs",
+                f"{length(oldest_s)}, and no relay runs",
                 "set SUPERVISOR_OUTBOX_URL for a supervisor, or start a relay: `supervisor relay`",
             )
         )
     elif state.down:
-        found.append(
+        verdicts.append(
             problem(
                 f"{count(state.down)} of {count(state.relays)} relays cannot reach their broker; "
                 f"{counted(state.pending, 'event waits', 'events wait')}",
@@ -34,23 +35,23 @@ async def outbox(context: Context) -> Iterable[Verdict]:
             )
         )
     elif state.unled and state.pending and not by_debezium:
-        found.append(
+        verdicts.append(
             warning(
                 f"{state.unled} of the outbox's 64 partitions have no relay at this moment",
                 "check again in a few seconds; if they still have none, see the relays' logs and "
                 "`supervisor outbox status`",
             )
         )
-    elif state.pending and late > limits.waited_s and not state.parked:
-        found.append(
+    elif state.pending and oldest_s > limits.waited_s and not state.parked:
+        verdicts.append(
             warning(
                 f"{counted(state.pending, 'event waits', 'events wait')} to be published, the oldest for "
-                f"{length(late)}",
+                f"{length(oldest_s)}",
                 "see whether the relay keeps up, and whether it has errors: `supervisor outbox status`",
             )
         )
     if state.parked:
-        found.append(
+        verdicts.append(
             problem(
                 f"{counted(state.parked, 'event was', 'events were')} rejected by the broker and parked, the oldest "
                 f"for {length(state.parked_oldest_s)}; later events with the same keys wait if "
@@ -59,16 +60,16 @@ async def outbox(context: Context) -> Iterable[Verdict]:
             )
         )
     if state.inbox_parked:
-        found.append(
+        verdicts.append(
             warning(
                 f"{counted(state.inbox_parked, 'event', 'events')} from a broker could not be turned into jobs",
                 f"see why: `select topic, event_id, reason from {context.settings.schema_}.inbox_parked`; "
                 "to replay them, see docs/outbox.md#change-a-subscription",
             )
         )
-    if not found:
-        how = "no relay runs" if not state.relays else counted(state.relays, "relay runs", "relays run")
-        found.append(
-            ok(f"{counted(state.pending, 'event waits', 'events wait')} to be published, none is parked; {how}")
+    if not verdicts:
+        relays = "no relay runs" if not state.relays else counted(state.relays, "relay runs", "relays run")
+        verdicts.append(
+            ok(f"{counted(state.pending, 'event waits', 'events wait')} to be published, none is parked; {relays}")
         )
-    return found
+    return verdicts

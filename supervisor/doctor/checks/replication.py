@@ -12,13 +12,17 @@ from supervisor.runtime.formatting import counted, length, size
 
 async def slots(context: Context) -> Iterable[Verdict]:
     """Finds replication slots that keep much write-ahead log, which can fill the disk."""
-    found = [_slot(slot) for slot in (await context.health()).slots if _too_much(slot, context.limits.slot_bytes)]
-    return found or [ok("no replication slot retains a large amount of write-ahead log")]
+    verdicts = [
+        _slot_warning(slot)
+        for slot in (await context.health()).slots
+        if _retains_too_much(slot, context.limits.slot_bytes)
+    ]
+    return verdicts or [ok("no replication slot retains a large amount of write-ahead log")]
 
 
 async def publications(context: Context) -> Iterable[Verdict]:
     """Finds tables that the server refuses to change, because a publication cannot identify their rows."""
-    found = [
+    verdicts = [
         problem(
             f"publication {names} covers table {table}, which has no replica identity: the server refuses to update "
             "or delete its rows",
@@ -27,13 +31,13 @@ async def publications(context: Context) -> Iterable[Verdict]:
         )
         for table, names, has_key in await context.db.unidentified()
     ]
-    return found or [ok("no publication covers a table without a replica identity")]
+    return verdicts or [ok("no publication covers a table without a replica identity")]
 
 
 async def ddl(context: Context) -> Iterable[Verdict]:
     """Finds publications whose subscribers would stop at the next daily partition, or at a delete from one."""
     runs_ddl = context.settings.runtime_ddl
-    found = [
+    verdicts = [
         warning(
             f"publication {name} covers the queue's daily partitions. A PostgreSQL subscriber lacks each new "
             "partition, which stops the replication of all its tables",
@@ -44,7 +48,7 @@ async def ddl(context: Context) -> Iterable[Verdict]:
         if runs_ddl
     ]
     # Without a key, a subscriber compares all columns, and the type json of `steps` has no equality.
-    found += [
+    verdicts += [
         (warning if runs_ddl else note)(
             f"publication {name} covers the job history. Unless a PostgreSQL subscriber has a primary key on it, "
             "deleting a finished workflow stops the replication",
@@ -53,22 +57,22 @@ async def ddl(context: Context) -> Iterable[Verdict]:
         )
         for name in await context.db.published_deletes()
     ]
-    return found or [ok("new partitions break no publication")]
+    return verdicts or [ok("new partitions break no publication")]
 
 
 async def sequences(context: Context) -> Iterable[Verdict]:
     """Finds sequences that were not copied together with the rows."""
-    found = []
-    for name, highest in await context.db.sequences_behind():
+    verdicts = []
+    for name, max_id in await context.db.sequences_behind():
         sequence = literal(f"{identifier(context.schema)}.{name}")
-        found.append(
+        verdicts.append(
             problem(
-                f"sequence {name} is behind the stored id {highest}, as after logical replication, so ids would be "
+                f"sequence {name} is behind the stored id {max_id}, as after logical replication, so ids would be "
                 "used twice",
-                f"`select setval({sequence}, greatest({highest}, nextval({sequence})))`",
+                f"`select setval({sequence}, greatest({max_id}, nextval({sequence})))`",
             )
         )
-    return found or [ok("found no sequence that is behind the stored ids")]
+    return verdicts or [ok("found no sequence that is behind the stored ids")]
 
 
 async def debezium(context: Context) -> Iterable[Verdict]:
@@ -77,12 +81,12 @@ async def debezium(context: Context) -> Iterable[Verdict]:
     if state is None:
         return [ok("Debezium is not set up as the relay")]
     if fault := _setup_fault(state, context.schema) or _connector_fault(state, context):
-        what, remedy = fault
+        message, remedy = fault
         if state.used:
-            return [problem(what + ("; new events stay in the outbox" if state.problem else ""), remedy)]
+            return [problem(message + ("; new events stay in the outbox" if state.problem else ""), remedy)]
         if state.handing_over:
-            return [problem(f"{what}; relays wait for its last events", remedy)]
-        return [warning(what, f"{remedy}; if Debezium is no longer wanted, drop its slot and its publication")]
+            return [problem(f"{message}; relays wait for its last events", remedy)]
+        return [warning(message, f"{remedy}; if Debezium is no longer wanted, drop its slot and its publication")]
     if state.handing_over:
         return [note(f"relays wait until connector {state.name} has delivered its last events", "keep it running")]
     if not state.confirmed:
@@ -109,13 +113,14 @@ def _setup_fault(state: DebeziumState, schema: str) -> tuple[str, str] | None:
             f"wal_level is {state.wal_level}, so Debezium cannot read the log",
             "`alter system set wal_level = logical`, then restart the server",
         )
-    anew = "start the connector without stored offsets; it creates the slot"
+    restart_remedy = "start the connector without stored offsets; it creates the slot"
     if state.slot_status is None:
-        return f"this database has no replication slot {state.name}", anew
+        return f"this database has no replication slot {state.name}", restart_remedy
     if state.slot_status == "lost":
         return (
             f"replication slot {state.name} has lost its write-ahead log, with all events that were not delivered",
-            f"raise max_slot_wal_keep_size, run `select pg_drop_replication_slot({literal(state.name)})`, and {anew}",
+            f"raise max_slot_wal_keep_size, run `select pg_drop_replication_slot({literal(state.name)})`, and "
+            f"{restart_remedy}",
         )
     if state.problem or not state.heartbeats_published:
         return (
@@ -129,34 +134,37 @@ def _setup_fault(state: DebeziumState, schema: str) -> tuple[str, str] | None:
 
 def _connector_fault(state: DebeziumState, context: Context) -> tuple[str, str] | None:
     """What is wrong with the connector, and the remedy."""
-    kept = f"its slot keeps {size(state.kept_bytes or 0)} of write-ahead log"
+    retained_log = f"its slot keeps {size(state.kept_bytes or 0)} of write-ahead log"
     if not state.connected:
-        return f"connector {state.name} is not connected, and {kept}", "see its status in Kafka Connect, and start it"
+        return (
+            f"connector {state.name} is not connected, and {retained_log}",
+            "see its status in Kafka Connect, and start it",
+        )
     if state.heartbeat_s is None or state.heartbeat_s > context.limits.waited_s:
         since = "" if state.heartbeat_s is None else f" for {length(state.heartbeat_s)}"
         return (
-            f"connector {state.name} has sent no heartbeat{since}, and {kept}",
+            f"connector {state.name} has sent no heartbeat{since}, and {retained_log}",
             "see its log, and compare its rights and its heartbeat settings with `supervisor outbox debezium`",
         )
     if (state.lag_s or 0.0) > context.limits.late_s:
         return (
             f"connector {state.name} runs, but has not confirmed anything from the last {length(state.lag_s)}, and "
-            f"{kept}",
+            f"{retained_log}",
             f"see its log: Kafka may be down, or lack the topic of an event or __debezium-heartbeat.{state.name}",
         )
     return None
 
 
-def _too_much(slot: Slot, limit: int) -> bool:
-    watched = not slot.active or slot.type == "logical"
-    return slot.wal_status in ("lost", "unreserved") or (watched and (slot.retained_bytes or 0) > limit)
+def _retains_too_much(slot: Slot, limit: int) -> bool:
+    has_size_limit = not slot.active or slot.type == "logical"
+    return slot.wal_status in ("lost", "unreserved") or (has_size_limit and (slot.retained_bytes or 0) > limit)
 
 
-def _slot(slot: Slot) -> Verdict:
-    kept = "an unknown amount" if slot.retained_bytes is None else size(slot.retained_bytes)
+def _slot_warning(slot: Slot) -> Verdict:
+    retained_size = "an unknown amount" if slot.retained_bytes is None else size(slot.retained_bytes)
     state = "in use" if slot.active else "not in use"
     return warning(
-        f"replication slot {slot.name} ({slot.type}) is {state} and keeps {kept} of write-ahead log"
+        f"replication slot {slot.name} ({slot.type}) is {state} and keeps {retained_size} of write-ahead log"
         + (f"; its log is {slot.wal_status}" if slot.wal_status in ("lost", "unreserved") else "")
         + ": if the disk is full, no job can be stored",
         "see whether its client keeps up and sends heartbeats (heartbeat.interval.ms of Debezium), and whether a "

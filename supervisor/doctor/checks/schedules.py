@@ -10,30 +10,33 @@ from supervisor.features.cron.pitfalls import pitfalls
 from supervisor.features.cron.timetable import Timetable, misleading_step
 from supervisor.runtime.formatting import count, counted, length
 
-_MOST_NAMES = 5
+_MAX_NAMES = 5
 _BEAT_FAILING_S = 30.0  # a single failure is reported for less
 
 
 async def schedules(context: Context) -> Iterable[Verdict]:
     """Finds entries that are overdue, that have no next time, or that no running supervisor defines."""
     entries = await context.db.schedules()
-    live = [entry for entry in entries if entry.retired_at is None]
-    found = await _of_celery_beat(context)
-    late = [entry for entry in live if entry.overdue_s > context.limits.waited_s and entry.state == "open"]
-    if late:
-        longest = max(entry.overdue_s for entry in late)
-        found.append(
+    active_entries = [entry for entry in entries if entry.retired_at is None]
+    verdicts = await _check_celery_beat(context)
+    overdue_entries = [
+        entry for entry in active_entries if entry.overdue_s > context.limits.waited_s and entry.state == "open"
+    ]
+    if overdue_entries:
+        max_overdue_s = max(entry.overdue_s for entry in overdue_entries)
+        verdicts.append(
             problem(
-                f"{_named(entry.name for entry in late)} should have fired; the oldest was due {length(longest)} ago",
+                f"{_format_names(entry.name for entry in overdue_entries)} should have fired; the oldest was due "
+                f"{length(max_overdue_s)} ago",
                 "start a supervisor: `supervisor run`; if one runs, its log says why it cannot reach the database",
             )
         )
-    misleading: dict[str, list[str]] = {}
-    doubtful: dict[str, list[str]] = {}
-    with_year = await context.db.schedules_with_year()
-    for entry in live:
+    names_by_reason: dict[str, list[str]] = {}
+    names_by_pitfall: dict[str, list[str]] = {}
+    year_reasons = await context.db.schedules_with_year()
+    for entry in active_entries:
         if entry.problem is not None:
-            found.append(
+            verdicts.append(
                 problem(
                     f"{entry.name} is never due: {entry.problem}",
                     f"see `supervisor schedules list`; correct it with "
@@ -45,60 +48,61 @@ async def schedules(context: Context) -> Iterable[Verdict]:
         try:
             Timetable(entry.cron, entry.tz)
         except InvalidSchedule as error:
-            found.append(
+            verdicts.append(
                 warning(
                     f"this machine cannot compute when {entry.name} is due: {error.field}: {error.reason}",
                     "install time zone data here: `pip install --upgrade tzdata`",
                 )
             )
         else:
-            year = with_year.get(entry.name) if entry.cron.split()[5:] == ["*"] else None  # else an operator has set it
-            if (reason := year or misleading_step(entry.cron)) is not None:
-                misleading.setdefault(reason, []).append(entry.name)
+            # Without * as its sixth field, an operator has set the expression.
+            year_reason = year_reasons.get(entry.name) if entry.cron.split()[5:] == ["*"] else None
+            if (reason := year_reason or misleading_step(entry.cron)) is not None:
+                names_by_reason.setdefault(reason, []).append(entry.name)
             for pitfall in pitfalls(None, entry.cron, entry.tz):
-                doubtful.setdefault(pitfall, []).append(entry.name)
-    found += [
+                names_by_pitfall.setdefault(pitfall, []).append(entry.name)
+    verdicts += [
         warning(
-            f"the expression of {_named(names)} {reason}",
+            f"the expression of {_format_names(names)} {reason}",
             "correct it where it is declared or added; `supervisor schedules list --runs 3` shows when it fires now",
         )
-        for reason, names in misleading.items()
+        for reason, names in names_by_reason.items()
     ]
-    found += [
-        note(f"{_named(names)}: {pitfall}", "`supervisor schedules list --runs 3` shows when it fires")
-        for pitfall, names in doubtful.items()
+    verdicts += [
+        note(f"{_format_names(names)}: {pitfall}", "`supervisor schedules list --runs 3` shows when it fires")
+        for pitfall, names in names_by_pitfall.items()
     ]
-    retired = [entry.name for entry in entries if entry.retired_at is not None]
-    if retired:
-        found.append(
+    retired_names = [entry.name for entry in entries if entry.retired_at is not None]
+    if retired_names:
+        verdicts.append(
             note(
-                f"{_named(retired)} is retired: no running supervisor has its handler",
+                f"{_format_names(retired_names)} is retired: no running supervisor has its handler",
                 "if you did not remove the handler, start a supervisor that has it",
             )
         )
-    if not found:
-        found.append(ok(f"{counted(len(live), 'schedule', 'schedules')}, none overdue"))
-    return found
+    if not verdicts:
+        verdicts.append(ok(f"{counted(len(active_entries), 'schedule', 'schedules')}, none overdue"))
+    return verdicts
 
 
-async def _of_celery_beat(context: Context) -> list[Verdict]:
+async def _check_celery_beat(context: Context) -> list[Verdict]:
     """Celery's schedules are no cron entries. Each supervisor reports whether its beat works."""
-    found = []
+    verdicts = []
     for supervisor in await context.db.supervisors():
         if supervisor.beat_problem is not None:
-            why, seconds = supervisor.beat_problem
-            found.append(
+            reason, seconds = supervisor.beat_problem
+            verdicts.append(
                 (problem if seconds > _BEAT_FAILING_S else warning)(
                     f"Celery's beat in supervisor {supervisor.name} on {supervisor.host} "
-                    f"has not worked for {length(seconds)}: {why}",
+                    f"has not worked for {length(seconds)}: {reason}",
                     "see the events celery.beat_* and companion.exited in the log of that supervisor",
                 )
             )
-    return found
+    return verdicts
 
 
-def _named(names: Iterable[str]) -> str:
+def _format_names(names: Iterable[str]) -> str:
     """The first names, and the number of the others."""
-    listed = list(names)
-    more = f" and {count(len(listed) - _MOST_NAMES)} more" if len(listed) > _MOST_NAMES else ""
-    return ", ".join(listed[:_MOST_NAMES]) + more
+    all_names = list(names)
+    suffix = f" and {count(len(all_names) - _MAX_NAMES)} more" if len(all_names) > _MAX_NAMES else ""
+    return ", ".join(all_names[:_MAX_NAMES]) + suffix

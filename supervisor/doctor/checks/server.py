@@ -8,7 +8,7 @@ from supervisor.doctor.report import Verdict, note, ok, problem, warning
 from supervisor.runtime.address_setting import address_setting
 from supervisor.runtime.formatting import count, length
 
-OLDEST, NEWEST = 15, 18
+MIN_VERSION, MAX_VERSION = 15, 18
 PARENT_CONNECTIONS = 7
 """The most connections of the parent process: four that its parts share; one each for renewals, LISTEN, a vacuum."""
 
@@ -17,31 +17,35 @@ async def version(context: Context) -> Iterable[Verdict]:
     """Checks the server's version, its encoding, and whether it takes writes."""
     server = await context.server()
     major = server.version // 10_000
-    named = f"PostgreSQL {major}.{server.version % 10_000}"
-    found = []
-    if major < OLDEST:
-        found.append(
-            problem(f"{named} is too old: {OLDEST} to {NEWEST} are supported", f"upgrade the server to {NEWEST}")
+    version_name = f"PostgreSQL {major}.{server.version % 10_000}"
+    verdicts = []
+    if major < MIN_VERSION:
+        verdicts.append(
+            problem(
+                f"{version_name} is too old: {MIN_VERSION} to {MAX_VERSION} are supported",
+                f"upgrade the server to {MAX_VERSION}",
+            )
         )
-    elif major > NEWEST:
-        found.append(
+    elif major > MAX_VERSION:
+        verdicts.append(
             warning(
-                f"{named} is newer than the versions that this release was tested with ({OLDEST} to {NEWEST})",
+                f"{version_name} is newer than the versions that this release was tested with ({MIN_VERSION} to "
+                f"{MAX_VERSION})",
                 "upgrade pg-supervisor to a release that supports it, or test it before you rely on it",
             )
         )
     if server.standby:
-        found.append(
+        verdicts.append(
             problem(
-                f"this server is a standby and does not accept writes ({named})",
+                f"this server is a standby and does not accept writes ({version_name})",
                 f"list all hosts in {address_setting()} (host1,host2) without target_session_attrs, so that the "
                 "supervisor finds the host that accepts writes",
             )
         )
-    return [*found, *_encoding(server)] or [ok(f"{named}, database {server.database}")]
+    return [*verdicts, *_check_encoding(server)] or [ok(f"{version_name}, database {server.database}")]
 
 
-def _encoding(server: ServerFacts) -> Iterable[Verdict]:
+def _check_encoding(server: ServerFacts) -> Iterable[Verdict]:
     encoding = server.settings.get("server_encoding", "UTF8")
     if encoding == "SQL_ASCII":
         yield note(
@@ -61,7 +65,7 @@ def _encoding(server: ServerFacts) -> Iterable[Verdict]:
 async def durability(context: Context) -> Iterable[Verdict]:
     """Checks that committed transactions survive a crash of the server."""
     server = await context.server()
-    found = [
+    verdicts = [
         warning(
             f"{name} is off: a crash of the machine can destroy the whole database, including all jobs",
             f"`alter system set {name} = on`, then `select pg_reload_conf()`",
@@ -70,7 +74,7 @@ async def durability(context: Context) -> Iterable[Verdict]:
         if server.settings.get(name) == "off"
     ]
     if server.settings.get("synchronous_commit") == "off":
-        found.append(
+        verdicts.append(
             warning(
                 f"synchronous_commit is off for role {server.role}: a crash of the server can lose the last "
                 "commits, so that new jobs disappear and finished ones run again",
@@ -78,88 +82,92 @@ async def durability(context: Context) -> Iterable[Verdict]:
                 "set synchronous_commit = on`",
             )
         )
-    return found or [ok("commits are durable")]
+    return verdicts or [ok("commits are durable")]
 
 
 async def role(context: Context) -> Iterable[Verdict]:
     """Checks the defaults of the role's sessions. The service overrides them, but cannot do so behind a pooler."""
-    server, pooled = await context.server(), await context.pooled()
-    where = f"role {identifier(server.role)} in database {identifier(server.database)}"
-    found = []
+    server = await context.server()
+    pooled = await context.pooled()
+    role_clause = f"role {identifier(server.role)} in database {identifier(server.database)}"
+    verdicts = []
 
-    def overridden(name: str, what: str, value: str) -> None:
-        remedy = f"`alter {where} set {name} = {value}`"
-        found.append(
-            problem(what, remedy) if pooled else note(f"{what}; the supervisor's own sessions override it", remedy)
+    def report_overridden(name: str, message: str, value: str) -> None:
+        remedy = f"`alter {role_clause} set {name} = {value}`"
+        verdicts.append(
+            problem(message, remedy)
+            if pooled
+            else note(f"{message}; the supervisor's own sessions override it", remedy)
         )
 
     level = server.settings.get("default_transaction_isolation", "read committed")
     if level != "read committed":
-        overridden(
+        report_overridden(
             "default_transaction_isolation", f"role {server.role} begins transactions as {level}", "'read committed'"
         )
     if server.settings.get("default_transaction_read_only") == "on":
         # The service does not override this setting: it leaves a server that forbids writes and looks for another.
-        is_of_role = await context.db.read_only_source() in ("user", "database user")
-        found.append(
+        is_set_on_role = await context.db.read_only_source() in ("user", "database user")
+        verdicts.append(
             problem(
                 f"role {server.role} begins read-only transactions: the supervisor does not connect, because it needs "
                 "a server that accepts writes",
-                f"`alter {where} set default_transaction_read_only = off`"
-                if is_of_role
+                f"`alter {role_clause} set default_transaction_read_only = off`"
+                if is_set_on_role
                 else "find out why the server or the database was made read-only, for example for a move or because "
                 "of a full disk. If it has been replaced, connect to the new one",
             )
         )
     limit = server.setting_s("statement_timeout")
     if 0 < limit < context.settings.statement_timeout_s:
-        overridden("statement_timeout", f"role {server.role} has a statement_timeout of {limit:g} s", "0")
-    idle = server.setting_s("idle_in_transaction_session_timeout")
-    if pooled and idle > 0:  # without a pooler the service overrides it, and for other sessions it is useful
-        found.append(
+        report_overridden("statement_timeout", f"role {server.role} has a statement_timeout of {limit:g} s", "0")
+    idle_timeout_s = server.setting_s("idle_in_transaction_session_timeout")
+    if pooled and idle_timeout_s > 0:  # without a pooler the service overrides it, and for other sessions it is useful
+        verdicts.append(
             warning(
-                f"role {server.role} has an idle_in_transaction_session_timeout of {idle:g} s, which also applies to "
-                "the handlers' transactions, because they connect through a pooler",
-                f"`alter {where} set idle_in_transaction_session_timeout = 0`",
+                f"role {server.role} has an idle_in_transaction_session_timeout of {idle_timeout_s:g} s, which also "
+                "applies to the handlers' transactions, because they connect through a pooler",
+                f"`alter {role_clause} set idle_in_transaction_session_timeout = 0`",
             )
         )
-    for name, what in (
+    for name, message in (
         ("idle_session_timeout", "the server closes connections that are idle for longer"),
         ("transaction_timeout", "the server aborts handlers' transactions that take longer"),
     ):
         if server.setting_s(name) > 0:
-            length_s = f"role {server.role} has a {name} of {server.setting_s(name):g} s"
-            remedy = f"`alter {where} set {name} = 0`"
-            found.append(
-                warning(f"{length_s}: {what}", remedy)
+            timeout_text = f"role {server.role} has a {name} of {server.setting_s(name):g} s"
+            remedy = f"`alter {role_clause} set {name} = 0`"
+            verdicts.append(
+                warning(f"{timeout_text}: {message}", remedy)
                 if pooled
-                else note(f"{length_s}; the supervisor's own sessions override it", remedy)
+                else note(f"{timeout_text}; the supervisor's own sessions override it", remedy)
             )
     if server.superuser:
-        found.append(
+        verdicts.append(
             note(
                 f"role {server.role} is a superuser", "`supervisor migrate --roles` creates roles with fewer privileges"
             )
         )
     if server.remote and not server.encrypted:
-        found.append(
+        verdicts.append(
             note("the connection to the server is not encrypted", "add sslmode=verify-full to the connection string")
         )
-    return found or [ok(f"the session defaults of role {server.role} are suitable for a supervisor")]
+    return verdicts or [ok(f"the session defaults of role {server.role} are suitable for a supervisor")]
 
 
 async def connections(context: Context) -> Iterable[Verdict]:
     """Checks that the server allows as many connections as this service may open."""
-    server, chosen = await context.server(), context.settings
-    own = 3 if chosen.keep_log_days else 2  # for claims, steps and logs
-    pool = chosen.least_pool_size
-    needed = PARENT_CONNECTIONS + chosen.processes * (own + pool)
-    sum_ = f"{PARENT_CONNECTIONS} + {chosen.processes} workers x ({own} + SUPERVISOR_POOL_SIZE={pool})"
-    if chosen.pool_size == "auto":
-        most = min(chosen.concurrency, chosen.pool_max or chosen.concurrency)
-        sum_ += f"; with auto, each pool grows to {most} only while the server has connections to spare"
+    server = await context.server()
+    settings = context.settings
+    per_worker = 3 if settings.keep_log_days else 2  # for claims, steps and logs
+    pool_size = settings.least_pool_size
+    needed = PARENT_CONNECTIONS + settings.processes * (per_worker + pool_size)
+    formula = f"{PARENT_CONNECTIONS} + {settings.processes} workers x ({per_worker} + SUPERVISOR_POOL_SIZE={pool_size})"
+    if settings.pool_size == "auto":
+        max_pool_size = min(settings.concurrency, settings.pool_max or settings.concurrency)
+        formula += f"; with auto, each pool grows to {max_pool_size} only while the server has connections to spare"
     if await context.pooled():
-        return [ok(f"this supervisor opens up to {needed} connections ({sum_}), to a pooler")]
+        return [ok(f"this supervisor opens up to {needed} connections ({formula}), to a pooler")]
     limits = {
         f"the server allows {server.max_connections - server.reserved} (max_connections minus the reserved ones)": (
             server.max_connections - server.reserved,
@@ -174,37 +182,37 @@ async def connections(context: Context) -> Iterable[Verdict]:
             f"`alter database {identifier(server.database)} connection limit -1`",
         ),
     }
-    found = [
+    verdicts = [
         problem(
-            f"this supervisor may open {needed} connections ({sum_}), and {allowed}",
+            f"this supervisor may open {needed} connections ({formula}), and {limit_text}",
             f"lower SUPERVISOR_PROCESSES or SUPERVISOR_POOL_SIZE, connect through a pooler, or {remedy}",
         )
-        for allowed, (limit, remedy) in limits.items()
+        for limit_text, (limit, remedy) in limits.items()
         if limit is not None and needed > limit
     ]
-    if found:
-        return found
+    if verdicts:
+        return verdicts
     health = await context.health()
     free = server.max_connections - server.reserved - health.connections
     if health.connections and free < needed // 4:
         return [
             warning(
                 f"{health.connections} of {server.max_connections} connections are in use, by this supervisor and "
-                f"others; this supervisor may open {needed} ({sum_})",
+                f"others; this supervisor may open {needed} ({formula})",
                 "raise max_connections, let the other clients connect through a pooler, or lower SUPERVISOR_PROCESSES",
             )
         ]
-    used = f"{health.connections} of {server.max_connections} are in use"
-    return [ok(f"this supervisor opens up to {needed} connections, {used}")]
+    usage = f"{health.connections} of {server.max_connections} are in use"
+    return [ok(f"this supervisor opens up to {needed} connections, {usage}")]
 
 
 async def notifications(context: Context) -> Iterable[Verdict]:
     """Checks how full the server's notification queue is. If it is full, every commit that notifies fails."""
-    used = (await context.health()).notification_queue
-    if used < context.limits.notices:
-        return [ok(f"the notification queue is {used:.0%} full")]
-    what = (
-        f"the notification queue is {used:.0%} full: a session that uses LISTEN is in a long-running transaction, and "
+    usage = (await context.health()).notification_queue
+    if usage < context.limits.notices:
+        return [ok(f"the notification queue is {usage:.0%} full")]
+    message = (
+        f"the notification queue is {usage:.0%} full: a session that uses LISTEN is in a long-running transaction, and "
         "is not reading its notifications"
     )
     remedy = (
@@ -212,7 +220,7 @@ async def notifications(context: Context) -> Iterable[Verdict]:
         "where state like 'idle in transaction%' and xact_start = (select min(xact_start) from pg_stat_activity "
         "where state like 'idle in transaction%')`"
     )
-    return [problem(what, remedy) if used > 0.75 else warning(what, remedy)]
+    return [problem(message, remedy) if usage > 0.75 else warning(message, remedy)]
 
 
 async def wraparound(context: Context) -> Iterable[Verdict]:
@@ -237,16 +245,16 @@ async def wraparound(context: Context) -> Iterable[Verdict]:
 async def clock(context: Context) -> Iterable[Verdict]:
     """Compares this host's clock with the server's. Only the server's clock decides when jobs run."""
     skew = await context.db.skew()
-    beyond = abs(skew.seconds) - skew.bound_s
-    side = "behind" if skew.seconds > 0 else "ahead of"
-    what = f"this host's clock is {length(abs(skew.seconds))} {side} the database's"
-    within = f"(measured to within {max(1, round(skew.bound_s * 1000))} ms)"
-    if beyond > context.limits.skew_s:
+    min_skew_s = abs(skew.seconds) - skew.bound_s
+    direction = "behind" if skew.seconds > 0 else "ahead of"
+    message = f"this host's clock is {length(abs(skew.seconds))} {direction} the database's"
+    precision = f"(measured to within {max(1, round(skew.bound_s * 1000))} ms)"
+    if min_skew_s > context.limits.skew_s:
         return [
             warning(
-                f"{what} {within}: jobs use the database's clock and are not affected, but the log lines of this host "
-                "have wrong times, and so do any times that applications compute on this host",
+                f"{message} {precision}: jobs use the database's clock and are not affected, but the log lines of this "
+                "host have wrong times, and so do any times that applications compute on this host",
                 "run a time service (chrony, systemd-timesyncd) on this host and on the database's",
             )
         ]
-    return [ok(f"the clocks of this host and of the database agree {within}")]
+    return [ok(f"the clocks of this host and of the database agree {precision}")]

@@ -12,8 +12,10 @@ from supervisor.runtime.formatting import count, length
 
 async def autovacuum(context: Context) -> Iterable[Verdict]:
     """Checks that autovacuum is on, and that it keeps up with the dead rows."""
-    server, health, limits = await context.server(), await context.health(), context.limits
-    found = [
+    server = await context.server()
+    health = await context.health()
+    limits = context.limits
+    verdicts = [
         problem(
             f"{name} is off on this server: dead rows are never removed, and every claim becomes slower",
             f"`alter system set {name} = on`, then `select pg_reload_conf()`",
@@ -23,38 +25,43 @@ async def autovacuum(context: Context) -> Iterable[Verdict]:
     ]
     now = datetime.fromtimestamp(health.server_now, UTC)
     for table in health.tables:
-        fresh = table.vacuumed_at is not None and (now - table.vacuumed_at).total_seconds() < limits.vacuum_s
-        if fresh or table.dead_rows < limits.dead_rows or table.dead_rows < limits.dead_share * table.rows:
+        recently_vacuumed = (
+            table.vacuumed_at is not None and (now - table.vacuumed_at).total_seconds() < limits.vacuum_s
+        )
+        if recently_vacuumed or table.dead_rows < limits.dead_rows or table.dead_rows < limits.dead_share * table.rows:
             continue
-        when = "never" if table.vacuumed_at is None else f"{length((now - table.vacuumed_at).total_seconds())} ago"
-        found.append(
+        last_vacuum = (
+            "never" if table.vacuumed_at is None else f"{length((now - table.vacuumed_at).total_seconds())} ago"
+        )
+        verdicts.append(
             warning(
                 f"table {table.name} has {count(table.dead_rows)} dead rows and {count(table.rows)} live ones; last "
-                f"vacuum: {when}",
+                f"vacuum: {last_vacuum}",
                 "check that nothing holds back vacuum (see the horizon check) and that the supervisors have the right "
                 "to vacuum (their log says vacuum.refused if not), then `vacuum (analyze) "
                 f"{identifier(context.schema)}.{identifier(table.name)}`",
             )
         )
-    return found or [ok("autovacuum is on and keeps up")]
+    return verdicts or [ok("autovacuum is on and keeps up")]
 
 
 async def horizon(context: Context) -> Iterable[Verdict]:
     """Finds old transactions, prepared transactions, slots and standbys that keep vacuum from removing dead rows."""
-    server, health = await context.server(), await context.health()
-    found = [verdict for holder in health.holders if (verdict := _judge(holder, context)) is not None]
+    server = await context.server()
+    health = await context.health()
+    verdicts = [verdict for holder in health.holders if (verdict := _check_holder(holder, context)) is not None]
     if not server.sees_sessions:
-        found.append(
+        verdicts.append(
             note(
                 f"role {server.role} cannot see the transactions of other roles, so this check may miss some that hold "
                 "back vacuum",
                 f"`grant pg_read_all_stats to {identifier(server.role)}`",
             )
         )
-    return found or [ok("nothing has held back vacuum for long")]
+    return verdicts or [ok("nothing has held back vacuum for long")]
 
 
-def _judge(holder: SnapshotHolder, context: Context) -> Verdict | None:
+def _check_holder(holder: SnapshotHolder, context: Context) -> Verdict | None:
     if holder.age_s is None:
         # A slot does not show since when it holds back vacuum, nor does a session that this role may not see.
         if holder.kind is HolderKind.SLOT and (holder.xids or 0) > 0:
@@ -79,8 +86,8 @@ def _judge(holder: SnapshotHolder, context: Context) -> Verdict | None:
             f"standby {holder.name} (pid {holder.pid}) runs a query that began {age} ago and holds back vacuum here",
             "end that query on the standby, or set hot_standby_feedback = off there",
         )
-    who = f"pid {holder.pid}, user {holder.user}, application {holder.name or 'without a name'}, {holder.state}"
+    session = f"pid {holder.pid}, user {holder.user}, application {holder.name or 'without a name'}, {holder.state}"
     return verdict(
-        f"a transaction has been open for {age} and holds back vacuum: {who}",
+        f"a transaction has been open for {age} and holds back vacuum: {session}",
         f"let its owner end it, or run `select pg_terminate_backend({holder.pid})`",
     )
