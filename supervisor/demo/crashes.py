@@ -19,11 +19,11 @@ from supervisor.db.queries.demo import SCHEMA, Held
 from supervisor.demo.setup import BATCH, LEASE_S, Setup, new_jobs
 from supervisor.model.claims import Lane, Mark
 
-_CHANCES: Final = 4
-_MOST_CHANCES: Final = 12
+_FULL_BATCH_ATTEMPTS: Final = 4
+_MAX_ATTEMPTS: Final = 12
 
 
-class Deaths:
+class CrashStage:
     """Causes both deaths and adds their figures to the report."""
 
     def __init__(self, setup: Setup) -> None:
@@ -39,30 +39,39 @@ class Deaths:
         self._abandon_a_session()
 
     def _kill_a_worker(self) -> None:
-        held, ids = self._hold_a_batch()
-        slow = ids[0]
-        number = int(held.name.rpartition("/")[2])
-        began = time.monotonic()
+        holder, ids = self._hold_a_batch()
+        slow_id = ids[0]
+        number = int(holder.name.rpartition("/")[2])
+        started_at = time.monotonic()
         pid = self._service.kill_worker(number)
-        self._report.acted_late |= not self._db.living([slow])
-        self._screen.note(f"killed worker {number} (pid {pid}) with {len(held.unstarted)} jobs unstarted")
+        self._report.acted_late |= not self._db.living([slow_id])
+        self._screen.note(f"killed worker {number} (pid {pid}) with {len(holder.unstarted)} jobs unstarted")
         self._setup.until(
-            lambda: not self._db.held_by(held.session, held.unstarted), "the dead worker's jobs are queued again"
+            lambda: not self._db.held_by(holder.session, holder.unstarted), "the dead worker's jobs are queued again"
         )
-        back_s = time.monotonic() - began
-        replaced_s = self._setup.until(lambda: self._service.ready_after_s(number, began), "a new worker is ready")
+        requeued_s = time.monotonic() - started_at
+        replaced_s = self._setup.until(lambda: self._service.ready_after_s(number, started_at), "a new worker is ready")
         self._setup.ended(ids, "the dead worker's jobs are done")
         report = self._report
-        ended = {job.id: job for job in self._db.outcomes(ids)}
-        report.at_least(4, "killed_held", "unstarted jobs that the killed worker held", 1, len(held.unstarted))
-        report.took(4, "killed_back_s", "time until these jobs were queued again", back_s)
+        outcomes = {job.id: job for job in self._db.outcomes(ids)}
+        report.at_least(4, "killed_held", "unstarted jobs that the killed worker held", 1, len(holder.unstarted))
+        report.took(4, "killed_back_s", "time until these jobs were queued again", requeued_s)
         report.took(4, "killed_replaced_s", "time until a new worker was ready", replaced_s)
-        unspent = sum((ended[i].status, ended[i].attempts, ended[i].crashes) == ("done", 1, 0) for i in held.unstarted)
-        report.equal(
-            4, "killed_unspent", "unstarted jobs done at attempt 1, without a crash", len(held.unstarted), unspent
+        uncharged_count = sum(
+            (outcomes[job_id].status, outcomes[job_id].attempts, outcomes[job_id].crashes) == ("done", 1, 0)
+            for job_id in holder.unstarted
         )
-        charged = (ended[slow].status, ended[slow].attempts, ended[slow].crashes)
-        report.equal(4, "killed_culprit", "the running job: status, attempts, crashes", "done, 1, 1", _joined(charged))
+        report.equal(
+            4,
+            "killed_unspent",
+            "unstarted jobs done at attempt 1, without a crash",
+            len(holder.unstarted),
+            uncharged_count,
+        )
+        slow_outcome = (outcomes[slow_id].status, outcomes[slow_id].attempts, outcomes[slow_id].crashes)
+        report.equal(
+            4, "killed_culprit", "the running job: status, attempts, crashes", "done, 1, 1", _join_values(slow_outcome)
+        )
 
     def _hold_a_batch(self) -> tuple[Held, list[int]]:
         """A worker that runs a slow job and has claimed nine more, and the ids of all ten jobs.
@@ -70,38 +79,42 @@ class Deaths:
         A worker may claim fewer, if its last jobs ran longer or if another worker claims some of the ten. Then this
         waits until all ten are done, and tries again. After a few tries, one unstarted job is enough.
         """
-        held, ids = self._hold_some()
-        for chance in range(_MOST_CHANCES):
-            if len(held.unstarted) >= (BATCH - 1 if chance < _CHANCES else 1):
+        holder, ids = self._start_slow_batch()
+        for attempt in range(_MAX_ATTEMPTS):
+            if len(holder.unstarted) >= (BATCH - 1 if attempt < _FULL_BATCH_ATTEMPTS else 1):
                 break
             self._setup.ended(ids, "a batch is done")
-            held, ids = self._hold_some()
-        return held, ids
+            holder, ids = self._start_slow_batch()
+        return holder, ids
 
-    def _hold_some(self) -> tuple[Held, list[int]]:
+    def _start_slow_batch(self) -> tuple[Held, list[int]]:
         self._setup.warm_up()
         ids = self._setup.enqueue(["slow"] + ["email"] * (BATCH - 1))
         return self._setup.until(lambda: self._db.holder(ids[0]), "a worker runs the slow job"), ids
 
     def _abandon_a_session(self) -> None:
-        began = time.monotonic()
+        started_at = time.monotonic()
         session, ids = asyncio.run(self._claim_and_die())
-        claimed = time.monotonic()
+        claimed_at = time.monotonic()
         self._screen.note(f"simulated a lost worker with {len(ids)} jobs")
         self._setup.until(lambda: not self._db.held_by(session, ids), "the lost worker's jobs are queued again")
-        back = time.monotonic()
+        requeued_at = time.monotonic()
         self._setup.ended(ids, "the lost worker's jobs are done")
         report = self._report
         report.equal(4, "abandoned_held", "jobs that the lost worker held", BATCH, len(ids))
         # The lease runs from a moment between `began` and `claimed`. So the jobs must stay for a whole lease after
         # `began`.
         report.took(
-            4, "abandoned_kept_s", "time they stayed claimed (the lease is 400 ms)", back - began, least=LEASE_S
+            4,
+            "abandoned_kept_s",
+            "time they stayed claimed (the lease is 400 ms)",
+            requeued_at - started_at,
+            least=LEASE_S,
         )
-        report.took(4, "abandoned_back_s", "time until they were queued again", back - claimed)
-        ended = self._db.outcomes(ids)
-        charged = sum((job.status, job.attempts, job.crashes) == ("done", 1, 1) for job in ended)
-        report.equal(4, "abandoned_done", "its jobs done at attempt 1, each with one crash", BATCH, charged)
+        report.took(4, "abandoned_back_s", "time until they were queued again", requeued_at - claimed_at)
+        outcomes = self._db.outcomes(ids)
+        charged_count = sum((job.status, job.attempts, job.crashes) == ("done", 1, 1) for job in outcomes)
+        report.equal(4, "abandoned_done", "its jobs done at attempt 1, each with one crash", BATCH, charged_count)
 
     async def _claim_and_die(self) -> tuple[int, list[int]]:
         """Enqueue and claim a batch in one transaction, in a session whose lease is never renewed."""
@@ -127,5 +140,5 @@ class Deaths:
         return session, [job.id for job in answer.jobs]
 
 
-def _joined(values: Sequence[object]) -> str:
+def _join_values(values: Sequence[object]) -> str:
     return ", ".join(map(str, values))

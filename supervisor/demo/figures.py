@@ -19,13 +19,13 @@ class Figure:
     def shown_expected(self) -> str:
         """The expected value as text."""
         if isinstance(self.expected, dict):
-            return f"at least {_ms(self.expected['min'])}" if self.expected["min"] else ""
+            return f"at least {_format_duration(self.expected['min'])}" if self.expected["min"] else ""
         return str(self.expected)
 
     @property
     def shown_measured(self) -> str:
         """The measured value as text."""
-        return _ms(self.measured) if isinstance(self.measured, float) else str(self.measured)
+        return _format_duration(self.measured) if isinstance(self.measured, float) else str(self.measured)
 
 
 @dataclass(slots=True)
@@ -53,15 +53,15 @@ class DemoReport:
         """Add a figure that must equal *expected*."""
         self.figures.append(Figure(stage, key, label, expected, measured, expected == measured))
 
-    def at_least(self, stage: int, key: str, label: str, least: int, measured: int) -> None:
-        """Add a count that must not be below *least*."""
-        self.figures.append(Figure(stage, key, label, f"{least} or more", measured, measured >= least))
+    def at_least(self, stage: int, key: str, label: str, minimum: int, measured: int) -> None:
+        """Add a count that must not be below *minimum*."""
+        self.figures.append(Figure(stage, key, label, f"{minimum} or more", measured, measured >= minimum))
 
     def took(self, stage: int, key: str, label: str, measured: float | None, *, least: float = 0.0) -> None:
-        """Add a time in seconds. It is wrong if it is too short, but never for being long: the machine may be busy."""
-        shown = None if measured is None else round(measured, 4)
-        fits = measured is not None and measured >= least
-        self.figures.append(Figure(stage, key, label, {"min": least, "max": None}, shown, fits))
+        """Add a time in seconds. It is wrong below *least*, but never for being long: the machine may be busy."""
+        rounded_s = None if measured is None else round(measured, 4)
+        is_ok = measured is not None and measured >= least
+        self.figures.append(Figure(stage, key, label, {"min": least, "max": None}, rounded_s, is_ok))
 
     def document(self) -> dict[str, Any]:
         """The report as JSON data."""
@@ -85,5 +85,5 @@ class DemoReport:
         }
 
 
-def _ms(seconds: float) -> str:
+def _format_duration(seconds: float) -> str:
     return f"{seconds * 1000:.0f} ms" if seconds < 1 else f"{seconds:.2f} s"

@@ -17,7 +17,7 @@ from supervisor.demo.stages import Stages
 
 _LEASES_S: Final = (LEASE_S, 2.0, 10.0)
 """The lease in each run. A machine that has stalled once is likely to do so again."""
-_RUNS: Final = len(_LEASES_S)
+_MAX_RUNS: Final = len(_LEASES_S)
 
 
 def run_lab(database_url: str, console: Console) -> DemoReport:
@@ -27,16 +27,16 @@ def run_lab(database_url: str, console: Console) -> DemoReport:
         SupervisorError: The demo could not start. Later errors are in the report's `failure`.
     """
     report = _run_once(database_url, console, 1)
-    while (stall := _stall(report)) and report.run < _RUNS:
-        console.print(f"{stall} Starting run {report.run + 1} of at most {_RUNS}.", style="yellow")
+    while (stall_reason := _stall_reason(report)) and report.run < _MAX_RUNS:
+        console.print(f"{stall_reason} Starting run {report.run + 1} of at most {_MAX_RUNS}.", style="yellow")
         report = _run_once(database_url, console, report.run + 1)
     show_report(console, report)
-    if stall:
-        console.print(f"{stall} Try again when they are less busy.", style="yellow")
+    if stall_reason:
+        console.print(f"{stall_reason} Try again when they are less busy.", style="yellow")
     return report
 
 
-def _stall(report: DemoReport) -> str | None:
+def _stall_reason(report: DemoReport) -> str | None:
     """Why the wrong figures of *report* say nothing about the supervisor, if that is so."""
     if report.ok or not (report.stalled or report.acted_late):
         return None
@@ -46,7 +46,7 @@ def _stall(report: DemoReport) -> str | None:
 
 def _run_once(database_url: str, console: Console, run: int) -> DemoReport:
     report = DemoReport(run=run, lease_s=_LEASES_S[run - 1])
-    began = time.monotonic()
+    started_at = time.monotonic()
     with lab_database(database_url) as db:
         service = LabService(
             {
@@ -59,7 +59,14 @@ def _run_once(database_url: str, console: Console, run: int) -> DemoReport:
         try:
             with Screen(console) as screen:
                 stages = Stages(Setup(db, service, screen, report))
-                in_order = (stages.start, stages.enqueue, stages.clear, stages.look, stages.die, stages.stop)
+                in_order = (
+                    stages.start,
+                    stages.enqueue,
+                    stages.clear,
+                    stages.check_outcomes,
+                    stages.crash,
+                    stages.stop,
+                )
                 for number, stage in enumerate(in_order):
                     screen.begin(number)
                     stage()
@@ -67,6 +74,6 @@ def _run_once(database_url: str, console: Console, run: int) -> DemoReport:
             report.failure = str(error)
         finally:
             service.close()
-        report.seconds = time.monotonic() - began
+        report.seconds = time.monotonic() - started_at
         report.stalled = service.stalled
     return report

@@ -20,7 +20,7 @@ from supervisor.errors import SupervisorError
 from supervisor.runtime.package import shipped_files
 
 _LAST_LINES = 15
-_LATE_RENEWAL = ("lease.fencing", "session.closed")
+_LATE_RENEWAL_EVENTS = ("lease.fencing", "session.closed")
 
 
 class DemoFailed(SupervisorError):
@@ -33,26 +33,26 @@ class LabService:
     def __init__(self, settings: Mapping[str, object]) -> None:
         self._run_dir = tempfile.TemporaryDirectory(prefix="supervisor-demo-")
         self._lines: deque[str] = deque(maxlen=500)
-        self._workers: dict[int, int] = {}
-        self._started: dict[int, list[float]] = {}
+        self._worker_pids: dict[int, int] = {}
+        self._ready_times: dict[int, list[float]] = {}
         self._ready = threading.Event()
         self.stalled = False
         """Whether a lease was not renewed in time, so that the service rightly gave up running jobs."""
         self.renewed_late = False
         """Whether a renewal has failed or come late. That explains a timeout, but no wrong count."""
-        kept = {key: value for key, value in os.environ.items() if not key.startswith("SUPERVISOR_")}
-        given = {f"SUPERVISOR_{key.upper()}": str(value) for key, value in settings.items()}
-        given["SUPERVISOR_RUN_DIR"] = self._run_dir.name
+        inherited_env = {key: value for key, value in os.environ.items() if not key.startswith("SUPERVISOR_")}
+        settings_env = {f"SUPERVISOR_{key.upper()}": str(value) for key, value in settings.items()}
+        settings_env["SUPERVISOR_RUN_DIR"] = self._run_dir.name
         self._process = subprocess.Popen(
             [sys.executable, "-m", "pg_supervisor", "run"],
             cwd=shipped_files(),  # handlers/lab.py is there
-            env={**kept, **given},
+            env={**inherited_env, **settings_env},
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.PIPE,
             start_new_session=True,  # ^C reaches only the demo, which then stops the service
         )
-        self._reader = threading.Thread(target=self._read, name="service log", daemon=True)
+        self._reader = threading.Thread(target=self._read_log, name="service log", daemon=True)
         self._reader.start()
 
     # ---- start and stop
@@ -68,7 +68,7 @@ class LabService:
 
     def kill_worker(self, number: int) -> int:
         """Kill the worker *number* with SIGKILL, and return its pid."""
-        pid = self._workers[number]
+        pid = self._worker_pids[number]
         os.kill(pid, signal.SIGKILL)
         return pid
 
@@ -95,26 +95,26 @@ class LabService:
 
     def worker(self, number: int) -> int | None:
         """The pid of the latest ready worker with this number."""
-        return self._workers.get(number)
+        return self._worker_pids.get(number)
 
     def ready_after_s(self, number: int, since: float) -> float | None:
         """Seconds from *since* (monotonic) until a worker with this number was ready. None if none was."""
-        return next((at - since for at in self._started.get(number, []) if at > since), None)
+        return next((ready_at - since for ready_at in self._ready_times.get(number, []) if ready_at > since), None)
 
     def last_words(self) -> str:
         """The last warnings and errors of the log, for the text of an error."""
-        found = []
+        messages = []
         for line in list(self._lines)[-_LAST_LINES:]:
             try:
                 event: dict[str, Any] = json.loads(line)
             except ValueError:
-                found.append(line)
+                messages.append(line)
                 continue
             if event.get("level") in ("warning", "error"):
-                found.append(f"{event.get('event')}: {event.get('reason') or event.get('error') or ''}".strip(": "))
-        return "; ".join(found) or "its log has no warnings"
+                messages.append(f"{event.get('event')}: {event.get('reason') or event.get('error') or ''}".strip(": "))
+        return "; ".join(messages) or "its log has no warnings"
 
-    def _read(self) -> None:
+    def _read_log(self) -> None:
         stream = self._process.stderr
         if stream is None:
             return
@@ -129,11 +129,11 @@ class LabService:
                 continue
             if event.get("event") == "worker.ready":
                 number = int(event["slot"])
-                self._workers[number] = int(event["pid"])
-                self._started.setdefault(number, []).append(time.monotonic())
+                self._worker_pids[number] = int(event["pid"])
+                self._ready_times.setdefault(number, []).append(time.monotonic())
             elif event.get("event") == "supervisor.ready":
                 self._ready.set()
-            elif event.get("event") in _LATE_RENEWAL:
+            elif event.get("event") in _LATE_RENEWAL_EVENTS:
                 self.stalled = self.renewed_late = True
             elif event.get("event") == "lease.renewal_failed":
                 self.renewed_late = True

@@ -43,8 +43,8 @@ SETTINGS: Final[dict[str, object]] = {
 DEADLINE_S: Final = 30.0
 START_DEADLINE_S: Final = 180.0
 """The start is mostly imports, which take many times as long in a sandbox such as gVisor or on a busy machine."""
-_LOOK_EVERY_S: Final = 0.01
-_WARM_UP: Final = 200
+_POLL_EVERY_S: Final = 0.01
+_WARM_UP_JOBS: Final = 200
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +58,7 @@ class Setup:
 
     def warm_up(self) -> None:
         """Run short jobs on every worker, so that each claims whole batches again."""
-        ids = self.enqueue(["email"] * _WARM_UP)
+        ids = self.enqueue(["email"] * _WARM_UP_JOBS)
         self.ended(ids, "short jobs are done")
 
     def enqueue(self, kinds: Sequence[str]) -> list[int]:
@@ -66,30 +66,30 @@ class Setup:
         with self.db.connection.transaction():
             return [job.id for job in enqueue_many(self.db.connection, new_jobs(kinds), schema=SCHEMA)]
 
-    def ended(self, ids: Sequence[int], what: str, *, show_progress: bool = False) -> None:
+    def ended(self, ids: Sequence[int], description: str, *, show_progress: bool = False) -> None:
         """Wait until none of the jobs is queued or running.
 
         Each job that ends renews the deadline, unless the lease is too short for this machine: another run does better.
         """
-        left = len(ids)
+        remaining = len(ids)
 
         def has_progressed() -> bool:
-            nonlocal left
-            before, left = left, self.db.living(ids)
+            nonlocal remaining
+            previous, remaining = remaining, self.db.living(ids)
             if show_progress:
-                self.screen.note(f"{len(ids) - left} of {len(ids)}", len(ids) - left, len(ids))
-            return not left or (left < before and not self.service.renewed_late)
+                self.screen.note(f"{len(ids) - remaining} of {len(ids)}", len(ids) - remaining, len(ids))
+            return not remaining or (remaining < previous and not self.service.renewed_late)
 
-        while self.until(has_progressed, what) and left:
-            time.sleep(_LOOK_EVERY_S)
+        while self.until(has_progressed, description) and remaining:
+            time.sleep(_POLL_EVERY_S)
 
     def until(
-        self, condition: Callable[[], T | None], what: str, *, alive: bool = True, within_s: float = DEADLINE_S
+        self, condition: Callable[[], T | None], description: str, *, alive: bool = True, within_s: float = DEADLINE_S
     ) -> T:
         """Wait until *condition* returns a true value, and return it.
 
         Args:
-            what: What is waited for, for the text of the error.
+            description: What is waited for, for the text of the error.
             alive: Fail if the service ends meanwhile.
             within_s: How long to wait.
 
@@ -98,16 +98,20 @@ class Setup:
         """
         deadline = time.monotonic() + within_s
         while True:
-            found = condition()
-            if found:
-                return found
+            result = condition()
+            if result:
+                return result
             if alive and (code := self.service.exit_code) is not None:
-                raise DemoFailed(f"the supervisor exited with code {code} before {what}: {self.service.last_words()}")
+                raise DemoFailed(
+                    f"the supervisor exited with code {code} before {description}: {self.service.last_words()}"
+                )
             if time.monotonic() > deadline:
                 self.service.stalled |= self.service.renewed_late
-                raise DemoFailed(f"timed out after {within_s:g} s waiting until {what}: {self.service.last_words()}")
+                raise DemoFailed(
+                    f"timed out after {within_s:g} s waiting until {description}: {self.service.last_words()}"
+                )
             self.screen.draw()
-            time.sleep(_LOOK_EVERY_S)
+            time.sleep(_POLL_EVERY_S)
 
 
 def new_jobs(kinds: Sequence[str]) -> list[NewJob]:

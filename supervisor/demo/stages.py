@@ -2,8 +2,8 @@
 
     1 enqueue   adds 500 jobs of four kinds in one batch
     2 clear     waits until every job has ended; checks that each attempt called a handler once
-    3 look      checks the retries, the dead jobs, and the job that takes longer than the lease
-    4 die       kills a worker that holds a batch; abandons a session
+    3 check     checks the retries, the dead jobs, and the job that takes longer than the lease
+    4 crash     kills a worker that holds a batch; abandons a session
     5 stop      sends SIGTERM while slow jobs run
 
 Always true: a stage waits for a condition, with a deadline. It never sleeps and hopes.
@@ -14,7 +14,7 @@ Elsewhere: stage 4 (crashes.py); sizes and waiting (setup.py); the handlers (han
 
 import time
 
-from supervisor.demo.crashes import Deaths
+from supervisor.demo.crashes import CrashStage
 from supervisor.demo.setup import BATCH, CALLS, JOBS, KINDS, RETRY_BASE_S, SLOW_S, START_DEADLINE_S, WORKERS, Setup
 
 
@@ -27,8 +27,8 @@ class Stages:
         self._service = setup.service
         self._screen = setup.screen
         self._report = setup.report
-        self._ids: dict[str, list[int]] = {}
-        self._all: list[int] = []
+        self._ids_by_kind: dict[str, list[int]] = {}
+        self._all_ids: list[int] = []
 
     def start(self) -> None:
         """Wait until all workers are ready."""
@@ -36,24 +36,25 @@ class Stages:
 
     def enqueue(self) -> None:
         """Stage 1: add the jobs."""
-        kinds = _mixed()
-        began = time.monotonic()
-        self._all = self._setup.enqueue(kinds)
-        took = time.monotonic() - began
-        for kind, job_id in zip(kinds, self._all, strict=True):
-            self._ids.setdefault(kind, []).append(job_id)
+        kinds = _mixed_kinds()
+        started_at = time.monotonic()
+        self._all_ids = self._setup.enqueue(kinds)
+        duration_s = time.monotonic() - started_at
+        for kind, job_id in zip(kinds, self._all_ids, strict=True):
+            self._ids_by_kind.setdefault(kind, []).append(job_id)
         report = self._report
-        report.equal(1, "enqueued", "jobs enqueued in one batch", JOBS, len(set(self._all)))
-        report.took(1, "enqueue_s", "time for the batch", took)
+        report.equal(1, "enqueued", "jobs enqueued in one batch", JOBS, len(set(self._all_ids)))
+        report.took(1, "enqueue_s", "time for the batch", duration_s)
 
     def clear(self) -> None:
         """Stage 2: wait until every job has ended."""
-        began = time.monotonic()
-        self._setup.ended(self._all, f"{JOBS} jobs have finished", show_progress=True)
-        took = time.monotonic() - began
-        statuses, calls = self._db.statuses(), self._db.calls(self._all)
+        started_at = time.monotonic()
+        self._setup.ended(self._all_ids, f"{JOBS} jobs have finished", show_progress=True)
+        duration_s = time.monotonic() - started_at
+        statuses = self._db.statuses()
+        calls = self._db.calls(self._all_ids)
         report = self._report
-        report.took(2, "cleared_s", "time until all had finished (the slow one takes 900 ms)", took)
+        report.took(2, "cleared_s", "time until all had finished (the slow one takes 900 ms)", duration_s)
         report.equal(2, "done", "jobs done", JOBS - KINDS["broken"], statuses.get("done", 0))
         report.equal(2, "dead", "jobs dead", KINDS["broken"], statuses.get("dead", 0))
         report.equal(
@@ -61,58 +62,61 @@ class Stages:
         )
         report.equal(2, "handler_calls", "handler calls, counted by the handlers", CALLS, calls)
 
-    def look(self) -> None:
+    def check_outcomes(self) -> None:
         """Stage 3: check what became of the special jobs."""
         report, db = self._report, self._db
-        flaky, broken, slow = (db.outcomes(self._ids[kind]) for kind in ("flaky", "broken", "slow"))
+        flaky, broken, slow = (db.outcomes(self._ids_by_kind[kind]) for kind in ("flaky", "broken", "slow"))
         flaky_ok = sum((job.status, job.attempts) == ("done", 2) for job in flaky)
         broken_ok = sum((job.status, job.attempts, job.reason) == ("dead", 3, "attempts") for job in broken)
         report.equal(3, "flaky_done_at_2", "flaky jobs (they fail once) done at attempt 2", KINDS["flaky"], flaky_ok)
         report.equal(3, "broken_dead_at_3", "broken jobs dead after 3 attempts", KINDS["broken"], broken_ok)
-        kept = sum("always fails" in (job.error or "") for job in broken)
-        report.equal(3, "broken_errors_kept", "broken jobs with their error kept", KINDS["broken"], kept)
+        errors_kept = sum("always fails" in (job.error or "") for job in broken)
+        report.equal(3, "broken_errors_kept", "broken jobs with their error kept", KINDS["broken"], errors_kept)
         label = f"attempts of the slow job (900 ms with a {report.lease_s * 1000:.0f} ms lease)"
         report.equal(3, "slow_attempts", label, 1, slow[0].attempts)
-        report.equal(3, "slow_calls", "handler calls of the slow job", 1, db.calls(self._ids["slow"]))
+        report.equal(3, "slow_calls", "handler calls of the slow job", 1, db.calls(self._ids_by_kind["slow"]))
         # The delay is base * 2^attempts, times a random factor from 0.5 to 1.5. Then the job waits behind the others.
         for attempt in (1, 2):
             label = f"shortest wait before attempt {attempt + 1} of the broken jobs"
-            least = RETRY_BASE_S * 2**attempt * 0.5
-            shortest = db.shortest_retry_s("broken", attempt)
-            report.took(3, f"retry_{attempt}_least_s", label, shortest, least=least)
+            minimum = RETRY_BASE_S * 2**attempt * 0.5
+            shortest_s = db.shortest_retry_s("broken", attempt)
+            report.took(3, f"retry_{attempt}_least_s", label, shortest_s, least=minimum)
 
-    def die(self) -> None:
+    def crash(self) -> None:
         """Stage 4: kill a worker, and abandon a session."""
-        Deaths(self._setup).run()
+        CrashStage(self._setup).run()
 
     def stop(self) -> None:
         """Stage 5: stop the service while it runs slow jobs."""
         self._setup.warm_up()
-        enqueued = time.monotonic()
+        enqueued_at = time.monotonic()
         ids = self._setup.enqueue(["slow"] * WORKERS * BATCH)
         self._setup.until(lambda: len(self._db.callers(ids)) == WORKERS, "each worker runs a slow job")
-        claimed = self._db.claimed(ids) - WORKERS
-        began = time.monotonic()
-        rest = max(0.0, SLOW_S - self._db.since_last_first_call_s(ids))
+        claimed_count = self._db.claimed(ids) - WORKERS
+        started_at = time.monotonic()
+        remaining_s = max(0.0, SLOW_S - self._db.since_last_first_call_s(ids))
         self._service.terminate()
-        self._report.acted_late |= time.monotonic() - enqueued > SLOW_S / 2
+        self._report.acted_late |= time.monotonic() - enqueued_at > SLOW_S / 2
         self._setup.until(lambda: self._service.exit_code is not None, "the supervisor has exited", alive=False)
-        took = time.monotonic() - began
-        report, ended = self._report, self._db.outcomes(ids)
+        duration_s = time.monotonic() - started_at
+        report = self._report
+        outcomes = self._db.outcomes(ids)
         report.took(
-            5, "exit_s", f"time from SIGTERM to exit (the slow jobs needed {rest * 1000:.0f} ms more)", took,
-            least=max(0.0, rest - 0.1),
+            5, "exit_s", f"time from SIGTERM to exit (the slow jobs needed {remaining_s * 1000:.0f} ms more)",
+            duration_s, least=max(0.0, remaining_s - 0.1),
         )  # fmt: skip
         report.equal(5, "exit_code", "exit code", 0, self._service.exit_code)
-        report.equal(5, "finished", "running jobs that finished", WORKERS, sum(job.status == "done" for job in ended))
+        report.equal(
+            5, "finished", "running jobs that finished", WORKERS, sum(job.status == "done" for job in outcomes)
+        )
         report.equal(5, "running", "jobs left running", 0, self._db.statuses().get("running", 0))
-        queued = sum((job.status, job.attempts, job.crashes) == ("queued", 0, 0) for job in ended)
-        label = f"unstarted jobs ({claimed} of them claimed) still queued, without an attempt"
+        queued = sum((job.status, job.attempts, job.crashes) == ("queued", 0, 0) for job in outcomes)
+        label = f"unstarted jobs ({claimed_count} of them claimed) still queued, without an attempt"
         report.equal(5, "queued", label, WORKERS * (BATCH - 1), queued)
         report.equal(5, "stop_calls", "handler calls", WORKERS, self._db.calls(ids))
 
 
-def _mixed() -> list[str]:
+def _mixed_kinds() -> list[str]:
     """The kinds of the jobs of stage 1, in a fixed order. The rare kinds are spread among the emails."""
     kinds = ["email"] * JOBS
     for n in range(KINDS["flaky"]):
