@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from pathlib import Path
 
-from supervisor.metrics.counters import Described, Metrics
+from supervisor.metrics.counters import MetricDescription, Metrics
 from supervisor.metrics.gauges import FACTS
 from supervisor.metrics.labels import MAX_LABELS
 
@@ -64,7 +64,7 @@ def document() -> str:
     )
 
 
-def _table(title: str, metrics: Iterable[Described]) -> list[str]:
+def _table(title: str, metrics: Iterable[MetricDescription]) -> list[str]:
     lines = [f"## {title}", "", "| Metric | Type | Labels | Meaning |", "|---|---|---|---|"]
     lines += [
         f"| `{metric.name}` | {metric.type} | {', '.join(f'`{label}`' for label in metric.labels)} | {metric.help} |"

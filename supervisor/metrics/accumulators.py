@@ -20,7 +20,7 @@ from supervisor.metrics.labels import OTHER, bounded_label
 from supervisor.patches.prometheus import observe_all
 
 Key = tuple[str, ...]
-_BOUNDED: Final = ("queue", "kind")
+_BOUNDED_LABELS: Final = ("queue", "kind")
 
 
 class _Children:
@@ -35,7 +35,7 @@ class _Children:
         child = self._known.get(key)
         if child is None:
             values = [
-                bounded_label(name, value) if name in _BOUNDED else value
+                bounded_label(name, value) if name in _BOUNDED_LABELS else value
                 for name, value in zip(self._names, key, strict=True)
             ]
             child = self._metric.labels(*values) if values else self._metric

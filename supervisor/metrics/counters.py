@@ -14,7 +14,7 @@ LAG_SECONDS: Final = (0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1, 5)
 BATCH_SIZES: Final = (0, 1, 2, 5, 10, 20, 50, 100, 200, 500)
 
 
-class Described(NamedTuple):
+class MetricDescription(NamedTuple):
     """The description of a metric, for docs/metrics.md."""
 
     name: str
@@ -27,18 +27,18 @@ class Metrics:
     """The service's own metrics. Get them from `metrics()`, after `setup`. Without `setup`, no page shows them."""
 
     def __init__(self) -> None:
-        self.described: list[Described] = []
+        self.described: list[MetricDescription] = []
 
         def counter(name: str, text: str, *labels: str) -> Counter:
-            self.described.append(Described(f"supervisor_{name}", "counter", text, labels))
+            self.described.append(MetricDescription(f"supervisor_{name}", "counter", text, labels))
             return Counter(f"supervisor_{name}", text, labels, registry=None)
 
         def gauge(name: str, text: str, *labels: str) -> Gauge:
-            self.described.append(Described(f"supervisor_{name}", "gauge", text, labels))
+            self.described.append(MetricDescription(f"supervisor_{name}", "gauge", text, labels))
             return Gauge(f"supervisor_{name}", text, labels, registry=None, multiprocess_mode="livesum")
 
         def histogram(name: str, text: str, buckets: tuple[float, ...], *labels: str) -> Histogram:
-            self.described.append(Described(f"supervisor_{name}", "histogram", text, labels))
+            self.described.append(MetricDescription(f"supervisor_{name}", "histogram", text, labels))
             return Histogram(f"supervisor_{name}", text, labels, registry=None, buckets=buckets)
 
         self.jobs = counter(

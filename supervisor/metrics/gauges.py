@@ -21,12 +21,12 @@ from typing import Final
 from prometheus_client.metrics_core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from supervisor.metrics.counters import Described
+from supervisor.metrics.counters import MetricDescription
 
 Values = Mapping[str, Mapping[tuple[str, ...], float]]
 """For each metric, by its name without the prefix: a value for each combination of labels."""
 
-_OF_SERVICE: Final = (
+_SUPERVISOR_GAUGES: Final = (
     ("build_info", "Always 1. The label is the running version.", ("version",)),
     ("ready", "1 while /readyz succeeds, which means that the supervisor can run jobs."),
     ("degraded", "1 while the supervisor is degraded for this reason. /readyz reports the same reasons.", ("reason",)),
@@ -50,7 +50,7 @@ _OF_SERVICE: Final = (
         ("figures",),
     ),
 )
-_OF_DATABASE: Final = (
+_DATABASE_GAUGES: Final = (
     (
         "queue_jobs",
         "Jobs by queue and status: due (ready to run), scheduled (due later), waiting (in a workflow step, blocked by "
@@ -269,9 +269,10 @@ _OF_DATABASE: Final = (
     ("database_connections", "Connections in use on the database server."),
     ("database_connections_limit", "Maximum number of connections that the database server accepts."),
 )
-FACTS: Final[Mapping[str, Described]] = {
-    name: Described(f"supervisor_{name}", "gauge", text, rest[0] if rest else ())
-    for name, text, *rest in (*_OF_SERVICE, *_OF_DATABASE)
+#: The description of each gauge, by its name without the prefix.
+FACTS: Final[Mapping[str, MetricDescription]] = {
+    name: MetricDescription(f"supervisor_{name}", "gauge", text, labels[0] if labels else ())
+    for name, text, *labels in (*_SUPERVISOR_GAUGES, *_DATABASE_GAUGES)
 }
 
 
@@ -281,26 +282,26 @@ class Gauges(Collector):
     def __init__(self, *, now: Callable[[], float] = time.monotonic) -> None:
         self._now = now
         self._groups: Mapping[str, tuple[float, Values]] = {}
-        self._asked: list[Callable[[], Values]] = []
+        self._callbacks: list[Callable[[], Values]] = []
 
     def put(self, group: str, values: Values, *, good_for_s: float) -> None:
         """Replace the values of *group* with *values*. The page shows them for *good_for_s* seconds at most."""
         self._groups = {**self._groups, group: (self._now() + good_for_s, values)}
 
-    def ask(self, figures: Callable[[], Values]) -> None:
-        """Call *figures* each time the page is made. It must be fast, and safe to call from another thread."""
-        self._asked.append(figures)
+    def ask(self, callback: Callable[[], Values]) -> None:
+        """Call *callback* each time the page is made. It must be fast, and safe to call from another thread."""
+        self._callbacks.append(callback)
 
     def describe(self) -> list[Metric]:
         return []
 
     def collect(self) -> Iterator[Metric]:
         now = self._now()
-        fresh = [values for until, values in self._groups.values() if now < until]
-        for values in (*(figures() for figures in self._asked), *fresh):
+        valid_groups = [values for expires_at, values in self._groups.values() if now < expires_at]
+        for values in (*(callback() for callback in self._callbacks), *valid_groups):
             for name, rows in values.items():
-                described = FACTS[name]
-                family = GaugeMetricFamily(described.name, described.help, labels=described.labels)
+                description = FACTS[name]
+                family = GaugeMetricFamily(description.name, description.help, labels=description.labels)
                 for labels, value in rows.items():
                     family.add_metric(labels, value)
                 if family.samples:

@@ -24,23 +24,23 @@ class _Labels:
         self._learned: dict[str, set[str]] = {}
         self._lock = threading.Lock()
 
-    def register(self, name: str, found: Iterable[str]) -> None:
+    def register(self, name: str, values: Iterable[str]) -> None:
         with self._lock:
-            known = self._known.setdefault(name, {})
-            for value in found:
-                if len(known) >= MAX_LABELS:
+            allowed_values = self._known.setdefault(name, {})
+            for value in values:
+                if len(allowed_values) >= MAX_LABELS:
                     return
-                known[value] = None
+                allowed_values[value] = None
 
     def bounded(self, name: str, value: str) -> str:
         return value if value in self._known.get(name, ()) else OTHER
 
     def learned(self, name: str, value: str) -> str:
         with self._lock:
-            known = self._learned.setdefault(name, set())
-            if len(known) < MAX_LEARNED:
-                known.add(value)
-            return value if value in known else OTHER
+            allowed_values = self._learned.setdefault(name, set())
+            if len(allowed_values) < MAX_LEARNED:
+                allowed_values.add(value)
+            return value if value in allowed_values else OTHER
 
     def known(self, name: str) -> tuple[str, ...]:
         return tuple(self._known.get(name, ()))
@@ -49,12 +49,12 @@ class _Labels:
 _labels = _Labels()
 
 
-def register_labels(name: str, found: Iterable[str]) -> None:
+def register_labels(name: str, values: Iterable[str]) -> None:
     """Allow these values for the label *name* ("kind" or "queue"). They must come from handlers or settings, not jobs.
 
     Only the first `MAX_LABELS` values are kept. So each process must call this with the same values in the same order.
     """
-    _labels.register(name, found)
+    _labels.register(name, values)
 
 
 def bounded_label(name: str, value: str) -> str:

@@ -24,46 +24,46 @@ from supervisor.patches.prometheus import accumulated
 from supervisor.runtime.platform import has_proc, this_process
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
-_SUMMED: Final = ("counter", "histogram", "summary")
+_SUMMED_TYPES: Final = ("counter", "histogram", "summary")
 
 
-class _Files(Collector):
+class _FileCollector(Collector):
     """The sums of all files in a directory."""
 
     def __init__(self, directory: str | os.PathLike[str], only: Container[str] | None) -> None:
         self._directory = directory
-        self._only = only
+        self._only_names = only
 
     def describe(self) -> list[Metric]:
         return []
 
     def collect(self) -> Iterator[Metric]:
         for metric in _sums(self._directory):
-            if self._only is None or metric.name in self._only:
+            if self._only_names is None or metric.name in self._only_names:
                 yield metric
         gauges = list(_files(self._directory, "gauge_*.db"))
         for _ in range(3):  # a gauge file may disappear meanwhile, because its worker has ended
             try:
                 merged = MultiProcessCollector.merge(gauges)  # type: ignore[no-untyped-call]
-                yield from (metric for metric in merged if self._only is None or metric.name in self._only)
+                yield from (metric for metric in merged if self._only_names is None or metric.name in self._only_names)
                 return
             except Exception:
-                gauges = [name for name in gauges if _readable(name)]
+                gauges = [name for name in gauges if _is_readable(name)]
 
 
 def _sums(directory: str | os.PathLike[str]) -> Iterable[Metric]:
     """The metrics that are not gauges. Values are added up before the keys are parsed, which saves most of the work."""
     metrics: dict[str, Metric] = {}
-    for kind in _SUMMED:
+    for metric_type in _SUMMED_TYPES:
         totals: dict[str, float] = {}
-        for file in _files(directory, f"{kind}_*.db"):
+        for file in _files(directory, f"{metric_type}_*.db"):
             for key, value in _entries(file):
                 totals[key] = totals.get(key, 0.0) + value
         for key, value in totals.items():
             name, sample, labels, text = json.loads(key)
             metric = metrics.get(name)
             if metric is None:
-                metric = metrics[name] = Metric(name, text, kind)
+                metric = metrics[name] = Metric(name, text, metric_type)
             metric.add_sample(sample, tuple(sorted(labels.items())), value)  # type: ignore[arg-type]
     return accumulated(metrics)
 
@@ -77,14 +77,14 @@ def _entries(file: str) -> list[tuple[str, float]]:
 
 
 def _files(directory: str | os.PathLike[str], pattern: str) -> Iterator[str]:
-    return filter(_ours, glob.iglob(os.path.join(glob.escape(os.fspath(directory)), pattern)))
+    return filter(_has_named_writer, glob.iglob(os.path.join(glob.escape(os.fspath(directory)), pattern)))
 
 
-def _ours(name: str) -> bool:
+def _has_named_writer(name: str) -> bool:
     return not os.path.basename(name).rpartition("_")[2].removesuffix(".db").isdigit()
 
 
-def _readable(name: str) -> bool:
+def _is_readable(name: str) -> bool:
     try:
         MultiProcessCollector.merge([name])  # type: ignore[no-untyped-call]
     except Exception:
@@ -100,11 +100,11 @@ class _ProcessWithoutProc(Collector):
         yield GaugeMetricFamily("process_open_fds", "Open descriptors.", len(this_process.descriptors()))
         yield GaugeMetricFamily("process_max_fds", "The limit of open descriptors.", os.sysconf("SC_OPEN_MAX"))
         with contextlib.suppress(OSError):  # no descriptor is left, as the two series above show
-            most = this_process.resident_bytes()
-            yield GaugeMetricFamily("process_resident_memory_bytes", "The most resident memory so far.", most)
+            peak_bytes = this_process.resident_bytes()
+            yield GaugeMetricFamily("process_resident_memory_bytes", "The most resident memory so far.", peak_bytes)
 
 
-class _OfDatabase(Collector):
+class _WithDatabaseLabel(Collector):
     """The series of *inner* with the label `database`. A handler's metric that has such a label keeps its own."""
 
     def __init__(self, inner: Collector, name: str) -> None:
@@ -132,8 +132,8 @@ def render(
     """
     registry = CollectorRegistry(auto_describe=False)
     process = ProcessCollector(registry=None) if has_proc() else _ProcessWithoutProc()
-    for collector in (_Files(directory, only), *facts, process):
-        registry.register(collector if database is None else _OfDatabase(collector, database))
+    for collector in (_FileCollector(directory, only), *facts, process):
+        registry.register(collector if database is None else _WithDatabaseLabel(collector, database))
     return generate_latest(registry)
 
 
@@ -144,16 +144,16 @@ def totals(
 
     *name* is a counter, or the `_sum` or `_bucket` of a histogram. A bucket does not include the lower ones.
     """
-    metric, _, part = name.rpartition("_")
-    start = json.dumps([metric, name]).removesuffix("]")
+    metric, _, suffix = name.rpartition("_")
+    key_prefix = json.dumps([metric, name]).removesuffix("]")
     by_key: dict[str, float] = {}
-    for file in _files(directory, f"{'counter' if part == 'total' else 'histogram'}_{writer}.db"):
+    for file in _files(directory, f"{'counter' if suffix == 'total' else 'histogram'}_{writer}.db"):
         for key, value in _entries(file):
-            if key.startswith(start):
+            if key.startswith(key_prefix):
                 by_key[key] = by_key.get(key, 0.0) + value
-    found: dict[tuple[str, ...], float] = {}
+    by_labels: dict[tuple[str, ...], float] = {}
     for key, value in by_key.items():
-        given = json.loads(key)[2]
-        place = tuple(given[label] for label in labels)
-        found[place] = found.get(place, 0.0) + value
-    return found
+        sample_labels = json.loads(key)[2]
+        label_values = tuple(sample_labels[label] for label in labels)
+        by_labels[label_values] = by_labels.get(label_values, 0.0) + value
+    return by_labels

@@ -38,7 +38,7 @@ FORK_SERVER: Final = "forkserver"
 
 _WRITER_NAME = re.compile(r"[a-z][a-z0-9]*")
 # Gauges of these modes show the state of a running process. Those of the other modes keep their value when it ends.
-_OF_THE_LIVING = ("all", "liveall", "livemin", "livemax", "livesum", "livemostrecent")
+_LIVE_GAUGE_MODES = ("all", "liveall", "livemin", "livemax", "livesum", "livemostrecent")
 
 
 _lock_fds: dict[str, int] = {}
@@ -63,20 +63,20 @@ def _make_directory(run_dir: Path) -> Path:
     import fcntl  # Windows lacks it, and imports this module for `supervisor.testing`
 
     run_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
-    for old in run_dir.glob("metrics-*"):
+    for old_directory in run_dir.glob("metrics-*"):
         with contextlib.suppress(OSError):
-            fd = os.open(old / "lock", os.O_RDWR)
+            fd = os.open(old_directory / "lock", os.O_RDWR)
             try:
                 fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                shutil.rmtree(old, ignore_errors=True)
+                shutil.rmtree(old_directory, ignore_errors=True)
             finally:
                 os.close(fd)
     # Lock the directory under another name and then rename it. So a service that starts now never finds it unlocked
     # and removes it.
-    fresh = Path(tempfile.mkdtemp(prefix="new-metrics-", dir=run_dir))
-    fd = os.open(fresh / "lock", os.O_RDWR | os.O_CREAT, 0o600)
+    new_directory = Path(tempfile.mkdtemp(prefix="new-metrics-", dir=run_dir))
+    fd = os.open(new_directory / "lock", os.O_RDWR | os.O_CREAT, 0o600)
     fcntl.flock(fd, fcntl.LOCK_EX)
-    directory = fresh.rename(run_dir / fresh.name.removeprefix("new-"))
+    directory = new_directory.rename(run_dir / new_directory.name.removeprefix("new-"))
     _lock_fds[str(directory)] = fd
     return directory
 
@@ -103,7 +103,7 @@ def setup(directory: str | os.PathLike[str], writer: str) -> None:
 
 def clear_gauges(directory: str | os.PathLike[str], writer: str) -> None:
     """Remove the gauges that show the state of a dead process of *writer*. Its counters stay."""
-    for mode in _OF_THE_LIVING:
+    for mode in _LIVE_GAUGE_MODES:
         with contextlib.suppress(FileNotFoundError):
             os.remove(os.path.join(directory, f"gauge_{mode}_{writer}.db"))
 
