@@ -9,7 +9,7 @@ from pydantic.fields import FieldInfo
 from supervisor.settings.environment import ALL_SECRETS, variable
 from supervisor.settings.fields import Fields
 
-_FILES: Final = "\n".join(f"  * `{variable(field)}_FILE`" for field in ALL_SECRETS)
+_FILE_VARIABLES: Final = "\n".join(f"  * `{variable(field)}_FILE`" for field in ALL_SECRETS)
 _HEAD: Final = f"""# Settings
 
 Each setting is an environment variable:
@@ -20,14 +20,14 @@ SUPERVISOR_DATABASE_URL=postgresql://app@db/shop SUPERVISOR_PROCESSES=4 supervis
 
 * Settings whose names end in `_S` are in seconds.
 * To read a secret from a file, set one of these variables to the file's path:
-{_FILES}
+{_FILE_VARIABLES}
 * If a setting is invalid, the supervisor does not start, and prints one line for each problem.
 * `--env-file .env` reads variables [from a file](settings-reference.md#load-settings-from-a-env-file).
 
 <!-- `make docs` writes this page. Do not edit it. -->"""
 
 #: The sections of the page, by their first field.
-_PARTS: Final = {
+_SECTIONS: Final = {
     "database_url": "Database",
     "handlers": "Jobs",
     "lease_s": "Leases",
@@ -41,11 +41,11 @@ _PARTS: Final = {
 def document() -> str:
     """Generate the Markdown source of docs/settings.md."""
     fields = Fields.model_fields
-    assert fields.keys() >= _PARTS.keys()
+    assert fields.keys() >= _SECTIONS.keys()
     lines = [_HEAD]
     for field, info in fields.items():
-        if field in _PARTS:
-            lines += [f"\n## {_PARTS[field]}\n", "| Variable | Default | Meaning |", "|---|---|---|"]
+        if field in _SECTIONS:
+            lines += [f"\n## {_SECTIONS[field]}\n", "| Variable | Default | Meaning |", "|---|---|---|"]
         lines.append(f"| `{variable(field)}` | {_default(field, info)} | {info.description} |")
     return "\n".join(lines) + "\n"
 

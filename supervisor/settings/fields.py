@@ -25,7 +25,7 @@ from pydantic_settings import (
 
 from supervisor.compatibility import release_of
 from supervisor.runtime.platform.cgroup import usable_cpus
-from supervisor.settings.environment import PREFIX, variables_meant
+from supervisor.settings.environment import PREFIX, clean_variables
 from supervisor.settings.quoting import amount
 from supervisor.settings.values import (
     ALL_QUEUES,
@@ -46,24 +46,32 @@ PREFETCH_SHORT: Final = 400
 POOL_SIZE: Final = 2
 
 SecondsSetting = Annotated[float, Field(ge=0.01, le=366 * 86400, allow_inf_nan=False)]
-Patience = Annotated[float, Field(ge=0.1, le=24 * 86400, allow_inf_nan=False)]  # PostgreSQL's limits end at 24.8 days
+# PostgreSQL's limits end at 24.8 days.
+TimeoutSetting = Annotated[float, Field(ge=0.1, le=24 * 86400, allow_inf_nan=False)]
 LeaseSetting = Annotated[float, Field(ge=0.1, le=366 * 86400, allow_inf_nan=False)]
 SecondsOrZero = Annotated[float, Field(ge=0, le=366 * 86400, allow_inf_nan=False)]
 RetryDelay = Annotated[float, Field(ge=0, le=30 * 86400, allow_inf_nan=False)]
-SecondsKept = Annotated[float, Field(ge=0, le=36500 * 86400)]
-RetentionRules = Annotated[tuple[tuple[str, SecondsKept], ...], NoDecode, BeforeValidator(read_retention)]
+RetentionSeconds = Annotated[float, Field(ge=0, le=36500 * 86400)]
+RetentionRules = Annotated[tuple[tuple[str, RetentionSeconds], ...], NoDecode, BeforeValidator(read_retention)]
 Queues = Annotated[
     tuple[QueueWeight, ...], NoDecode, BeforeValidator(lambda v: parse_queues(v) if isinstance(v, str) else v)
 ]
 
 
-def _setting(meaning: str, default: Any = ..., *, says: str = "", **rest: Any) -> Any:
-    """A field. *says* is the text for its default in docs/settings.md."""
-    return Field(default, description=meaning, json_schema_extra={"says": says} if says else None, **rest)
+def _setting(description: str, default: Any = ..., *, default_text: str = "", **field_options: Any) -> Any:
+    """A field. *default_text* is the text for its default in docs/settings.md."""
+    return Field(
+        default,
+        description=description,
+        json_schema_extra={"says": default_text} if default_text else None,
+        **field_options,
+    )
 
 
-def _computed(meaning: str, factory: Any, says: str, **rest: Any) -> Any:
-    return Field(default_factory=factory, description=meaning, json_schema_extra={"says": says}, **rest)
+def _computed_setting(description: str, factory: Any, default_text: str, **field_options: Any) -> Any:
+    return Field(
+        default_factory=factory, description=description, json_schema_extra={"says": default_text}, **field_options
+    )
 
 
 class Fields(BaseSettings):
@@ -90,7 +98,7 @@ class Fields(BaseSettings):
     ) -> tuple[PydanticBaseSettingsSource, ...]:
         """The sources of settings: arguments first, then environment variables, with clean values."""
         assert isinstance(env_settings, EnvSettingsSource)
-        env_settings.env_vars = variables_meant(env_settings.env_vars)
+        env_settings.env_vars = clean_variables(env_settings.env_vars)
         assert isinstance(init_settings, InitSettingsSource)
         # Before release 2.12 of pydantic-settings, an argument overrides a variable only if both have one name.
         if "schema_" in init_settings.init_kwargs:
@@ -107,40 +115,40 @@ class Fields(BaseSettings):
         "Connection string of the database, as a `postgresql://` URL or in the `key=value` form. It can list several "
         "hosts.",
         None,
-        says="an embedded PostgreSQL",
+        default_text="an embedded PostgreSQL",
     )
     listen_database_url: SecretStr | None = _setting(
         "Connection string for `LISTEN`, which needs a direct connection to the server. Set it if "
         "`SUPERVISOR_DATABASE_URL` points to a connection pooler in transaction mode, such as PgBouncer. Leases are "
         "renewed over this connection string whenever the pooler is full or unavailable.",
         None,
-        says="`SUPERVISOR_DATABASE_URL`",
+        default_text="`SUPERVISOR_DATABASE_URL`",
     )
     databases: SecretStr | None = _setting(
         "Connection strings of [several named databases](tenants.md#multiple-databases), to use instead of "
         "`SUPERVISOR_DATABASE_URL`. "
         "Separate the entries with commas or line breaks: `eu=postgresql://db1/shop,us=postgresql://db2/shop`.",
         None,
-        says="none",
+        default_text="none",
     )
     listen_databases: SecretStr | None = _setting(
         "Direct connection strings for `LISTEN`, for the databases in `SUPERVISOR_DATABASES` that are behind a "
         "connection pooler. The format is the same.",
         None,
-        says="none",
+        default_text="none",
     )
     database_name: str | None = _setting(
         "Selects one database from `SUPERVISOR_DATABASES`, or gives a name to your only database. The name appears in "
         "metrics and logs, and `supervisor migrate` assigns it a range of job ids. Same as `--database`.",
         None,
-        says="none",
+        default_text="none",
     )
     direct_hosts: Annotated[tuple[str, ...], NoDecode, BeforeValidator(read_names)] = _setting(
         "Database hosts to treat as direct connections even though they look like a connection pooler: "
         "`db.internal,proxy:6432`. Use it for a proxy that gives each connection its own session. Never list a pooler "
         "in transaction mode.",
         (),
-        says="none",
+        default_text="none",
     )
     schema_: str = _setting(
         "PostgreSQL schema that contains the queue's tables and functions.",
@@ -160,12 +168,12 @@ class Fields(BaseSettings):
         "[connection pooler](supervisor-reference.md#connection-pools) has room for pools of this size, and do not "
         "probe the pooler.",
         None,
-        says="the concurrency",
+        default_text="the concurrency",
         ge=POOL_SIZE,
         le=100_000,
     )
-    connect_timeout_s: Patience = _setting("Timeout for opening a database connection.", 5.0)
-    statement_timeout_s: Patience = _setting("Timeout for each of the supervisor's own SQL statements.", 15.0)
+    connect_timeout_s: TimeoutSetting = _setting("Timeout for opening a database connection.", 5.0)
+    statement_timeout_s: TimeoutSetting = _setting("Timeout for each of the supervisor's own SQL statements.", 15.0)
     wake: bool = _setting(
         "Use `LISTEN` and `NOTIFY` to wake workers when a job is enqueued. If this is off, the supervisor polls for "
         "jobs. If it is off in every supervisor, enqueueing sends no notifications.",
@@ -186,13 +194,13 @@ class Fields(BaseSettings):
         "A [Celery application](from-celery.md) whose tasks should run as jobs, written as for `celery -A`: "
         "`proj.celery:app`. If this is set, the default of `SUPERVISOR_HANDLERS` is not imported.",
         None,
-        says="none",
+        default_text="none",
     )
     celery_threads: int | None = _setting(
         "Run Celery tasks [in threads](from-celery.md#run-tasks-in-threads), with this many threads per worker. "
         "Overrides `SUPERVISOR_CONCURRENCY`.",
         None,
-        says="one task at a time, in the main thread",
+        default_text="one task at a time, in the main thread",
         ge=1,
         le=1000,
     )
@@ -200,7 +208,7 @@ class Fields(BaseSettings):
         "Comma-separated [patches](patches.md) to disable, or `all`. A patch is a change that pg-supervisor makes to "
         "Python or to a library at run time.",
         (),
-        says="none",
+        default_text="none",
     )
     replay: Literal["inferred", "strict"] = _setting(
         "Replay mode for [steps in a `@handler`](legacy.md#steps-in-handlers) that does not set `replay=`: "
@@ -212,7 +220,7 @@ class Fields(BaseSettings):
         "queues that are not listed.",
         (QueueWeight(ALL_QUEUES, 1),),
     )
-    processes: int = _computed(
+    processes: int = _computed_setting(
         "Number of worker processes.", usable_cpus, "the number of CPUs available to the process", ge=1, le=1024
     )
     concurrency: int = _setting("Number of jobs that each worker runs at the same time.", 10, ge=1, le=1000)
@@ -221,7 +229,7 @@ class Fields(BaseSettings):
         "number above 0, computing jobs take longer to "
         "[spread over the workers](supervisor-reference.md#jobs-that-compute).",
         None,
-        says=f"{PREFETCH}; for short jobs, as many as can start within 50 ms, up to {PREFETCH_SHORT}",
+        default_text=f"{PREFETCH}; for short jobs, as many as can start within 50 ms, up to {PREFETCH_SHORT}",
         ge=0,
         le=1000,
     )
@@ -272,7 +280,7 @@ class Fields(BaseSettings):
         "again for other workers.",
         30.0,
     )
-    renew_every_s: Annotated[float, Field(ge=0.01, le=122 * 86400, allow_inf_nan=False)] = _computed(
+    renew_every_s: Annotated[float, Field(ge=0.01, le=122 * 86400, allow_inf_nan=False)] = _computed_setting(
         "How often leases are renewed.", lambda data: data.get("lease_s", 30.0) / 3, "a third of `SUPERVISOR_LEASE_S`"
     )
     reap_every_s: SecondsSetting = _setting("How often the supervisor checks for expired leases.", 1.0)
@@ -297,13 +305,13 @@ class Fields(BaseSettings):
         "Exit with code 0 after being [idle](service.md#exit-when-the-queue-is-empty) for this long. Idle means "
         "that no job is running and none can be claimed.",
         None,
-        says="never",
+        default_text="never",
     )
     termination_grace_s: SecondsSetting | None = _setting(
         "Your platform's grace period: the time between its stop signal and SIGKILL. If you set this, the supervisor "
         "warns at startup when the period is too short for a graceful shutdown.",
         None,
-        says="not known",
+        default_text="not known",
     )
     restart_backoff_s: SecondsOrZero = _setting(
         "Delay before restarting a crashed worker once `SUPERVISOR_RESTART_BUDGET` is exhausted. The delay doubles "
@@ -318,7 +326,7 @@ class Fields(BaseSettings):
         ge=0,
         le=10_000,
     )
-    extra_workers: int = _computed(
+    extra_workers: int = _computed_setting(
         "Maximum number of temporary workers that the supervisor [starts by itself](isolation.md#extra-workers), for "
         "quarantined kinds, to find the cause of a crash, and during recycling. `0` turns them off.",
         lambda data: data.get("processes", 1) + 3,
@@ -326,7 +334,7 @@ class Fields(BaseSettings):
         ge=0,
         le=1027,
     )
-    isolated_workers: int = _computed(
+    isolated_workers: int = _computed_setting(
         "Maximum number of jobs with [`isolated=True`](isolation.md#give-each-run-its-own-process) that run "
         'at the same time. Processes for `isolated="reuse"` count too.',
         lambda data: max(data.get("processes", 1), data.get("concurrency", 10)),
@@ -338,17 +346,17 @@ class Fields(BaseSettings):
         "How long a kind stays in [quarantine](isolation.md#quarantine) after it last had a worker killed.", 600.0
     )
     max_jobs: int | None = _setting(
-        "Recycle a worker after exactly this many jobs.", None, says="never", ge=1, le=1_000_000_000
+        "Recycle a worker after exactly this many jobs.", None, default_text="never", ge=1, le=1_000_000_000
     )
     max_rss_mb: int | None = _setting(
         "Recycle a worker when its memory use has grown by this many MiB since it started.",
         None,
-        says="never",
+        default_text="never",
         ge=1,
         le=1_000_000_000,
     )
     max_age_s: SecondsSetting | None = _setting(
-        "Recycle a worker after it has been running for this long.", None, says="never"
+        "Recycle a worker after it has been running for this long.", None, default_text="never"
     )
 
     # Storage
@@ -361,7 +369,7 @@ class Fields(BaseSettings):
     keep_cancelled_days: int | None = _setting(
         "Number of days that cancelled jobs are kept. This includes expired jobs.",
         None,
-        says="same as `SUPERVISOR_KEEP_DEAD_DAYS`",
+        default_text="same as `SUPERVISOR_KEEP_DEAD_DAYS`",
         ge=1,
         le=36500,
     )
@@ -371,13 +379,13 @@ class Fields(BaseSettings):
         "a quarter of its retention period (at least ten minutes, at most a day). Jobs with the longest retention "
         "period can always stay up to a day longer.",
         (),
-        says="none",
+        default_text="none",
     )
     keep_dead_by: RetentionRules = _setting(
         "Overrides the retention of dead and cancelled jobs for particular kinds and queues. The format is the same as "
         "for `SUPERVISOR_KEEP_HISTORY_BY`.",
         (),
-        says="none",
+        default_text="none",
     )
     keep_log_days: int = _setting(
         "Number of days that the log lines of handlers are kept in the database. With `0`, they are not stored. See "
@@ -391,13 +399,13 @@ class Fields(BaseSettings):
         "the keys can decrypt. Also set this in every application that enqueues jobs or reads results. See "
         "[roles.md](roles.md#encrypt-payloads).",
         None,
-        says="nothing is encrypted",
+        default_text="nothing is encrypted",
     )
     as_release: Annotated[str, AfterValidator(release_of)] | None = _setting(
         "Keep the behaviour of an earlier release, such as `0.2`, for handlers that were written for it. Also applies "
         "in tests. See [legacy.md](legacy.md).",
         None,
-        says="the release stored in the database",
+        default_text="the release stored in the database",
     )
     keep_payload: bool = _setting(
         "Keep the payloads of successful jobs in the history. A `@workflow` uses its own `keep_payload` option "
@@ -430,7 +438,7 @@ class Fields(BaseSettings):
         "URL of the message broker that outbox events are published to: `nats://`, `amqp://` or `kafka://`. If this is "
         "set, `supervisor run` also runs a relay, which publishes the events.",
         None,
-        says="none",
+        default_text="none",
     )
     outbox_source: str = _setting(
         "The `source` attribute of published events. Consumers identify an event by its source and id, so change it "
@@ -461,12 +469,12 @@ class Fields(BaseSettings):
         "other relays take over.",
         5.0,
     )
-    publish_timeout_s: Patience = _setting("Timeout for the broker to confirm an event.", 10.0)
+    publish_timeout_s: TimeoutSetting = _setting("Timeout for the broker to confirm an event.", 10.0)
     consume_url: SecretStr | None = _setting(
         "URL of the message broker to consume events from. If this and `SUPERVISOR_CONSUME` are set, `supervisor run` "
         "also runs a consumer, which enqueues a job for each event.",
         None,
-        says="none",
+        default_text="none",
     )
     consume: Annotated[
         tuple[tuple[str, str], ...],
@@ -476,7 +484,7 @@ class Fields(BaseSettings):
         "Topics to consume, each mapped to the kind of job to enqueue: "
         "`orders.created=order.created,payments.>=payment`.",
         (),
-        says="none",
+        default_text="none",
     )
     consume_in_order: bool = _setting(
         "Run the jobs of events with the same key one at a time, [in order](outbox.md#process-events-in-order).",
@@ -499,7 +507,7 @@ class Fields(BaseSettings):
     )
 
     # Monitoring
-    name: str = _computed(
+    name: str = _computed_setting(
         "Name of this supervisor in logs and status views. `supervisor slots --name` selects supervisors by this name.",
         socket.gethostname,
         "the host name",
@@ -522,19 +530,23 @@ class Fields(BaseSettings):
         "Port that the dashboard listens on. If this is set, `supervisor run` also serves the dashboard. `auto` picks "
         "a free port and logs it. `supervisor dashboard` defaults to 9180.",
         None,
-        says="off",
+        default_text="off",
     )
     dashboard_token: SecretStr | None = _setting(
         "Access token for the dashboard, at least 16 characters long. Enter it on the login page, or send it in an "
         "`Authorization: Bearer` header.",
         None,
-        says="none",
+        default_text="none",
     )
     dashboard_user: str | None = _setting(
-        "User name for the dashboard's HTTP basic authentication.", None, says="none", min_length=1, pattern=r"^[^:]*$"
+        "User name for the dashboard's HTTP basic authentication.",
+        None,
+        default_text="none",
+        min_length=1,
+        pattern=r"^[^:]*$",
     )
     dashboard_password: SecretStr | None = _setting(
-        "Password for the dashboard's HTTP basic authentication.", None, says="none"
+        "Password for the dashboard's HTTP basic authentication.", None, default_text="none"
     )
     dashboard_read_only: bool = _setting(
         "Make the dashboard read-only, so that it cannot be used to change anything.", False
@@ -543,20 +555,20 @@ class Fields(BaseSettings):
         "Request header in which a reverse proxy names the dashboard's user, such as `X-Forwarded-User`. The name is "
         "recorded with each action, and grants no access. The proxy must overwrite the header in every request.",
         None,
-        says="none",
+        default_text="none",
         pattern=r"^[A-Za-z0-9_-]+$",
     )
     dashboard_allowed_hosts: Annotated[tuple[str, ...], NoDecode, BeforeValidator(read_names)] = _setting(
         "Host names, in addition to localhost, that a dashboard without authentication accepts in requests. If the "
         "dashboard is behind a reverse proxy, list the proxy's host names.",
         (),
-        says="none",
+        default_text="none",
     )
     dashboard_root_path: str = _setting(
         "URL prefix under which a reverse proxy serves the dashboard, such as `/ops/jobs`. It works whether or not the "
         "proxy strips the prefix.",
         "",
-        says="none",
+        default_text="none",
         pattern=r"^(/[A-Za-z0-9._~-]+)*$",
     )
     watch_every_s: SecondsSetting = _setting(
@@ -568,7 +580,7 @@ class Fields(BaseSettings):
         "Target for how long a due job waits before it starts, for autoscaling. If this is set, the metric "
         "`supervisor_workers_wanted` reports how many workers each queue needs to meet the target.",
         None,
-        says="off",
+        default_text="off",
     )
     log_format: Literal["auto", "short", "console", "json"] = _setting(
         "[Log format](logs.md): `short`, `console` (shows every event), `json` or `auto`. `auto` uses `short` on a "
@@ -590,7 +602,7 @@ class Fields(BaseSettings):
     trace_relation: Literal["link", "parent"] = _setting(
         "How the span of each run is related to the span that enqueued the job: `link` or `parent`.", "link"
     )
-    run_dir: Path = _computed(
+    run_dir: Path = _computed_setting(
         "Directory for the sockets and metric files of the running supervisor.",
         runtime_dir,
         "`$XDG_RUNTIME_DIR/supervisor`, or a subdirectory of the system's temporary directory",

@@ -20,7 +20,7 @@ from supervisor.settings.values import ALL_QUEUES
 _SEPARATOR: Final = (r"[\s;|\u3001\uff0c\uff1b]", "only commas separate items")
 _TWO_RULES: Final = ("=", "each item has one =, and only commas separate items")
 _PATTERN: Final = (r"[*?%]", "names are not patterns, so list each name")
-_HOST: Final = (
+_HOST_MISTAKES: Final = (
     _SEPARATOR,
     ("/", "write only the host, not a URL"),
     (r"\*|^\.", "hosts are not patterns, so list each host"),
@@ -35,23 +35,25 @@ _MISTAKES: Final = {
     "rule": (_TWO_RULES, _SEPARATOR, _PATTERN),
     "topic": (_SEPARATOR,),
     "kind": (_TWO_RULES, _SEPARATOR),
-    "host": _HOST,
+    "host": _HOST_MISTAKES,
 }
 """For each sort of name: the patterns that suggest a mistake, each with its explanation."""
 
 
 def odd_lists(settings: Fields, texts: Mapping[str, Any]) -> Iterator[str]:
     """Yield a warning for each odd name in a list. *texts* has the settings as they were given, by variable."""
-    for field, sort, name in _names(settings):
+    for field, category, name in _names(settings):
         text = texts.get(variable(field))
         if not isinstance(text, str) or plain(text).startswith(("[", "{", "(")):
             continue
-        why = next((why for pattern, why in _MISTAKES[sort] if re.search(pattern, name)), None)
-        if sort == "queue" and name.isdecimal() and not settings.queues[0].name.isdecimal():
-            why = "a weight is written as in critical*4"  # Sidekiq has critical,4
-        if why is not None:
+        explanation = next(
+            (explanation for pattern, explanation in _MISTAKES[category] if re.search(pattern, name)), None
+        )
+        if category == "queue" and name.isdecimal() and not settings.queues[0].name.isdecimal():
+            explanation = "a weight is written as in critical*4"  # Sidekiq has critical,4
+        if explanation is not None:
             yield (
-                f"{variable(field)} reads {name!r} as one name: {why}. "
+                f"{variable(field)} reads {name!r} as one name: {explanation}. "
                 "If the name is right, write the setting as a JSON list"
             )
 
@@ -60,7 +62,7 @@ def _names(settings: Fields) -> Iterator[tuple[str, str, str]]:
     """The field, the sort and the text of each name in a list."""
     yield from (("queues", "queue", queue.name) for queue in settings.queues if queue.name != ALL_QUEUES)
     for field in ("keep_history_by", "keep_dead_by"):
-        yield from ((field, "rule", jobs.partition(":")[2]) for jobs, _ in getattr(settings, field))
+        yield from ((field, "rule", selector.partition(":")[2]) for selector, _ in getattr(settings, field))
     for topic, kind in settings.consume:
         yield "consume", "topic", topic
         yield "consume", "kind", kind

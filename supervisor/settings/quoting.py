@@ -3,10 +3,10 @@
 Shells, `docker run --env-file`, systemd, Windows and editors can leave quotes, spaces, a byte-order mark or line ends
 around a value.
 
-    plain      removes all of these
-    word       removes only those that cannot be part of a password
-    parts      reads a list: a,b or ["a", "b"] or {"a": 4}
-    amount     reads 5s, 500ms, 2h, 7d or 64MB as a number in the unit that the setting's name ends with
+    plain           removes all of these
+    clean_password  removes only those that cannot be part of a password
+    parts           reads a list: a,b or ["a", "b"] or {"a": 4}
+    amount          reads 5s, 500ms, 2h, 7d or 64MB as a number in the unit that the setting's name ends with
 
 Always true: an ambiguous text is refused, with a ValueError that says why.
 
@@ -24,7 +24,7 @@ from supervisor.runtime.durations import SECONDS, sum_of
 
 _QUOTES: Final = {'"': '"', "'": "'", "\u201c": "\u201d", "\u201d": "\u201d", "\u2018": "\u2019", "\u201e": "\u201c"}
 # Characters that are invisible in editors: a byte-order mark (also as Latin-1), and characters without width.
-_UNSEEN: Final = ("\ufeff", "\u00ef\u00bb\u00bf", "\u200b", "\u2060")
+_INVISIBLE: Final = ("\ufeff", "\u00ef\u00bb\u00bf", "\u200b", "\u2060")
 _BRACKETS: Final = {"[": "]", "{": "}", "(": ")"}
 
 _MIB: Final = dict.fromkeys(("m", "mb", "mib", "mi"), 1.0) | dict.fromkeys(("gib", "gi"), 1024.0)
@@ -33,27 +33,27 @@ _MIB: Final = dict.fromkeys(("m", "mb", "mib", "mi"), 1.0) | dict.fromkeys(("gib
 def plain(text: str) -> str:
     """*text* without the quotes, spaces and invisible characters around it."""
     while True:
-        before = text
+        previous = text
         text = text.strip()
-        for unseen in _UNSEEN:
-            text = text.removeprefix(unseen).removesuffix(unseen)
+        for character in _INVISIBLE:
+            text = text.removeprefix(character).removesuffix(character)
         if len(text) >= 2 and _QUOTES.get(text[0]) == text[-1] and not {text[0], text[-1]} & set(text[1:-1]):
             text = text[1:-1]
-        if text == before:
+        if text == previous:
             return text
 
 
-def word(text: str) -> str:
+def clean_password(text: str) -> str:
     """A password without line ends and a byte-order mark. Spaces and quotes are part of it."""
     return text.removeprefix("\ufeff").rstrip("\r\n")
 
 
-def surrounded(text: str) -> bool:
+def has_spaces_or_quotes(text: str) -> bool:
     """Whether a password has spaces or quotes around it. They are part of it, perhaps by mistake."""
     return text != text.strip() or (len(text) > 1 and text[0] == text[-1] and text[0] in "\"'")
 
 
-def _listed(text: str, joint: str) -> list[str] | None:
+def _parse_bracketed(text: str, pair_separator: str) -> list[str] | None:
     """The items of a list in brackets. None if the text is not in brackets.
 
     Raises:
@@ -62,53 +62,53 @@ def _listed(text: str, joint: str) -> list[str] | None:
     if not text or _BRACKETS.get(text[0]) != text[-1]:
         return None
     try:
-        found = json.loads(text)
+        items = json.loads(text)
     except ValueError:
         try:
-            found = ast.literal_eval(text)  # ['a', 'b'], as templates write it
+            items = ast.literal_eval(text)  # ['a', 'b'], as templates write it
         except (ValueError, SyntaxError, MemoryError, RecursionError):
             raise ValueError(
                 "is in brackets but is not a JSON list; a shell may have removed its quotes: write a,b without brackets"
             ) from None
-    if isinstance(found, dict):
-        found = list(found.items())
-    if not isinstance(found, (list, tuple)):
+    if isinstance(items, dict):
+        items = list(items.items())
+    if not isinstance(items, (list, tuple)):
         raise ValueError("is not a list: write a,b")
-    return [_item(item, joint) for item in found]
+    return [_item_text(item, pair_separator) for item in items]
 
 
-def _item(one: object, joint: str) -> str:
-    match one:
+def _item_text(item: object, pair_separator: str) -> str:
+    match item:
         case str():
-            return one
-        case [str() as name, int() | float() | str() as value] if joint and not isinstance(value, bool):
-            return f"{name}{joint}{value}"
-    raise ValueError(f"has an item that is not a string: {json.dumps(one, default=str)[:40]}")
+            return item
+        case [str() as name, int() | float() | str() as value] if pair_separator and not isinstance(value, bool):
+            return f"{name}{pair_separator}{value}"
+    raise ValueError(f"has an item that is not a string: {json.dumps(item, default=str)[:40]}")
 
 
-def parts(text: str, joint: str = "") -> list[str]:
+def parts(text: str, pair_separator: str = "") -> list[str]:
     """The items of a list. It is in brackets, or separated by commas; its items may have quotes.
 
     Args:
-        joint: The character between the two halves of an item, such as * in a*4 or = in topic=kind. {"a": 4} is read
-            as a*4.
+        pair_separator: The character between the two halves of an item, such as * in a*4 or = in topic=kind.
+            {"a": 4} is read as a*4.
 
     Raises:
         ValueError: An item contains a bracket or a quote that does not belong there.
     """
     text = plain(text)
-    listed = _listed(text, joint)
-    if listed is not None:
-        return listed  # not cleaned further, so that a name with quotes or spaces can be written too
-    found = [plain(part) for part in text.split(",")]
-    for part in found:
+    bracketed_items = _parse_bracketed(text, pair_separator)
+    if bracketed_items is not None:
+        return bracketed_items  # not cleaned further, so that a name with quotes or spaces can be written too
+    items = [plain(part) for part in text.split(",")]
+    for part in items:
         if part and (
             part[0] in "[{(\"'" or part[-1] in "\"'" or (part[-1] in "]})" and not set(part[:-1]) & set("[{("))
         ):
             raise ValueError(
                 f"{part!r} has a bracket or a quote that does not belong to a name: write a,b or a JSON list"
             )
-    return found
+    return items
 
 
 def amount(text: str, field: str) -> str:
@@ -124,6 +124,6 @@ def amount(text: str, field: str) -> str:
     if units is None or not re.search(r"[0-9]\s*[A-Za-z]", text) or re.fullmatch(r"[-+]?[0-9.]+[eE][-+]?[0-9]+", text):
         return text
     if (total := sum_of(text, units)) is None:
-        known = "64 or 64MB" if unit == "mb" else "7 or 7d" if unit == "days" else "5, 5s, 500ms, 2m, 1h"
-        raise ValueError(f"is not a number with a valid unit: write {known}")
+        examples = {"mb": "64 or 64MB", "days": "7 or 7d", "s": "5, 5s, 500ms, 2m, 1h"}[unit]
+        raise ValueError(f"is not a number with a valid unit: write {examples}")
     return f"{total / 86400 if unit == 'days' else total:.12g}"

@@ -25,24 +25,24 @@ from supervisor.runtime import direct_hosts, encryption, secrets
 from supervisor.runtime.id_ranges import check_database_name
 from supervisor.settings.databases import parse_databases
 from supervisor.settings.environment import (
-    BROKERS,
-    LISTS,
-    SECRETS,
-    WORDS,
+    BROKER_URL_FIELDS,
+    DATABASE_LIST_FIELDS,
+    DATABASE_URL_FIELDS,
+    PASSWORD_FIELDS,
     broker_secrets,
+    clean_value,
     explain,
-    meant,
     read_secret,
     read_secret_files,
-    strangers,
+    unknown_variable_warnings,
     variable,
 )
 from supervisor.settings.fields import POOL_SIZE, PREFETCH_SHORT, Fields
 from supervisor.settings.odd_lists import odd_lists
-from supervisor.settings.quoting import surrounded
+from supervisor.settings.quoting import has_spaces_or_quotes
 from supervisor.settings.values import is_loopback, read_port
 
-LEAST_TOKEN: Final = 16
+MIN_TOKEN_LENGTH: Final = 16
 
 
 class Settings(Fields):
@@ -62,22 +62,26 @@ class Settings(Fields):
         Raises:
             SettingsInvalid: At least one setting is invalid. The error lists all problems, one line each.
         """
-        given = {"schema_" if key == "schema" else key: value for key, value in flags.items() if value is not None}
-        given = {key: meant(key, value) if isinstance(value, str) else value for key, value in given.items()}
-        if "database_url" in given:
-            given = dict.fromkeys(LISTS) | given  # it overrides a list in the environment too
+        overrides = {"schema_" if key == "schema" else key: value for key, value in flags.items() if value is not None}
+        overrides = {
+            key: clean_value(key, value) if isinstance(value, str) else value for key, value in overrides.items()
+        }
+        if "database_url" in overrides:
+            overrides = dict.fromkeys(DATABASE_LIST_FIELDS) | overrides  # it overrides a list in the environment too
         files: dict[str, str] = {}
-        problems = list(read_secret_files(given, files))
+        problems = list(read_secret_files(overrides, files))
         try:
-            settings = cls(**given)
-        except ValidationError as invalid:
-            problems += explain(invalid, given, cls.model_fields)
+            settings = cls(**overrides)
+        except ValidationError as error:
+            problems += explain(error, overrides, cls.model_fields)
         if problems:
             problems += unknown_variables()  # a misspelt name is often the cause of the other problems
             raise SettingsInvalid(problems) from None  # the cause would contain the values, secrets included
         settings._files = files
         texts = {name.upper(): text for name, text in os.environ.items()}
-        settings._odd_lists = tuple(odd_lists(settings, texts | {variable(key): value for key, value in given.items()}))
+        settings._odd_lists = tuple(
+            odd_lists(settings, texts | {variable(key): value for key, value in overrides.items()})
+        )
         settings._remember()
         return settings.of(settings.database_name) if settings.databases and settings.database_name else settings
 
@@ -85,8 +89,8 @@ class Settings(Fields):
     def load_with(cls, defaults: Mapping[str, Any], **flags: Any) -> Self:
         """Load the settings like `load`, with other *defaults* for those that are set nowhere."""
         settings = cls.load(**flags)
-        unset = {name: value for name, value in defaults.items() if name not in settings.model_fields_set}
-        return cls.load(**{**flags, **unset}) if unset else settings
+        missing_defaults = {name: value for name, value in defaults.items() if name not in settings.model_fields_set}
+        return cls.load(**{**flags, **missing_defaults}) if missing_defaults else settings
 
     @property
     def modules(self) -> tuple[str, ...]:
@@ -95,12 +99,12 @@ class Settings(Fields):
             return self.handlers
         return (f"celery:{self.celery}", *(self.handlers if "handlers" in self.model_fields_set else ()))
 
-    @field_validator(*SECRETS, mode="after")
+    @field_validator(*DATABASE_URL_FIELDS, mode="after")
     @classmethod
     def _check_address(cls, value: SecretStr | None) -> SecretStr | None:
         return None if value is None else SecretStr(secrets.parse(value.get_secret_value()).text)
 
-    @field_validator(*LISTS, mode="after")
+    @field_validator(*DATABASE_LIST_FIELDS, mode="after")
     @classmethod
     def _check_list(cls, value: SecretStr | None) -> SecretStr | None:
         _addresses(value)
@@ -114,9 +118,9 @@ class Settings(Fields):
     @field_validator("patches_off", mode="after")
     @classmethod
     def _check_patches(cls, value: tuple[str, ...]) -> tuple[str, ...]:
-        known = [*patches.declared(), "all"]
-        if unknown := [name for name in value if name not in known]:
-            raise ValueError(f"no patch is named {unknown[0]!r}: choose from {', '.join(known)}")
+        patch_names = [*patches.declared(), "all"]
+        if unknown := [name for name in value if name not in patch_names]:
+            raise ValueError(f"no patch is named {unknown[0]!r}: choose from {', '.join(patch_names)}")
         return value
 
     @field_validator("schema_", mode="after")
@@ -131,19 +135,19 @@ class Settings(Fields):
     def _lower(cls, value: object) -> object:
         return value.lower() if isinstance(value, str) else value
 
-    @field_validator(*WORDS, mode="after")
+    @field_validator(*PASSWORD_FIELDS, mode="after")
     @classmethod
-    def _check_word(cls, value: SecretStr | None) -> SecretStr | None:
-        word = value.get_secret_value() if value else ""
-        if any(ord(c) < 32 or ord(c) == 127 for c in word):
+    def _check_password(cls, value: SecretStr | None) -> SecretStr | None:
+        secret = value.get_secret_value() if value else ""
+        if any(ord(character) < 32 or ord(character) == 127 for character in secret):
             raise ValueError("contains a control character, perhaps a line break")
         return value
 
     @field_validator("dashboard_token", mode="after")
     @classmethod
     def _check_token(cls, value: SecretStr | None) -> SecretStr | None:
-        if value and len(value.get_secret_value()) < LEAST_TOKEN:
-            raise ValueError(f"is shorter than {LEAST_TOKEN} characters: make one with `openssl rand -hex 24`")
+        if value and len(value.get_secret_value()) < MIN_TOKEN_LENGTH:
+            raise ValueError(f"is shorter than {MIN_TOKEN_LENGTH} characters: make one with `openssl rand -hex 24`")
         return value
 
     @field_validator("payload_keys", mode="after")
@@ -163,8 +167,8 @@ class Settings(Fields):
     def _check_label(cls, value: str) -> str:
         try:
             return check_name("name", value)
-        except InvalidJob as refused:
-            raise ValueError(refused.reason) from None
+        except InvalidJob as error:
+            raise ValueError(error.reason) from None
 
     @field_validator("handlers", mode="after")
     @classmethod
@@ -210,14 +214,16 @@ class Settings(Fields):
 
     def _check_databases(self) -> None:
         names = self.database_names
-        for single, several in zip(SECRETS, LISTS, strict=True):
-            if names and getattr(self, single):
+        for url_field, list_field in zip(DATABASE_URL_FIELDS, DATABASE_LIST_FIELDS, strict=True):
+            if names and getattr(self, url_field):
                 raise ValueError(
-                    f"{variable(single)} and SUPERVISOR_DATABASES are both set: move that connection string to "
-                    f"{variable(several)}, or unset one of them"
+                    f"{variable(url_field)} and SUPERVISOR_DATABASES are both set: move that connection string to "
+                    f"{variable(list_field)}, or unset one of them"
                 )
-        if strange := [name for name in _addresses(self.listen_databases) if name not in names]:
-            raise ValueError(f"SUPERVISOR_LISTEN_DATABASES names {strange[0]!r}, but SUPERVISOR_DATABASES does not")
+        if unknown_names := [name for name in _addresses(self.listen_databases) if name not in names]:
+            raise ValueError(
+                f"SUPERVISOR_LISTEN_DATABASES names {unknown_names[0]!r}, but SUPERVISOR_DATABASES does not"
+            )
         if names and self.database_name not in (None, *names):
             raise ValueError(f"SUPERVISOR_DATABASES has no database {self.database_name!r}: it has {', '.join(names)}")
 
@@ -233,10 +239,10 @@ class Settings(Fields):
 
     def of(self, name: str) -> Self:
         """These settings for the database *name* of the list: with its name and its addresses, and without the list."""
-        changes: dict[str, Any] = dict.fromkeys(LISTS) | {"database_name": name}
+        changes: dict[str, Any] = dict.fromkeys(DATABASE_LIST_FIELDS) | {"database_name": name}
         changes["database_url"] = SecretStr(_addresses(self.databases)[name])
-        if direct := _addresses(self.listen_databases).get(name):
-            changes["listen_database_url"] = SecretStr(direct)
+        if listen_url := _addresses(self.listen_databases).get(name):
+            changes["listen_database_url"] = SecretStr(listen_url)
         return self.model_copy(update=changes)
 
     def require_one_database(self) -> None:
@@ -295,8 +301,8 @@ class Settings(Fields):
         return [
             f"{variable(field)} has spaces or quotes around it, which count as part of it: remove them if that is a "
             "mistake"
-            for field in WORDS
-            if (value := getattr(self, field)) and surrounded(value.get_secret_value())
+            for field in PASSWORD_FIELDS
+            if (value := getattr(self, field)) and has_spaces_or_quotes(value.get_secret_value())
         ]
 
     def odd_lists(self) -> list[str]:
@@ -318,20 +324,21 @@ class Settings(Fields):
         self._remember()
 
     def _remember(self) -> None:
+        """Apply the process-wide settings, and register the secrets that logs must mask."""
         direct_hosts.use(self.direct_hosts)
         patches.switch_off(self.patches_off)
-        for single, several in zip(SECRETS, LISTS, strict=True):
-            addresses: dict[str | None, str] = dict(_addresses(getattr(self, several)).items())
-            if value := getattr(self, single):
+        for url_field, list_field in zip(DATABASE_URL_FIELDS, DATABASE_LIST_FIELDS, strict=True):
+            addresses: dict[str | None, str] = dict(_addresses(getattr(self, list_field)).items())
+            if value := getattr(self, url_field):
                 addresses[self.database_name] = value.get_secret_value()
             for name, address in addresses.items():
                 secrets.remember(secrets.parse(address))
-                if path := self._files.get(single):
-                    secrets.follow(path, address, partial(read_secret, single))
-                elif path := self._files.get(several):
-                    secrets.follow(path, address, partial(_read_listed, several, name))
-        for word in WORDS:
-            if value := getattr(self, word):
+                if path := self._files.get(url_field):
+                    secrets.follow(path, address, partial(read_secret, url_field))
+                elif path := self._files.get(list_field):
+                    secrets.follow(path, address, partial(_read_address_from_list, list_field, name))
+        for password_field in PASSWORD_FIELDS:
+            if value := getattr(self, password_field):
                 secrets.remember(secrets.CheckedAddress("", secrets=(value.get_secret_value(),)))
         if self.payload_keys is not None:
             keys = self.payload_keys.get_secret_value()
@@ -339,8 +346,8 @@ class Settings(Fields):
                 secrets.CheckedAddress("", secrets=tuple(key.strip() for key in keys.split(",") if key.strip()))
             )
             encryption.use(keys)
-        for broker in BROKERS:
-            if value := getattr(self, broker):
+        for broker_field in BROKER_URL_FIELDS:
+            if value := getattr(self, broker_field):
                 secrets.remember(secrets.CheckedAddress("", secrets=broker_secrets(value.get_secret_value())))
 
     def file_of(self, field: str) -> str | None:
@@ -349,42 +356,44 @@ class Settings(Fields):
 
     def redacted(self) -> dict[str, Any]:
         """Every setting by its name, with hidden passwords, for logs and screens."""
-        shown = self.model_dump(mode="json")
-        for secret in SECRETS:
+        values = self.model_dump(mode="json")
+        for secret in DATABASE_URL_FIELDS:
             value = getattr(self, secret)
-            shown[secret] = secrets.mask(value.get_secret_value()) if value else None
-        for several in LISTS:
-            listed = _addresses(getattr(self, several)).items()
-            shown[several] = ",".join(f"{name}={secrets.mask(address)}" for name, address in listed) or None
-        for word in WORDS:
-            shown[word] = secrets.HIDDEN if getattr(self, word) else None
-        for broker in BROKERS:
-            value = getattr(self, broker)
-            shown[broker] = secrets.mask(value.get_secret_value()) if value else None
-        shown["consume"] = ",".join(f"{topic}={kind}" for topic, kind in self.consume)
-        shown["queues"] = ",".join(f"{q.name}*{q.weight}" if q.weight != 1 else q.name for q in self.queues)
-        return {key.rstrip("_"): value for key, value in shown.items()}
+            values[secret] = secrets.mask(value.get_secret_value()) if value else None
+        for list_field in DATABASE_LIST_FIELDS:
+            address_list = _addresses(getattr(self, list_field)).items()
+            values[list_field] = ",".join(f"{name}={secrets.mask(address)}" for name, address in address_list) or None
+        for password_field in PASSWORD_FIELDS:
+            values[password_field] = secrets.HIDDEN if getattr(self, password_field) else None
+        for broker_field in BROKER_URL_FIELDS:
+            value = getattr(self, broker_field)
+            values[broker_field] = secrets.mask(value.get_secret_value()) if value else None
+        values["consume"] = ",".join(f"{topic}={kind}" for topic, kind in self.consume)
+        values["queues"] = ",".join(
+            f"{queue.name}*{queue.weight}" if queue.weight != 1 else queue.name for queue in self.queues
+        )
+        return {key.rstrip("_"): value for key, value in values.items()}
 
     def chosen(self) -> dict[str, Any]:
         """Like `redacted`, but only the service's name and the settings that differ from their defaults."""
-        shown = self.redacted()
+        values = self.redacted()
         return {
-            name.rstrip("_"): shown[name.rstrip("_")]
+            name.rstrip("_"): values[name.rstrip("_")]
             for name, field in type(self).model_fields.items()
             if name == "name"
             or getattr(self, name) != field.get_default(call_default_factory=True, validated_data=self.__dict__)
         }
 
 
-def _addresses(listed: SecretStr | None) -> dict[str, str]:
-    return parse_databases(listed.get_secret_value()) if listed else {}
+def _addresses(address_list: SecretStr | None) -> dict[str, str]:
+    return parse_databases(address_list.get_secret_value()) if address_list else {}
 
 
-def _read_listed(field: str, name: str | None, path: str) -> str:
+def _read_address_from_list(field: str, name: str | None, path: str) -> str:
     """The address of *name* in the list in the file *path*. Empty if the list no longer has it."""
     return parse_databases(read_secret(field, path)).get(name or "", "")
 
 
 def unknown_variables(environ: Mapping[str, str] = os.environ) -> list[str]:
     """Return a warning for each environment variable that looks like a misspelled setting."""
-    return strangers(environ, Settings.model_fields)
+    return unknown_variable_warnings(environ, Settings.model_fields)

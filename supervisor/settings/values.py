@@ -41,7 +41,7 @@ _NUMBER: Final = re.compile(r"[+-]?[0-9]*\.?[0-9]+", re.ASCII)
 
 def parse_queues(text: str) -> tuple[QueueWeight, ...]:
     """Parse a list of queues and weights, such as `critical*4,default*2,bulk`. A lone `*` matches all other queues."""
-    found: list[QueueWeight] = []
+    queues: list[QueueWeight] = []
     for part in parts(text, "*"):
         if not part:
             raise ValueError("has an empty queue name: remove the extra comma")
@@ -50,16 +50,16 @@ def parse_queues(text: str) -> tuple[QueueWeight, ...]:
             name, digits = part, "1"
         try:
             check_name("queue", name)
-        except InvalidJob as refused:
-            raise ValueError(f"a queue's name {refused.reason}") from None
+        except InvalidJob as error:
+            raise ValueError(f"a queue's name {error.reason}") from None
         if not (digits.isdigit() and 1 <= int(digits) <= 1000):
             raise ValueError(f"queue {name!r} has weight {digits}; weights are whole numbers, 1 to 1000")
-        if any(name == other.name for other in found):
+        if any(name == queue.name for queue in queues):
             raise ValueError(f"queue {name!r} is named twice")
-        found.append(QueueWeight(name, int(digits)))
-    if not found:
+        queues.append(QueueWeight(name, int(digits)))
+    if not queues:
         raise ValueError("names no queue: write * for all")
-    return tuple(found)
+    return tuple(queues)
 
 
 def read_names(value: object) -> object:
@@ -69,54 +69,54 @@ def read_names(value: object) -> object:
 
 def parse_topics(text: str) -> tuple[tuple[str, str], ...]:
     """The topics and kinds in `orders.created=order.created,payments.*=payment`."""
-    found: list[tuple[str, str]] = []
+    topics: list[tuple[str, str]] = []
     for part in filter(None, parts(text, "=")):
-        topic, equals, kind = (word.strip() for word in part.partition("="))
+        topic, equals, kind = (piece.strip() for piece in part.partition("="))
         if not equals:
             raise ValueError(f"{topic!r} has no kind: write topic=kind, as in orders.created=order.created")
         try:
             check_name("topic", topic, 255)
             check_name("kind", kind)
-        except InvalidJob as refused:
-            raise ValueError(f"in {part!r} the {refused.field} {refused.reason}") from None
-        if any(topic == other for other, _ in found):
+        except InvalidJob as error:
+            raise ValueError(f"in {part!r} the {error.field} {error.reason}") from None
+        if any(topic == earlier_topic for earlier_topic, _ in topics):
             raise ValueError(f"topic {topic!r} is named twice")
-        found.append((topic, kind))
-    return tuple(found)
+        topics.append((topic, kind))
+    return tuple(topics)
 
 
 def read_retention(value: object) -> object:
     """The jobs and their seconds in `kind:ping=1h,queue:billing=365d`."""
     if not isinstance(value, str):
         return value
-    found: dict[str, float] = {}
+    rules: dict[str, float] = {}
     for part in filter(None, parts(value, "=")):
-        jobs, _, time = (word.strip() for word in part.rpartition("="))
-        by, _, name = (word.strip() for word in jobs.partition(":"))
-        if by not in ("kind", "queue"):
+        selector, _, time = (piece.strip() for piece in part.rpartition("="))
+        category, _, name = (piece.strip() for piece in selector.partition(":"))
+        if category not in ("kind", "queue"):
             raise ValueError(
                 f"{part!r} is not a retention rule: write kind:NAME=TIME or queue:NAME=TIME, as in kind:ping=1h"
             )
         try:
-            check_name(by, name)
-        except InvalidJob as refused:
-            raise ValueError(f"in {part!r} the {by} {refused.reason}") from None
+            check_name(category, name)
+        except InvalidJob as error:
+            raise ValueError(f"in {part!r} the {category} {error.reason}") from None
         seconds = 0.0 if time == "0" else sum_of(time)
         if seconds is None or not 0 <= seconds <= 36500 * 86400:
             raise ValueError(f"in {part!r} the time needs a unit, as in 30m, 12h or 90d, and may be up to 36500d")
-        if f"{by}:{name}" in found:
-            raise ValueError(f"{by} {name!r} is named twice")
-        found[f"{by}:{name}"] = seconds
-    return tuple(found.items())
+        if f"{category}:{name}" in rules:
+            raise ValueError(f"{category} {name!r} is named twice")
+        rules[f"{category}:{name}"] = seconds
+    return tuple(rules.items())
 
 
 def read_pool_size(value: object) -> object:
     """A number from 1 to 10, or `auto`."""
-    word = str(value).strip().lower()
-    if word == "auto":
-        return word
+    text = str(value).strip().lower()
+    if text == "auto":
+        return text
     try:
-        if (size := float(word)) in range(1, 11):
+        if (size := float(text)) in range(1, 11):
             return int(size)
     except ValueError:
         raise ValueError("is not a number: write 1 to 10, or auto") from None
@@ -124,12 +124,14 @@ def read_pool_size(value: object) -> object:
 
 
 def read_port(value: object) -> object:
-    word = str(value).strip().lower()
-    if word.startswith("tcp://"):
+    text = str(value).strip().lower()
+    if text.startswith("tcp://"):
         raise ValueError(
             "was set by Kubernetes for a Service of that name: set enableServiceLinks: false, or rename the Service"
         )
-    return None if word in {"", "0", "off", "none"} else 0 if word == "auto" else value
+    if text in {"", "0", "off", "none"}:
+        return None
+    return 0 if text == "auto" else value
 
 
 def is_loopback(host: str) -> bool:
