@@ -180,8 +180,8 @@ POINTS: Final[Mapping[str, Point]] = {
 LATEST: Final = max((point.since for point in POINTS.values()), key=RELEASES.index)
 """The last release that has changed a point. New databases expect it."""
 
-_of_databases: Final = [LATEST]
-_warned: Final[set[tuple[str, str | None]]] = set()
+_database_releases: Final = [LATEST]
+_logged_warnings: Final[set[tuple[str, str | None]]] = set()
 
 
 def keeps(name: str, kind: str | None) -> bool:
@@ -199,30 +199,30 @@ def keeps(name: str, kind: str | None) -> bool:
 def warn_of_change(name: str, kind: str | None, reason: str) -> None:
     """The point *name* has its new behaviour, as *reason* says. Warn if the code may expect the old one."""
     if is_unknown():
-        before = RELEASES[RELEASES.index(POINTS[name].since) - 1]
+        previous_release = RELEASES[RELEASES.index(POINTS[name].since) - 1]
         remedy = (
-            f"if your code was written for release {before}, set {VARIABLE}={before}. "
+            f"if your code was written for release {previous_release}, set {VARIABLE}={previous_release}. "
             f"Otherwise {VARIABLE}={LATEST} turns this warning off"
         )
         _warn_once("compatibility.changed", name, kind, reason, remedy)
 
 
 def _warn_once(event: str, name: str, kind: str | None, reason: str, remedy: str) -> None:
-    if (name, kind) not in _warned:
+    if (name, kind) not in _logged_warnings:
         from supervisor.runtime.log import get_logger  # producers import this module, and no logging
 
-        _warned.add((name, kind))
+        _logged_warnings.add((name, kind))
         get_logger("compatibility").warning(event, point=name, kind=kind, reason=reason, remedy=remedy)
 
 
 def expected() -> str:
     """The release whose behaviour this process has now."""
-    return chosen() or _of_databases[-1]
+    return chosen() or _database_releases[-1]
 
 
 def is_unknown() -> bool:
     """Whether nothing tells for which release the code was written, as in a new database."""
-    return chosen() is None and _of_databases[-1] == LATEST
+    return chosen() is None and _database_releases[-1] == LATEST
 
 
 def comes_from_before_0_4() -> bool:
@@ -251,9 +251,11 @@ def difference(name: str) -> str:
     return f"if {point.case}, {point.before}. With the behaviour of release {point.since}, {point.now}"
 
 
-def changed_meaning(release: str | None, stored: str) -> str | None:
-    """Explain what *release* does differently than under 0.4.0, if the *stored* release shows that 0.4.0 was in use."""
-    if release not in RELEASES[: RELEASES.index("0.4")] or not (stored == "0.4" or stored.endswith(VIA_0_4)):
+def changed_meaning(release: str | None, stored_release: str) -> str | None:
+    """Explain what *release* does differently than under 0.4.0, if *stored_release* shows that 0.4.0 was in use."""
+    if release not in RELEASES[: RELEASES.index("0.4")] or not (
+        stored_release == "0.4" or stored_release.endswith(VIA_0_4)
+    ):
         return None
     points = ", ".join(name for name in kept_by(release) if POINTS[name].forced_by_0_4)
     return (
@@ -283,17 +285,17 @@ def release_of(text: str) -> str:
 
 def expect(release: str) -> None:
     """From now on, this process runs the jobs of a database that expects *release*."""
-    _of_databases[0] = release
+    _database_releases[0] = release
 
 
 @contextmanager
 def expecting(release: str) -> Iterator[None]:
     """Do what `expect` does, until the block ends. It holds for all threads, because a handler may start some."""
-    _of_databases.append(release)
+    _database_releases.append(release)
     try:
         yield
     finally:
-        del _of_databases[_of_databases.index(release, 1)]
+        del _database_releases[_database_releases.index(release, 1)]
 
 
 def _is_kept_by(release: str, point: Point) -> bool:

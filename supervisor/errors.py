@@ -53,7 +53,7 @@ class _Refused(SupervisorError, ValueError):
         reason: Why it is invalid.
     """
 
-    _what: ClassVar[str]
+    _subject: ClassVar[str]
 
     def __init__(self, field: str, reason: str) -> None:
         super().__init__(field, reason)
@@ -61,7 +61,7 @@ class _Refused(SupervisorError, ValueError):
         self.reason = reason
 
     def __str__(self) -> str:
-        return f"{self._what} refused: {self.field}: {self.reason}"
+        return f"{self._subject} refused: {self.field}: {self.reason}"
 
 
 class InvalidJob(_Refused):
@@ -76,13 +76,13 @@ class InvalidJob(_Refused):
         reason: Why the value is invalid. The value itself is not included.
     """
 
-    _what = "job"
+    _subject = "job"
 
 
 class InvalidEvent(InvalidJob):
     """An event is invalid, and was rejected before any SQL was sent. The attributes are those of `InvalidJob`."""
 
-    _what = "event"
+    _subject = "event"
 
 
 class InvalidQueue(_Refused):
@@ -93,7 +93,7 @@ class InvalidQueue(_Refused):
         reason: Why it is invalid.
     """
 
-    _what = "queue settings"
+    _subject = "queue settings"
 
 
 class InvalidSchedule(_Refused):
@@ -108,7 +108,7 @@ class InvalidSchedule(_Refused):
         reason: Why it is invalid.
     """
 
-    _what = "schedule"
+    _subject = "schedule"
 
 
 class _KindError(SupervisorError):
@@ -171,8 +171,8 @@ class UniqueConflict(SupervisorError):
         self.more = more
 
     def __str__(self) -> str:
-        rest = f"; other conflicts in this call: {self.more}" if self.more else ""
-        return f"unique key {self.unique_key!r} is held by job {self.job_id}{rest}; nothing was enqueued"
+        suffix = f"; other conflicts in this call: {self.more}" if self.more else ""
+        return f"unique key {self.unique_key!r} is held by job {self.job_id}{suffix}; nothing was enqueued"
 
 
 class UnknownKind(SupervisorError):
@@ -212,9 +212,9 @@ class CannotDecrypt(SupervisorError):
     def __str__(self) -> str:
         if self.damaged:
             return f"the value was changed after it was encrypted with key {self.key_id}, and cannot be read"
-        has = f"has only {', '.join(self.known)}" if self.known else "is not set here"
+        key_status = f"has only {', '.join(self.known)}" if self.known else "is not set here"
         return (
-            f"the value is encrypted with key {self.key_id}, and SUPERVISOR_PAYLOAD_KEYS {has}: "
+            f"the value is encrypted with key {self.key_id}, and SUPERVISOR_PAYLOAD_KEYS {key_status}: "
             "add that key, and restart this process"
         )
 
@@ -398,9 +398,9 @@ class FailedJob(NamedTuple):
     error: str | None
 
     def __str__(self) -> str:
-        last = (self.error or "").strip().splitlines()
-        why = f", {self.reason}" if self.reason else ""
-        return f"job {self.id} ({self.kind}) is {self.status}{why}{f': {last[0]}' if last else ''}"
+        error_lines = (self.error or "").strip().splitlines()
+        reason = f", {self.reason}" if self.reason else ""
+        return f"job {self.id} ({self.kind}) is {self.status}{reason}{f': {error_lines[0]}' if error_lines else ''}"
 
 
 class JobsFailed(SupervisorError):
@@ -416,7 +416,7 @@ class JobsFailed(SupervisorError):
             `job.gather`. It is empty if a release before 0.8.0 recorded the failure.
     """
 
-    _NAMED: ClassVar[int] = 5
+    _MAX_LISTED: ClassVar[int] = 5
     _REMEDY: ClassVar[str] = "Retry them, and then this job"
     _is_compensated: bool = False
 
@@ -428,13 +428,13 @@ class JobsFailed(SupervisorError):
         self.results: dict[int, Any] = {}
 
     def __str__(self) -> str:
-        named = "; ".join(map(str, self.failed[: self._NAMED]))
-        more = f"; and {len(self.failed) - self._NAMED} more" if len(self.failed) > self._NAMED else ""
+        listing = "; ".join(map(str, self.failed[: self._MAX_LISTED]))
+        suffix = f"; and {len(self.failed) - self._MAX_LISTED} more" if len(self.failed) > self._MAX_LISTED else ""
         remedy = self._REMEDY
         if any(child.status == "gone" for child in self.failed):
-            word = self.step.replace("'", "'\\''")
-            remedy = f"To run all of them again, with new keys, preview a retry with --dry-run --from '{word}'"
-        return f"{len(self.failed)} of {self.total} jobs of step {self.step!r} failed: {named}{more}. {remedy}"
+            quoted_step = self.step.replace("'", "'\\''")
+            remedy = f"To run all of them again, with new keys, preview a retry with --dry-run --from '{quoted_step}'"
+        return f"{len(self.failed)} of {self.total} jobs of step {self.step!r} failed: {listing}{suffix}. {remedy}"
 
 
 class JobUnknown(SupervisorError):
@@ -519,8 +519,9 @@ class JobFailed(SupervisorError):
         self.attempts = attempts
 
     def __str__(self) -> str:
-        last = (self.error or "").strip().splitlines()
-        return f"job {self.job_id} is dead ({self.reason}, attempts: {self.attempts}){f': {last[0]}' if last else ''}"
+        error_lines = (self.error or "").strip().splitlines()
+        suffix = f": {error_lines[0]}" if error_lines else ""
+        return f"job {self.job_id} is dead ({self.reason}, attempts: {self.attempts}){suffix}"
 
 
 class JobCancelled(SupervisorError):
@@ -584,8 +585,8 @@ class IllegalMove(SupervisorError):
         self.allowed: tuple[str, ...] = tuple(allowed)
 
     def __str__(self) -> str:
-        known = f"possible are {', '.join(self.allowed)}" if self.allowed else "the job has ended"
-        return f"event {self.event!r} is not possible in status {self.status!r}: {known}"
+        hint = f"possible are {', '.join(self.allowed)}" if self.allowed else "the job has ended"
+        return f"event {self.event!r} is not possible in status {self.status!r}: {hint}"
 
 
 class LeaseLost(SupervisorError):
@@ -643,8 +644,8 @@ class DatabaseUnavailable(SupervisorError):
         self.unsure = unsure
 
     def __str__(self) -> str:
-        tried = f" for {self.seconds:.3g} s" if self.seconds else ""
-        return f"database unavailable{tried}: {self.reason}"
+        duration = f" for {self.seconds:.3g} s" if self.seconds else ""
+        return f"database unavailable{duration}: {self.reason}"
 
 
 class SessionClosed(SupervisorError):

@@ -26,7 +26,7 @@ import sentry_sdk
 from sentry_sdk.integrations import Integration
 from sentry_sdk.scope import add_global_event_processor, use_isolation_scope
 
-from supervisor.client.tracing import DESTINATION, MESSAGE_ID, MESSAGING_SYSTEM, SYSTEM, carry
+from supervisor.client.tracing import DESTINATION, MESSAGE_ID, MESSAGING_SYSTEM, SYSTEM, add_header_provider
 from supervisor.errors import SettingsInvalid
 from supervisor.model.hooks import middleware, on_error, on_worker_stop
 from supervisor.model.job import Job
@@ -39,15 +39,15 @@ if TYPE_CHECKING:
 
 __all__ = ["SupervisorIntegration"]
 
-_FLUSH_S: Final = 2.0
-_HEADERS: Final = ("sentry-trace", "baggage")
+_FLUSH_TIMEOUT_S: Final = 2.0
+_TRACE_HEADERS: Final = ("sentry-trace", "baggage")
 _OPERATION: Final = "queue.process"
 _ORIGIN: Final = "auto.queue.pg_supervisor"
 _HAS_TRANSACTIONS: Final = sentry_sdk.VERSION.startswith("2.")
 _scopes: Final[ContextVar[dict[int, Scope]]] = ContextVar("sentry_scopes")
 """The scopes of the runs of this context, by job. A failed attempt is reported after its scope has ended."""
 _has_sent: Final = threading.Event()
-_first: Final = threading.Lock()
+_first_event_lock: Final = threading.Lock()
 """For its first event Sentry lists all installed packages. Threads that all do so at once outlast a hook's limit."""
 
 
@@ -75,25 +75,25 @@ class SupervisorIntegration(Integration):
         on_worker_stop(_flush)
         middleware(_in_own_scope)
         on_error(_capture)
-        carry(_current_trace)
-        add_global_event_processor(_guard)
+        add_header_provider(_current_trace)
+        add_global_event_processor(_install_before_send)
 
 
-def _is_on() -> bool:
+def _is_enabled() -> bool:
     return sentry_sdk.get_client().get_integration(SupervisorIntegration) is not None
 
 
 def _flush() -> None:
     """Send the last events: a worker ends without the exit handlers of Python."""
-    sentry_sdk.flush(timeout=_FLUSH_S)
+    sentry_sdk.flush(timeout=_FLUSH_TIMEOUT_S)
 
 
 def _in_own_scope(job: Job) -> Iterator[None]:
-    if not _is_on():
+    if not _is_enabled():
         yield
         return
     with sentry_sdk.isolation_scope() as scope:
-        _describe(scope, job)
+        _tag_scope(scope, job)
         _scopes.set({**_scopes.get({}), job.id: scope})
         span = _start_span(job).__enter__()
         failed = False
@@ -108,15 +108,15 @@ def _in_own_scope(job: Job) -> Iterator[None]:
 
 def _current_trace() -> Mapping[str, str]:
     """The headers by which a run continues the trace of this producer. Empty outside of a span."""
-    if not _is_on() or sentry_sdk.get_current_span() is None:
+    if not _is_enabled() or sentry_sdk.get_current_span() is None:
         return {}
     return dict(sentry_sdk.get_current_scope().iter_trace_propagation_headers())
 
 
 def _start_span(job: Job) -> Any:
     sdk: Any = sentry_sdk  # versions 2 and 3 have different functions
-    incoming = {name: value for name in _HEADERS if isinstance(value := job.headers.get(name), str)}
-    facts = {
+    trace_headers = {name: value for name in _TRACE_HEADERS if isinstance(value := job.headers.get(name), str)}
+    attributes = {
         MESSAGING_SYSTEM: SYSTEM,
         MESSAGE_ID: str(job.id),
         DESTINATION: job.queue,
@@ -124,16 +124,16 @@ def _start_span(job: Job) -> Any:
     }
     sdk.get_isolation_scope().set_new_propagation_context()
     if _HAS_TRANSACTIONS:
-        span = sdk.start_transaction(sdk.continue_trace(incoming, _OPERATION, job.kind, "task", _ORIGIN))
-        for name, value in facts.items():
+        span = sdk.start_transaction(sdk.continue_trace(trace_headers, _OPERATION, job.kind, "task", _ORIGIN))
+        for name, value in attributes.items():
             span.set_data(name, value)
         return span
-    if incoming:
-        sdk.continue_trace(incoming)
+    if trace_headers:
+        sdk.continue_trace(trace_headers)
     else:
         sdk.new_trace()
-    own = {"sentry.op": _OPERATION, "sentry.origin": _ORIGIN, "sentry.segment.name.source": "task"}
-    return sdk.start_span(name=job.kind, attributes=facts | own, parent_span=None)
+    sentry_attributes = {"sentry.op": _OPERATION, "sentry.origin": _ORIGIN, "sentry.segment.name.source": "task"}
+    return sdk.start_span(name=job.kind, attributes=attributes | sentry_attributes, parent_span=None)
 
 
 def _end_span(span: Any, *, failed: bool) -> None:
@@ -145,16 +145,16 @@ def _end_span(span: Any, *, failed: bool) -> None:
     span.__exit__(None, None, None)
 
 
-def _describe(scope: Scope, job: Job) -> None:
+def _tag_scope(scope: Scope, job: Job) -> None:
     scope.clear_breadcrumbs()
     scope.set_transaction_name(job.kind, source="task")
     scope.set_tags({"job.id": str(job.id), "job.kind": job.kind, "job.queue": job.queue})
-    facts = ("id", "kind", "queue", "attempt", "max_attempts", "crashes")
-    scope.set_context("job", {name: getattr(job, name) for name in facts})
+    fields = ("id", "kind", "queue", "attempt", "max_attempts", "crashes")
+    scope.set_context("job", {name: getattr(job, name) for name in fields})
 
 
 def _capture(job: Job, error: BaseException) -> None:
-    if not _is_on():
+    if not _is_enabled():
         return
     # All jobs of a batch may fail by one error. Version 2 of the SDK drops a repeated one only within a thread or task.
     if vars(error).setdefault("_sent_to_sentry_for", job.id) != job.id:
@@ -162,9 +162,13 @@ def _capture(job: Job, error: BaseException) -> None:
     scope = _scopes.get({}).get(job.id)
     if scope is None:  # the payload did not fit, so the handler was not called
         scope = sentry_sdk.get_isolation_scope().fork()
-        _describe(scope, job)
-    with nullcontext() if _has_sent.is_set() else _first, use_isolation_scope(scope), sentry_sdk.new_scope() as inner:
-        inner.add_event_processor(_unhandled)
+        _tag_scope(scope, job)
+    with (
+        nullcontext() if _has_sent.is_set() else _first_event_lock,
+        use_isolation_scope(scope),
+        sentry_sdk.new_scope() as event_scope,
+    ):
+        event_scope.add_event_processor(_mark_unhandled)
         sentry_sdk.capture_exception(error)
     _has_sent.set()
 
@@ -172,37 +176,37 @@ def _capture(job: Job, error: BaseException) -> None:
 class _BeforeSend:
     """Removes variables from each event, and then calls the application's own `before_send`."""
 
-    def __init__(self, own: Callable[[Event, Hint], Event | None] | None) -> None:
-        self._own = own
+    def __init__(self, before_send: Callable[[Event, Hint], Event | None] | None) -> None:
+        self._before_send = before_send
 
     def __call__(self, event: Event, hint: Hint) -> Event | None:
         _remove_variables(event)
-        return event if self._own is None else self._own(event, hint)
+        return event if self._before_send is None else self._before_send(event, hint)
 
 
-def _guard(event: Event, hint: Hint) -> Event:
+def _install_before_send(event: Event, hint: Hint) -> Event:
     """Make sure that the client has _BeforeSend. A processor is too early: `attach_stacktrace` adds its stack later."""
     options = sentry_sdk.get_client().options
-    if not isinstance(own := options.get("before_send"), _BeforeSend):
-        options["before_send"] = _BeforeSend(own)
+    if not isinstance(before_send := options.get("before_send"), _BeforeSend):
+        options["before_send"] = _BeforeSend(before_send)
     return event
 
 
 def _remove_variables(event: Event) -> None:
     """Remove the variables that may hold arguments, results or keys from the stacks of *event*."""
     try:
-        everywhere = keyring() is not None
+        from_all_frames = keyring() is not None
     except SettingsInvalid:  # keys are meant, and this may be the event that reports it
-        everywhere = True
-    parts: Any = event
-    stacks = [stack for name in ("exception", "threads") for stack in parts.get(name, {}).get("values", ())]
-    for holder in (parts, *stacks):
+        from_all_frames = True
+    event_data: Any = event
+    stacks = [stack for name in ("exception", "threads") for stack in event_data.get(name, {}).get("values", ())]
+    for holder in (event_data, *stacks):
         for frame in (holder.get("stacktrace") or {}).get("frames", ()):
-            if everywhere or str(frame.get("module")).partition(".")[0] == __package__:
+            if from_all_frames or str(frame.get("module")).partition(".")[0] == __package__:
                 frame.pop("vars", None)
 
 
-def _unhandled(event: Event, hint: Hint) -> Event:
+def _mark_unhandled(event: Event, hint: Hint) -> Event:
     """Mark the exceptions of *event* as not handled by the application."""
     exceptions: Any = event.get("exception", {})
     for exception in exceptions.get("values", ()):
