@@ -22,7 +22,7 @@ from supervisor.runtime.pauses import Pauses
 
 _FIRST_PAUSE_S: Final = 0.5
 LONGEST_PAUSE_S: Final = 30.0
-_CALM_S: Final = 60.0  # running for this long resets the task's restart backoff
+_RESET_BACKOFF_AFTER_S: Final = 60.0  # running for this long resets the task's restart backoff
 
 log = get_logger("parent")
 
@@ -42,7 +42,8 @@ class BackgroundTasks:
             name: The task's name in the log and in the error counter.
             longest_pause_s: The maximum restart delay: how long the supervisor can do without the task.
         """
-        self._tasks.append(asyncio.get_running_loop().create_task(self._keep(name, work, longest_pause_s), name=name))
+        loop = asyncio.get_running_loop()
+        self._tasks.append(loop.create_task(self._run_with_restarts(name, work, longest_pause_s), name=name))
 
     async def stop(self) -> None:
         """Cancel all parts and wait until they have ended."""
@@ -50,15 +51,17 @@ class BackgroundTasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    async def _keep(self, name: str, work: Callable[[], Coroutine[Any, Any, None]], longest_pause_s: float) -> None:
+    async def _run_with_restarts(
+        self, name: str, work: Callable[[], Coroutine[Any, Any, None]], longest_pause_s: float
+    ) -> None:
         pauses = Pauses(min(_FIRST_PAUSE_S, longest_pause_s), longest_pause_s)
         while True:
-            began = time.monotonic()
+            started_at = time.monotonic()
             try:
                 await work()
             except Exception as error:
-                worked_s = time.monotonic() - began
-                if worked_s >= _CALM_S:
+                worked_s = time.monotonic() - started_at
+                if worked_s >= _RESET_BACKOFF_AFTER_S:
                     pauses.reset()
                 pause_s = pauses.next_s()
                 metrics().errors.labels(name).inc()

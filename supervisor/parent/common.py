@@ -17,8 +17,8 @@ from supervisor.runtime.clock import DbClock
 from supervisor.settings import Settings
 from supervisor.wire.lifeline import Lifeline
 
-MOST_LINKS: Final = 4
-_LEAST_PATIENCE_S: Final = 0.5
+MOST_LINKS: Final = 4  # the maximum number of shared connections
+_MIN_RENEWAL_TIMEOUT_S: Final = 0.5
 
 
 class Common:
@@ -37,7 +37,7 @@ class Common:
         self.clock = DbClock()
         self.links = SharedLinks(lambda: self.new_link("pg-supervisor parent"), most=MOST_LINKS)
         # A renewal that hangs must be retried on a new connection, well before the lease expires.
-        patience_s = max(_LEAST_PATIENCE_S, settings.lease_s / 10)
+        patience_s = max(_MIN_RENEWAL_TIMEOUT_S, settings.lease_s / 10)
         self.lease_link = PriorityLink(
             self.new_link("pg-supervisor leases", patience_s=patience_s), self.links, patience_s=patience_s
         )
@@ -58,7 +58,7 @@ class Common:
     def new_link(
         self, name: str, patience_s: float = float("inf"), statement_timeout_s: float | None = None, url: str = ""
     ) -> Link:
-        """Return a Link with a connection of its own, which opens at its first use."""
+        """Return a Link with a connection of its own, which opens at its first use. *patience_s* caps its timeouts."""
         settings = self.settings
         return Link(
             url or self.database_url,

@@ -52,12 +52,12 @@ class ParentFeatures:
             on_paused=dispatch.release_unstarted, on_resumed=dispatch.poller.look_now, skip=common.kinds.also_skip
         )
         need_states = needs.NeedBroadcast(fleet.living)
-        maintenance.timers.on_checked.add(lambda passed: need_states.update(self._pauses.take_from(passed.needs or {})))
+        maintenance.timers.on_checked.add(lambda result: need_states.update(self._pauses.take_from(result.needs or {})))
         dispatch.before_first_claim.add(need_states.send_to_new)
 
         key_priority = keys.KeyPriority(links, settings)
         maintenance.timers.before_check.append(key_priority.tick)
-        maintenance.timers.on_checked.add(lambda passed: key_priority.note_timers(passed.looked))
+        maintenance.timers.on_checked.add(lambda result: key_priority.note_timers(result.looked))
 
         self._stacks = stacks.StackRequests(
             links, settings, periodic=periodic, workers=fleet.living, health=common.health
@@ -92,6 +92,6 @@ class ParentFeatures:
         """Stop the background tasks."""
         await self._background.stop()
 
-    async def left(self) -> None:
+    async def after_deregistration(self) -> None:
         """Send the last statements, after the supervisor's heartbeat row was deleted. Raises what Link.call does."""
         await self._cron.withdraw()

@@ -110,11 +110,11 @@ class HealthState:
     def set_workers(self, *, ready: int, total: int) -> None:
         self._facts = replace(self._facts, workers_ready=ready, workers_total=total)
 
-    def set_degraded(self, what: Degraded, on: bool, *, why: str = "") -> None:
-        """Set or clear the condition *what*. *why* is the cause of DATABASE_UNREACHABLE, if known."""
+    def set_degraded(self, condition: Degraded, on: bool, *, why: str = "") -> None:
+        """Set or clear *condition*. *why* is the cause of DATABASE_UNREACHABLE, if known."""
         facts = self._facts
-        degraded = facts.degraded | {what} if on else facts.degraded - {what}
-        unreachable = why if what is Degraded.DATABASE_UNREACHABLE else facts.unreachable
+        degraded = facts.degraded | {condition} if on else facts.degraded - {condition}
+        unreachable = why if condition is Degraded.DATABASE_UNREACHABLE else facts.unreachable
         self._facts = replace(facts, degraded=degraded, unreachable=unreachable)
 
     def degraded(self) -> frozenset[Degraded]:
@@ -122,19 +122,19 @@ class HealthState:
         facts = self._facts
         if facts.state is ServiceState.DRAINING:
             return facts.degraded | {Degraded.DRAINING}
-        found = set(facts.degraded)
+        conditions = set(facts.degraded)
         if facts.state is ServiceState.READY:
             if not facts.workers_ready:
-                found.add(Degraded.NO_WORKER)
+                conditions.add(Degraded.NO_WORKER)
             if self.lateness.reasons():
-                found.add(Degraded.LATE)
-        return frozenset(found)
+                conditions.add(Degraded.LATE)
+        return frozenset(conditions)
 
     def live(self) -> tuple[bool, dict[str, Any]]:
         """Return whether the parent's loop runs, and the answer of /livez."""
-        age = self._now() - self._tick
-        ok = age < STALE_S
-        return ok, {"status": "ok" if ok else "stuck", "pid": os.getpid(), "tick_age_s": round(age, 3)}
+        tick_age_s = self._now() - self._tick
+        ok = tick_age_s < STALE_S
+        return ok, {"status": "ok" if ok else "stuck", "pid": os.getpid(), "tick_age_s": round(tick_age_s, 3)}
 
     def ready(self) -> tuple[bool, dict[str, Any]]:
         """Return whether jobs can run, and the answer of /readyz."""
@@ -145,10 +145,10 @@ class HealthState:
             reasons.append(f"the supervisor is {facts.state}")
         elif not facts.workers_ready:
             reasons.append(f"no worker is ready (0 of {facts.workers_total})")
-        for what, text in NOT_READY.items():
-            if what in facts.degraded:
-                known = what is Degraded.DATABASE_UNREACHABLE and facts.unreachable
-                reasons.append(f"{text}: {known}" if known else text)
+        for condition, text in NOT_READY.items():
+            if condition in facts.degraded:
+                cause = condition is Degraded.DATABASE_UNREACHABLE and facts.unreachable
+                reasons.append(f"{text}: {cause}" if cause else text)
         if facts.state is ServiceState.READY and Degraded.DATABASE_UNREACHABLE not in facts.degraded:
             reasons += self.lateness.reasons()  # without the database these parts fail too
         return not reasons, {

@@ -42,16 +42,16 @@ class IdleBackoff:
             event.set()
         self._waiting.clear()
 
-    async def wait(self, event: asyncio.Event, seconds: float, at_rest_s: float) -> None:
+    async def wait(self, event: asyncio.Event, seconds: float, idle_wait_s: float) -> None:
         """Wait until *event* is set, for at most *seconds*.
 
-        When idle, wait up to *at_rest_s* instead, if that is longer. Any activity then sets *event*.
+        When idle, wait up to *idle_wait_s* instead, if that is longer. Any activity then sets *event*.
         """
         await wait_at_most(event, seconds)
-        if event.is_set() or at_rest_s <= seconds or not self.resting:
+        if event.is_set() or idle_wait_s <= seconds or not self.resting:
             return
         self._waiting.add(event)
         try:
-            await wait_at_most(event, at_rest_s - seconds)
+            await wait_at_most(event, idle_wait_s - seconds)
         finally:
             self._waiting.discard(event)

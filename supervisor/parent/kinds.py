@@ -29,8 +29,8 @@ from supervisor.runtime.pauses import wait_at_most
 from supervisor.settings import Settings
 
 # Time for other supervisors to learn of new kinds, so that they do not claim the jobs that are called back.
-_ANNOUNCED_S: Final = 0.2
-_AGAIN_S: Final = 1.0
+_ANNOUNCEMENT_DELAY_S: Final = 0.2
+_RETRY_S: Final = 1.0
 
 log = get_logger("parent")
 
@@ -49,10 +49,10 @@ class Kinds:
         self.on_stored: Callbacks[[str]] = Callbacks()
         """Called with the digest of the kinds each time they are stored."""
         self._kinds: Mapping[str, str] | None = None
-        self._waiting: list[Callable[[], object]] = []
-        self._now = asyncio.Event()
-        self._new = False  # whether any kind was new to all supervisors
-        self._unfollowed_since: float | None = time.monotonic()  # jobs may have died before when_dead was stored
+        self._pending_callbacks: list[Callable[[], object]] = []
+        self._wakeup = asyncio.Event()
+        self._has_new_kind = False  # whether any kind was new to all supervisors
+        self._follow_ups_missed_since: float | None = time.monotonic()  # jobs may have died before when_dead was stored
         self.stored = asyncio.Event()
         """Set once the kinds are stored in the database."""
         self.known = False
@@ -68,8 +68,8 @@ class Kinds:
 
     def also_skip(self, kinds: tuple[str, ...]) -> None:
         """Set the kinds whose jobs nobody can claim now, so that workers do not read those jobs again and again."""
-        before, self._also_skipped = self._also_skipped, kinds
-        if kinds != before and self.known:
+        previous, self._also_skipped = self._also_skipped, kinds
+        if kinds != previous and self.known:
             self.on_foreign()
 
     def declare(self, kinds: Mapping[str, str]) -> None:
@@ -82,23 +82,23 @@ class Kinds:
                     remedy="set SUPERVISOR_HANDLERS, or SUPERVISOR_CELERY for a Celery application",
                 )
             self._kinds = dict(kinds)
-            self._now.set()
+            self._wakeup.set()
 
-    def once_known(self, call: Callable[[], object]) -> None:
-        """Call *call* after the first attempt to store the kinds, which is when workers start claiming."""
+    def once_known(self, callback: Callable[[], object]) -> None:
+        """Call *callback* after the first attempt to store the kinds, which is when workers start claiming."""
         if self.known:
-            call()
+            callback()
         else:
-            self._waiting.append(call)
+            self._pending_callbacks.append(callback)
 
-    def end_waits(self) -> None:
+    def run_pending_callbacks(self) -> None:
         """Run the pending callbacks of `once_known` now."""
-        while self._waiting:
-            self._waiting.pop(0)()
+        while self._pending_callbacks:
+            self._pending_callbacks.pop(0)()
 
     def ask(self) -> None:
         """Refresh the foreign kinds, because another supervisor has announced kinds that may be new."""
-        self._now.set()
+        self._wakeup.set()
 
     def forget(self) -> None:
         """Stop declaring kinds, because the workers no longer claim jobs."""
@@ -107,35 +107,37 @@ class Kinds:
     async def run(self) -> None:
         """Declare the kinds regularly until cancelled."""
         while True:
-            self._now.clear()
-            done = self._kinds is None or await self._periodic.run(self._store, "kinds")
-            if not done and not self.known:
-                self._learn(())
-            if self._new:
-                await asyncio.sleep(_ANNOUNCED_S)
-                self._new = not await self._periodic.run(self._call_back, "kinds")
-            await wait_at_most(self._now, self._renew_s if done else min(self._renew_s, _AGAIN_S))
+            self._wakeup.clear()
+            succeeded = self._kinds is None or await self._periodic.run(self._store, "kinds")
+            if not succeeded and not self.known:
+                self._set_foreign(())
+            if self._has_new_kind:
+                await asyncio.sleep(_ANNOUNCEMENT_DELAY_S)
+                self._has_new_kind = not await self._periodic.run(self._call_back_jobs, "kinds")
+            await wait_at_most(self._wakeup, self._renew_s if succeeded else min(self._renew_s, _RETRY_S))
 
     async def _store(self) -> None:
-        own = self._kinds or {}
-        found, is_new, digest = await self._link.call(
-            lambda conn: kinds_sql.declare(conn, self._schema, own, ttl_s=self._ttl_s)
+        own_kinds = self._kinds or {}
+        foreign_kinds, is_new, digest = await self._link.call(
+            lambda conn: kinds_sql.declare(conn, self._schema, own_kinds, ttl_s=self._ttl_s)
         )
         self.on_stored(digest)
         self.stored.set()
-        self._new = self._new or is_new
-        self._learn(found)
-        if (since := self._unfollowed_since) is not None:
-            if followed := [kind for kind, options in own.items() if '"when_dead"' in options]:
+        self._has_new_kind = self._has_new_kind or is_new
+        self._set_foreign(foreign_kinds)
+        if (since := self._follow_ups_missed_since) is not None:
+            if followed_kinds := [kind for kind, options in own_kinds.items() if '"when_dead"' in options]:
                 await self._link.call(
-                    lambda conn: kinds_sql.catch_up_follow_ups(conn, self._schema, followed, time.monotonic() - since)
+                    lambda conn: kinds_sql.catch_up_follow_ups(
+                        conn, self._schema, followed_kinds, time.monotonic() - since
+                    )
                 )
-            self._unfollowed_since = None
+            self._follow_ups_missed_since = None
 
-    def _learn(self, foreign: tuple[str, ...]) -> None:
-        changed, first = foreign != self.foreign, not self.known
+    def _set_foreign(self, foreign: tuple[str, ...]) -> None:
+        changed, is_first = foreign != self.foreign, not self.known
         self.foreign, self.known = foreign, True
-        self.end_waits()
+        self.run_pending_callbacks()
         if changed:
             log.info(
                 "kinds.foreign",
@@ -143,11 +145,11 @@ class Kinds:
                 count=len(foreign),
                 did="leaving these jobs to the supervisors that have handlers for them",
             )
-        if changed or first:
+        if changed or is_first:
             self.on_foreign()
 
-    async def _call_back(self) -> None:
-        own = self._kinds or {}
-        called = await self._link.call(lambda conn: kinds_sql.call_back(conn, self._schema, own))
-        if called:
-            log.info("jobs.called_back", jobs=called, reason="no running supervisor had a handler for them until now")
+    async def _call_back_jobs(self) -> None:
+        own_kinds = self._kinds or {}
+        count = await self._link.call(lambda conn: kinds_sql.call_back(conn, self._schema, own_kinds))
+        if count:
+            log.info("jobs.called_back", jobs=count, reason="no running supervisor had a handler for them until now")

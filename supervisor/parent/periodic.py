@@ -18,7 +18,7 @@ from supervisor.runtime.database_faults import describe, fault_of
 from supervisor.runtime.log import LogThrottle, Outage, get_logger
 from supervisor.runtime.pauses import wait_at_most
 
-_LEAST_PAUSE_S = 0.02
+_MIN_PAUSE_S = 0.02
 _ERROR_AFTER_S = 30.0
 _FORGET_AFTER_S = 7200.0  # longer than the interval of hourly work
 
@@ -31,49 +31,51 @@ class Periodic:
     def __init__(self, health: HealthState, *, now: Callable[[], float] = time.monotonic) -> None:
         self._now = now
         self._health = health
-        self._repeats = LogThrottle(now=now)
+        self._log_throttle = LogThrottle(now=now)
         self._outage = Outage()
         self._timeouts: dict[str, tuple[float, float]] = {}  # the first and the latest of each task
         self.unreachable = ""
         """Why the database cannot be reached, with the host; empty if it can."""
 
-    async def run(self, work: Callable[[], Awaitable[None]], where: str) -> bool:
-        """Do *work* once. *where* names it in logs and metrics. Never raises; returns whether the work succeeded."""
-        errors = metrics().errors.labels(where)
+    async def run(self, work: Callable[[], Awaitable[None]], task_name: str) -> bool:
+        """Do *work* once. *task_name* is for logs and metrics. Never raises; returns whether the work succeeded."""
+        errors = metrics().errors.labels(task_name)
         try:
-            with self._health.lateness.round(where):
+            with self._health.lateness.round(task_name):
                 await work()
         except DatabaseUnavailable as error:
             self.database_away(error.reason)
             errors.inc()
         except DatabaseError as error:
             errors.inc()
-            method = log.warning if error.sqlstate in TIMEOUTS and not self._timeout_recurs(where) else log.error
-            self._repeats.tell(method, f"{where}.refused", reason=f"{error.sqlstate}: {first_line(error)}")
+            log_method = (
+                log.warning if error.sqlstate in TIMEOUTS and not self._timeout_recurs(task_name) else log.error
+            )
+            self._log_throttle.tell(log_method, f"{task_name}.refused", reason=f"{error.sqlstate}: {first_line(error)}")
         except Exception as error:
             errors.inc()
-            held = self._repeats.allow(where)
-            if held is not None:
-                log.error(f"{where}.failed", error=repr(error), exc_info=error)
+            suppressed = self._log_throttle.allow(task_name)
+            if suppressed is not None:
+                log.error(f"{task_name}.failed", error=repr(error), exc_info=error)
         else:
-            self.database_answers()
+            self.note_database_up()
             return True
         return False
 
-    def _timeout_recurs(self, where: str) -> bool:
+    def _timeout_recurs(self, task_name: str) -> bool:
         """Record a timeout. Successes in between do not count, because one task can send several different queries."""
         now = self._now()
-        first, latest = self._timeouts.get(where, (now, now))
-        if now > latest + _FORGET_AFTER_S:
-            first = now
-        self._timeouts[where] = first, now
-        return now >= first + _ERROR_AFTER_S
+        first_at, latest_at = self._timeouts.get(task_name, (now, now))
+        if now > latest_at + _FORGET_AFTER_S:
+            first_at = now
+        self._timeouts[task_name] = first_at, now
+        return now >= first_at + _ERROR_AFTER_S
 
     async def every(
         self,
         seconds: float,
         work: Callable[[], Awaitable[None]],
-        where: str,
+        task_name: str,
         soon: asyncio.Event | None = None,
         wait: Callable[[asyncio.Event, float], Awaitable[None]] | None = None,
     ) -> None:
@@ -84,8 +86,8 @@ class Periodic:
         soon = soon or asyncio.Event()
         while True:
             soon.clear()
-            await self.run(work, where)
-            await asyncio.sleep(min(seconds, _LEAST_PAUSE_S))
+            await self.run(work, task_name)
+            await asyncio.sleep(min(seconds, _MIN_PAUSE_S))
             await (wait or wait_at_most)(soon, seconds * random.uniform(0.9, 1.1))
 
     def database_away(self, reason: str) -> None:
@@ -95,7 +97,7 @@ class Periodic:
         self._health.set_degraded(Degraded.DATABASE_UNREACHABLE, True, why=describe(fault_of(reason)))
         self._outage.note_failure(log.warning, "database.unreachable", reason=reason)
 
-    def database_answers(self) -> None:
+    def note_database_up(self) -> None:
         """Note that the database was reached."""
         self.unreachable = ""
         self._health.set_degraded(Degraded.DATABASE_UNREACHABLE, False)

@@ -22,7 +22,7 @@ from supervisor.runtime.log import get_logger
 from supervisor.runtime.pauses import Pauses, wait_at_most
 from supervisor.settings import Settings
 
-_MISSING: Final = ("42P01", "42703", "3F000")
+_SCHEMA_MISSING_SQLSTATES: Final = ("42P01", "42703", "3F000")
 
 log = get_logger("parent")
 
@@ -52,22 +52,22 @@ async def schema_ready(
     while not until.is_set():
         try:
             await check_driver(link)
-            found = await link.call(lambda conn: parent_sql.version(conn, schema))
+            version = await link.call(lambda conn: parent_sql.version(conn, schema))
             release = await link.call(lambda conn: expected_release.read_async(conn, schema))
-            skipped = await link.call(lambda conn: expected_release.skipped_0_6_async(conn, schema))
+            skipped_0_6 = await link.call(lambda conn: expected_release.skipped_0_6_async(conn, schema))
             citus = await link.call(lambda conn: citus_sql.facts(conn, schema))
             identity = None if name is None else await link.call(lambda conn: naming.identity_async(conn, schema))
         except DatabaseUnavailable as error:
             periodic.database_away(error.reason)
         except DatabaseError as error:
-            if error.sqlstate in _MISSING:
+            if error.sqlstate in _SCHEMA_MISSING_SQLSTATES:
                 raise SchemaMissing(schema) from error
             periodic.database_away(first_line(error))
         else:
-            periodic.database_answers()
+            periodic.note_database_up()
             citus_sql.refuse_managed(citus, schema)
             try:
-                check_version(found, schema)
+                check_version(version, schema)
             except SchemaTooNew as error:
                 # Migrations only add things, so an older release can work with a newer schema.
                 health.set_degraded(Degraded.SCHEMA_NEWER, True)
@@ -87,7 +87,7 @@ async def schema_ready(
                     reason="this Citus coordinator commits a node's rows before the queue's: a crash can lose a job",
                     remedy="run `supervisor migrate`",
                 )
-            return Expected(release, skipped)
+            return Expected(release, skipped_0_6)
         health.tick()
         await wait_at_most(until, pauses.next_s())
     return None
@@ -107,8 +107,13 @@ def release_to_expect(chosen: str | None, stored: str) -> str:
 
 def extra_workers_allowed(settings: Settings, expected: Expected) -> int:
     """Return the limit on automatic extra workers. Before release 0.6.0, SUPERVISOR_PROCESSES=1 meant one process."""
-    chosen = settings.model_fields_set
-    if not expected.skipped_0_6 or settings.processes != 1 or "processes" not in chosen or "extra_workers" in chosen:
+    explicit_settings = settings.model_fields_set
+    if (
+        not expected.skipped_0_6
+        or settings.processes != 1
+        or "processes" not in explicit_settings
+        or "extra_workers" in explicit_settings
+    ):
         return settings.extra_workers
     log.info(
         "extra_workers.off",

@@ -46,7 +46,7 @@ from supervisor.runtime.systemd import Systemd
 from supervisor.runtime.version import VERSION
 from supervisor.settings import Settings
 
-_KINDS_STORED_S: Final = 2.0
+_KINDS_STORED_TIMEOUT_S: Final = 2.0
 
 log = get_logger("parent")
 
@@ -67,15 +67,15 @@ class Parent:
         """Called once, when all workers are ready to claim jobs."""
         self.refusal: SupervisorError | None = None
         """The error that prevented this supervisor from running jobs, if it stopped for that reason."""
-        self._begun = False
+        self._groups_started = False
         self._background = BackgroundTasks()
-        self._requests = ShutdownSignals(settings.drain_timeout_s)
-        self._stopping = ShutdownCleanup(settings.lease_s)
-        self._changed = asyncio.Event()
-        self._requests.on_drain.add(self._drain_asked)
-        self._workers.fleet.on_ready.add(lambda *_: self._changed.set())
-        self._workers.fleet.on_fatal.add(self._stop_for)
-        self._workers.fleet.on_hopeless.add(self._stop_without_workers)
+        self._shutdown = ShutdownSignals(settings.drain_timeout_s)
+        self._cleanup = ShutdownCleanup(settings.lease_s)
+        self._state_changed = asyncio.Event()
+        self._shutdown.on_drain.add(self._on_drain_requested)
+        self._workers.fleet.on_ready.add(lambda *_: self._state_changed.set())
+        self._workers.fleet.on_fatal.add(self._stop_for_failed_handlers)
+        self._workers.fleet.on_give_up.add(self._stop_without_workers)
 
     @property
     def unreachable(self) -> str:
@@ -84,143 +84,145 @@ class Parent:
 
     def leave(self, reason: str) -> None:
         """Drain, then exit, as after SIGTERM."""
-        self._requests.leave(reason)
+        self._shutdown.leave(reason)
 
     async def run(self, systemd: Systemd | None = None) -> int:
         """Run until a signal or `leave` stops the supervisor, reporting to *systemd*. Returns the exit code."""
         systemd = systemd or Systemd()
         self.on_ready.add(systemd.ready)
-        with systemd.reporting(self._common.health, self._requests.exit, self._settings.drain_timeout_s):
+        with systemd.reporting(self._common.health, self._shutdown.exit, self._settings.drain_timeout_s):
             return await self._run()
 
     async def _run(self) -> int:
-        started = time.monotonic()
-        self._requests.listen()
+        started_at = time.monotonic()
+        self._shutdown.listen()
         self._reporting.serve()
         if self._workers.dashboard is not None:
             self._workers.dashboard.start()  # first: it is most useful when the rest fails to start
-        self._reporting.say_state(ServiceState.STARTING)
+        self._reporting.publish_state(ServiceState.STARTING)
         log.info("supervisor.starting", pid=os.getpid(), version=VERSION, **self._settings.chosen())
         if is_short():
             greet(self._settings, self._workers.fleet, self._reporting.port)
-        too_short = stop_budget.shortage(self._settings.drain_timeout_s, self._settings.termination_grace_s)
-        if too_short is not None:
-            log.warning("grace.short", reason=too_short)
+        grace_problem = stop_budget.shortage(self._settings.drain_timeout_s, self._settings.termination_grace_s)
+        if grace_problem is not None:
+            log.warning("grace.short", reason=grace_problem)
         try:
-            stored = await schema_ready(
+            expected = await schema_ready(
                 self._common.links,
                 self._common.schema,
                 self._settings.database_name,
                 periodic=self._common.periodic,
                 health=self._common.health,
-                until=self._requests.exit,
+                until=self._shutdown.exit,
             )
-            if stored is not None and not self._requests.exit.is_set():
-                self._workers.as_release = release_to_expect(self._settings.as_release, stored.release)
-                self._workers.room.limit = extra_workers_allowed(self._settings, stored)
-                await self._serve(started)
+            if expected is not None and not self._shutdown.exit.is_set():
+                self._workers.as_release = release_to_expect(self._settings.as_release, expected.release)
+                self._workers.room.limit = extra_workers_allowed(self._settings, expected)
+                await self._serve(started_at)
         except (SchemaMissing, CitusUnsupported, DriverUnsupported, SettingsInvalid) as error:
             log.error("supervisor.refused", reason=str(error))
             self.refusal = error
             return exit_codes.CONFIG
         finally:
-            code = await self._shut()
+            code = await self._shut_down()
         cause = {} if self.refusal is None else {"reason": str(self.refusal)}  # platforms show only the last lines
-        log.info("supervisor.stopped", code=code, ran_s=round(time.monotonic() - started, 1), **cause)
+        log.info("supervisor.stopped", code=code, ran_s=round(time.monotonic() - started_at, 1), **cause)
         return code
 
-    async def _serve(self, started: float) -> None:
+    async def _serve(self, started_at: float) -> None:
         await self._workers.quarantines.load()
-        self._begun = True
+        self._groups_started = True
         for group in self._groups:
             group.start()
-        if not self._requests.drain.is_set():  # a drain may have been requested while waiting for the database
-            self._workers.fill()
-            await self._until_ready_or_drain(started)
+        if not self._shutdown.drain.is_set():  # a drain may have been requested while waiting for the database
+            self._workers.start_processes()
+            await self._until_ready_or_drain(started_at)
         if self._settings.until_idle_s is not None:
             self._background.start("idle", self._until_idle(self._settings.until_idle_s).run)
-        await self._requests.drain.wait()
+        await self._shutdown.drain.wait()
         await self._drain()
-        if not self._requests.exit.is_set():
-            await self._requests.exit.wait()
-            self._stopping.stays()
+        if not self._shutdown.exit.is_set():
+            await self._shutdown.exit.wait()
+            self._cleanup.clear_deadline()
 
     def _until_idle(self, idle_s: float) -> UntilIdle:
         return UntilIdle(self._common, self._workers, self._dispatch, idle_s, self.leave)
 
-    async def _until_ready_or_drain(self, started: float) -> None:
-        fleet, drain = self._workers.fleet, self._requests.drain
+    async def _until_ready_or_drain(self, started_at: float) -> None:
+        fleet, drain = self._workers.fleet, self._shutdown.drain
         while not drain.is_set() and len(fleet.ready()) < self._settings.processes:
-            self._changed.clear()
-            await self._changed.wait()
+            self._state_changed.clear()
+            await self._state_changed.wait()
         # Once the supervisor is ready, jobs enqueued by name must get their handlers' options.
         if not drain.is_set():
-            await wait_at_most(self._common.kinds.stored, _KINDS_STORED_S)
-        self._common.kinds.end_waits()
+            await wait_at_most(self._common.kinds.stored, _KINDS_STORED_TIMEOUT_S)
+        self._common.kinds.run_pending_callbacks()
         if not drain.is_set():
             self._common.health.set_workers(ready=len(fleet.ready()), total=self._settings.processes)
-            self._reporting.say_state(ServiceState.READY)
+            self._reporting.publish_state(ServiceState.READY)
             log.info(
                 "supervisor.ready",
                 pid=os.getpid(),
                 workers=self._settings.processes,
-                took_s=round(time.monotonic() - started, 2),
+                took_s=round(time.monotonic() - started_at, 2),
                 health_port=self._reporting.port,
             )
             self.on_ready()
 
     async def _drain(self) -> None:
-        self._reporting.say_state(ServiceState.DRAINING)
-        started = time.monotonic()
-        await self._workers.drain(lambda: self._requests.deadline)
-        self._stopping.begin(min(time.monotonic(), self._requests.deadline))
-        await self._workers.fleet.settle_down(self._stopping.left_s)
-        self._reporting.say_drained()
-        log.info("supervisor.drained", took_s=round(time.monotonic() - started, 2), workers_cut=self._workers.fleet.cut)
+        self._reporting.publish_state(ServiceState.DRAINING)
+        started_at = time.monotonic()
+        await self._workers.drain(lambda: self._shutdown.deadline)
+        self._cleanup.begin(min(time.monotonic(), self._shutdown.deadline))
+        await self._workers.fleet.wait_for_recoveries(self._cleanup.left_s)
+        self._reporting.publish_drained()
+        log.info(
+            "supervisor.drained", took_s=round(time.monotonic() - started_at, 2), workers_cut=self._workers.fleet.cut
+        )
 
-    async def _shut(self) -> int:
-        common, workers, stopping = self._common, self._workers, self._stopping
+    async def _shut_down(self) -> int:
+        common, workers, cleanup = self._common, self._workers, self._cleanup
         await asyncio.gather(self._background.stop(), *(group.stop() for group in self._groups))
-        stopping.begin(time.monotonic())  # if there was no drain
-        _, whole = await asyncio.gather(
-            workers.stop_beside(),
-            stopping.put_back(
-                workers.fleet.settle_down,
-                lambda: workers.lost_claims.give_back(self._dispatch.lanes.known, common.kinds.foreign),
+        cleanup.begin(time.monotonic())  # if there was no drain
+        _, all_jobs_released = await asyncio.gather(
+            workers.stop_side_processes(),
+            cleanup.put_back(
+                workers.fleet.wait_for_recoveries,
+                lambda: workers.lost_claims.release_jobs(self._dispatch.lanes.known, common.kinds.foreign),
             ),
         )
         if self._dispatch.heartbeat.written:
             await asyncio.gather(
-                stopping.send("parent.row_left", self._deregister, "left it to expire"),
-                stopping.send(
+                cleanup.send("parent.row_left", self._deregister, "left it to expire"),
+                cleanup.send(
                     "tally.unwritten",
                     self._reporting.write_last_counts,
                     "did not write the latest counts to the table tally",
                 ),
             )
-        await stopping.hang_up([common.lease_link, common.links, *filter(None, [common.direct_link])])
+        await cleanup.close_connections([common.lease_link, common.links, *filter(None, [common.direct_link])])
         workers.fleet.close()
         self._reporting.close()
         common.lifeline.remove()
-        if self._requests.failed is not None:
-            return self._requests.failed
-        return exit_codes.CUT if workers.fleet.cut or not whole else exit_codes.OK
+        if self._shutdown.failed is not None:
+            return self._shutdown.failed
+        return exit_codes.CUT if workers.fleet.cut or not all_jobs_released else exit_codes.OK
 
     async def _deregister(self) -> None:
         await self._dispatch.heartbeat.gone()
-        await self._features.left()
+        await self._features.after_deregistration()
 
-    def _drain_asked(self) -> None:
-        self._reporting.say_state(ServiceState.DRAINING)  # at once, so that readiness checks fail
+    def _on_drain_requested(self) -> None:
+        self._reporting.publish_state(ServiceState.DRAINING)  # at once, so that readiness checks fail
         self._common.kinds.forget()
         self._features.draining()
         self._maintenance.draining()
-        self._changed.set()
-        if not self._begun:
-            self._reporting.say_drained()  # the groups never started, so nothing has to drain
+        self._state_changed.set()
+        if not self._groups_started:
+            self._reporting.publish_drained()  # the groups never started, so nothing has to drain
 
-    def _stop_for(self, error: HandlersFailed) -> None:
-        if self._requests.failed is None:
+    def _stop_for_failed_handlers(self, error: HandlersFailed) -> None:
+        if self._shutdown.failed is None:
             log.error(
                 "handlers.failed",
                 reason=str(error),
@@ -231,7 +233,7 @@ class Parent:
             self._fail(exit_codes.CONFIG, error)
 
     def _stop_without_workers(self, reason: str) -> None:
-        if self._requests.failed is None:
+        if self._shutdown.failed is None:
             log.error(
                 "workers.none",
                 reason=reason,
@@ -244,4 +246,4 @@ class Parent:
     def _fail(self, code: int, error: SupervisorError) -> None:
         self.refusal = error
         self._common.health.set_degraded(Degraded.BOOT_FAILED, True)
-        self._requests.fail(code)
+        self._shutdown.fail(code)

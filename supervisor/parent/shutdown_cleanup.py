@@ -21,13 +21,13 @@ from supervisor.errors import DatabaseUnavailable
 from supervisor.runtime import stop_budget
 from supervisor.runtime.log import get_logger
 
-_FAILED: Final = (DatabaseUnavailable, DatabaseError, TimeoutError)
+_STATEMENT_ERRORS: Final = (DatabaseUnavailable, DatabaseError, TimeoutError)
 _PAUSE_S: Final = 0.02
 
 log = get_logger("parent")
 
 
-class Closing(Protocol):
+class Closeable(Protocol):
     """One or more connections that can be closed."""
 
     async def close(self) -> None:
@@ -39,34 +39,34 @@ class ShutdownCleanup:
 
     def __init__(self, lease_s: float) -> None:
         self._lease_s = lease_s
-        self._until: float | None = None
+        self._deadline: float | None = None
 
     def begin(self, at: float) -> None:
         """Start the time limit at *at* (monotonic seconds), unless it has started already."""
-        if self._until is None:
-            self._until = at + stop_budget.SETTLE_S
+        if self._deadline is None:
+            self._deadline = at + stop_budget.SETTLE_S
 
-    def stays(self) -> None:
+    def clear_deadline(self) -> None:
         """Clear the deadline. The supervisor kept running after its drain, so its exit gets a new one."""
-        self._until = None
+        self._deadline = None
 
     @property
     def left_s(self) -> float:
         """The seconds left until the deadline."""
-        return max(0.0, (self._until or 0.0) - time.monotonic())
+        return max(0.0, (self._deadline or 0.0) - time.monotonic())
 
     async def put_back(
-        self, settled: Callable[[float], Awaitable[bool]], leftovers: Callable[[], Awaitable[None]]
+        self, wait_for_recovery: Callable[[float], Awaitable[bool]], leftovers: Callable[[], Awaitable[None]]
     ) -> bool:
         """Wait for the recovery of exited workers, then release *leftovers*. Returns whether both succeeded."""
         reason = ""
-        if not await settled(self.left_s):
+        if not await wait_for_recovery(self.left_s):
             reason = "the database did not answer"
         else:
             try:
-                await self._in_time(leftovers)
-            except _FAILED as error:
-                reason = _why(error)
+                await self._retry_until_deadline(leftovers)
+            except _STATEMENT_ERRORS as error:
+                reason = _failure_reason(error)
         if reason:
             log.error(
                 "stop.jobs_left",
@@ -78,14 +78,14 @@ class ShutdownCleanup:
             )
         return not reason
 
-    async def send(self, what: str, statement: Callable[[], Awaitable[None]], did: str) -> None:
-        """Send a final statement, if time is left. On failure, log the event *what* with the field *did*."""
+    async def send(self, event: str, statement: Callable[[], Awaitable[None]], did: str) -> None:
+        """Send a final statement, if time is left. On failure, log *event* with the field *did*."""
         try:
-            await self._in_time(statement)
-        except _FAILED as error:
-            log.warning(what, reason=_why(error), did=did)
+            await self._retry_until_deadline(statement)
+        except _STATEMENT_ERRORS as error:
+            log.warning(event, reason=_failure_reason(error), did=did)
 
-    async def _in_time(self, statement: Callable[[], Awaitable[None]]) -> None:
+    async def _retry_until_deadline(self, statement: Callable[[], Awaitable[None]]) -> None:
         """Send *statement*, and again if its connection breaks. Gives up if no connection can be opened.
 
         A connection that has been idle since a restart of the database fails at its next use, but a new one works.
@@ -99,11 +99,11 @@ class ShutdownCleanup:
                         raise
                 await asyncio.sleep(_PAUSE_S)
 
-    async def hang_up(self, links: Sequence[Closing]) -> None:
+    async def close_connections(self, links: Sequence[Closeable]) -> None:
         """Close the connections. One that is stuck on an unresponsive database is left to close at process exit."""
-        closing = [asyncio.get_running_loop().create_task(link.close()) for link in links]
-        await asyncio.wait(closing, timeout=min(stop_budget.HANG_UP_S, self.left_s + 0.1))
+        close_tasks = [asyncio.get_running_loop().create_task(link.close()) for link in links]
+        await asyncio.wait(close_tasks, timeout=min(stop_budget.HANG_UP_S, self.left_s + 0.1))
 
 
-def _why(error: BaseException) -> str:
+def _failure_reason(error: BaseException) -> str:
     return "the database did not answer in time" if isinstance(error, TimeoutError) else first_line(error)

@@ -20,7 +20,7 @@ from typing import Final
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.log import LogThrottle, get_logger
 
-_SAME_STOP_S: Final = 5.0
+_DUPLICATE_SIGNAL_S: Final = 5.0
 
 log = get_logger("parent")
 
@@ -31,7 +31,7 @@ class ShutdownSignals:
     def __init__(self, drain_timeout_s: float) -> None:
         self._drain_timeout_s = drain_timeout_s
         self._requested_at = float("-inf")
-        self._repeats = LogThrottle()
+        self._log_throttle = LogThrottle()
         self.drain = asyncio.Event()
         self.exit = asyncio.Event()
         self.deadline = float("inf")
@@ -44,8 +44,8 @@ class ShutdownSignals:
     def listen(self) -> None:
         """Handle signals from now on."""
         loop = asyncio.get_running_loop()
-        for number in (signal.SIGTERM, signal.SIGINT):
-            loop.add_signal_handler(number, self._stop, number)
+        for signum in (signal.SIGTERM, signal.SIGINT):
+            loop.add_signal_handler(signum, self._stop, signum)
         loop.add_signal_handler(signal.SIGUSR1, self._drain_and_stay)
         loop.add_signal_handler(signal.SIGHUP, self._hangup)
 
@@ -62,10 +62,10 @@ class ShutdownSignals:
         self._begin_drain()
         self.exit.set()
 
-    def _stop(self, number: int) -> None:
-        name = signal.Signals(number).name
+    def _stop(self, signum: int) -> None:
+        name = signal.Signals(signum).name
         if self.exit.is_set():
-            if os.getpid() == 1 and time.monotonic() - self._requested_at < _SAME_STOP_S:
+            if os.getpid() == 1 and time.monotonic() - self._requested_at < _DUPLICATE_SIGNAL_S:
                 return
             log.warning("supervisor.hurried", signal=name, did="moved the drain deadline to now")
             self.deadline = time.monotonic()
@@ -85,7 +85,7 @@ class ShutdownSignals:
         if os.isatty(0) or os.isatty(2):
             self._stop(signal.SIGHUP)
         else:
-            self._repeats.tell(
+            self._log_throttle.tell(
                 log.warning,
                 "hangup.ignored",
                 reason="settings and handlers are only read at the start",

@@ -19,8 +19,8 @@ from supervisor.parent.dispatch.dispatch import Dispatch
 from supervisor.parent.workers.workers import Workers
 from supervisor.wire.messages import Hungry
 
-_LOOK_EVERY_S: Final = 0.25
-_ANSWER_S: Final = 0.5
+_CHECK_EVERY_S: Final = 0.25
+_CLAIM_WAIT_S: Final = 0.5
 
 
 class UntilIdle:
@@ -32,33 +32,33 @@ class UntilIdle:
         self._common = common
         self._fleet = workers.fleet
         self._extras = workers.extras
-        self._line = workers.line
+        self._waiting_line = workers.line
         self._poller = dispatch.poller
         self._idle_s = idle_s
         self._leave = leave
         self._worked_at = 0.0
-        self._fleet.on_more.add(lambda _: self._worked())
-        self._fleet.on_hungry.add(lambda _, message: self._looked(message))
+        self._fleet.on_more.add(lambda _: self._note_work())
+        self._fleet.on_hungry.add(lambda _, message: self._on_hungry(message))
 
     async def run(self) -> None:
         """Check until the supervisor is idle or this task is cancelled."""
-        self._worked()
+        self._note_work()
         while True:
-            await asyncio.sleep(min(_LOOK_EVERY_S, self._idle_s))
-            if self._busy():
-                self._worked()
+            await asyncio.sleep(min(_CHECK_EVERY_S, self._idle_s))
+            if self._is_busy():
+                self._note_work()
             elif time.monotonic() - self._worked_at >= self._idle_s and await self._nothing_is_due():
                 self._leave(f"no job could be claimed or was running for {self._idle_s:g} s")
                 return
 
-    def _worked(self) -> None:
+    def _note_work(self) -> None:
         self._worked_at = time.monotonic()
 
-    def _looked(self, message: Hungry) -> None:
+    def _on_hungry(self, message: Hungry) -> None:
         if message.found:
-            self._worked()
+            self._note_work()
 
-    def _busy(self) -> bool:
+    def _is_busy(self) -> bool:
         """Whether some worker holds a job, a job waits for a process, or it is not known whether jobs could run."""
         return (
             self._fleet.recovering
@@ -69,11 +69,11 @@ class UntilIdle:
 
     async def _nothing_is_due(self) -> bool:
         """Poll once more, because a notification may have been lost or delayed."""
-        worked_at, looked_at = self._worked_at, time.monotonic()
+        worked_at, poll_requested_at = self._worked_at, time.monotonic()
         self._poller.look_now()
-        while self._poller.looked_at < looked_at or not self._line.is_known_since(looked_at):
-            if self._busy():
+        while self._poller.polled_at < poll_requested_at or not self._waiting_line.is_known_since(poll_requested_at):
+            if self._is_busy():
                 return False
-            await asyncio.sleep(_LOOK_EVERY_S / 10)
-        await asyncio.sleep(_ANSWER_S)  # let a worker that the poll has woken claim its jobs
-        return self._worked_at == worked_at and not self._busy()
+            await asyncio.sleep(_CHECK_EVERY_S / 10)
+        await asyncio.sleep(_CLAIM_WAIT_S)  # let a worker that the poll has woken claim its jobs
+        return self._worked_at == worked_at and not self._is_busy()

@@ -30,13 +30,13 @@ from supervisor.settings import Settings
 from supervisor.wire.messages import CancelJob
 from supervisor.wire.scoreboard import Phase, ScoreboardEntry
 
-_LOOK_EVERY_S: Final = 0.1
-_MOST: Final = 1000
+_CHECK_EVERY_S: Final = 0.1
+_MAX_RUNS_PER_QUERY: Final = 1000
 
 log = get_logger("parent")
 
 
-class _Doom(NamedTuple):
+class _CancelledRun(NamedTuple):
     """A run whose worker is to be killed, because of a forced cancellation or because the run is *overdue*."""
 
     job_id: int
@@ -66,87 +66,91 @@ class Cancellations:
         self._periodic = periodic
         self._workers = workers
         self._health = health
-        self._doomed: dict[_Doom, tuple[WorkerProcess, float]] = {}  # the worker, and when to kill it
-        self._some = asyncio.Event()
-        self._ask = asyncio.Event()
+        self._pending_kills: dict[_CancelledRun, tuple[WorkerProcess, float]] = {}  # the worker, and when to kill it
+        self._kill_scheduled = asyncio.Event()
+        self._query_requested = asyncio.Event()
 
     def heard(self, job_id: int, session: int, token: int, kill_s: float | None = None, overdue: bool = False) -> None:
         """Handle the notification that a run was cancelled. Kill its worker after *kill_s* seconds, unless None."""
         for worker in self._workers():
             if session in worker.sessions():
-                self._tell(worker, _Doom(job_id, token, overdue), kill_s)
+                self._cancel_run(worker, _CancelledRun(job_id, token, overdue), kill_s)
 
     def look_now(self) -> None:
         """Query the database soon, because notifications may have been lost or may stop arriving."""
-        self._ask.set()
+        self._query_requested.set()
 
     async def run(self) -> None:
         """Kill workers as their grace periods expire, until cancelled."""
         while True:
-            await self._some.wait()
-            self._some.clear()
-            while self._doomed:
-                due = self._due()
-                runs = {doom[:2] for doom in due}
-                asked = (worker.record_last_stacks(_started(worker, runs)) for worker in set(due.values()))
-                await asyncio.gather(*asked)
-                for doom, worker in due.items():
-                    self._kill(worker, doom)
-                await asyncio.sleep(_LOOK_EVERY_S)
+            await self._kill_scheduled.wait()
+            self._kill_scheduled.clear()
+            while self._pending_kills:
+                due = self._due_kills()
+                runs = {target[:2] for target in due}
+                stack_requests = (
+                    worker.record_last_stacks(_started_entries(worker, runs)) for worker in set(due.values())
+                )
+                await asyncio.gather(*stack_requests)
+                for target, worker in due.items():
+                    self._kill(worker, target)
+                await asyncio.sleep(_CHECK_EVERY_S)
 
-    def _due(self) -> dict[_Doom, WorkerProcess]:
-        late = {doom: worker for doom, (worker, at) in self._doomed.items() if time.monotonic() >= at}
-        runs = {doom[:2] for doom in late}
-        spared = {run for worker in set(late.values()) for run in _beside_others(worker, runs)}
-        due = {doom: worker for doom, worker in late.items() if not (doom.overdue and doom[:2] in spared)}
-        return {doom: worker for doom, worker in due.items() if _may_kill(worker, doom)}
+    def _due_kills(self) -> dict[_CancelledRun, WorkerProcess]:
+        late = {
+            target: worker for target, (worker, kill_at) in self._pending_kills.items() if time.monotonic() >= kill_at
+        }
+        runs = {target[:2] for target in late}
+        spared = {run for worker in set(late.values()) for run in _runs_batched_with_others(worker, runs)}
+        due = {target: worker for target, worker in late.items() if not (target.overdue and target[:2] in spared)}
+        return {target: worker for target, worker in due.items() if _may_kill(worker, target)}
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Ask the database for cancellations after each reconnect, and regularly while no notifications arrive."""
         while True:
             if self._health.listening:
-                await self._ask.wait()
+                await self._query_requested.wait()
             else:
-                await wait_at_most(self._ask, self._settings.poll_without_listen_s)
-            self._ask.clear()
-            await self._periodic.run(self._look, "cancels")
+                await wait_at_most(self._query_requested, self._settings.poll_without_listen_s)
+            self._query_requested.clear()
+            await self._periodic.run(self._query_cancellations, "cancels")
 
-    async def _look(self) -> None:
+    async def _query_cancellations(self) -> None:
         runs = {
             (entry.job_id, entry.token): worker
             for worker in self._workers()
             for entry in worker.snapshot().entries
             if entry.phase in (Phase.CLAIMED, Phase.STARTED) and not entry.torn
         }
-        listed = list(runs)
-        for start in range(0, len(listed), _MOST):
-            part = listed[start : start + _MOST]
-            found = await self._link.call(
+        run_keys = list(runs)
+        for start in range(0, len(run_keys), _MAX_RUNS_PER_QUERY):
+            part = run_keys[start : start + _MAX_RUNS_PER_QUERY]
+            cancellations = await self._link.call(
                 lambda conn, part=part: parent_sql.cancels_of(conn, self._settings.schema_, part)  # type: ignore[misc]
             )
-            for job_id, token, kill_s, overdue in found:
-                self._tell(runs[job_id, token], _Doom(job_id, token, overdue), kill_s)
+            for job_id, token, kill_s, overdue in cancellations:
+                self._cancel_run(runs[job_id, token], _CancelledRun(job_id, token, overdue), kill_s)
 
-    def _tell(self, worker: WorkerProcess, doom: _Doom, kill_s: float | None) -> None:
-        worker.tell(CancelJob(doom.job_id, doom.token))
+    def _cancel_run(self, worker: WorkerProcess, target: _CancelledRun, kill_s: float | None) -> None:
+        worker.tell(CancelJob(target.job_id, target.token))
         if kill_s is not None:
-            at = time.monotonic() + max(0.0, kill_s)
-            known = self._doomed.get(doom)
-            self._doomed[doom] = (worker, at if known is None else min(at, known[1]))
-            self._some.set()
+            kill_at = time.monotonic() + max(0.0, kill_s)
+            scheduled = self._pending_kills.get(target)
+            self._pending_kills[target] = (worker, kill_at if scheduled is None else min(kill_at, scheduled[1]))
+            self._kill_scheduled.set()
 
-    def _kill(self, worker: WorkerProcess, doom: _Doom) -> None:
-        entry = _held(worker, doom.job_id, doom.token) if worker.alive else None
+    def _kill(self, worker: WorkerProcess, target: _CancelledRun) -> None:
+        entry = _unfinished_entry(worker, target.job_id, target.token) if worker.alive else None
         if entry is None or worker.state is ProcessState.KILLED:
-            del self._doomed[doom]
+            del self._pending_kills[target]
             return
         if entry.phase is not Phase.STARTED:
             return  # the worker is releasing the job
-        del self._doomed[doom]
+        del self._pending_kills[target]
         worker.board.mark_killed(entry.index, cancelled=True)
         log.warning(
             "job.killed",
-            job_id=doom.job_id,
+            job_id=target.job_id,
             kind=entry.kind,
             slot=worker.number,
             pid=worker.pid,
@@ -158,26 +162,26 @@ class Cancellations:
         worker.kill("cancel")
 
 
-def _may_kill(worker: WorkerProcess, doom: _Doom) -> bool:
+def _may_kill(worker: WorkerProcess, target: _CancelledRun) -> bool:
     """Return False while the worker also has other protected runs (worker/run.py)."""
-    entries = _started(worker, [doom[:2]])
+    entries = _started_entries(worker, [target[:2]])
     return not entries or worker.may_kill_for(entries, "cancel")
 
 
-def _started(worker: WorkerProcess, runs: Container[tuple[int, int]]) -> list[ScoreboardEntry]:
+def _started_entries(worker: WorkerProcess, runs: Container[tuple[int, int]]) -> list[ScoreboardEntry]:
     """Return the scoreboard entries of those *runs* that are in progress in *worker*."""
     return [entry for entry in worker.board.started() if (entry.job_id, entry.token) in runs] if worker.alive else []
 
 
-def _beside_others(worker: WorkerProcess, runs: Container[tuple[int, int]]) -> list[tuple[int, int]]:
+def _runs_batched_with_others(worker: WorkerProcess, runs: Container[tuple[int, int]]) -> list[tuple[int, int]]:
     """Return the runs in *worker* that share a handler call (a batch) with a run that is not in *runs*."""
     started = worker.board.started() if worker.alive else []
     calls = {(entry.job_id, entry.token): worker.board.mark(entry) for entry in started}
-    going_on = {mark for run, mark in calls.items() if run not in runs}
-    return [run for run, mark in calls.items() if mark in going_on]
+    continuing_calls = {mark for run, mark in calls.items() if run not in runs}
+    return [run for run, mark in calls.items() if mark in continuing_calls]
 
 
-def _held(worker: WorkerProcess, job_id: int, token: int) -> ScoreboardEntry | None:
+def _unfinished_entry(worker: WorkerProcess, job_id: int, token: int) -> ScoreboardEntry | None:
     """Return the run's entry on the worker's scoreboard, or None if its handler has returned."""
     for entry in worker.snapshot().entries:
         if (entry.job_id, entry.token) == (job_id, token):

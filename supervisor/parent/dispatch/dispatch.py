@@ -33,8 +33,8 @@ from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.notify_throttle import NotifyThrottle
 from supervisor.wire.messages import Foreign, HandBack, Hungry, Ready, Wake
 
-_JOBS_IN_FLOOD_S: Final = 0.002  # only hungry workers are woken, so busy ones still claim in batches
-_GATES_IN_FLOOD_S: Final = 0.05
+_THROTTLED_JOB_POLL_S: Final = 0.002  # only hungry workers are woken, so busy ones still claim in batches
+_THROTTLED_GATE_POLL_S: Final = 0.05
 
 
 class Dispatch:
@@ -45,14 +45,14 @@ class Dispatch:
         self._common = common
         self._workers = workers
         self._background = BackgroundTasks()
-        self._gates_seen_at = 0.0
+        self._gates_polled_at = 0.0
         self.before_first_claim: Callbacks[[WorkerProcess]] = Callbacks()
         """Called with a worker that became ready, before it is told to claim jobs."""
         self.on_listening_lost: Callbacks[[]] = Callbacks()
         """Called when notifications stop arriving."""
         self.on_listening_again: Callbacks[[]] = Callbacks()
         """Called when notifications begin to arrive. Earlier ones may have been missed."""
-        self.waker = Waker(workers=self._claimants, clock=common.clock)
+        self.waker = Waker(workers=self._wakeable_workers, clock=common.clock)
         self.lanes = KnownLanes(workers=workers.fleet.ready, kinds=common.kinds)
         self._own_marks = OwnMarks(links, common.schema, kinds=common.kinds)
         self.poller = Poller(
@@ -67,8 +67,10 @@ class Dispatch:
             lanes=self.lanes,
             own_marks=self._own_marks,
         )
-        flood_changed: Callbacks[[]] = Callbacks()
-        self._throttle = NotifyThrottle(look=self._look_in_flood, on_change=flood_changed, every_s=_JOBS_IN_FLOOD_S)
+        on_throttle_change: Callbacks[[]] = Callbacks()
+        self._throttle = NotifyThrottle(
+            look=self._poll_while_throttled, on_change=on_throttle_change, every_s=_THROTTLED_JOB_POLL_S
+        )
         self.heartbeat = Heartbeat(
             links,
             settings,
@@ -83,8 +85,8 @@ class Dispatch:
             quarantine=workers.extras.quarantine,
             waits=workers.waits_report,
         )
-        flood_changed.add(self.heartbeat.beat_now)
-        common.kinds.on_stored.add(self.heartbeat.name_handlers)
+        on_throttle_change.add(self.heartbeat.beat_now)
+        common.kinds.on_stored.add(self.heartbeat.set_handlers_digest)
         self._cancellations = Cancellations(
             links, settings, periodic=periodic, workers=workers.fleet.living, health=common.health
         )
@@ -116,13 +118,13 @@ class Dispatch:
         fleet.on_more.add(self._worker_full)
         fleet.on_due.add(self.waker.due_in)
         workers.on_idle.add(self.heartbeat.worker_idle)
-        workers.on_look.add(lambda: self.poller.look_now() if fleet.recycling.needs_poll else None)
+        workers.on_check.add(lambda: self.poller.look_now() if fleet.recycling.needs_poll else None)
         self.notifications.on_quarantine.add(workers.quarantines.refresh)
         self.on_listening_again.add(workers.quarantines.refresh)
         workers.line.lanes = lambda: self.lanes.known
         fleet.on_extra_failed.add(lambda *_: self.heartbeat.beat_now())
         fleet.on_lazy_hook_failed.add(lambda *_: self.heartbeat.beat_now())
-        common.kinds.on_foreign.add(self._foreign_known)
+        common.kinds.on_foreign.add(self._send_foreign_kinds)
 
     # ---- lifecycle
 
@@ -132,7 +134,7 @@ class Dispatch:
         start("beat", self.heartbeat.run)
         start("poll", self.poller.run)
         start("kinds", self._common.kinds.run)
-        start("cancels", self._cancellations.look)
+        start("cancels", self._cancellations.poll)
         start("cancels", self._cancellations.run)
         if self._common.settings.wake:
             start("listen", self._listening.run)
@@ -170,24 +172,24 @@ class Dispatch:
             self.poller.look_now()  # nothing announced these lanes, so no worker was woken for their jobs
         return bool(new_lanes)
 
-    def _claimants(self) -> list[WorkerProcess]:
+    def _wakeable_workers(self) -> list[WorkerProcess]:
         """The workers that may be woken. Empty until the foreign kinds are known, as a wake can name a lane."""
         return self._workers.fleet.ready() if self._common.kinds.known else []
 
-    def _foreign_known(self) -> None:
+    def _send_foreign_kinds(self) -> None:
         # Send the foreign kinds before the lanes, or workers would claim jobs of those kinds.
         for worker in self._workers.fleet.living():
             worker.tell(Foreign(self._common.kinds.skipped))
         self._own_marks.forget()
         self.lanes.refresh(self._own_marks.for_workers())
         for worker in self._workers.fleet.ready():
-            self._let_claim(worker)
+            self._start_claiming(worker)
 
-    def _look_in_flood(self) -> None:
+    def _poll_while_throttled(self) -> None:
         """Poll for jobs and timers while notifications are throttled."""
         self.waker.wake(Wake(), "flood")
-        if (now := time.monotonic()) - self._gates_seen_at >= _GATES_IN_FLOOD_S:
-            self._gates_seen_at = now
+        if (now := time.monotonic()) - self._gates_polled_at >= _THROTTLED_GATE_POLL_S:
+            self._gates_polled_at = now
             self.notifications.on_gates(self._common.clock.now())
 
     def jobs_admitted(self) -> None:
@@ -220,12 +222,12 @@ class Dispatch:
         self.before_first_claim(worker)
         if self._common.kinds.known:
             worker.tell(Foreign(self._common.kinds.skipped))
-            self._let_claim(worker)
+            self._start_claiming(worker)
         self.heartbeat.worker_ready()
 
-    def _let_claim(self, worker: WorkerProcess) -> None:
+    def _start_claiming(self, worker: WorkerProcess) -> None:
         """Send *worker* the lanes and wake it. It must already know the foreign kinds."""
-        self.lanes.introduce(worker)
+        self.lanes.send_all(worker)
         worker.wake(Wake())
 
     def _worker_hungry(self, worker: WorkerProcess, message: Hungry) -> None:

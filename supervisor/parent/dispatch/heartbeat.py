@@ -33,7 +33,7 @@ from supervisor.settings import Settings
 from supervisor.wire.worker_config import Role
 
 _SLACK_S: Final = 10.0
-_AGAIN_S: Final = 0.05
+_FIRST_RETRY_S: Final = 0.05
 
 
 class Heartbeat:
@@ -64,7 +64,7 @@ class Heartbeat:
     ) -> None:
         self._link = link
         self._settings = settings
-        self._parent = parent
+        self._parent_id = parent
         self._periodic = periodic
         self._fleet = fleet
         self._health = health
@@ -72,61 +72,61 @@ class Heartbeat:
         self._throttle = throttle
         self._on_wanted = on_wanted
         self._slots = slots
-        self._waits = waits
+        self._waits_report = waits
         self._quarantine = quarantine
         quarantine.on_change.add(self.beat_now)
         self._lacked_workers = False
         self._slots_set: int | None = None
-        self._handlers: str | None = None
-        self._now = asyncio.Event()
+        self._handlers_digest: str | None = None
+        self._wakeup = asyncio.Event()
         self._idle_at = 0.0
-        self._wanted = False
-        self._beating: asyncio.Task[bool] | None = None
+        self._wants_notify = False
+        self._beat_task: asyncio.Task[bool] | None = None
         self.written = False
         """Whether the row was written at least once."""
 
     def beat_now(self) -> None:
         """Write the row immediately, after a change that operators or producers must see."""
-        self._now.set()
+        self._wakeup.set()
 
     def worker_ready(self) -> None:
         """Write the row again if it lacks a worker, as it does right after the crash that begins a quarantine."""
         if self._lacked_workers:
-            self._now.set()
+            self._wakeup.set()
 
-    def name_handlers(self, digest: str) -> None:
+    def set_handlers_digest(self, digest: str) -> None:
         """Report which row of `handler_version` has the kinds of this supervisor."""
-        if digest != self._handlers:
-            self._handlers = digest
-            self._now.set()
+        if digest != self._handlers_digest:
+            self._handlers_digest = digest
+            self._wakeup.set()
 
     def worker_idle(self) -> None:
         """Record that a worker is idle, and turn on notifications if they are off."""
         self._idle_at = time.monotonic()
-        if self._settings.wake and not self._wanted and not self._throttle.paused:
-            self._now.set()
+        if self._settings.wake and not self._wants_notify and not self._throttle.paused:
+            self._wakeup.set()
 
     async def run(self) -> None:
         """Write the row regularly until cancelled. After a failure, try again soon: without the row, producers send no
         notifications."""
         self._idle_at = time.monotonic()  # workers begin idle, and the first job must find them
-        pause = _AGAIN_S
+        pause = _FIRST_RETRY_S
         while True:
-            done = await self._beat_to_its_end()
-            pause = _AGAIN_S if done else min(2 * pause, self._settings.renew_every_s)
-            await wait_at_most(self._now, self._settings.renew_every_s if done else pause)
-            self._now.clear()
+            succeeded = await self._beat_shielded()
+            pause = _FIRST_RETRY_S if succeeded else min(2 * pause, self._settings.renew_every_s)
+            await wait_at_most(self._wakeup, self._settings.renew_every_s if succeeded else pause)
+            self._wakeup.clear()
 
-    async def _beat_to_its_end(self) -> bool:
+    async def _beat_shielded(self) -> bool:
         """Write the row, shielded: a cancelled statement may still run, and recreate the row after `gone`."""
-        self._beating = asyncio.create_task(self._periodic.run(self._beat, "beat"))
-        return await (asyncio.shield(self._beating) if self.written else self._beating)
+        self._beat_task = asyncio.create_task(self._periodic.run(self._beat, "beat"))
+        return await (asyncio.shield(self._beat_task) if self.written else self._beat_task)
 
     async def _beat(self) -> None:
         settings = self._settings
         recent_s = _SLACK_S + 2 * settings.renew_every_s
-        wants = settings.wake and not self._throttle.paused and time.monotonic() - self._idle_at < recent_s
-        turned_on = wants and not self._wanted
+        wants_notify = settings.wake and not self._throttle.paused and time.monotonic() - self._idle_at < recent_s
+        turned_on = wants_notify and not self._wants_notify
         workers = [
             (worker.role, {"slot": worker.number, "pid": worker.pid, "state": worker.state, "running": worker.load})
             for worker in self._fleet.living()
@@ -136,7 +136,7 @@ class Heartbeat:
             lambda conn: parent_sql.beat(
                 conn,
                 settings.schema_,
-                parent=self._parent,
+                parent=self._parent_id,
                 name=settings.name,
                 host=socket.gethostname(),
                 pid=os.getpid(),
@@ -150,42 +150,42 @@ class Heartbeat:
                         ],
                         "quarantined": self._quarantine.causes,
                         "quarantined_isolated": sorted(self._quarantine.isolated & self._quarantine.terms.keys()),
-                        **self._waits(),
+                        **self._waits_report(),
                         "listening": self._health.listening,
-                        **self._of_celery_beat(),
+                        **self._celery_beat_fields(),
                         "processes": settings.processes,
                         "slots": self._slots.count,
                         "slots_set": self._slots_set,
                         "journal": "0.4",  # the step format that its workers read (`journal_release` in SQL)
                         "keys": ring.ids if (ring := keyring()) else (),
-                        "handlers": self._handlers,
+                        "handlers": self._handlers_digest,
                         "queues": [queue.name for queue in settings.queues],
                         "threads": self._slots.count if settings.celery_threads else 1,  # Celery tasks per worker
                     }
                 ),
                 ttl_s=settings.heard_for_s,
-                waiting=wants,
+                waiting=wants_notify,
             )
         )
         self.written = True
-        self._wanted = wants
+        self._wants_notify = wants_notify
         if slots_set != self._slots_set:
             self._slots_set = slots_set
             self._slots.set(slots_set)
-            self._now.set()  # an operator is waiting for confirmation
-        sent = time.monotonic()
+            self._wakeup.set()  # an operator is waiting for confirmation
+        sent_at = time.monotonic()
         now = await self._link.call(lambda conn: parent_sql.now(conn, settings.schema_))
-        self._clock.observe(now, sent, time.monotonic())
+        self._clock.observe(now, sent_at, time.monotonic())
         if turned_on:
             self._on_wanted()
 
-    def _of_celery_beat(self) -> dict[str, object]:
+    def _celery_beat_fields(self) -> dict[str, object]:
         if not (problem := self._health.beat_problem):
             return {}
         return {"celery_beat": {"problem": problem, "for_s": round(self._health.lateness.trying()[BEAT_PART])}}
 
     async def gone(self) -> None:
         """Delete the row, once any write in progress has finished."""
-        if self._beating is not None and not self._beating.done():
-            await self._beating
-        await self._link.call(lambda conn: parent_sql.gone(conn, self._settings.schema_, parent=self._parent))
+        if self._beat_task is not None and not self._beat_task.done():
+            await self._beat_task
+        await self._link.call(lambda conn: parent_sql.gone(conn, self._settings.schema_, parent=self._parent_id))

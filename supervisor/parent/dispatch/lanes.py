@@ -35,37 +35,37 @@ class KnownLanes:
         """The known lanes of *queue*."""
         return [lane for lane in self.known if lane.queue == queue]
 
-    def introduce(self, worker: Recipient) -> None:
+    def send_all(self, worker: Recipient) -> None:
         """Send all lanes to *worker*, which knows none yet."""
         worker.tell(_message(self.known.items(), ()))
 
     def announce(self, lanes: Iterable[Lane]) -> None:
         """Add the lanes from a notification, and send the new ones to the workers."""
-        if not (new := [lane for lane in lanes if lane not in self.known]):
+        if not (new_lanes := [lane for lane in lanes if lane not in self.known]):
             return
-        self.known.update((lane, Mark()) for lane in new)
-        self.announced.update(new)
-        self._send([(lane, Mark()) for lane in new], ())
+        self.known.update((lane, Mark()) for lane in new_lanes)
+        self.announced.update(new_lanes)
+        self._send([(lane, Mark()) for lane in new_lanes], ())
 
-    def refresh(self, stored: Mapping[Lane, Mark]) -> None:
+    def refresh(self, stored_marks: Mapping[Lane, Mark]) -> None:
         """Update the cache from the table `lane`, and send the changes to the workers."""
-        self.announced.difference_update(stored)
-        changed = [(lane, mark) for lane, mark in stored.items() if self.known.get(lane) != mark]
-        gone = [lane for lane in self.known if lane not in stored and lane not in self.announced]
-        for lane in gone:
+        self.announced.difference_update(stored_marks)
+        changed = [(lane, mark) for lane, mark in stored_marks.items() if self.known.get(lane) != mark]
+        removed = [lane for lane in self.known if lane not in stored_marks and lane not in self.announced]
+        for lane in removed:
             del self.known[lane]
         self.known.update(changed)
-        self._send(changed, gone)
+        self._send(changed, removed)
 
-    def _send(self, changed: list[tuple[Lane, Mark]], gone: Iterable[Lane]) -> None:
-        if (changed or gone) and self._kinds.known:
-            message = _message(changed, gone)
+    def _send(self, changed: list[tuple[Lane, Mark]], removed: Iterable[Lane]) -> None:
+        if (changed or removed) and self._kinds.known:
+            message = _message(changed, removed)
             for worker in self._workers():
                 worker.tell(message)
 
 
-def _message(lanes: Iterable[tuple[Lane, Mark]], gone: Iterable[Lane]) -> messages.Lanes:
+def _message(lanes: Iterable[tuple[Lane, Mark]], removed: Iterable[Lane]) -> messages.Lanes:
     return messages.Lanes(
         tuple(messages.LaneStart(lane.queue, lane.priority, epoch_us(mark.at), mark.id) for lane, mark in lanes),
-        tuple(messages.LaneName(lane.queue, lane.priority) for lane in gone),
+        tuple(messages.LaneName(lane.queue, lane.priority) for lane in removed),
     )

@@ -15,7 +15,7 @@ from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.settings import Settings
 
 # Minimum and maximum seconds between warnings. The interval grows because a pooler is usually permanent.
-_DEAF_AGAIN_S: Final = (600.0, 86_400.0)
+_WARNING_INTERVAL_RANGE_S: Final = (600.0, 86_400.0)
 
 log = get_logger("parent")
 
@@ -45,11 +45,11 @@ class ListenStatus:
     ) -> None:
         self._settings = settings
         self._now = now
-        self._deaf_again_s = self._deaf_silent_until = 0.0
+        self._warning_interval_s = self._next_warning_at = 0.0
         self._health = health
         self._on_listening = on_listening
         self._on_lost = on_lost
-        self._repeats = LogThrottle()
+        self._log_throttle = LogThrottle()
         self._listener = Listener(
             settings.listen_database_url.get_secret_value() if settings.listen_database_url else url,
             settings.schema_,
@@ -57,7 +57,7 @@ class ListenStatus:
             connect_timeout_s=settings.connect_timeout_s,
             on_notice=on_notice,
             on_listening=self._hears,
-            on_lost=self._lost,
+            on_lost=self._handle_lost,
             on_deaf=self._deaf,
             together=together,
             queue_at=url,
@@ -67,35 +67,37 @@ class ListenStatus:
         """Listen until cancelled."""
         await self._listener.run()
 
-    def _set(self, listening: bool) -> None:
+    def _set_listening(self, listening: bool) -> None:
         self._health.listening = listening
         metrics().listening.set(int(listening))
         self._health.set_degraded(Degraded.POLLING, not listening)
 
     async def _hears(self) -> None:
-        self._set(True)
-        self._deaf_again_s = self._deaf_silent_until = 0.0
+        self._set_listening(True)
+        self._warning_interval_s = self._next_warning_at = 0.0
         log.info("listener.listening")
         # Notifications sent in the meantime are lost, so poll for their jobs now.
         self._on_listening()
 
-    def _lost(self, reason: str) -> None:
-        self._set(False)
+    def _handle_lost(self, reason: str) -> None:
+        self._set_listening(False)
         self._on_lost()
-        self._repeats.tell(log.warning, "listener.lost", reason=reason, did="polling until notifications work again")
+        self._log_throttle.tell(
+            log.warning, "listener.lost", reason=reason, did="polling until notifications work again"
+        )
 
     def _deaf(self) -> None:
-        self._set(False)
-        if self._now() < self._deaf_silent_until:
+        self._set_listening(False)
+        if self._now() < self._next_warning_at:
             return
-        least, most = _DEAF_AGAIN_S
-        self._deaf_again_s = min(most, max(least, 2 * self._deaf_again_s))
-        self._deaf_silent_until = self._now() + self._deaf_again_s
+        min_s, max_s = _WARNING_INTERVAL_RANGE_S
+        self._warning_interval_s = min(max_s, max(min_s, 2 * self._warning_interval_s))
+        self._next_warning_at = self._now() + self._warning_interval_s
         cause = self._listener.elsewhere or "goes through a transaction-mode pooler"
         log.warning(
             "listener.deaf",
             reason=f"a test notification did not arrive: the connection {cause}",
             did=f"polling every {self._settings.poll_without_listen_s:g} s",
-            said_again_in_s=self._deaf_again_s,
+            said_again_in_s=self._warning_interval_s,
             remedy=CORRECT_THE_ADDRESS,
         )

@@ -66,10 +66,10 @@ class Notifications:
         self._cancellations = cancellations
         self._throttle = throttle
         self._clock = clock
-        self._heard_at = 0.0
+        self._received_at = 0.0
         self._idle = idle
         self._heartbeat = heartbeat
-        self._repeats = LogThrottle()
+        self._log_throttle = LogThrottle()
         self.is_paused: Callable[[str], bool] = lambda _: False
         """Tells whether a queue is paused. Its new jobs then wake no worker."""
         self.on_gates: Callbacks[[float]] = Callbacks()
@@ -88,19 +88,21 @@ class Notifications:
     def heard(self, payload: str) -> None:
         """Act on one notification of the schema's channel."""
         self._idle.work()
-        before, self._heard_at = self._heard_at, self._clock.now()
-        alone = False
+        previous_at, self._received_at = self._received_at, self._clock.now()
+        was_uncontended = False
         try:
-            self._act_on(message := from_json(payload))
-            alone = "at" in message and before < float(message["at"]) <= self._heard_at + self._clock.error_s
+            self._route(message := from_json(payload))
+            was_uncontended = (
+                "at" in message and previous_at < float(message["at"]) <= self._received_at + self._clock.error_s
+            )
         except (ValueError, TypeError, KeyError, RecursionError):
             metrics().errors.labels("notice").inc()
-            self._repeats.tell(log.warning, "notice.unreadable", length=len(payload))
-        if not alone:
+            self._log_throttle.tell(log.warning, "notice.unreadable", length=len(payload))
+        if not was_uncontended:
             self._throttle.heard()
         metrics().notices.inc()  # last, since a job may be waiting
 
-    def _act_on(self, message: dict[str, Any]) -> None:
+    def _route(self, message: dict[str, Any]) -> None:
         # Older releases receive these notifications too. They treat "look", "stack", "kinds", "schedules" and "slots"
         # as the cancellation of a nonexistent job, and "gate" as a job in an unnamed queue. New types of notification
         # must be just as harmless to them.
@@ -126,9 +128,13 @@ class Notifications:
             self.on_settings(str(message["queue"]), dict(message["settings"]))
         else:
             priorities = [int(priority) for priority in message["priorities"] or ()]
-            self._job(str(message["queue"]), priorities, float(message["at"]), message.get("kind"), message.get("job"))
+            self._handle_new_job(
+                str(message["queue"]), priorities, float(message["at"]), message.get("kind"), message.get("job")
+            )
 
-    def _job(self, queue: str, priorities: list[int], at: float, kind: str | None, job: int | None) -> None:
+    def _handle_new_job(
+        self, queue: str, priorities: list[int], due_at: float, kind: str | None, job_id: int | None
+    ) -> None:
         if kind in self._kinds.foreign:
             return
         lanes = [Lane(queue, priority) for priority in priorities]
@@ -139,4 +145,4 @@ class Notifications:
             self._poller.look_now()  # more priorities than fit in a notification
             lanes = self._lanes.of_queue(queue)
         if not self.is_paused(queue):
-            self._waker.job(queue, lanes, at, None if job is None else int(job))
+            self._waker.job(queue, lanes, due_at, None if job_id is None else int(job_id))

@@ -21,8 +21,8 @@ from supervisor.model.claims import Lane, Mark
 from supervisor.parent.kinds import Kinds
 
 _LOOKBACK_S: Final = 1.0
-_DUTY: Final = 50
-_WORTH_MS: Final = 1.0
+_PAUSE_PER_SCAN_TIME: Final = 50  # so scans take 2% of the time
+_SLOW_SCAN_MS: Final = 1.0
 
 
 class OwnMarks:
@@ -32,7 +32,7 @@ class OwnMarks:
         self._link = link
         self._schema = schema
         self._kinds = kinds
-        self._next_at = 0.0
+        self._next_scan_at = 0.0
         self.published: Mapping[Lane, Mark] = {}
         """The published marks, as the last tick has read them."""
         self.higher: dict[Lane, Mark] = {}
@@ -44,22 +44,24 @@ class OwnMarks:
 
     def forget(self) -> None:
         """Drop the higher marks, because the foreign kinds have changed."""
-        self.higher, self._next_at = {}, 0.0
+        self.higher, self._next_scan_at = {}, 0.0
 
     async def look(self) -> None:
         """Recompute the higher marks, if there are foreign kinds and a scan is due. Raises what Link.call does."""
-        foreign, began = self._kinds.skipped, time.monotonic()
-        if not foreign or began < self._next_at:
+        foreign, started_at = self._kinds.skipped, time.monotonic()
+        if not foreign or started_at < self._next_scan_at:
             return
         marks = list(self.published.items())
         try:
-            waters = await self._link.call(
+            low_waters = await self._link.call(
                 lambda conn: parent_sql.low_water(conn, self._schema, marks, lookback_s=_LOOKBACK_S, foreign=foreign)
             )
         finally:
-            ended = time.monotonic()
-            self._next_at = ended + _DUTY * (ended - began)
+            ended_at = time.monotonic()
+            self._next_scan_at = ended_at + _PAUSE_PER_SCAN_TIME * (ended_at - started_at)
         if self._kinds.skipped == foreign:
-            self.higher = {water.lane: water.mark for water in waters if water.cost_ms > _WORTH_MS}
+            self.higher = {
+                low_water.lane: low_water.mark for low_water in low_waters if low_water.cost_ms > _SLOW_SCAN_MS
+            }
         else:
             self.forget()

@@ -61,45 +61,45 @@ class Poller:
         self._health = health
         self._kinds = kinds
         self._own_marks = own_marks
-        self._now = asyncio.Event()
-        self.looked_at = 0.0
+        self._wakeup = asyncio.Event()
+        self.polled_at = 0.0
         """When the last successful poll started, in monotonic seconds."""
 
     def look_now(self) -> None:
         """Poll immediately, or right after the poll that is in progress."""
-        self._now.set()
+        self._wakeup.set()
 
     async def run(self) -> None:
         """Poll until cancelled."""
         while True:
             settings = self._settings
-            every = settings.poll_every_s if self._health.listening else settings.poll_without_listen_s
-            metrics().poll_interval_seconds.set(every)
-            await wait_at_most(self._now, every * random.uniform(0.8, 1.2))
-            self._now.clear()
+            interval_s = settings.poll_every_s if self._health.listening else settings.poll_without_listen_s
+            metrics().poll_interval_seconds.set(interval_s)
+            await wait_at_most(self._wakeup, interval_s * random.uniform(0.8, 1.2))
+            self._wakeup.clear()
             metrics().polls.inc()
-            began = time.monotonic()
-            if await self._periodic.run(self._look, "poll"):
-                self.looked_at = began
+            started_at = time.monotonic()
+            if await self._periodic.run(self._poll, "poll"):
+                self.polled_at = started_at
 
-    async def _look(self) -> None:
+    async def _poll(self) -> None:
         if not (has_room := any(worker.hungry for worker in self._fleet.ready())):
             self._waker.wake(Wake(), "poll")
             if not self._fleet.recycling.needs_poll:
                 return
         # Include announced lanes, which are not in the table until the next tick.
-        named = {**dict.fromkeys(self._lanes.announced, Mark()), **self._own_marks.higher}
-        waters = await self._link.call(
+        mark_overrides = {**dict.fromkeys(self._lanes.announced, Mark()), **self._own_marks.higher}
+        low_waters = await self._link.call(
             lambda conn: parent_sql.low_water_of_all(
-                conn, self._settings.schema_, named, lookback_s=_LOOKBACK_S, foreign=self._kinds.foreign
+                conn, self._settings.schema_, mark_overrides, lookback_s=_LOOKBACK_S, foreign=self._kinds.foreign
             )
         )
-        for water in waters:
-            if water.next_s is not None:
-                self._waker.due_in(water.next_s)
-        if any(water.due for water in waters if not water.lane.suspects):
+        for low_water in low_waters:
+            if low_water.next_s is not None:
+                self._waker.due_in(low_water.next_s)
+        if any(low_water.due for low_water in low_waters if not low_water.lane.suspects):
             self._waker.wake(Wake(), "poll")
             if not has_room:
                 self._fleet.recycling.jobs_wait()
-        if any(water.due for water in waters if water.lane.suspects):
+        if any(low_water.due for low_water in low_waters if low_water.lane.suspects):
             self._suspects.due()

@@ -18,29 +18,29 @@ from supervisor.parent.periodic import Periodic
 from supervisor.runtime.log import get_logger
 from supervisor.settings import Settings
 
-_SOON_S: Final = 60.0  # also the initial delay, so that expired partitions are dropped first
+_RETRY_S: Final = 60.0  # also the initial delay, so that expired partitions are dropped first
 _EVERY_S: Final = 3600.0
 
 log = get_logger("tender")
 
 
-async def run(link: Caller, own: Callable[[], Link], settings: Settings, periodic: Periodic) -> None:
+async def run(link: Caller, new_link: Callable[[], Link], settings: Settings, periodic: Periodic) -> None:
     """Call `index_days` regularly until cancelled. If the settings forbid builds, return at once."""
-    done = False
+    succeeded = False
     while settings.rebuild_indexes_mb and settings.runtime_ddl:
-        await asyncio.sleep(_EVERY_S if done else _SOON_S)
-        done = await periodic.run(partial(index_days, link, own, settings.schema_), "rebuild")
+        await asyncio.sleep(_EVERY_S if succeeded else _RETRY_S)
+        succeeded = await periodic.run(partial(index_days, link, new_link, settings.schema_), "rebuild")
 
 
-async def index_days(link: Caller, own: Callable[[], Link], schema: str) -> None:
-    """Index past days, one per transaction. *own* creates a dedicated connection, since a build can be slow."""
+async def index_days(link: Caller, new_link: Callable[[], Link], schema: str) -> None:
+    """Index past days, one per transaction. *new_link* creates a dedicated connection, since a build can be slow."""
     if not await link.call(partial(retention_sql.lacks_index, schema=schema)):
         return
-    builder, began = own(), time.monotonic()
+    build_link, started_at = new_link(), time.monotonic()
     try:
-        while await builder.call(partial(retention_sql.index_day, schema=schema)):
-            await asyncio.sleep(time.monotonic() - began)  # a build holds a snapshot: let vacuum catch up
-            began = time.monotonic()
+        while await build_link.call(partial(retention_sql.index_day, schema=schema)):
+            await asyncio.sleep(time.monotonic() - started_at)  # a build holds a snapshot: let vacuum catch up
+            started_at = time.monotonic()
     except DatabaseError as error:
         if error.sqlstate != "55P03":
             raise
@@ -48,4 +48,4 @@ async def index_days(link: Caller, own: Callable[[], Link], schema: str) -> None
             "history.busy", did="postponed indexing this day of the history, because another session is changing it"
         )
     finally:
-        await builder.close()
+        await build_link.close()

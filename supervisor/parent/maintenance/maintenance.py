@@ -38,7 +38,7 @@ class Maintenance:
         self._workers = workers
         self._dispatch = dispatch
         self._background = BackgroundTasks()
-        self._soon = asyncio.Event()
+        self._tick_requested = asyncio.Event()
         self._next_tick_s = 0.0
         self.after_sweep: list[Callable[[bool], Awaitable[None]]] = []
         """Awaited in each tick, with whether this supervisor had the lock for sweeping. An error ends the tick."""
@@ -60,21 +60,21 @@ class Maintenance:
             periodic=periodic,
             idle=idle,
         )
-        builder = partial(common.new_link, "pg-supervisor index", statement_timeout_s=TIMEOUT_S)
-        self._index_days = partial(history_indexes.run, links, builder, settings, periodic)
+        new_index_link = partial(common.new_link, "pg-supervisor index", statement_timeout_s=TIMEOUT_S)
+        self._index_days = partial(history_indexes.run, links, new_index_link, settings, periodic)
         self._reindexer = Reindexer(links, settings, common.database_url, periodic=periodic, idle=idle)
         dispatch.on_listening_again.add(self._sweeper.discover_soon)  # a lost notification may have named a new lane
         dispatch.notifications.on_gates.add(self.timers.heard)
         dispatch.notifications.on_waits.add(self.timers.heard_of_wait)
         self.timers.on_admitted.add(dispatch.jobs_admitted)
-        common.kinds.on_foreign.add(self._soon.set)
-        workers.fleet.on_recovered.add(self._recovered)
+        common.kinds.on_foreign.add(self._tick_requested.set)
+        workers.fleet.on_recovered.add(self._sweep_after_recovery)
 
     def start(self) -> None:
         """Start all parts."""
         start, periodic = self._background.start, self._common.periodic
         every_s = self._common.settings.reap_every_s
-        start("tend", lambda: periodic.every(every_s, self._tick, "tend", self._soon, self._until_tick))
+        start("tend", lambda: periodic.every(every_s, self._tick, "tend", self._tick_requested, self._until_tick))
         start("gates", self.timers.run)
         start("retention", self._retention.run)
         start("indexes", self._index_days)
@@ -83,7 +83,7 @@ class Maintenance:
 
     def tick_soon(self) -> None:
         """Begin the next tick now, without waiting for its interval."""
-        self._soon.set()
+        self._tick_requested.set()
 
     def draining(self) -> None:
         """Stop index rebuilds, because the supervisor is draining."""
@@ -93,10 +93,10 @@ class Maintenance:
         """Stop all parts."""
         await self._background.stop()
 
-    def _recovered(self) -> None:
-        self._soon.set()
+    def _sweep_after_recovery(self) -> None:
+        self._tick_requested.set()
         for seconds in _LATE_CLAIM_S:
-            asyncio.get_running_loop().call_later(seconds, self._soon.set)
+            asyncio.get_running_loop().call_later(seconds, self._tick_requested.set)
 
     async def _tick(self) -> None:
         common, workers = self._common, self._workers
@@ -104,8 +104,8 @@ class Maintenance:
         report = await self._sweeper.tick()
         common.lifeline.forget(report.gone)
         workers.lost_claims.note_marks(report.lanes)
-        for follow in self.after_sweep:
-            await follow(report.tended)
+        for callback in self.after_sweep:
+            await callback(report.tended)
         new_lanes = await self._dispatch.learn(report.lanes)
         if report.suspects_due:
             workers.suspects.due()
@@ -113,5 +113,5 @@ class Maintenance:
         if report.found or new_lanes:
             common.idle.work()
 
-    async def _until_tick(self, soon: asyncio.Event, seconds: float) -> None:
-        await self._common.idle.wait(soon, seconds, self._next_tick_s)
+    async def _until_tick(self, wakeup: asyncio.Event, seconds: float) -> None:
+        await self._common.idle.wait(wakeup, seconds, self._next_tick_s)

@@ -37,19 +37,25 @@ from supervisor.db.schema.naming import identity_async
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import metrics
 from supervisor.parent.idle_backoff import IdleBackoff
-from supervisor.parent.maintenance.reindex_round import GaveWay, Hindered, RebuildLimits, RebuildRefused, ReindexRound
+from supervisor.parent.maintenance.reindex_round import (
+    RebuildBlocked,
+    RebuildLimits,
+    RebuildRefused,
+    RebuildYielded,
+    ReindexRound,
+)
 from supervisor.parent.periodic import Periodic
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.settings import Settings
 
-EVERY: Final = 6
+REFRESHES_PER_CHECK: Final = 6
 """Metrics refresh intervals between two checks. Table statistics are read at the same rate."""
-_AT_REST: Final = 2.5
-_SHARE: Final = 0.5
-_REFUSED_S: Final = 3600.0
+_IDLE_SLOWDOWN: Final = 2.5
+_MIN_BLOAT_RATIO: Final = 0.5
+_RETRY_REFUSED_S: Final = 3600.0
 _LOG_AGAIN_S: Final = 24 * 3600.0
 _LOG_WAIT_S: Final = 3600.0
-_BY_HAND: Final = "to turn off index rebuilds, set SUPERVISOR_REBUILD_INDEXES_MB=0"
+_HOW_TO_DISABLE: Final = "to turn off index rebuilds, set SUPERVISOR_REBUILD_INDEXES_MB=0"
 _REMEDIES: Final = {
     "55P03": "see which transactions stay open (supervisor doctor)",
     "57014": (
@@ -78,33 +84,35 @@ class Reindexer:
     ) -> None:
         self._link = link
         self._schema = settings.schema_
-        direct = settings.listen_database_url
-        self._address = direct.get_secret_value() if direct else address
+        direct_url = settings.listen_database_url
+        self._url = direct_url.get_secret_value() if direct_url else address
         self._connect_timeout_s = settings.connect_timeout_s
-        self._least_bytes = settings.rebuild_indexes_mb * 2**20 if settings.runtime_ddl else 0
-        self._every_s = settings.watch_every_s * EVERY
+        self._min_bytes = settings.rebuild_indexes_mb * 2**20 if settings.runtime_ddl else 0
+        self._every_s = settings.watch_every_s * REFRESHES_PER_CHECK
         self._periodic = periodic
         self._idle = idle
         self._limits = limits or RebuildLimits()
-        self._soon = asyncio.Event()
+        self._wakeup = asyncio.Event()
         self._stopped = False
-        self._looking: asyncio.Task[bool] | None = None
-        self._refused: dict[str | None, float] = {}  # table -> not tried until then; None: all tables
-        self._refusals = LogThrottle(_LOG_AGAIN_S)
-        self._waits = LogThrottle(_LOG_WAIT_S)
+        self._check_task: asyncio.Task[bool] | None = None
+        self._refused_until: dict[str | None, float] = {}  # table -> not tried until then; None: all tables
+        self._refusal_log_throttle = LogThrottle(_LOG_AGAIN_S)
+        self._wait_log_throttle = LogThrottle(_LOG_WAIT_S)
         for outcome in ("done", "failed", "gave_way"):
             metrics().rebuilds.labels(outcome)  # starts at 0, so that the first one counts as an increase
 
     async def run(self) -> None:
         """Check periodically until cancelled."""
         while True:
-            self._soon.clear()
-            await self._idle.wait(self._soon, self._every_s * random.uniform(0.9, 1.1), self._every_s * _AT_REST)
-            if not self._least_bytes or self._stopped:
+            self._wakeup.clear()
+            await self._idle.wait(
+                self._wakeup, self._every_s * random.uniform(0.9, 1.1), self._every_s * _IDLE_SLOWDOWN
+            )
+            if not self._min_bytes or self._stopped:
                 continue
-            self._looking = asyncio.get_running_loop().create_task(self._periodic.run(self.look, "rebuild"))
+            self._check_task = asyncio.get_running_loop().create_task(self._periodic.run(self.look, "rebuild"))
             try:
-                await self._looking
+                await self._check_task
             except asyncio.CancelledError:
                 task = asyncio.current_task()
                 if task is None or task.cancelling():
@@ -113,18 +121,18 @@ class Reindexer:
     def stop(self) -> None:
         """Cancel a running rebuild, and start no more."""
         self._stopped = True
-        if self._looking is not None:
-            self._looking.cancel()
+        if self._check_task is not None:
+            self._check_task.cancel()
 
     async def look(self) -> None:
         """Check once, and rebuild an index if needed. Raises the errors of the shared connection."""
-        left, chosen = await self._link.call(self._wanted)
-        if not left and chosen is None:
+        leftovers, candidate = await self._link.call(self._find_work)
+        if not leftovers and candidate is None:
             return
         limits = self._limits
         try:
             async with reindex_sql.opened(
-                self._address,
+                self._url,
                 self._schema,
                 connect_timeout_s=self._connect_timeout_s,
                 lock_s=limits.lock_s,
@@ -132,11 +140,11 @@ class Reindexer:
             ) as conn:
                 if conn is None:
                     return
-                wanted = await self._link.call(lambda shared: identity_async(shared, self._schema))
-                if elsewhere := (await identity_async(conn, self._schema)).instead_of(wanted):
-                    self._refuse(f"the URL for LISTEN and index rebuilds {elsewhere}", CORRECT_THE_ADDRESS, None)
+                expected_identity = await self._link.call(lambda shared: identity_async(shared, self._schema))
+                if mismatch := (await identity_async(conn, self._schema)).instead_of(expected_identity):
+                    self._refuse(f"the URL for LISTEN and index rebuilds {mismatch}", CORRECT_THE_ADDRESS, None)
                 else:
-                    await self._lead(ReindexRound(conn, self._link, self._schema, limits))
+                    await self._run_as_leader(ReindexRound(conn, self._link, self._schema, limits))
         except reindex_sql.Pooled:
             self._refuse(
                 "the connection goes through a transaction-mode pooler, where the timeouts of a rebuild would not "
@@ -147,11 +155,11 @@ class Reindexer:
             )
         except RebuildRefused as refused:
             self._refuse(refused.reason, refused.remedy, refused.table)
-        except Hindered as hindered:
-            self._log_wait(hindered)
-        except GaveWay as way:
+        except RebuildBlocked as blocked:
+            self._log_wait(blocked)
+        except RebuildYielded as yielded:
             metrics().rebuilds.labels("gave_way").inc()
-            log.info("rebuild.gave_way", reason=str(way), did="cancelled the rebuild; it will be retried later")
+            log.info("rebuild.gave_way", reason=str(yielded), did="cancelled the rebuild; it will be retried later")
         except (DatabaseUnavailable, DatabaseError) as error:
             metrics().rebuilds.labels("failed").inc()
             code = error.sqlstate if isinstance(error, DatabaseError) else None
@@ -162,53 +170,55 @@ class Reindexer:
                 remedy=_REMEDIES.get(code or "", "none needed, if a later attempt succeeds"),
             )
 
-    async def _wanted(
+    async def _find_work(
         self, conn: ServiceConnection
     ) -> tuple[list[tuple[IndexFigures, str]], tuple[IndexFigures, Past | None] | None]:
         """Return the leftovers of earlier rebuilds, and the most bloated index that is eligible for a rebuild."""
-        found = await reindex_sql.state(conn, self._schema)
-        left = [(index, of) for index, of in found.left if self._may_try(index.table)]
-        fat = [
+        state = await reindex_sql.state(conn, self._schema)
+        leftovers = [(index, original) for index, original in state.left if self._may_try(index.table)]
+        bloated = [
             index
-            for index in found.indexes
+            for index in state.indexes
             if self._may_try(index.table)
-            and index.bytes >= self._least_bytes
-            and (index.gain_bytes or 0) > _SHARE * index.bytes
+            and index.bytes >= self._min_bytes
+            and (index.gain_bytes or 0) > _MIN_BLOAT_RATIO * index.bytes
         ]
-        if not fat:
-            return left, None
-        past = await reindex_sql.past(conn, self._schema)
-        ready = [index for index in fat if index.name not in past or past[index.name].next_s <= 0]
-        chosen = max(ready, key=lambda index: index.gain_bytes or 0, default=None)
-        return left, None if chosen is None else (chosen, past.get(chosen.name))
+        if not bloated:
+            return leftovers, None
+        past_rebuilds = await reindex_sql.past(conn, self._schema)
+        eligible = [
+            index for index in bloated if index.name not in past_rebuilds or past_rebuilds[index.name].next_s <= 0
+        ]
+        candidate = max(eligible, key=lambda index: index.gain_bytes or 0, default=None)
+        return leftovers, None if candidate is None else (candidate, past_rebuilds.get(candidate.name))
 
-    async def _lead(self, round_: ReindexRound) -> None:
-        left, chosen = await self._wanted(round_.conn)  # again: another leader may have just finished
-        for index, _ in left:
+    async def _run_as_leader(self, round_: ReindexRound) -> None:
+        leftovers, candidate = await self._find_work(round_.conn)  # again: another leader may have just finished
+        for index, _ in leftovers:
             await round_.clear(index)
-        if chosen is not None:
-            await round_.rebuild(*chosen)
+        if candidate is not None:
+            await round_.rebuild(*candidate)
 
     def _refuse(self, reason: str, remedy: str, table: str | None) -> None:
-        self._refused[table] = time.monotonic() + _REFUSED_S
-        if self._refusals.allow(reason) is not None:
+        self._refused_until[table] = time.monotonic() + _RETRY_REFUSED_S
+        if self._refusal_log_throttle.allow(reason) is not None:
             log.warning(
                 "rebuild.refused",
                 reason=reason,
                 did="not rebuilding bloated indexes",
-                remedy=f"{remedy}; {_BY_HAND}",
+                remedy=f"{remedy}; {_HOW_TO_DISABLE}",
             )
 
     def _may_try(self, table: str) -> bool:
         now = time.monotonic()
-        return all(self._refused.get(key, now) <= now for key in (table, None))
+        return all(self._refused_until.get(key, now) <= now for key in (table, None))
 
-    def _log_wait(self, hindered: Hindered) -> None:
-        obstacle = hindered.by
-        self._waits.tell(
+    def _log_wait(self, blocked: RebuildBlocked) -> None:
+        obstacle = blocked.obstacle
+        self._wait_log_throttle.tell(
             log.info,
             "rebuild.waits",
-            index=hindered.index,
+            index=blocked.index,
             kind=obstacle.kind,
             name=obstacle.name,
             pid=obstacle.pid,

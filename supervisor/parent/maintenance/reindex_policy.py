@@ -20,49 +20,56 @@ _FIRST_WAIT_S: Final = {"failed": 600.0, "done": _HOUR_S, "vain": 24 * _HOUR_S}
 _LONGEST_WAIT_S: Final = {"failed": 24 * _HOUR_S, "done": 7 * 24 * _HOUR_S, "vain": 7 * 24 * _HOUR_S}
 
 
-def hinders(one: Obstacle, old_s: float, unknown: set[str]) -> bool:
-    """Whether a rebuild would wait for *one*. *unknown* holds the transactions of unknown age from the first check."""
-    if one.kind != "transaction":
+def hinders(obstacle: Obstacle, old_s: float, unknown_age_keys: set[str]) -> bool:
+    """Whether a rebuild would wait for *obstacle*.
+
+    *unknown_age_keys* holds the transactions of unknown age from the first check.
+    """
+    if obstacle.kind != "transaction":
         return True
-    return one.key in unknown if one.age_s is None else one.age_s >= old_s
+    return obstacle.key in unknown_age_keys if obstacle.age_s is None else obstacle.age_s >= old_s
 
 
-def problem(found: Rights, index: IndexFigures, schema: str, *, drops: bool) -> tuple[str, str] | None:
+def problem(rights: Rights, index: IndexFigures, schema: str, *, drops: bool) -> tuple[str, str] | None:
     """Return why this role cannot rebuild the index on this server, and the remedy; None if it can."""
-    if found.standby:
+    if rights.standby:
         return "this server is a standby", "set SUPERVISOR_DATABASE_URL to the primary"
-    if found.corrupting:
+    if rights.corrupting:
         return (
-            f"PostgreSQL {found.version // 10000}.{found.version % 10000} can leave rows out of an index that is built "
-            "while others write",
+            f"PostgreSQL {rights.version // 10000}.{rights.version % 10000} can leave rows out of an index that is "
+            "built while others write",
             "update the server to 14.4 or later",
         )
-    owner = f"grant the tables' owner to {found.role}"
-    if drops and not found.may_drop:
+    grant_owner = f"grant the tables' owner to {rights.role}"
+    if drops and not rights.may_drop:
         return (
-            f"role {found.role} may not drop index {index.name} of table {index.table}, which a failed rebuild has "
+            f"role {rights.role} may not drop index {index.name} of table {index.table}, which a failed rebuild has "
             "left behind",
-            f"drop index concurrently {schema}.{index.name}, or {owner}",
+            f"drop index concurrently {schema}.{index.name}, or {grant_owner}",
         )
-    if not found.may_rebuild:
-        maintain = f"grant maintain on {schema}.{index.table} to {found.role}, or " * (found.version >= 17_00_00)
-        return f"role {found.role} may not rebuild index {index.name} ({size(index.bytes)})", f"{maintain}{owner}"
+    if not rights.may_rebuild:
+        has_maintain = rights.version >= 17_00_00
+        grant_maintain = f"grant maintain on {schema}.{index.table} to {rights.role}, or " if has_maintain else ""
+        return (
+            f"role {rights.role} may not rebuild index {index.name} ({size(index.bytes)})",
+            f"{grant_maintain}{grant_owner}",
+        )
     return None
 
 
-def next_wait(before: Past | None, outcome: str) -> float:
+def next_wait(last_rebuild: Past | None, outcome: str) -> float:
     """Return the seconds until an index may be tried again.
 
     Args:
-        before: Its last rebuild, if there was one.
+        last_rebuild: Its last rebuild, if there was one.
         outcome: How this one ended: done, vain (it came out about as large) or failed.
 
     After a second failure in a row the wait is twice the last one. It also doubles after a success if the index was due
     again before twice its last wait had passed.
     """
-    first, longest = _FIRST_WAIT_S[outcome], _LONGEST_WAIT_S[outcome]
-    if before is None:
-        return first
-    failed = before.outcome != "done"
-    again = failed if outcome == "failed" else not failed and -before.next_s < before.wait_s
-    return min(longest, max(first, 2 * before.wait_s)) if again else first
+    first_s, max_s = _FIRST_WAIT_S[outcome], _LONGEST_WAIT_S[outcome]
+    if last_rebuild is None:
+        return first_s
+    failed = last_rebuild.outcome != "done"
+    backs_off = failed if outcome == "failed" else not failed and -last_rebuild.next_s < last_rebuild.wait_s
+    return min(max_s, max(first_s, 2 * last_rebuild.wait_s)) if backs_off else first_s

@@ -1,7 +1,7 @@
 """One round of the leading supervisor: drop the leftovers of earlier rebuilds, then rebuild one index.
 
     allowed (server, role) --> nothing blocks it --> record start --> rebuild, watch for waiters --> record result
-         '--> RebuildRefused        '--> Hindered                             '--> GaveWay
+         '--> RebuildRefused        '--> RebuildBlocked                       '--> RebuildYielded
 
 Always true: no rebuild starts if it would visibly have to wait. Results are recorded over a separate connection,
 because the rebuild's own connection may be lost by then.
@@ -27,7 +27,7 @@ from supervisor.parent.maintenance.reindex_policy import hinders, next_wait, pro
 from supervisor.runtime.log import get_logger
 
 T = TypeVar("T")
-_BROUGHT: Final = 0.75  # a rebuild was ineffective if the index keeps more than this share of its size
+_INEFFECTIVE_SIZE_RATIO: Final = 0.75  # a rebuild was ineffective if the index keeps more than this share of its size
 
 log = get_logger("rebuild")
 
@@ -59,15 +59,15 @@ class RebuildRefused(Exception):
         self.reason, self.remedy, self.table = reason, remedy, table
 
 
-class Hindered(Exception):
+class RebuildBlocked(Exception):
     """A transaction or other obstacle that would block the rebuild did not go away in time."""
 
-    def __init__(self, index: str, by: Obstacle) -> None:
-        super().__init__(index, by)
-        self.index, self.by = index, by
+    def __init__(self, index: str, obstacle: Obstacle) -> None:
+        super().__init__(index, obstacle)
+        self.index, self.obstacle = index, obstacle
 
 
-class GaveWay(Exception):
+class RebuildYielded(Exception):
     """The rebuild was cancelled because it was blocking another session."""
 
 
@@ -82,78 +82,86 @@ class ReindexRound:
 
     async def clear(self, index: IndexFigures) -> None:
         """Drop an index left by a failed rebuild, since it slows every insert. Raises what `reindex_sql` does."""
-        await self._begin(index, drops=True)
-        await self._minding(index, reindex_sql.drop(self.conn, self._schema, index.name))
+        await self._wait_until_possible(index, drops=True)
+        await self._run_unless_blocking(index, reindex_sql.drop(self.conn, self._schema, index.name))
         log.info("rebuild.cleared", index=index.name, bytes=index.bytes, reason="a failed rebuild had left it behind")
 
-    async def rebuild(self, index: IndexFigures, before: Past | None) -> None:
-        """Rebuild *index*, whose last rebuild was *before*.
+    async def rebuild(self, index: IndexFigures, last_rebuild: Past | None) -> None:
+        """Rebuild *index*.
 
         Raises:
-            RebuildRefused, Hindered: the rebuild was not started.
-            GaveWay, DatabaseUnavailable, DatabaseError: the rebuild failed and may have left something behind.
+            RebuildRefused, RebuildBlocked: the rebuild was not started.
+            RebuildYielded, DatabaseUnavailable, DatabaseError: the rebuild failed and may have left something behind.
         """
-        await self._begin(index, drops=False)
+        await self._wait_until_possible(index, drops=False)
         # Record the start first, so that the rebuild counts as failed if this process is killed.
-        again_s = next_wait(before, "failed")
-        await self._note(index, "begun", again_s)
+        retry_s = next_wait(last_rebuild, "failed")
+        await self._record_outcome(index, "begun", retry_s)
         log.info("rebuild.begun", index=index.name, bytes=index.bytes, unneeded_bytes=index.gain_bytes)
-        began = time.monotonic()
+        started_at = time.monotonic()
         try:
-            after = await self._minding(index, reindex_sql.reindex(self.conn, self._schema, index.name))
-        except (DatabaseUnavailable, DatabaseError, GaveWay) as error:
-            await self._note(index, "failed", again_s, reason=first_line(error))
+            bytes_after = await self._run_unless_blocking(
+                index, reindex_sql.reindex(self.conn, self._schema, index.name)
+            )
+        except (DatabaseUnavailable, DatabaseError, RebuildYielded) as error:
+            await self._record_outcome(index, "failed", retry_s, reason=first_line(error))
             raise
-        wait_s = next_wait(before, "vain" if after > _BROUGHT * index.bytes else "done")
-        await self._note(index, "done", wait_s, after=after)
+        wait_s = next_wait(last_rebuild, "vain" if bytes_after > _INEFFECTIVE_SIZE_RATIO * index.bytes else "done")
+        await self._record_outcome(index, "done", wait_s, after=bytes_after)
         metrics().rebuilds.labels("done").inc()
         log.info(
             "rebuild.done",
             index=index.name,
             bytes_before=index.bytes,
-            bytes_after=after,
-            took_s=round(time.monotonic() - began, 1),
+            bytes_after=bytes_after,
+            took_s=round(time.monotonic() - started_at, 1),
             again_after_s=round(wait_s),
         )
 
-    async def _begin(self, index: IndexFigures, *, drops: bool) -> None:
-        """Check the privileges, and wait until nothing would block the work. Raises RebuildRefused or Hindered."""
-        found = await reindex_sql.rights(self.conn, self._schema, index.table)
-        if found is not None and (why := problem(found, index, self._schema, drops=drops)) is not None:
-            raise RebuildRefused(*why, index.table)
+    async def _wait_until_possible(self, index: IndexFigures, *, drops: bool) -> None:
+        """Check the privileges, and wait until nothing blocks the work. Raises RebuildRefused or RebuildBlocked."""
+        rights = await reindex_sql.rights(self.conn, self._schema, index.table)
+        if rights is not None and (refusal := problem(rights, index, self._schema, drops=drops)) is not None:
+            raise RebuildRefused(*refusal, index.table)
         limits = self._limits
-        until = time.monotonic() + limits.patience_s
-        unknown: set[str] | None = None
+        deadline = time.monotonic() + limits.patience_s
+        unknown_age_keys: set[str] | None = None
         while True:
             obstacles = await reindex_sql.obstacles(self.conn, self._schema, index.table)
-            if unknown is None:
+            if unknown_age_keys is None:
                 # The age of these cannot be read. If they are still there at a later check, they count as old.
-                unknown = {
+                unknown_age_keys = {
                     obstacle.key for obstacle in obstacles if obstacle.kind == "transaction" and obstacle.age_s is None
                 }
-            obstacle = next((obstacle for obstacle in obstacles if hinders(obstacle, limits.old_s, unknown)), None)
+            obstacle = next(
+                (obstacle for obstacle in obstacles if hinders(obstacle, limits.old_s, unknown_age_keys)), None
+            )
             if obstacle is None:
                 return
-            if time.monotonic() >= until:
-                raise Hindered(index.name, obstacle)
+            if time.monotonic() >= deadline:
+                raise RebuildBlocked(index.name, obstacle)
             await asyncio.sleep(limits.step_s)
 
-    async def _minding(self, index: IndexFigures, work: Awaitable[T]) -> T:
-        """Await *work*. If another session waits for its locks, cancel it and raise GaveWay."""
+    async def _run_unless_blocking(self, index: IndexFigures, work: Awaitable[T]) -> T:
+        """Await *work*. If another session waits for its locks, cancel it and raise RebuildYielded."""
         pid = await reindex_sql.own_pid(self.conn, self._schema)
-        doing = asyncio.ensure_future(work)
+        task = asyncio.ensure_future(work)
         try:
-            while not (await asyncio.wait({doing}, timeout=self._limits.step_s))[0]:
-                other = await self._link.call(lambda shared: reindex_sql.waiter(shared, self._schema, index.table, pid))
-                if other is not None:
-                    raise GaveWay(f"{other[0] or 'another session'} (pid {other[1]}) waited for table {index.table}")
-            return await doing
+            while not (await asyncio.wait({task}, timeout=self._limits.step_s))[0]:
+                waiter = await self._link.call(
+                    lambda shared: reindex_sql.waiter(shared, self._schema, index.table, pid)
+                )
+                if waiter is not None:
+                    raise RebuildYielded(
+                        f"{waiter[0] or 'another session'} (pid {waiter[1]}) waited for table {index.table}"
+                    )
+            return await task
         finally:
-            if not doing.done():
-                doing.cancel()
-                await asyncio.wait({doing})
+            if not task.done():
+                task.cancel()
+                await asyncio.wait({task})
 
-    async def _note(
+    async def _record_outcome(
         self, index: IndexFigures, outcome: str, wait_s: float, *, after: int | None = None, reason: str | None = None
     ) -> None:
         await self._link.call(

@@ -30,8 +30,8 @@ from supervisor.settings import Settings
 _EVERY_S: Final = 60.0
 _PARTITIONS_EVERY_S: Final = 3600.0
 _PARTITIONS_AHEAD: Final = 3
-_FEW: Final = 20
-_MOST: Final = 5000
+_PROBE_ROWS: Final = 20
+_MOST: Final = 5000  # the maximum number of rows in one piece
 
 log = get_logger("tender")
 
@@ -42,57 +42,61 @@ class Retention:
     def __init__(self, link: Caller, settings: Settings, *, periodic: Periodic) -> None:
         self._link = link
         self._schema = settings.schema_
-        self._keep = settings.kept_s
+        self._retention_s = settings.kept_s
         self._periodic = periodic
-        self._names = PRUNED if settings.runtime_ddl else (*PRUNED, "expired_days")
-        self._chores = [Chore(name, link, _MOST) for name in self._names]
+        self._chore_names = PRUNED if settings.runtime_ddl else (*PRUNED, "expired_days")
+        self._chores = [Chore(name, link, _MOST) for name in self._chore_names]
         self._partitions = Chore("partitions", link, 1)
-        self._next_partitions = 0.0 if settings.runtime_ddl else math.inf
+        self._partitions_due_at = 0.0 if settings.runtime_ddl else math.inf
 
     async def run(self) -> None:
         """Remove old rows until cancelled."""
         while True:
-            ends = time.monotonic() + _EVERY_S
-            await self.round(ends)
-            await asyncio.sleep(ends - time.monotonic())
+            deadline = time.monotonic() + _EVERY_S
+            await self.round(deadline)
+            await asyncio.sleep(deadline - time.monotonic())
 
     async def round(self, deadline: float) -> None:
         """Do all that is due, but begin no new turn of the chores after *deadline* (monotonic)."""
-        if time.monotonic() >= self._next_partitions:
-            await self._periodic.run(self._tend_partitions, "retention")
-        tried = await self._periodic.run(self._try_all, "retention")
-        due = [chore for chore in self._chores if chore.goes_on or not tried]
+        if time.monotonic() >= self._partitions_due_at:
+            await self._periodic.run(self._maintain_partitions, "retention")
+        probe_succeeded = await self._periodic.run(self._probe_chores, "retention")
+        due = [chore for chore in self._chores if chore.goes_on or not probe_succeeded]
         while due:
             for chore in due:
-                await self._periodic.run(partial(self._piece, chore), "retention")
+                await self._periodic.run(partial(self._run_piece, chore), "retention")
                 await asyncio.sleep(chore.rest_s)
             due = [chore for chore in due if chore.goes_on and time.monotonic() < deadline]
 
-    async def _try_all(self) -> None:
+    async def _probe_chores(self) -> None:
         counts = await self._link.call(
-            lambda conn: retention_sql.prune(conn, self._schema, self._names, keep=self._keep, limit=_FEW)
+            lambda conn: retention_sql.prune(
+                conn, self._schema, self._chore_names, keep=self._retention_s, limit=_PROBE_ROWS
+            )
         )
         for chore, count in zip(self._chores, counts, strict=True):
             chore.did(0, more=count > 0)
 
-    async def _piece(self, chore: Chore) -> None:
-        schema, keep = self._schema, self._keep
+    async def _run_piece(self, chore: Chore) -> None:
+        schema, keep = self._schema, self._retention_s
         [count] = await chore.piece(
             lambda conn, size: retention_sql.prune(conn, schema, [chore.name], keep=keep, limit=size),
             partial(retention_sql.set_dead_aside, schema=schema, keep=keep) if chore.name == "dead" else None,
         )
         chore.did(count, more=2 * count >= chore.size)  # a batch can be short because rows were locked
 
-    async def _tend_partitions(self) -> None:
-        schema, keep_s = self._schema, max(self._keep["done"].values())
+    async def _maintain_partitions(self) -> None:
+        schema, keep_s = self._schema, max(self._retention_s["done"].values())
         await self._partitions.piece(
             lambda conn, _: retention_sql.make_partitions(conn, schema, days_ahead=_PARTITIONS_AHEAD)
         )
         try:
-            await self._each(
+            await self._for_each_partition(
                 "history.dropped", lambda conn, _: retention_sql.drop_partitions(conn, schema, keep_s=keep_s)
             )
-            await self._each("history.compacted", lambda conn, _: retention_sql.compact_partition(conn, schema))
+            await self._for_each_partition(
+                "history.compacted", lambda conn, _: retention_sql.compact_partition(conn, schema)
+            )
         except DatabaseError as error:
             if error.sqlstate != "55P03":
                 raise
@@ -101,14 +105,14 @@ class Retention:
             )
         else:
             self._partitions.did(0, more=False)
-            self._next_partitions = time.monotonic() + _PARTITIONS_EVERY_S
+            self._partitions_due_at = time.monotonic() + _PARTITIONS_EVERY_S
 
-    async def _each(self, event: str, work: Callable[[Connection, int], Awaitable[list[str]]]) -> None:
+    async def _for_each_partition(self, event: str, work: Callable[[Connection, int], Awaitable[list[str]]]) -> None:
         """Repeat *work* while it finds a partition, and log their names."""
         names: list[str] = []
         try:
-            while found := await self._partitions.piece(work):
-                names += found
+            while partitions := await self._partitions.piece(work):
+                names += partitions
                 await asyncio.sleep(self._partitions.rest_s)
         finally:
             if names:

@@ -51,14 +51,14 @@ from supervisor.runtime.log import get_logger
 from supervisor.settings import Settings
 
 RECENT_S: Final = 10.0
-REST_S: Final = 60.0
-_LAPSED_S: Final = 0.05
-_SWEEP_S: Final = 2.0
+REST_S: Final = 60.0  # the longest interval between the ticks of an idle supervisor
+_EXPIRY_MARGIN_S: Final = 0.05
+_MAX_SWEEP_S: Final = 2.0
 _LOOKBACK_S: Final = 1.0
-_DUTY: Final = 50
+_PAUSE_PER_SCAN_TIME: Final = 50
 _PUBLISH_MS: Final = 1.0
-_LIMIT: Final = 1000
-_PIECE: Final = 50_000
+_MAX_REPAIRS: Final = 1000
+_MAX_PIECE_JOBS: Final = 50_000
 """The maximum number of jobs above the lane marks that a tick reads, over all lanes."""
 _LONGEST_FULL_GAP_S: Final = 60.0
 
@@ -83,17 +83,17 @@ class TickReport:
     """How many jobs of lost workers are not charged and run alone next."""
     suspects_due: bool = False
     lanes: dict[Lane, Mark] = field(default_factory=dict)
-    rested: bool = False
-    """Whether the supervisor was idle. Only then is `lapse_s` read."""
-    lapse_s: float | None = None
+    was_idle: bool = False
+    """Whether the supervisor was idle. Only then is `next_expiry_s` read."""
+    next_expiry_s: float | None = None
     """Seconds until the next lease of another supervisor expires if it is not renewed. None if there is none."""
 
     @property
     def next_in_s(self) -> float:
         """When idle, the maximum time until the next tick; otherwise 0."""
-        if not self.rested:
+        if not self.was_idle:
             return 0.0
-        return REST_S if self.lapse_s is None else min(REST_S, max(0.0, self.lapse_s) + _LAPSED_S)
+        return REST_S if self.next_expiry_s is None else min(REST_S, max(0.0, self.next_expiry_s) + _EXPIRY_MARGIN_S)
 
     @property
     def found(self) -> bool:
@@ -124,19 +124,19 @@ class Sweeper:
     ) -> None:
         self._link = link
         self._settings = settings
-        self._parent = parent
-        self._resting = resting
-        self._foreign = foreign
-        self._living = living
-        self._gone = gone
+        self._parent_id = parent
+        self._is_idle = resting
+        self._foreign_kinds = foreign
+        self._live_sessions = living
+        self._dead_supervisors = gone
         self._schema = settings.schema_
-        self._past: dict[Lane, deque[tuple[float, Mark]]] = {}
+        self._recent_marks: dict[Lane, deque[tuple[float, Mark]]] = {}
         self._unswept: dict[Lane, Mark] = {}  # where the full sweep resumes
-        self._piece = _PIECE
-        self._full_took = 0.0
-        self._next_discover = 0.0
+        self._piece_jobs = _MAX_PIECE_JOBS
+        self._full_sweep_s = 0.0
+        self._next_discover = 0.0  # when to search for new lanes (monotonic)
         self._must_discover = False
-        self._next_full = 0.0
+        self._next_full = 0.0  # when the next full sweep is due (monotonic)
 
     def discover_soon(self) -> None:
         """Look for new lanes in the next tick, even if the last search was slow."""
@@ -145,8 +145,10 @@ class Sweeper:
     async def tick(self) -> TickReport:
         """Run one tick. Raises DatabaseUnavailable or DatabaseError; the next tick then starts over."""
         try:
-            looked_at = await self._link.call(lambda conn: parent_sql.look(conn, self._schema))
-            report = await self._link.call(lambda conn: in_transaction(conn, lambda conn: self._tend(conn, looked_at)))
+            checked_at = await self._link.call(lambda conn: parent_sql.look(conn, self._schema))
+            report = await self._link.call(
+                lambda conn: in_transaction(conn, lambda conn: self._reap_and_sweep(conn, checked_at))
+            )
         except DatabaseUnavailable:
             # The rollback may have undone the repairs of a full sweep, so run the next one soon.
             self._next_full = min(self._next_full, time.monotonic() + RECENT_S)
@@ -169,56 +171,68 @@ class Sweeper:
             log.info("sweep.repaired", moved=report.moved, released=report.released)
         return report
 
-    async def _tend(self, conn: Connection, looked_at: datetime | None) -> TickReport:
+    async def _reap_and_sweep(self, conn: Connection, checked_at: datetime | None) -> TickReport:
         schema, now = self._schema, time.monotonic()
         report = TickReport()
-        if self._resting():
-            report.rested = True
-            report.lapse_s = await parent_sql.next_lapse(conn, schema, parent=self._parent)
+        if self._is_idle():
+            report.was_idle = True
+            report.next_expiry_s = await parent_sql.next_lapse(conn, schema, parent=self._parent_id)
         if not await parent_sql.try_tend(conn, schema):
             report.lanes = await parent_sql.lanes(conn, schema)
             return report
         report.tended = True
-        report.gone = list(self._gone())
-        if looked_at is not None or report.gone:
-            reaped = await parent_sql.reap(conn, schema, at=looked_at, gone=report.gone, living=self._living())
+        report.gone = list(self._dead_supervisors())
+        if checked_at is not None or report.gone:
+            reaped = await parent_sql.reap(conn, schema, at=checked_at, gone=report.gone, living=self._live_sessions())
             report.reaped = [name for _, name in reaped]
         if report.reaped:
             self._next_full, self._unswept = 0.0, {}
         if self._must_discover or now >= self._next_discover:
             self._must_discover = False
             await parent_sql.discover(conn, schema)
-            self._next_discover = time.monotonic() + max(1.0, _DUTY * (time.monotonic() - now))
+            self._next_discover = time.monotonic() + max(1.0, _PAUSE_PER_SCAN_TIME * (time.monotonic() - now))
         report.lanes = await parent_sql.lanes(conn, schema)
-        waters = await parent_sql.low_water(conn, schema, list(report.lanes.items()), lookback_s=_LOOKBACK_S)
-        suspects = [(water.lane, water.mark) for water in waters if water.lane.suspects and water.due]
-        if suspects and self._foreign():  # marks count jobs of all kinds; workers isolate only for kinds they can run
-            own = await parent_sql.low_water(conn, schema, suspects, lookback_s=_LOOKBACK_S, foreign=self._foreign())
-            report.suspects_due = any(water.due for water in own)
+        low_waters = await parent_sql.low_water(conn, schema, list(report.lanes.items()), lookback_s=_LOOKBACK_S)
+        suspects = [
+            (low_water.lane, low_water.mark) for low_water in low_waters if low_water.lane.suspects and low_water.due
+        ]
+        # Marks count jobs of all kinds; workers isolate only for kinds they can run.
+        if suspects and self._foreign_kinds():
+            own_low_waters = await parent_sql.low_water(
+                conn, schema, suspects, lookback_s=_LOOKBACK_S, foreign=self._foreign_kinds()
+            )
+            report.suspects_due = any(low_water.due for low_water in own_low_waters)
         else:
             report.suspects_due = bool(suspects)
-        full = now >= self._next_full
-        started = time.monotonic()
-        if full:
-            self._next_full = started + _LONGEST_FULL_GAP_S  # applies even if this sweep times out
+        is_full_sweep = now >= self._next_full
+        started_at = time.monotonic()
+        if is_full_sweep:
+            self._next_full = started_at + _LONGEST_FULL_GAP_S  # applies even if this sweep times out
             if not self._unswept:
-                self._unswept, self._full_took = {water.lane: water.mark for water in waters}, 0.0
-        piece, self._piece = self._piece, self._piece // 4  # stays smaller if a statement times out
-        above, cuts = await self._next_piece(conn, piece)
-        again = [*(found for water in waters for found in self._ranges(water, now, full)), *above]
-        while again:
-            limit = max(10, _LIMIT // len(again))
+                self._unswept, self._full_sweep_s = {low_water.lane: low_water.mark for low_water in low_waters}, 0.0
+        piece_jobs, self._piece_jobs = self._piece_jobs, self._piece_jobs // 4  # stays smaller if a statement times out
+        ranges_above, resume_marks = await self._next_piece(conn, piece_jobs)
+        ranges = [
+            *(
+                lane_range
+                for low_water in low_waters
+                for lane_range in self._ranges_below_mark(low_water, now, is_full_sweep)
+            ),
+            *ranges_above,
+        ]
+        while ranges:
+            limit = max(10, _MAX_REPAIRS // len(ranges))
             swept = await parent_sql.sweep(
                 conn,
                 schema,
-                again,
+                ranges,
                 base_s=self._settings.retry_base_s,
                 cap_s=self._settings.retry_cap_s,
                 limit=limit,
             )
-            touched: dict[Lane, int] = {}
+            repairs_by_lane: dict[Lane, int] = {}
             for job in swept:
-                touched[job.lane] = touched.get(job.lane, 0) + 1
+                repairs_by_lane[job.lane] = repairs_by_lane.get(job.lane, 0) + 1
                 report.moved += job.what == "moved"
                 report.released += job.what == "released"
                 report.buried += job.status == "dead"
@@ -227,44 +241,53 @@ class Sweeper:
                     report.crashed += charged
                     report.suspects += not charged
                     report.ended.append((job.lane.queue, job.what if job.status == "queued" else job.status))
-            again = [item for item in again if touched.get(item.lane, 0) >= limit]
-            crowds = {item.lane: item.lo for item in again if item.front is not None}
-            if crowds:
+            ranges = [lane_range for lane_range in ranges if repairs_by_lane.get(lane_range.lane, 0) >= limit]
+            crowded_lanes = {lane_range.lane: lane_range.lo for lane_range in ranges if lane_range.front is not None}
+            if crowded_lanes:
                 # So many jobs appeared behind the mark that moving each of them would take longer than to run them.
-                found = await parent_sql.low_water(conn, schema, list(crowds.items()), lookback_s=_LOOKBACK_S)
-                lowered = {water.lane: water.mark for water in found if water.mark < report.lanes[water.lane]}
+                rescanned = await parent_sql.low_water(
+                    conn, schema, list(crowded_lanes.items()), lookback_s=_LOOKBACK_S
+                )
+                lowered = {
+                    low_water.lane: low_water.mark
+                    for low_water in rescanned
+                    if low_water.mark < report.lanes[low_water.lane]
+                }
                 await parent_sql.publish_marks(conn, schema, lowered, lower=True)
                 report.lanes |= lowered
-                waters = [water for water in waters if water.lane not in crowds]
-                again = [replace(item, front=None) for item in again]
-            if again and time.monotonic() > started + _SWEEP_S:
+                low_waters = [low_water for low_water in low_waters if low_water.lane not in crowded_lanes]
+                ranges = [replace(lane_range, front=None) for lane_range in ranges]
+            if ranges and time.monotonic() > started_at + _MAX_SWEEP_S:
                 break
-        self._piece = min(_PIECE, 2 * piece + 1) if above else piece
-        if again:
+        self._piece_jobs = min(_MAX_PIECE_JOBS, 2 * piece_jobs + 1) if ranges_above else piece_jobs
+        if ranges:
             # Too much for one transaction: commit this part, and continue in the next tick.
             self._next_full = 0.0
-        elif full or above:
-            self._unswept = cuts
-            self._full_took += time.monotonic() - started
-            if not cuts:
-                self._next_full = time.monotonic() + min(_LONGEST_FULL_GAP_S, max(1.0, _DUTY * self._full_took))
-        report.lanes |= await self._publish(conn, waters, report.lanes)
+        elif is_full_sweep or ranges_above:
+            self._unswept = resume_marks
+            self._full_sweep_s += time.monotonic() - started_at
+            if not resume_marks:
+                self._next_full = time.monotonic() + min(
+                    _LONGEST_FULL_GAP_S, max(1.0, _PAUSE_PER_SCAN_TIME * self._full_sweep_s)
+                )
+        report.lanes |= await self._publish(conn, low_waters, report.lanes)
         return report
 
     async def _publish(
-        self, conn: Connection, waters: Sequence[parent_sql.LowWater], lanes: Mapping[Lane, Mark]
+        self, conn: Connection, low_waters: Sequence[parent_sql.LowWater], lanes: Mapping[Lane, Mark]
     ) -> dict[Lane, Mark]:
         """Publish and return the marks that are worth updating. *lanes* holds the currently published marks."""
-        ages = bool(self._settings.ageing_s) and any(water.due for water in waters)
-        clock = await parent_sql.now(conn, self._schema) if ages else 0.0
+        uses_ageing = bool(self._settings.ageing_s) and any(low_water.due for low_water in low_waters)
+        database_now = await parent_sql.now(conn, self._schema) if uses_ageing else 0.0
         marks = {}
-        for water in waters:
-            published = lanes[water.lane]
+        for low_water in low_waters:
+            published = lanes[low_water.lane]
             # The new mark is lower only if the clock was set back, so that the published one lies in the future.
-            if water.mark < published or (
-                water.mark > published and (water.cost_ms > _PUBLISH_MS or self._tells_age(water, published, clock))
+            if low_water.mark < published or (
+                low_water.mark > published
+                and (low_water.cost_ms > _PUBLISH_MS or self._is_needed_for_ageing(low_water, published, database_now))
             ):
-                marks[water.lane] = water.mark
+                marks[low_water.lane] = low_water.mark
         await parent_sql.publish_marks(conn, self._schema, marks)
         return marks
 
@@ -276,35 +299,39 @@ class Sweeper:
         """
         if not (starts := self._unswept):
             return [], {}
-        cuts = await parent_sql.lane_cuts(conn, self._schema, starts, most=max(1, jobs // len(starts)))
+        resume_marks = await parent_sql.lane_cuts(conn, self._schema, starts, most=max(1, jobs // len(starts)))
         end = Mark(PARKED_AT, 0)
-        return [parent_sql.SweepRange(lane, lo, cuts.get(lane, end), None) for lane, lo in starts.items()], cuts
+        return [
+            parent_sql.SweepRange(lane, start, resume_marks.get(lane, end), None) for lane, start in starts.items()
+        ], resume_marks
 
-    def _tells_age(self, water: parent_sql.LowWater, published: Mark, clock: float) -> bool:
+    def _is_needed_for_ageing(self, low_water: parent_sql.LowWater, published: Mark, database_now: float) -> bool:
         """Whether to publish the mark so that workers see how old the lane's first job is (claiming/claim_order.py).
 
         It is published once the job has waited for the ageing time, and then whenever it has advanced by a tenth of
         that time. So a lane of recent jobs never looks old.
         """
-        ageing_s, mark_s = self._settings.ageing_s, epoch_us(water.mark.at) / 1e6
-        aged = water.due and mark_s <= clock - ageing_s
+        ageing_s, mark_s = self._settings.ageing_s, epoch_us(low_water.mark.at) / 1e6
+        aged = low_water.due and mark_s <= database_now - ageing_s
         return (
             bool(ageing_s) and (aged or published > Mark()) and mark_s >= epoch_us(published.at) / 1e6 + ageing_s / 10
         )
 
-    def _ranges(self, water: parent_sql.LowWater, now: float, full: bool) -> list[parent_sql.SweepRange]:
+    def _ranges_below_mark(
+        self, low_water: parent_sql.LowWater, now: float, is_full_sweep: bool
+    ) -> list[parent_sql.SweepRange]:
         """Return what to sweep below the mark of one lane, and remember that for the next ticks.
 
         No job is ever moved ahead of the clock. If the clock was set back, older marks lie in the future, and a job
         that was moved up to one would wait until the clock has caught up.
         """
-        mark = water.mark
-        past = self._past.setdefault(water.lane, deque())
-        lo = Mark() if full or not past else min(was for _, was in past)
-        past.append((now, mark))
-        while len(past) > 1 and past[1][0] < now - RECENT_S:
-            past.popleft()
-        return [parent_sql.SweepRange(water.lane, lo, mark, _just_after(mark))] if lo < mark else []
+        mark = low_water.mark
+        recent_marks = self._recent_marks.setdefault(low_water.lane, deque())
+        start = Mark() if is_full_sweep or not recent_marks else min(old_mark for _, old_mark in recent_marks)
+        recent_marks.append((now, mark))
+        while len(recent_marks) > 1 and recent_marks[1][0] < now - RECENT_S:
+            recent_marks.popleft()
+        return [parent_sql.SweepRange(low_water.lane, start, mark, _just_after(mark))] if start < mark else []
 
 
 def _just_after(mark: Mark) -> str:

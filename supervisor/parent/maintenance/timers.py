@@ -42,16 +42,16 @@ from supervisor.runtime.log import get_logger
 from supervisor.runtime.pauses import wait_at_most
 from supervisor.settings import Settings
 
-_MOST: Final = 200
+_MAX_TIMERS_PER_CHECK: Final = 200
 _EACH_S: Final = 1.0
-_EACH_AT_REST_S: Final = 30.0
-_FOUND_S: Final = 0.05
-_LEAST_S: Final = 0.002
-_COLLECT_S: Final = 0.02
+_IDLE_INTERVAL_S: Final = 30.0
+_BUSY_INTERVAL_S: Final = 0.05
+_MIN_INTERVAL_S: Final = 0.002
+_SIGNAL_BATCH_S: Final = 0.02
 _LOOKBACK_S: Final = 2.0
-_CHEAP_MS: Final = 5.0
-_DUTY: Final = 50
-_LONGEST_GAP_S: Final = 60.0
+_CHEAP_SCAN_MS: Final = 5.0
+_PAUSE_PER_SCAN_TIME: Final = 50
+_MAX_FULL_SCAN_GAP_S: Final = 60.0
 
 log = get_logger("parent")
 
@@ -62,7 +62,7 @@ class TimerRunner:
     def __init__(
         self, link: Caller, settings: Settings, *, periodic: Periodic, clock: DbClock, idle: IdleBackoff
     ) -> None:
-        self._chore = Chore("gates", link, _MOST)
+        self._chore = Chore("gates", link, _MAX_TIMERS_PER_CHECK)
         self._schema = settings.schema_
         self._periodic = periodic
         self._clock = clock
@@ -73,69 +73,69 @@ class TimerRunner:
         """Called with the result of each check."""
         self.on_admitted: Callbacks[[]] = Callbacks()
         """Called after a check that admitted jobs."""
-        self._now = asyncio.Event()
-        self._pressing = asyncio.Event()  # like `_now`, but not set for the timers of waits
-        self._since = 0.0
-        self._next_full = 0.0
+        self._wakeup = asyncio.Event()
+        self._urgent_wakeup = asyncio.Event()  # like `_wakeup`, but not set for the timers of waits
+        self._scan_from = 0.0
+        self._next_full_scan_at = 0.0
         self._wait_s = _EACH_S
-        self._at_rest_s = 0.0
+        self._idle_wait_s = 0.0
 
     def heard(self, at: float) -> None:
         """Handle a notification about a timer at *at* (database time), which may be well in the past."""
-        self._pressing.set()
+        self._urgent_wakeup.set()
         self.heard_of_wait(at)
 
     def heard_of_wait(self, at: float) -> None:
         """Do what `heard` does, for a timer that may be batched with others."""
-        self._since = min(self._since, at)
-        self._now.set()
+        self._scan_from = min(self._scan_from, at)
+        self._wakeup.set()
 
     async def run(self) -> None:
         """Check for due timers until cancelled."""
         while True:
             self._wait_s = _EACH_S * random.uniform(0.9, 1.1)
-            self._at_rest_s = 0.0
-            self._now.clear()
-            self._pressing.clear()
-            await self._periodic.run(self._prepare_and_look, "gates")
-            rest_s = self._chore.rest_s
-            await asyncio.sleep(rest_s)
+            self._idle_wait_s = 0.0
+            self._wakeup.clear()
+            self._urgent_wakeup.clear()
+            await self._periodic.run(self._prepare_and_check, "gates")
+            pause_s = self._chore.rest_s
+            await asyncio.sleep(pause_s)
             if self._chore.goes_on:
                 continue
-            if self._now.is_set():
-                await wait_at_most(self._pressing, _COLLECT_S)
-            await self._idle.wait(self._now, max(0.0, self._wait_s - rest_s), self._at_rest_s)
+            if self._wakeup.is_set():
+                await wait_at_most(self._urgent_wakeup, _SIGNAL_BATCH_S)
+            await self._idle.wait(self._wakeup, max(0.0, self._wait_s - pause_s), self._idle_wait_s)
 
-    async def _prepare_and_look(self) -> None:
+    async def _prepare_and_check(self) -> None:
         try:
             for prepare in self.before_check:
                 await prepare()
         except DatabaseError:
-            await self._look()
+            await self._check()
             raise
-        await self._look()
+        await self._check()
 
-    async def _look(self) -> None:
-        began, clock = time.monotonic(), self._clock.now()
-        full = began >= self._next_full
-        since, self._since = self._since, max(self._since, clock - _LOOKBACK_S)
-        start = 0.0 if full else since
+    async def _check(self) -> None:
+        started_at, database_now = time.monotonic(), self._clock.now()
+        is_full_scan = started_at >= self._next_full_scan_at
+        since, self._scan_from = self._scan_from, max(self._scan_from, database_now - _LOOKBACK_S)
+        start = 0.0 if is_full_scan else since
         try:
-            passed = await self._chore.piece(
+            result = await self._chore.piece(
                 lambda conn, size: parent_sql.pass_gates(conn, self._schema, since=start, most=size),
                 lambda conn: parent_sql.set_note_aside(conn, self._schema, since=start),
             )
         except BaseException:
-            self._since = min(self._since, since)
+            self._scan_from = min(self._scan_from, since)
             raise
-        self._chore.did(passed.looked, more=passed.looked >= self._chore.size)
-        self.on_checked(passed)
-        if passed.let_in:
+        self._chore.did(result.looked, more=result.looked >= self._chore.size)
+        self.on_checked(result)
+        if result.let_in:
             self.on_admitted()
-        for outcome, ended in (("expired", passed.expired), ("dead", passed.overdue)):
-            for queue, kind in ended or ():
+        for outcome, ended_jobs in (("expired", result.expired), ("dead", result.overdue)):
+            for queue, kind in ended_jobs or ():
                 metrics().jobs.labels(bounded_label("queue", queue), bounded_label("kind", kind), outcome).inc()
-        for job_id, count, topics, error in passed.unreceived or ():
+        for job_id, count, topics, error in result.unreceived or ():
             log.warning(
                 "messages.unreceived",
                 job_id=job_id,
@@ -144,22 +144,24 @@ class TimerRunner:
                 reason="the job has finished" + (f", and no new job could be enqueued: {error}" if error else ""),
                 remedy=f"supervisor jobs hand-on {job_id} OTHER-ID; or send with send_or_start",
             )
-        if passed.looked < 0 or passed.read_ms is None:
-            self._since = min(self._since, since)
-            self._wait_s = _FOUND_S
+        if result.looked < 0 or result.read_ms is None:
+            self._scan_from = min(self._scan_from, since)
+            self._wait_s = _BUSY_INTERVAL_S
             return
         if self._chore.goes_on:
-            self._since = min(self._since, since)
+            self._scan_from = min(self._scan_from, since)
             self._idle.work()
             return
-        if full:
-            costly = passed.read_ms > _CHEAP_MS
-            self._next_full = began + (min(_LONGEST_GAP_S, _DUTY * passed.read_ms / 1000) if costly else 0.0)
-        if passed.looked:
+        if is_full_scan:
+            costly = result.read_ms > _CHEAP_SCAN_MS
+            self._next_full_scan_at = started_at + (
+                min(_MAX_FULL_SCAN_GAP_S, _PAUSE_PER_SCAN_TIME * result.read_ms / 1000) if costly else 0.0
+            )
+        if result.looked:
             self._idle.work()
-            self._wait_s = _FOUND_S
+            self._wait_s = _BUSY_INTERVAL_S
         else:
-            self._at_rest_s = _EACH_AT_REST_S
-        if passed.next_s is not None:
-            self._wait_s = min(self._wait_s, max(_LEAST_S, passed.next_s))
-            self._at_rest_s = min(self._at_rest_s, max(_LEAST_S, passed.next_s))
+            self._idle_wait_s = _IDLE_INTERVAL_S
+        if result.next_s is not None:
+            self._wait_s = min(self._wait_s, max(_MIN_INTERVAL_S, result.next_s))
+            self._idle_wait_s = min(self._idle_wait_s, max(_MIN_INTERVAL_S, result.next_s))

@@ -30,11 +30,11 @@ from supervisor.parent.periodic import Periodic
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.settings import Settings
 
-LOOK_S: Final = 10.0
+LOOK_S: Final = 10.0  # the usual interval between two checks
 LONGEST_S: Final = 600.0
 TIMEOUT_S: Final = 3600.0
-_AT_REST_S: Final = 86_400.0
-_SHARE: Final = 0.1  # minimum ratio of dead to live rows; below it, scanning the whole index is not worth it
+_IDLE_INTERVAL_S: Final = 86_400.0
+_MIN_DEAD_RATIO: Final = 0.1  # minimum ratio of dead to live rows; below it, scanning the whole index is not worth it
 _LOG_AGAIN_S: Final = 3600.0
 
 log = get_logger("vacuum")
@@ -45,26 +45,26 @@ class Vacuum:
 
     Args:
         link: The connection for queries.
-        own: Makes a separate connection for a vacuum, which may take long.
+        new_link: Makes a separate connection for a vacuum, which may take long.
     """
 
     def __init__(
         self,
         link: Caller,
-        own: Callable[[], Link],
+        new_link: Callable[[], Link],
         settings: Settings,
         *,
         periodic: Periodic,
         idle: IdleBackoff,
     ) -> None:
         self._link = link
-        self._own = own
+        self._new_link = new_link
         self._schema = settings.schema_
         self._dead_rows = settings.vacuum_rows
         self._periodic = periodic
         self._idle = idle
-        self._awake = asyncio.Event()
-        self._repeats = LogThrottle(_LOG_AGAIN_S)
+        self._wakeup = asyncio.Event()
+        self._log_throttle = LogThrottle(_LOG_AGAIN_S)
         self.pause_s = LOOK_S
         """Seconds until the next check."""
         for outcome in ("done", "in_vain"):
@@ -73,57 +73,59 @@ class Vacuum:
     async def run(self) -> None:
         """Check until cancelled. Return at once if the settings leave vacuuming to the server."""
         while self._dead_rows:
-            self._awake.clear()
-            await self._idle.wait(self._awake, self.pause_s * random.uniform(0.9, 1.1), _AT_REST_S)
+            self._wakeup.clear()
+            await self._idle.wait(self._wakeup, self.pause_s * random.uniform(0.9, 1.1), _IDLE_INTERVAL_S)
             await self._periodic.run(self.look, "vacuum")
 
     async def look(self) -> None:
         """Vacuum the tables that need it."""
-        brought: list[bool] = []
-        for found in await self._worn():
-            if not found.allowed:
-                self._repeats.tell(
+        outcomes: list[bool] = []
+        for stats in await self._bloated_tables():
+            if not stats.allowed:
+                self._log_throttle.tell(
                     log.warning,
                     "vacuum.refused",
-                    table=found.table,
-                    dead_rows=found.dead,
+                    table=stats.table,
+                    dead_rows=stats.dead,
                     did="left it to the server's autovacuum",
                     remedy="grant maintain on the table to this role (PostgreSQL 17 and later: `supervisor migrate "
                     "--roles`), or run as its owner; else autovacuum_naptime = 10s",
                 )
                 continue
-            helped = await self._vacuum(found)
+            helped = await self._vacuum(stats)
             if helped is not None:
-                brought.append(helped)
-        self.pause_s = min(LONGEST_S, self.pause_s * 2) if brought and not any(brought) else LOOK_S
+                outcomes.append(helped)
+        self.pause_s = min(LONGEST_S, self.pause_s * 2) if outcomes and not any(outcomes) else LOOK_S
 
-    async def _worn(self) -> list[WornTable]:
+    async def _bloated_tables(self) -> list[WornTable]:
         return await self._link.call(
-            lambda conn: parent_sql.worn_tables(conn, self._schema, dead_rows=self._dead_rows, share=_SHARE)
+            lambda conn: parent_sql.worn_tables(conn, self._schema, dead_rows=self._dead_rows, share=_MIN_DEAD_RATIO)
         )
 
-    async def _vacuum(self, found: WornTable) -> bool | None:
+    async def _vacuum(self, stats: WornTable) -> bool | None:
         """Vacuum one table. Returns whether most of its dead rows are gone, or None if another session is vacuuming
         it."""
-        own, began = self._own(), time.monotonic()
+        link, started_at = self._new_link(), time.monotonic()
         try:
-            if not await own.call(lambda conn: parent_sql.vacuum(conn, self._schema, found.table)):
+            if not await link.call(lambda conn: parent_sql.vacuum(conn, self._schema, stats.table)):
                 return None
         finally:
-            await own.close()
-        took_s = round(time.monotonic() - began, 2)
-        left = next((worn.dead for worn in await self._worn() if worn.table == found.table), 0)
-        helped = left < found.dead / 2
+            await link.close()
+        took_s = round(time.monotonic() - started_at, 2)
+        dead_rows_left = next(
+            (new_stats.dead for new_stats in await self._bloated_tables() if new_stats.table == stats.table), 0
+        )
+        helped = dead_rows_left < stats.dead / 2
         metrics().vacuums.labels("done" if helped else "in_vain").inc()
         if helped:
-            log.debug("vacuum.done", table=found.table, dead_rows=found.dead, left=left, took_s=took_s)
+            log.debug("vacuum.done", table=stats.table, dead_rows=stats.dead, left=dead_rows_left, took_s=took_s)
         else:
-            self._repeats.tell(
+            self._log_throttle.tell(
                 log.warning,
                 "vacuum.in_vain",
-                table=found.table,
-                dead_rows=found.dead,
-                left=left,
+                table=stats.table,
+                dead_rows=stats.dead,
+                left=dead_rows_left,
                 took_s=took_s,
                 reason="an old transaction, a replication slot or a standby prevents the removal of dead rows",
                 remedy="see which one in `supervisor doctor` (check horizon)",

@@ -23,11 +23,11 @@ from supervisor.metrics import OTHER, bounded_label, known_labels, learned_label
 from supervisor.metrics.gauges import FACTS, Values
 
 _STATUSES: Final = ("due", "scheduled", "waiting", "running", "dead")
-_OWNERS: Final = ("supervisor", "session", "standby", "prepared")
-_NEW_S: Final = 3600.0
-_MOST_RECENT: Final = 50
-_MOST_SET_ASIDE: Final = 10
-_MOST_INDEXES: Final = 50  # ten are ours, and users may add some
+_SNAPSHOT_OWNERS: Final = ("supervisor", "session", "standby", "prepared")
+_NEW_FAILURE_S: Final = 3600.0
+_MAX_RECENT_SERIES: Final = 50
+_MAX_SET_ASIDE: Final = 10
+_MAX_INDEXES: Final = 50  # ten are ours, and users may add some
 
 
 def of_queues(depths: Depths) -> Values:
@@ -50,10 +50,12 @@ def of_queues(depths: Depths) -> Values:
         if any(getattr(depth, status) is None for depth in depths.queues):  # counting took too long
             jobs = {key: value for key, value in jobs.items() if key[1] != status}
             oldest = {key: value for key, value in oldest.items() if key[1] != status}
-    cut = {(bounded_label("queue", depth.queue), status) for depth in depths.queues for status in depth.at_least}
+    capped_series = {
+        (bounded_label("queue", depth.queue), status) for depth in depths.queues for status in depth.at_least
+    }
     return {
         "queue_jobs": jobs,
-        "queue_jobs_at_least": {key: float(key in cut) for key in jobs},
+        "queue_jobs_at_least": {key: float(key in capped_series) for key in jobs},
         "queue_oldest_seconds": oldest,
         "queue_jobs_limit": {(): depths.limit},
         "queue_lanes": {(): depths.lanes},
@@ -69,7 +71,7 @@ def of_recent(counts: Iterable[RecentCount]) -> Values:
         labels = tuple(filter(None, (source, detail)))
         if event == "dead_jobs":
             labels = (bounded_label("queue", source), bounded_label("kind", detail))
-        elif len(series) > _MOST_RECENT:
+        elif len(series) > _MAX_RECENT_SERIES:
             labels = (OTHER,) * len(labels)
         series[labels] = series.get(labels, 0.0) + times
     return gauges
@@ -88,7 +90,7 @@ def of_gates(gates: Gates | None) -> Values:
     }
 
 
-def of_stuck(stuck: Iterable[StuckJob]) -> Values:
+def of_stuck_jobs(stuck: Iterable[StuckJob]) -> Values:
     """Return the gauge of stuck jobs."""
     jobs: dict[tuple[str, ...], float] = {(kind,): 0.0 for kind in (*known_labels("kind"), OTHER)}
     for job in stuck:
@@ -98,10 +100,10 @@ def of_stuck(stuck: Iterable[StuckJob]) -> Values:
 
 def of_set_aside(items: Sequence[ItemAside]) -> Values:
     """Return the gauge of the jobs and keys that maintenance skips. *items* begins with the longest pauses."""
-    return {"set_aside_seconds": {(item.name,): item.pause_s for item in reversed(items[:_MOST_SET_ASIDE])}}
+    return {"set_aside_seconds": {(item.name,): item.pause_s for item in reversed(items[:_MAX_SET_ASIDE])}}
 
 
-def of_held(held: Iterable[HeldCompensations]) -> Values:
+def of_held_compensations(held: Iterable[HeldCompensations]) -> Values:
     """Return the gauge of held compensations."""
     jobs: dict[tuple[str, ...], float] = {(OTHER,): 0.0}
     for compensations in held:
@@ -113,20 +115,23 @@ def of_held(held: Iterable[HeldCompensations]) -> Values:
 def of_failures(failures: Iterable[Failure], now: datetime) -> Values:
     """Return the gauges of the failures of dead and retried jobs."""
     jobs: dict[tuple[str, ...], float] = {}
-    seen: dict[tuple[str, ...], float] = {("new",): 0.0, ("recent",): 0.0, ("past",): 0.0}
+    by_recency: dict[tuple[str, ...], float] = {("new",): 0.0, ("recent",): 0.0, ("past",): 0.0}
     for failure in failures:
         error = learned_label("error", failure.type or OTHER)
         for status, count in (("dead", failure.dead), ("retried", failure.retried)):
             jobs[error, status] = jobs.get((error, status), 0.0) + count
-        new = (now - failure.first_at).total_seconds() < _NEW_S
-        seen[("new" if new else "recent" if failure.last_hour else "past"),] += 1
-    return {"failed_jobs": jobs, "failures": seen}
+        if (now - failure.first_at).total_seconds() < _NEW_FAILURE_S:
+            recency = "new"
+        else:
+            recency = "recent" if failure.last_hour else "past"
+        by_recency[recency,] += 1
+    return {"failed_jobs": jobs, "failures": by_recency}
 
 
 def of_tables(health: TableHealth) -> Values:
     """Return the gauges of tables, indexes, snapshots, slots and the server."""
-    indexes = sorted(health.indexes, key=lambda index: -index.bytes)[:_MOST_INDEXES]
-    readers = [slot for slot in health.slots if slot.active]
+    indexes = sorted(health.indexes, key=lambda index: -index.bytes)[:_MAX_INDEXES]
+    active_slots = [slot for slot in health.slots if slot.active]
     return {
         "table_rows": {(table.name,): table.rows for table in health.tables},
         "table_dead_rows": {(table.name,): table.dead_rows for table in health.tables},
@@ -141,12 +146,12 @@ def of_tables(health: TableHealth) -> Values:
         },
         "index_bytes": {(index.name,): index.bytes for index in indexes},
         "index_bloat_bytes": {(index.name,): index.bloat_bytes for index in indexes if index.bloat_bytes is not None},
-        "oldest_snapshot_seconds": _ages(health.holders),
+        "oldest_snapshot_seconds": _snapshot_ages(health.holders),
         "oldest_snapshot_transactions": {
             (owner,): max((holder.xids or 0 for holder in health.holders if holder.owner == owner), default=0)
-            for owner in (*_OWNERS, str(HolderKind.SLOT))
+            for owner in (*_SNAPSHOT_OWNERS, str(HolderKind.SLOT))
         },
-        "replication_slots": {("active",): len(readers), ("inactive",): len(health.slots) - len(readers)},
+        "replication_slots": {("active",): len(active_slots), ("inactive",): len(health.slots) - len(active_slots)},
         "replication_slot_bytes": {(): max((slot.retained_bytes or 0 for slot in health.slots), default=0)},
         "notification_queue_ratio": {(): health.notification_queue},
         "database_connections": {(): health.connections},
@@ -154,12 +159,12 @@ def of_tables(health: TableHealth) -> Values:
     }
 
 
-def _ages(holders: Iterable[SnapshotHolder]) -> dict[tuple[str, ...], float]:
+def _snapshot_ages(holders: Iterable[SnapshotHolder]) -> dict[tuple[str, ...], float]:
     """Return the age of the oldest snapshot by owner. An owner is missing if the ages of its snapshots are unknown."""
     ages: dict[tuple[str, ...], float] = {}
-    for owner in _OWNERS:
-        mine = [holder.age_s for holder in holders if holder.owner == owner]
-        known = [age for age in mine if age is not None]
-        if known or not mine:
-            ages[owner,] = max(0.0, *known, 0.0)
+    for owner in _SNAPSHOT_OWNERS:
+        owner_ages = [holder.age_s for holder in holders if holder.owner == owner]
+        known_ages = [age for age in owner_ages if age is not None]
+        if known_ages or not owner_ages:
+            ages[owner,] = max(0.0, *known_ages, 0.0)
     return ages

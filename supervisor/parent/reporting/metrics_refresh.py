@@ -40,11 +40,11 @@ from supervisor.parent.periodic import Periodic
 from supervisor.parent.reporting.database_metrics import (
     of_failures,
     of_gates,
-    of_held,
+    of_held_compensations,
     of_queues,
     of_recent,
     of_set_aside,
-    of_stuck,
+    of_stuck_jobs,
     of_tables,
 )
 from supervisor.parent.reporting.throughput import Throughput
@@ -53,13 +53,13 @@ from supervisor.settings import Settings
 
 T = TypeVar("T")
 
-_UNLISTED_EVERY_S: Final = 30.0
+_DEPTHS_ONLY_EVERY_S: Final = 30.0
 _RECORD_EVERY_S: Final = 25.0
 _TABLES_EVERY: Final = 6
-_GOOD_FOR: Final = 3
-_AT_REST: Final = 2.5
+_TTL_INTERVALS: Final = 3
+_IDLE_SLOWDOWN: Final = 2.5
 _SLACK_S: Final = 1.0
-_OLD_S: Final = 600.0  # an older snapshot is logged
+_OLD_SNAPSHOT_S: Final = 600.0  # an older snapshot is logged
 _LOG_AGAIN_S: Final = 600.0
 
 log = get_logger("watch")
@@ -83,23 +83,23 @@ class MetricsRefresh:
     ) -> None:
         self._link = link
         self._schema = settings.schema_
-        self._every = settings.watch_every_s
+        self._every_s = settings.watch_every_s
         self._periodic = periodic
-        self._facts = facts
+        self._gauges = facts
         self._tally = tally
-        self._listed = listed
+        self._serves_metrics = listed
         self._idle = idle
         self._feature_gauges = feature_gauges
-        self._now_awake = asyncio.Event()
+        self._wakeup = asyncio.Event()
         self._now = now
         self._read_at = {"queues": now(), "tables": now()}
         self._tables_due = 0.0
-        self._unlisted_due = 0.0
+        self._depths_only_due = 0.0
         self._record_due = 0.0
         self._may_have_jobs = False
-        self._cheap: set[str] = set()
-        self._repeats = LogThrottle(_LOG_AGAIN_S)
-        facts.ask(self._ages)
+        self._cheap_figures: set[str] = set()
+        self._log_throttle = LogThrottle(_LOG_AGAIN_S)
+        facts.ask(self._age_gauges)
 
     async def run(self) -> None:
         """Refresh until cancelled."""
@@ -107,14 +107,16 @@ class MetricsRefresh:
             await asyncio.to_thread(self._tally.take)
             await self._periodic.run(self._tally.write, "tally")
             self._may_have_jobs |= not self._idle.resting
-            if self._listed:
-                await self._periodic.run(self._queues, "watch")
+            if self._serves_metrics:
+                await self._periodic.run(self._refresh_queues, "watch")
                 if self._now() >= self._tables_due:
-                    await self._periodic.run(self._tables, "watch")
-            elif self._now() >= self._unlisted_due and self._may_have_jobs:
-                await self._periodic.run(self._for_others, "watch")
-            self._now_awake.clear()
-            await self._idle.wait(self._now_awake, self._every * random.uniform(0.9, 1.1), self._every * _AT_REST)
+                    await self._periodic.run(self._refresh_tables, "watch")
+            elif self._now() >= self._depths_only_due and self._may_have_jobs:
+                await self._periodic.run(self._refresh_depths_only, "watch")
+            self._wakeup.clear()
+            await self._idle.wait(
+                self._wakeup, self._every_s * random.uniform(0.9, 1.1), self._every_s * _IDLE_SLOWDOWN
+            )
 
     async def finish(self) -> None:
         """Write the final counts at shutdown. Raises what Link.call does."""
@@ -123,57 +125,57 @@ class MetricsRefresh:
 
     async def _figure(self, figure: SharedFigure[T], every_s: float) -> tuple[T, float]:
         """Return another supervisor's shared result and its age in seconds, or count if it is our turn."""
-        call, schema, was_cheap = self._link.call, self._schema, figure.name in self._cheap
+        call, schema, was_cheap = self._link.call, self._schema, figure.name in self._cheap_figures
         if not was_cheap and (shared := await call(lambda conn: figure.shared_or_turn(conn, schema, every_s))):
             return shared
-        counted = await call(lambda conn: figure.count(conn, schema))
-        costly = figure.is_costly(counted)
+        value = await call(lambda conn: figure.count(conn, schema))
+        costly = figure.is_costly(value)
         if costly or not was_cheap:
-            self._cheap.discard(figure.name)
-            await call(lambda conn: figure.share(conn, schema, counted, _GOOD_FOR * every_s + _SLACK_S))
+            self._cheap_figures.discard(figure.name)
+            await call(lambda conn: figure.share(conn, schema, value, _TTL_INTERVALS * every_s + _SLACK_S))
         if not costly:
-            self._cheap.add(figure.name)
-        return counted, 0.0
+            self._cheap_figures.add(figure.name)
+        return value, 0.0
 
-    async def _depths(self) -> tuple[Depths, float]:
+    async def _read_depths(self) -> tuple[Depths, float]:
         """Return the queue depths as `_figure` does, and record them in the backlog history."""
-        found, age_s = await self._figure(DEPTHS, self._every)
-        if self._now() >= self._record_due and any(depth.due for depth in found.queues):
+        depths, age_s = await self._figure(DEPTHS, self._every_s)
+        if self._now() >= self._record_due and any(depth.due for depth in depths.queues):
             self._record_due = self._now() + _RECORD_EVERY_S
-            await self._link.call(lambda conn: backlog_sql.record(conn, self._schema, found.queues, age_s))
-        return found, age_s
+            await self._link.call(lambda conn: backlog_sql.record(conn, self._schema, depths.queues, age_s))
+        return depths, age_s
 
-    async def _for_others(self) -> None:
-        found, _ = await self._depths()
+    async def _refresh_depths_only(self) -> None:
+        depths, _ = await self._read_depths()
         # A supervisor whose workers all hang also appears idle, while the backlog grows.
-        self._may_have_jobs = any(depth.due or depth.running for depth in found.queues)
-        if DEPTHS.name in self._cheap:
-            self._unlisted_due = self._now() + _UNLISTED_EVERY_S
+        self._may_have_jobs = any(depth.due or depth.running for depth in depths.queues)
+        if DEPTHS.name in self._cheap_figures:
+            self._depths_only_due = self._now() + _DEPTHS_ONLY_EVERY_S
 
-    async def _queues(self) -> None:
-        found, age_s = await self._depths()
-        outbox, _ = await self._figure(OUTBOX, self._every)
-        values = {**of_queues(found), **of_outbox(outbox)}
+    async def _refresh_queues(self) -> None:
+        depths, age_s = await self._read_depths()
+        outbox, _ = await self._figure(OUTBOX, self._every_s)
+        values = {**of_queues(depths), **of_outbox(outbox)}
         values |= of_recent(await self._link.call(lambda conn: run_stats.recent_events(conn, self._schema)))
         if self._feature_gauges is not None:
-            values |= await self._feature_gauges(found)
-        self._put("queues", values, self._every, age_s)
+            values |= await self._feature_gauges(depths)
+        self._publish("queues", values, self._every_s, age_s)
 
-    async def _tables(self) -> None:
-        found = await self._link.call(lambda conn: health_sql.table_health(conn, self._schema))
-        waiting, age_s = await self._figure(GATES, self._every * _TABLES_EVERY)
-        failures, _ = await self._figure(FAILURES, self._every * _TABLES_EVERY)
+    async def _refresh_tables(self) -> None:
+        health = await self._link.call(lambda conn: health_sql.table_health(conn, self._schema))
+        gates, age_s = await self._figure(GATES, self._every_s * _TABLES_EVERY)
+        failures, _ = await self._figure(FAILURES, self._every_s * _TABLES_EVERY)
         stuck = await self._link.call(lambda conn: stuck_sql.stuck_jobs_async(conn, self._schema))
         held = await self._link.call(lambda conn: rows(conn, self._schema, "held_compensations", limit=MOST_HELD))
-        now = datetime.fromtimestamp(found.server_now, UTC)
-        values = {**of_tables(found), **of_gates(waiting), **of_failures(failures, now), **of_stuck(stuck)}
+        now = datetime.fromtimestamp(health.server_now, UTC)
+        values = {**of_tables(health), **of_gates(gates), **of_failures(failures, now), **of_stuck_jobs(stuck)}
         values |= of_set_aside(await self._link.call(lambda conn: set_aside_sql.items(conn, self._schema)))
-        values |= of_held(HeldCompensations(*row) for row in held)
-        self._put("tables", values, self._every * _TABLES_EVERY, age_s)
-        self._tables_due = self._now() + self._every * (_TABLES_EVERY - 0.5)
-        oldest = found.oldest
-        if oldest is not None and (oldest.age_s or 0.0) > _OLD_S:
-            self._repeats.tell(
+        values |= of_held_compensations(HeldCompensations(*row) for row in held)
+        self._publish("tables", values, self._every_s * _TABLES_EVERY, age_s)
+        self._tables_due = self._now() + self._every_s * (_TABLES_EVERY - 0.5)
+        oldest = health.oldest
+        if oldest is not None and (oldest.age_s or 0.0) > _OLD_SNAPSHOT_S:
+            self._log_throttle.tell(
                 log.warning,
                 "snapshot.old",
                 age_s=round(oldest.age_s or 0.0),
@@ -186,11 +188,11 @@ class MetricsRefresh:
                 remedy="check what it is doing, then end it with pg_terminate_backend or ROLLBACK PREPARED",
             )
 
-    def _put(self, figures: str, values: Values, every_s: float, age_s: float) -> None:
+    def _publish(self, figures: str, values: Values, every_s: float, age_s: float) -> None:
         self._read_at[figures] = self._now() - age_s
-        self._facts.put(figures, values, good_for_s=_GOOD_FOR * every_s + _SLACK_S)
+        self._gauges.put(figures, values, good_for_s=_TTL_INTERVALS * every_s + _SLACK_S)
 
-    def _ages(self) -> Values:
-        if not self._listed:
+    def _age_gauges(self) -> Values:
+        if not self._serves_metrics:
             return {}
         return {"refresh_age_seconds": {(figures,): self._now() - at for figures, at in self._read_at.items()}}

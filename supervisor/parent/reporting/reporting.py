@@ -19,7 +19,7 @@ from supervisor.parent.health import ServiceState
 from supervisor.parent.reporting.metrics_refresh import MetricsRefresh
 from supervisor.parent.reporting.runfile import RunFile
 from supervisor.parent.reporting.running_jobs import RunningJobsReport
-from supervisor.parent.reporting.service_metrics import of_service
+from supervisor.parent.reporting.service_metrics import service_gauges
 from supervisor.parent.reporting.throughput import Throughput, counted_runs
 from supervisor.parent.workers.workers import Workers
 from supervisor.runtime.health_server import HealthServer
@@ -36,7 +36,7 @@ class Reporting:
         self._runfile = RunFile(settings.run_dir)
         self._names = {"name": settings.name, "database": settings.database_name}
         gauges = metrics.Gauges()
-        gauges.ask(lambda: of_service(common.health, renewed_at=workers.leases.renewed_at))
+        gauges.ask(lambda: service_gauges(common.health, renewed_at=workers.leases.renewed_at))
         self._server: HealthServer | None = None
         if settings.health_port is not None:
             self._server = HealthServer(
@@ -64,7 +64,7 @@ class Reporting:
         self._running_jobs = RunningJobsReport(
             common.links, settings, periodic=common.periodic, fleet=workers.fleet, clock=common.clock
         )
-        dispatch.notifications.on_look.add(self._running_jobs.looked_at)
+        dispatch.notifications.on_look.add(self._running_jobs.watch_for)
 
     @property
     def port(self) -> int | None:
@@ -81,13 +81,13 @@ class Reporting:
         self._background.start("showing", self._running_jobs.run)
         self._background.start("watch", self._refresh.run)
 
-    def say_state(self, state: ServiceState) -> None:
+    def publish_state(self, state: ServiceState) -> None:
         """Publish the supervisor's new *state*."""
         self._common.health.set_state(state)
         self._runfile.write(state=str(state), **self._names, health_port=self.port)
         self._dispatch.heartbeat.beat_now()  # `supervisor status` reads it from the database
 
-    def say_drained(self) -> None:
+    def publish_drained(self) -> None:
         """Report that the drain has finished. The process keeps running until it is asked to exit."""
         self._runfile.write(state="drained", **self._names)
         self._dispatch.heartbeat.beat_now()

@@ -23,14 +23,14 @@ class RunFile:
         self.path = run_dir / f"parent-{os.getpid()}.json"
         self._started = started(os.getpid())
 
-    def write(self, **facts: Any) -> None:
+    def write(self, **fields: Any) -> None:
         """Write the state. Errors are ignored, since only `supervisor drain` depends on the file."""
-        whole = {"pid": os.getpid(), "started": self._started, **facts}
+        content = {"pid": os.getpid(), "started": self._started, **fields}
         with contextlib.suppress(OSError):
             self.path.parent.mkdir(parents=True, exist_ok=True)
-            fresh = self.path.with_suffix(".new")
-            fresh.write_text(json.dumps(whole))
-            fresh.replace(self.path)
+            temp_path = self.path.with_suffix(".new")
+            temp_path.write_text(json.dumps(content))
+            temp_path.replace(self.path)
 
     def remove(self) -> None:
         """Delete the file."""
@@ -40,25 +40,25 @@ class RunFile:
 
 def living(run_dir: Path) -> list[dict[str, Any]]:
     """Return the contents of the files of running parents, and delete the files of dead ones."""
-    found = []
+    parents = []
     for path in sorted(run_dir.glob("parent-*.json")):
         try:
-            facts: dict[str, Any] = json.loads(path.read_text())
-            pid, since = int(facts["pid"]), facts.get("started")
+            fields: dict[str, Any] = json.loads(path.read_text())
+            pid, recorded_start = int(fields["pid"]), fields.get("started")
         except (OSError, ValueError, KeyError, TypeError):
             continue
-        now = started(pid)
-        if now is None or (now and since and now != since):
+        actual_start = started(pid)
+        if actual_start is None or (actual_start and recorded_start and actual_start != recorded_start):
             with contextlib.suppress(OSError):
                 path.unlink()
             continue
-        found.append(facts)
-    return found
+        parents.append(fields)
+    return parents
 
 
 def state_of(run_dir: Path, parent: Mapping[str, Any]) -> str | None:
     """Return the state of *parent*, which is one of `living`, or None if it is gone."""
-    for facts in living(run_dir):
-        if facts["pid"] == parent["pid"] and facts.get("started") == parent.get("started"):
-            return str(facts.get("state"))
+    for fields in living(run_dir):
+        if fields["pid"] == parent["pid"] and fields.get("started") == parent.get("started"):
+            return str(fields.get("state"))
     return None

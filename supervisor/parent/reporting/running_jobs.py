@@ -25,9 +25,9 @@ from supervisor.runtime.clock import DbClock
 from supervisor.runtime.pauses import wait_at_most
 from supervisor.settings import Settings
 
-LOOKED_AT_EVERY_S: Final = 1.0
-_LONGEST_LOOK_S: Final = 60.0
-_MOST_JOBS: Final = 100
+WATCHED_EVERY_S: Final = 1.0
+_MAX_WATCH_S: Final = 60.0
+_MAX_JOBS: Final = 100
 
 
 class RunningJobsReport:
@@ -39,36 +39,36 @@ class RunningJobsReport:
         self._periodic = periodic
         self._fleet = fleet
         self._clock = clock
-        self._looked_at_until = 0.0
-        self._now = asyncio.Event()
+        self._watched_until = 0.0
+        self._wakeup = asyncio.Event()
 
-    def looked_at(self, seconds: float) -> None:
+    def watch_for(self, seconds: float) -> None:
         """Report once a second for the next *seconds*, because someone is watching."""
         now = time.monotonic()
-        if now >= self._looked_at_until:
-            self._now.set()
-        self._looked_at_until = max(self._looked_at_until, now + min(max(0.0, seconds), _LONGEST_LOOK_S))
+        if now >= self._watched_until:
+            self._wakeup.set()
+        self._watched_until = max(self._watched_until, now + min(max(0.0, seconds), _MAX_WATCH_S))
 
     async def run(self) -> None:
         """Write until cancelled."""
         while True:
-            self._now.clear()
+            self._wakeup.clear()
             await self._periodic.run(self._write, "showing")
             # Always pause between two writes: they go to the same database as the jobs.
-            await asyncio.sleep(min(LOOKED_AT_EVERY_S, self._settings.renew_every_s))
-            if time.monotonic() >= self._looked_at_until:
-                await wait_at_most(self._now, max(0.0, self._settings.renew_every_s - LOOKED_AT_EVERY_S))
+            await asyncio.sleep(min(WATCHED_EVERY_S, self._settings.renew_every_s))
+            if time.monotonic() >= self._watched_until:
+                await wait_at_most(self._wakeup, max(0.0, self._settings.renew_every_s - WATCHED_EVERY_S))
 
     async def _write(self) -> None:
-        doing = {
-            session: json.dumps(self._doing(worker))
+        reports = {
+            session: json.dumps(self._worker_report(worker))
             for worker in self._fleet.living()
             for session in worker.sessions()[:1]
         }
-        if doing:
-            await self._link.call(lambda conn: parent_sql.say_doing(conn, self._settings.schema_, doing))
+        if reports:
+            await self._link.call(lambda conn: parent_sql.say_doing(conn, self._settings.schema_, reports))
 
-    def _doing(self, worker: WorkerProcess) -> dict[str, object]:
+    def _worker_report(self, worker: WorkerProcess) -> dict[str, object]:
         started = [entry for entry in worker.board.started() if not entry.torn]
         started.sort(key=lambda entry: entry.started_ns)
         return {
@@ -85,6 +85,6 @@ class RunningJobsReport:
                     "started": round(self._clock.to_database(entry.started_ns / 1e9), 3),
                     "phase": "started",
                 }
-                for entry in started[:_MOST_JOBS]
+                for entry in started[:_MAX_JOBS]
             ],
         }

@@ -12,13 +12,13 @@ from supervisor.parent.health import Degraded, HealthState
 from supervisor.runtime.version import VERSION
 
 
-def of_service(health: HealthState, *, renewed_at: float) -> Values:
+def service_gauges(health: HealthState, *, renewed_at: float) -> Values:
     """Return the supervisor's gauges. *renewed_at* is when leases were last renewed, in monotonic seconds."""
     degraded, lateness = health.degraded(), health.lateness
     return {
         "build_info": {(VERSION,): 1},
         "ready": {(): int(health.ready()[0])},
-        "degraded": {(str(what),): int(what in degraded) for what in Degraded},
+        "degraded": {(str(condition),): int(condition in degraded) for condition in Degraded},
         "database_up": {(): int(Degraded.DATABASE_UNREACHABLE not in degraded)},
         "lease_renewal_age_seconds": {(): time.monotonic() - renewed_at},
         "part_success_age_seconds": {(part,): age for part, age in lateness.since_success().items()},

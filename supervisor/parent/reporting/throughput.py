@@ -31,7 +31,7 @@ from supervisor.db.queries.worker import Connection
 from supervisor.errors import DatabaseUnavailable
 from supervisor.runtime.clock import DbClock
 
-MOST_KEPT: Final = 5_000
+MOST_KEPT: Final = 5_000  # the maximum number of buffered rows
 _ROUNDING: Final = 1e-6  # float sums vary by less than this with the order in which files are read
 
 # The tally counts all of these uncharged requeues as "released".
@@ -45,36 +45,36 @@ _Rows: TypeAlias = dict[tuple[int, str, str], Stats]  # by minute, queue and kin
 
 def counted_runs(directory: Path) -> dict[Figure, float]:
     """Return the totals in the metrics files in *directory*, since the supervisor started."""
-    found: dict[Figure, float] = defaultdict(float)
+    totals: dict[Figure, float] = defaultdict(float)
 
     def read(name: str, *labels: str) -> ItemsView[tuple[str, ...], float]:
         return metrics.totals(directory, f"supervisor_{name}", "queue", *labels).items()
 
     for (queue, kind, outcome), count in read("jobs_total", "kind", "outcome"):
-        found[queue, kind, "end", outcome] = count
+        totals[queue, kind, "end", outcome] = count
         if outcome == "interrupted":
-            found[queue, kind, "rare", "interruptions"] = count
+            totals[queue, kind, "rare", "interruptions"] = count
     for (signal,), count in metrics.totals(directory, "supervisor_crashes_total", "signal").items():
-        found["", signal, "rare", "crashes"] = count
+        totals["", signal, "rare", "crashes"] = count
     for event in ("reaped", "leases_lost", "unknown_kinds", "log_lines_dropped"):
-        found["", "", "rare", event] = sum(metrics.totals(directory, f"supervisor_{event}_total").values())
+        totals["", "", "rare", event] = sum(metrics.totals(directory, f"supervisor_{event}_total").values())
     for (queue,), count in read("released_total"):
-        found[queue, metrics.OTHER, "end", "released"] += count
-    for what in ("run", "wait"):
-        for (queue, kind, bound), count in read(f"job_{what}_seconds_bucket", "kind", "le"):
-            found[queue, kind, what, bound] = count
-        for (queue, kind), seconds in read(f"job_{what}_seconds_sum", "kind"):
-            found[queue, kind, what, "sum"] = seconds
-    return found
+        totals[queue, metrics.OTHER, "end", "released"] += count
+    for category in ("run", "wait"):
+        for (queue, kind, bound), count in read(f"job_{category}_seconds_bucket", "kind", "le"):
+            totals[queue, kind, category, bound] = count
+        for (queue, kind), seconds in read(f"job_{category}_seconds_sum", "kind"):
+            totals[queue, kind, category, "sum"] = seconds
+    return totals
 
 
-def _as_stats(what: str, part: str, amount: float) -> Stats:
-    if what == "rare":
-        return Stats(rare={part: round(amount)})
-    if what == "end":
-        return Stats({_EVENTS.get(part, part): round(amount)})
-    times = Times(amount) if part == "sum" else Times(buckets={float(part): round(amount)})
-    return Stats(run=times) if what == "run" else Stats(wait=times)
+def _as_stats(category: str, label: str, amount: float) -> Stats:
+    if category == "rare":
+        return Stats(rare={label: round(amount)})
+    if category == "end":
+        return Stats({_EVENTS.get(label, label): round(amount)})
+    times = Times(amount) if label == "sum" else Times(buckets={float(label): round(amount)})
+    return Stats(run=times) if category == "run" else Stats(wait=times)
 
 
 class Throughput:
@@ -94,37 +94,37 @@ class Throughput:
         self._totals = totals
         self._clock = clock
         self._name = name
-        self._seen: dict[Figure, float] = {}
-        self._kept: _Rows = {}
-        self._unsure: tuple[str, _Rows] | None = None
+        self._last_totals: dict[Figure, float] = {}
+        self._kept: _Rows = {}  # the buffer of counts that are not written yet
+        self._in_doubt: tuple[str, _Rows] | None = None
 
     def take(self) -> None:
         """Buffer the counters' increase since the last call."""
         minute = int(self._clock.now()) // MINUTE_S * MINUTE_S
         rows: _Rows = defaultdict(Stats)
         for figure, total in self._totals().items():
-            grown = total - self._seen.get(figure, 0.0)
-            if grown > _ROUNDING:
-                self._seen[figure] = total
-                queue, kind, what, part = figure
-                rows[minute, queue, kind] += _as_stats(what, part, grown)
-        self._keep(rows)
+            increase = total - self._last_totals.get(figure, 0.0)
+            if increase > _ROUNDING:
+                self._last_totals[figure] = total
+                queue, kind, category, label = figure
+                rows[minute, queue, kind] += _as_stats(category, label, increase)
+        self._add_to_buffer(rows)
 
-    def _keep(self, rows: _Rows) -> None:
+    def _add_to_buffer(self, rows: _Rows) -> None:
         for row, stats in rows.items():
             self._kept[row] = self._kept.get(row, Stats()) + stats
         if len(self._kept) > MOST_KEPT:
             older = sorted(self._kept)[: len(self._kept) // 2]
-            last = older[-1][0]
+            merged_minute = older[-1][0]
             for row in older:
-                merged = (last, *row[1:])
+                merged = (merged_minute, *row[1:])
                 self._kept[merged] = self._kept.pop(row) + self._kept.get(merged, Stats())
 
     async def write(self) -> None:
         """Add the counts to the tables. Raises DatabaseUnavailable or DatabaseError; then they are kept."""
-        if self._unsure is not None:
-            await self._resolve()
-        if self._unsure is not None or not self._kept:
+        if self._in_doubt is not None:
+            await self._resolve_in_doubt()
+        if self._in_doubt is not None or not self._kept:
             return
         rows, self._kept = self._kept, {}
         xid: str | None = None
@@ -146,18 +146,18 @@ class Throughput:
         except BaseException as error:
             refused = not isinstance(error, DatabaseUnavailable) and isinstance(error, Exception)
             if refused or xid is None:
-                self._keep(rows)
+                self._add_to_buffer(rows)
             else:
-                self._unsure = (xid, rows)
+                self._in_doubt = (xid, rows)
             raise
 
-    async def _resolve(self) -> None:
+    async def _resolve_in_doubt(self) -> None:
         """Find out whether the transaction whose reply was lost has committed."""
-        assert self._unsure is not None
-        xid, rows = self._unsure
-        fate = await self._link.call(lambda conn: parent_sql.transaction_fate(conn, self._schema, xid))
-        if fate == "in progress":
+        assert self._in_doubt is not None
+        xid, rows = self._in_doubt
+        status = await self._link.call(lambda conn: parent_sql.transaction_fate(conn, self._schema, xid))
+        if status == "in progress":
             return
-        self._unsure = None
-        if fate == "aborted":
-            self._keep(rows)
+        self._in_doubt = None
+        if status == "aborted":
+            self._add_to_buffer(rows)

@@ -24,7 +24,7 @@ from supervisor.parent.workers.processes.side_process import SideProcess
 from supervisor.parent.workers.recovery.leases import Leases
 from supervisor.runtime.log import dropped_lines
 from supervisor.runtime.platform import marks
-from supervisor.runtime.platform.processes import reap_strangers
+from supervisor.runtime.platform.processes import reap_orphans
 from supervisor.settings import Settings
 
 _EVERY_S: Final = 0.5
@@ -32,7 +32,7 @@ _STALE_S: Final = 2.0  # an event loop that has not run for this long counts as 
 
 
 class Housekeeping:
-    """The periodic check of the child processes. *on_idle* is called while any worker is hungry, and *on_look*
+    """The periodic check of the child processes. *on_idle* is called while any worker is hungry, and *on_check*
     at each check.
     """
 
@@ -46,7 +46,7 @@ class Housekeeping:
         companion: CompanionProcess,
         leases: Leases,
         on_idle: Callable[[], None],
-        on_look: Callable[[], None],
+        on_check: Callable[[], None],
     ) -> None:
         self._settings = settings
         self._fleet = fleet
@@ -55,19 +55,19 @@ class Housekeeping:
         self._companion = companion
         self._leases = leases
         self._on_idle = on_idle
-        self._on_look = on_look
-        self._turned_at = time.monotonic()
-        self._dropped = 0
+        self._on_check = on_check
+        self._last_tick_at = time.monotonic()
+        self._dropped_lines = 0
 
     async def run(self) -> None:
         """Check until cancelled."""
         while True:
-            self._look()
-            planned = time.monotonic() + _EVERY_S
+            self._check()
+            wake_at = time.monotonic() + _EVERY_S
             await asyncio.sleep(_EVERY_S)
-            metrics().loop_lag_seconds.observe(max(0.0, time.monotonic() - planned))
+            metrics().loop_lag_seconds.observe(max(0.0, time.monotonic() - wake_at))
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         self._health.tick()
         ready = self._fleet.ready()
         self._health.set_workers(ready=len(ready), total=self._settings.processes)
@@ -76,33 +76,33 @@ class Housekeeping:
         if any(worker.hungry for worker in ready):
             self._on_idle()
         self._fleet.recycle()
-        self._on_look()
-        self._fleet.keep_limits(database_away=Degraded.DATABASE_UNREACHABLE in self._health.facts.degraded)
-        others = (self._fleet.spawner_pid, self._companion.pid, *(process.pid for process in self._side_processes))
-        reap_strangers({worker.pid for worker in self._fleet.living()} | {pid for pid in others if pid})
+        self._on_check()
+        self._fleet.kill_stuck_workers(database_away=Degraded.DATABASE_UNREACHABLE in self._health.facts.degraded)
+        other_pids = (self._fleet.spawner_pid, self._companion.pid, *(process.pid for process in self._side_processes))
+        reap_orphans({worker.pid for worker in self._fleet.living()} | {pid for pid in other_pids if pid})
         marks.way().forget_ended()
-        missing = dropped_lines() - self._dropped
-        if missing:
-            self._dropped += missing
-            metrics().log_lines_dropped.inc(missing)
-        self._see()
+        newly_dropped = dropped_lines() - self._dropped_lines
+        if newly_dropped:
+            self._dropped_lines += newly_dropped
+            metrics().log_lines_dropped.inc(newly_dropped)
+        self._record_health()
 
-    def _see(self) -> None:
+    def _record_health(self) -> None:
         """Record the health of the parts that do not record it themselves."""
         lateness, now = self._health.lateness, time.monotonic()
         boards = [worker.board.read_header() for worker in self._fleet.ready()]
-        turning = [board for board in boards if now - board.tick_ns / 1e9 < _STALE_S]
-        self._turned_at = max([self._turned_at, *(board.tick_ns / 1e9 for board in boards)])
-        lateness.see("workers", bool(turning), self._turned_at)
-        if turning:  # a stalled worker tells us nothing about the database
-            owed_ns = [board.owed_ns for board in turning]
+        responsive = [board for board in boards if now - board.tick_ns / 1e9 < _STALE_S]
+        self._last_tick_at = max([self._last_tick_at, *(board.tick_ns / 1e9 for board in boards)])
+        lateness.observe("workers", bool(responsive), self._last_tick_at)
+        if responsive:  # a stalled worker tells us nothing about the database
+            waiting_since_ns = [board.owed_ns for board in responsive]
             claim_fault = max(worker.board.claim_fault for worker in self._fleet.ready())
-            lateness.see("claims", not all(owed_ns), max(owed_ns) / 1e9, claim_fault)
+            lateness.observe("claims", not all(waiting_since_ns), max(waiting_since_ns) / 1e9, claim_fault)
         pool_fault = max((worker.board.pool_fault for worker in self._fleet.living()), default="")
-        lateness.see("pools", not pool_fault, fault=pool_fault)
+        lateness.observe("pools", not pool_fault, fault=pool_fault)
         next_renewal_at = self._leases.renewed_at + 2 * self._settings.renew_every_s
-        lateness.see("renew", now < next_renewal_at, next_renewal_at)
+        lateness.observe("renew", now < next_renewal_at, next_renewal_at)
         if self._settings.wake:
-            lateness.see("listen", self._health.listening)
+            lateness.observe("listen", self._health.listening)
         for process in self._side_processes:
-            lateness.see(process.what, process.pid is not None)
+            lateness.observe(process.what, process.pid is not None)

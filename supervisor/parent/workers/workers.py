@@ -53,7 +53,7 @@ from supervisor.runtime.this_worker import RunOptions
 from supervisor.wire.messages import Ready, Wake
 from supervisor.wire.worker_config import Role, WorkerConfig
 
-_FOR_TRACES: Final = ("opentelemetry.sdk.trace.export",)  # imported once, before the fork
+_TRACING_MODULES: Final = ("opentelemetry.sdk.trace.export",)  # imported once, before the fork
 
 
 class Workers:
@@ -68,12 +68,12 @@ class Workers:
         self._background = BackgroundTasks()
         self.on_idle: Callbacks[[]] = Callbacks()
         """Called regularly while some worker has nothing to do."""
-        self.on_look: Callbacks[[]] = Callbacks()
+        self.on_check: Callbacks[[]] = Callbacks()
         """Called twice a second."""
         spawner = (ForkServer if can_fork() else Spare)(
             settings.modules,
             str(common.metrics_dir),
-            () if settings.traces == "off" else _FOR_TRACES,
+            () if settings.traces == "off" else _TRACING_MODULES,
             RunOptions(
                 settings.log_level,
                 settings.processes * (settings.celery_threads or 1),
@@ -104,33 +104,33 @@ class Workers:
         IsolatedAftermath(self.fleet, self.extras.processes, common.metrics_dir)
         self.quarantines = SharedQuarantine(common, self.extras.quarantine, applies=lambda: room.limit > 0)
         self.suspects = SuspectTurns(self.fleet, self.extras, self.slots, settings.processes)
-        self.extras.on_suspects_turn.add(self.suspects.turn_came)
-        self.fleet.on_ready.add(self._ready)
+        self.extras.on_suspects_turn.add(self.suspects.skipped_are_due)
+        self.fleet.on_ready.add(self._on_worker_ready)
         self.fleet.may_retire = self._may_retire
         self.fleet.recycling.has_memory = lambda: room.free_bytes() - room.reserved_bytes() > room.worker_bytes()
-        self.on_look.add(self.extras.look)
+        self.on_check.add(self.extras.check)
         self.lost_claims = LostClaims(common.lease_link, settings, common.id)
         self.dashboard, self.roles = side_processes(settings, common.database_url, str(common.metrics_dir))
         self._companion = CompanionProcess(spawner, self.fleet.entries, common.health)
         self._companion_imports = settings.celery is not None and isinstance(spawner, Spare)
         self.fleet.on_companion_wanted.add(self._start_companion)
-        self.fleet.on_gone.add(self._gone)
+        self.fleet.on_gone.add(self._on_worker_exit)
 
     # ---- lifecycle
 
     def start(self) -> None:
-        """Start the monitoring tasks. The processes themselves start with `fill`."""
+        """Start the monitoring tasks. The processes themselves start with `start_processes`."""
         common, fleet, start = self._common, self.fleet, self._background.start
         unstarted = UnstartedJobs(common.links, common.settings, periodic=common.periodic, kinds=common.kinds)
         housekeeping = Housekeeping(
             common.settings,
             fleet=fleet,
             health=common.health,
-            side_processes=self._beside(),
+            side_processes=self._side_processes(),
             companion=self._companion,
             leases=self.leases,
             on_idle=self.on_idle,
-            on_look=self.on_look,
+            on_check=self.on_check,
         )
         start("leases", self.leases.run, longest_pause_s=common.settings.renew_every_s / 10)
         start("house", housekeeping.run)
@@ -142,7 +142,7 @@ class Workers:
         start("memory", MemoryWatch(fleet.living).run)
         start("memory", RunMemoryWatch(fleet).run)
 
-    def fill(self) -> None:
+    def start_processes(self) -> None:
         """Start every worker, the relay and the consumer."""
         self.fleet.start()
         if self._companion_imports:  # it need not wait until a worker has finished the same import
@@ -160,11 +160,11 @@ class Workers:
         """Stop the monitoring tasks. Recoveries of dead workers continue."""
         await self._background.stop()
 
-    async def stop_beside(self) -> None:
+    async def stop_side_processes(self) -> None:
         """Stop the companion, the dashboard, the relay and the consumer."""
-        await asyncio.gather(self._companion.stop(), *(process.stop() for process in self._beside()))
+        await asyncio.gather(self._companion.stop(), *(process.stop() for process in self._side_processes()))
 
-    def _beside(self) -> list[SideProcess]:
+    def _side_processes(self) -> list[SideProcess]:
         return [*self.roles, *([self.dashboard] if self.dashboard else [])]
 
     # ---- callbacks
@@ -172,9 +172,9 @@ class Workers:
     def waits_report(self) -> dict[str, object]:
         """What the heartbeat says about why jobs wait."""
         failures, waits, obstacle = self.room.failures, self.extras.waits(), self.suspects.obstacle
-        with_room = Bottleneck.SUSPECTS if obstacle else next(iter(waits.values()), Bottleneck.NONE)
+        fallback = Bottleneck.SUSPECTS if obstacle else next(iter(waits.values()), Bottleneck.NONE)
         return {
-            "bottlenecks": [(worker.board.bottleneck or with_room).name.lower() for worker in self.fleet.ready()],
+            "bottlenecks": [(worker.board.bottleneck or fallback).name.lower() for worker in self.fleet.ready()],
             "kinds_wait": {kind: cause.name.lower() for kind, cause in waits.items()},
             "suspects_wait": obstacle,
             "start_failure": clean((failures.recent or self.extras.processes.hook_failures.recent)[:500]),
@@ -187,16 +187,16 @@ class Workers:
         if self._handlers is None:
             return {}
         settings, slots = self._common.settings, self._common.settings.processes * self.slots.count
-        found: dict[str, dict[str, float]] = {
+        capacities: dict[str, dict[str, float]] = {
             kind: {"calls": settings.processes} for kind in self._handlers.main_thread_kinds
         }
         for needs in self._handlers.isolated:
             calls = min(slots, settings.isolated_workers, needs.max_processes or slots)
             start_s = 0.0 if needs.reuses else round(self.extras.processes.last_start_s, 2)
-            found[needs.kind] = {"calls": calls, "start_s": start_s, "is_isolated": True}
+            capacities[needs.kind] = {"calls": calls, "start_s": start_s, "is_isolated": True}
         for kind, size in self._handlers.batches.items():
-            found.setdefault(kind, {"calls": slots})["batch"] = size
-        return found
+            capacities.setdefault(kind, {"calls": slots})["batch"] = size
+        return capacities
 
     def _may_retire(self) -> bool:
         # A replacement that fails would call off the deadline of the old worker each time.
@@ -207,15 +207,15 @@ class Workers:
             self.extras.placement.free_memory("the replacement of a worker")
         return not self.room.shortage(is_first=is_first)
 
-    def _ready(self, _: WorkerProcess, message: Ready) -> None:
+    def _on_worker_ready(self, _: WorkerProcess, message: Ready) -> None:
         self._handlers = message
         if message.isolated:
             self.suspects.are_isolated = self._suspects_are_isolated
 
     async def _suspects_are_isolated(self) -> bool:
         kinds = await self._common.links.call(lambda conn: suspect_kinds(conn, self._common.schema))
-        own = kinds.difference(self._common.kinds.skipped)
-        return not self.room.failures.has_given_up and own <= self.extras.placement.isolated.keys()
+        own_kinds = kinds.difference(self._common.kinds.skipped)
+        return not self.room.failures.has_given_up and own_kinds <= self.extras.placement.isolated.keys()
 
     def _config(self, number: int) -> WorkerConfig:
         common = self._common
@@ -235,7 +235,7 @@ class Workers:
     def _start_companion(self) -> None:
         self._companion.start(replace(self._config(self._common.settings.processes), is_companion=True))
 
-    def _gone(self, worker: WorkerProcess) -> None:
+    def _on_worker_exit(self, worker: WorkerProcess) -> None:
         self.lost_claims.gone(worker, worker.board.read_header())
 
     def _session_closed(self, holder: LeaseHolder, session: int) -> None:

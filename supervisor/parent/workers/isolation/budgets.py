@@ -39,11 +39,11 @@ class Budgets:
         self._processes = processes
         self._room = room
         self._entries = entries
-        self._sizes: dict[str, int] = {}  # of a new isolated process, by pool
+        self._process_bytes: dict[str, int] = {}  # of a new isolated process, by pool
         self._alone_s = _SUSPECTS_ALONE_S
         self._suspect_gone_at = 0.0
-        processes.on_ready.add(self._ready)
-        processes.on_gone.add(self._gone)
+        processes.on_ready.add(self._on_extra_ready)
+        processes.on_gone.add(self._on_extra_exit)
 
     def current(self, priorities: Mapping[str, int], *, automatic: bool) -> Budget:
         """The budget, whose processes are in the order of `ExtraProcesses.all`.
@@ -53,13 +53,15 @@ class Budgets:
             automatic: Whether to measure the headroom for automatic workers.
         """
         room, extras, now = self._room, self._processes.all, time.monotonic()
-        if (free := room.free_bytes()) < math.inf:
-            usual = room.worker_bytes()
-            larger = sum(max(0, self._sizes.get(extra.pool, 0) - usual) for extra in extras if extra.is_starting)
-            free -= room.reserved_bytes() + larger
-        are_long = all(self._has_run_long(extra, now) for extra in extras if extra.role is Role.SUSPECT)
-        processes = tuple(self._describe(extra, priorities, now, suspects_share=are_long) for extra in extras)
-        budget = Budget(processes, self._settings.isolated_workers, free, room.starts_left(), room.cores)
+        if (free_bytes := room.free_bytes()) < math.inf:
+            usual_bytes = room.worker_bytes()
+            excess_bytes = sum(
+                max(0, self._process_bytes.get(extra.pool, 0) - usual_bytes) for extra in extras if extra.is_starting
+            )
+            free_bytes -= room.reserved_bytes() + excess_bytes
+        suspects_are_long = all(self._has_run_long(extra, now) for extra in extras if extra.role is Role.SUSPECT)
+        processes = tuple(self._describe(extra, priorities, now, suspects_share=suspects_are_long) for extra in extras)
+        budget = Budget(processes, self._settings.isolated_workers, free_bytes, room.starts_left(), room.cores)
         budget.promised = frozenset(index for index, extra in enumerate(extras) if extra.is_starting and extra.calls)
         if automatic:
             budget.headroom = room.spare()
@@ -85,8 +87,8 @@ class Budgets:
             return need
         return need._replace(
             run_bytes=(needs.max_memory_mb or 0) * 2**20,
-            process_bytes=self._sizes.get(pool) or room.worker_bytes(),
-            is_measured=pool in self._sizes or not needs.has_lazy_hooks,
+            process_bytes=self._process_bytes.get(pool) or room.worker_bytes(),
+            is_measured=pool in self._process_bytes or not needs.has_lazy_hooks,
         )
 
     def _describe(
@@ -94,25 +96,32 @@ class Budgets:
     ) -> PoolProcess:
         is_open, is_starting = extra.is_open, extra.is_starting
         if is_open and is_starting:
-            use = Activity.STARTING
+            activity = Activity.STARTING
+        elif extra.calls:
+            activity = Activity.BUSY
         else:
-            use = Activity.BUSY if extra.calls else Activity.IDLE if is_open else Activity.EXITING
-        priority, loading = (
-            priorities.get(extra.pool, extra.priority),
-            extra.loading if is_starting else Loading.NOTHING,
-        )
+            activity = Activity.IDLE if is_open else Activity.EXITING
+        priority = priorities.get(extra.pool, extra.priority)
+        loading = extra.loading if is_starting else Loading.NOTHING
         process = PoolProcess(
-            extra.pool, use, now - extra.used_at, extra.role, extra.reuses, priority, loading, is_closed=not is_open
+            extra.pool,
+            activity,
+            now - extra.used_at,
+            extra.role,
+            extra.reuses,
+            priority,
+            loading,
+            is_closed=not is_open,
         )
         if extra.role is Role.ISOLATED:
             return process
         calls, max_jobs = extra.calls.values(), self._settings.max_jobs
-        process = process._replace(kinds=tuple(asked.needs.kind for asked in calls))
+        process = process._replace(kinds=tuple(hand_over.needs.kind for hand_over in calls))
         is_blocked = extra.worker is not None and extra.worker.blocked_since is not None
-        if is_blocked or any(asked.call.main_thread for asked in calls):
+        if is_blocked or any(hand_over.call.main_thread for hand_over in calls):
             return process
         if extra.role is Role.QUARANTINE:  # large batches fill a scoreboard before they fill the slots
-            jobs = sum(len(asked.call.runs) for asked in calls)
+            jobs = sum(len(hand_over.call.runs) for hand_over in calls)
             return process._replace(takes=extra.takes, entries=self._entries - jobs)
         if suspects_share and (max_jobs is None or extra.jobs < max_jobs):
             return process._replace(takes=SMALL_BOARD, entries=SMALL_BOARD - len(calls))
@@ -121,19 +130,19 @@ class Budgets:
     def _has_run_long(self, extra: Extra, now: float) -> bool:
         if extra.worker is None or extra.is_leaving or extra.unanswered:
             return False
-        started = [entry.started_ns / 1e9 for entry in extra.worker.board.started()]
-        return len(started) >= max(1, len(extra.calls)) and now - max(started) >= self._alone_s
+        start_times = [entry.started_ns / 1e9 for entry in extra.worker.board.started()]
+        return len(start_times) >= max(1, len(extra.calls)) and now - max(start_times) >= self._alone_s
 
-    def _ready(self, extra: Extra, worker: WorkerProcess) -> None:
+    def _on_extra_ready(self, extra: Extra, worker: WorkerProcess) -> None:
         if extra.role is Role.ISOLATED:
-            self._sizes[extra.pool] = self._room.worker_bytes([worker])
+            self._process_bytes[extra.pool] = self._room.worker_bytes([worker])
         elif (
             self._processes.of(Role.SUSPECT) == [extra]
             and time.monotonic() - self._suspect_gone_at > _FORGET_SUSPECTS_S
         ):
             self._alone_s = _SUSPECTS_ALONE_S
 
-    def _gone(self, extra: Extra) -> None:
+    def _on_extra_exit(self, extra: Extra) -> None:
         if extra.role is Role.SUSPECT:
             self._suspect_gone_at = time.monotonic()
             if len(extra.calls) > 1:

@@ -32,7 +32,7 @@ from supervisor.runtime.platform.cgroup import usable_cpus
 from supervisor.wire.messages import Isolate, Isolated
 from supervisor.wire.worker_config import Role
 
-_ANSWER_S: Final = 0.5  # a worker that takes longer has no free slot, so another one is asked too
+_ANSWER_TIMEOUT_S: Final = 0.5  # a worker that takes longer has no free slot, so another one is asked too
 _REPORTED_FOR_S: Final = 15.0  # sweeps and polls report due suspects more often than this
 _RISK_PAUSE_S: Final = 0.1
 
@@ -46,12 +46,12 @@ class SuspectTurns:
         self._fleet = fleet
         self._extras = extras
         self._slots = slots
-        self._most_emptied = max(1, processes // 2)
-        self._most_at_risk = max(1, processes // 4)
-        self._most_starting = usable_cpus()
+        self._max_emptied_workers = max(1, processes // 2)
+        self._max_at_risk = max(1, processes // 4)
+        self._max_starting = usable_cpus()
         self._obstacle = ""
         self._reported_at = float("-inf")
-        self._due = False
+        self._may_be_due = False
         self._awaits_check = False
         self._at_risk = False
         self._are_isolated: bool | None = False  # None until the database has answered
@@ -59,13 +59,13 @@ class SuspectTurns:
         """If some kinds are isolated, this asks whether all due suspects are. They need no automatic worker."""
         self._turn_came_at = float("-inf")
         self._recheck = asyncio.Event()
-        self._asked: dict[WorkerProcess, tuple[Isolate, float]] = {}
-        self._repeats = LogThrottle(600.0)
+        self._pending_requests: dict[WorkerProcess, tuple[Isolate, float]] = {}
+        self._log_throttle = LogThrottle(600.0)
         fleet.on_suspects.add(lambda seconds: asyncio.get_running_loop().call_later(seconds, self.due))
-        fleet.on_isolated.add(self._answered)
-        fleet.on_gone.add(lambda worker: self._asked.pop(worker, None))
-        fleet.on_extra_ready.add(lambda _: self._ask())
-        extras.on_room.add(self._ask)
+        fleet.on_isolated.add(self._handle_answer)
+        fleet.on_gone.add(lambda worker: self._pending_requests.pop(worker, None))
+        fleet.on_extra_ready.add(lambda _: self._request_next_suspect())
+        extras.on_room.add(self._request_next_suspect)
 
     @property
     def obstacle(self) -> str:
@@ -84,38 +84,41 @@ class SuspectTurns:
             await self._recheck.wait()
             self._recheck.clear()
             await periodic.run(check, "suspects")
-            if self._extras.loans.suspects or self._asked or self._awaits_check:  # the next one may be held back
-                self._ask()
+            # The next one may be held back.
+            if self._extras.loans.suspects or self._pending_requests or self._awaits_check:
+                self._request_next_suspect()
             await asyncio.sleep(_RISK_PAUSE_S)
 
     def due(self) -> None:
         """Have a worker claim a suspect when possible, because some may be due."""
-        self._due = self._at_risk = True  # until the database says otherwise
+        self._may_be_due = self._at_risk = True  # until the database says otherwise
         self._are_isolated = False if self.are_isolated is None else None
         self._reported_at = time.monotonic()
         self._recheck.set()
-        self._ask()
+        self._request_next_suspect()
 
-    def turn_came(self) -> None:
+    def skipped_are_due(self) -> None:
         """Like `due`, for suspects that claims have skipped so far, including any claim that is under way."""
         self._turn_came_at = time.monotonic()
         self.due()
 
     def idle(self, worker: WorkerProcess) -> None:
         """Note that *worker* has found no more jobs, so a suspect would delay none."""
-        if self._due and worker.hungry:
-            self._ask()
+        if self._may_be_due and worker.hungry:
+            self._request_next_suspect()
 
-    def _ask(self) -> None:
+    def _request_next_suspect(self) -> None:
         extras, now = self._extras, time.monotonic()
         self._obstacle, self._awaits_check = "", False
-        if not self._due or any(now - since < _ANSWER_S for _, since in self._asked.values()):
+        if not self._may_be_due:
             return
-        if self._at_risk and extras.loans.suspects + len(self._asked) >= self._most_at_risk:
+        if any(now - sent_at < _ANSWER_TIMEOUT_S for _, sent_at in self._pending_requests.values()):
+            return
+        if self._at_risk and extras.loans.suspects + len(self._pending_requests) >= self._max_at_risk:
             self._obstacle = "they take turns, because the loss of another machine would make one of them dead"
             return
         running, slots = extras.count(Role.SUSPECT), self._slots.count
-        if running and not extras.awaits_suspect and self._fleet.starting >= self._most_starting:
+        if running and not extras.awaits_suspect and self._fleet.starting >= self._max_starting:
             return  # another start would delay the others, including the replacement of the crashed worker
         shortage = None if self._are_isolated or extras.awaits_suspect else extras.shortage(is_first=not running)
         if shortage is not None and self._are_isolated is None:
@@ -124,34 +127,37 @@ class SuspectTurns:
         if slots > 1 and shortage is not None and (running or extras.make_room()):
             self._obstacle = shortage
             return
-        here = slots == 1 or shortage is not None
-        if here and sum(asked.here for asked, _ in self._asked.values()) >= self._most_emptied:
+        in_regular_worker = slots == 1 or shortage is not None
+        emptied_workers = sum(request.here for request, _ in self._pending_requests.values())
+        if in_regular_worker and emptied_workers >= self._max_emptied_workers:
             return
-        allowed = slots if extras.suspects_are_long else suspects_allowed(slots)
-        able = [
+        max_suspects = slots if extras.suspects_are_long else suspects_allowed(slots)
+        candidates = [
             worker
             for worker in self._fleet.ready()
-            if worker not in self._asked and not worker.retiring and extras.loans.suspects_of(worker.number) < allowed
+            if worker not in self._pending_requests
+            and not worker.retiring
+            and extras.loans.suspects_of(worker.number) < max_suspects
         ]
-        if not able:
+        if not candidates:
             self._obstacle = "other suspects use their share of SUPERVISOR_CONCURRENCY"
             return
-        worker = min(able, key=lambda worker: worker.load + extras.loans.lent_by(worker.number))
-        if here and slots > 1:
-            self._repeats.tell(
+        worker = min(candidates, key=lambda worker: worker.load + extras.loans.lent_by(worker.number))
+        if in_regular_worker and slots > 1:
+            self._log_throttle.tell(
                 log.warning,
                 "suspects.no_room",
                 slot=worker.number,
                 reason=f"jobs must run alone after a crash, but no extra worker can start: {shortage}",
                 did="letting this worker finish its jobs, and running them there one at a time",
             )
-        self._asked[worker] = Isolate(here), now
-        worker.tell(Isolate(here))
+        self._pending_requests[worker] = Isolate(in_regular_worker), now
+        worker.tell(Isolate(in_regular_worker))
 
-    def _answered(self, worker: WorkerProcess, answer: Isolated) -> None:
-        asked, since = self._asked.pop(worker, (Isolate(True), 0.0))
+    def _handle_answer(self, worker: WorkerProcess, answer: Isolated) -> None:
+        request, sent_at = self._pending_requests.pop(worker, (Isolate(True), 0.0))
         self._reported_at = float("-inf")  # that may have been the last one
-        if not answer.found and self._turn_came_at < since:
-            self._due = False
-        elif not (answer.found and asked.here):
-            self._ask()
+        if not answer.found and self._turn_came_at < sent_at:
+            self._may_be_due = False
+        elif not (answer.found and request.here):
+            self._request_next_suspect()

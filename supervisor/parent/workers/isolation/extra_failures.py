@@ -19,8 +19,8 @@ from supervisor.runtime.log import get_logger
 from supervisor.runtime.pauses import Pauses
 
 _PAUSE_S: Final = (1.0, 30.0)
-_GIVEN_UP_S: Final = (60.0, 3600.0)
-_PASSING_FAILURES: Final = 5
+_GIVEN_UP_PAUSE_S: Final = (60.0, 3600.0)
+_MAX_TRANSIENT_FAILURES: Final = 5
 
 log = get_logger("fleet")
 
@@ -29,11 +29,11 @@ class ExtraFailures:
     """The failed starts of one supervisor's extra workers, since the last one that succeeded."""
 
     def __init__(self) -> None:
-        self._pauses, self._long_pauses = Pauses(*_PAUSE_S), Pauses(*_GIVEN_UP_S)
+        self._pauses, self._long_pauses = Pauses(*_PAUSE_S), Pauses(*_GIVEN_UP_PAUSE_S)
         self._paused_until = float("-inf")
         self._count = 0
         self._gave_up = False
-        self._can_work = False
+        self._hooks_have_worked = False
         self._reason = ""
 
     @property
@@ -42,9 +42,9 @@ class ExtraFailures:
         return time.monotonic() < self._paused_until
 
     @property
-    def may_pass(self) -> bool:
+    def may_be_transient(self) -> bool:
         """Whether quarantined kinds should wait for the end of the pause."""
-        return self.paused and (self._can_work or self._count <= _PASSING_FAILURES)
+        return self.paused and (self._hooks_have_worked or self._count <= _MAX_TRANSIENT_FAILURES)
 
     @property
     def has_given_up(self) -> bool:
@@ -54,25 +54,30 @@ class ExtraFailures:
     @property
     def recent(self) -> str:
         """Why the last start has failed. Empty if one has succeeded since, or none has been needed for a while."""
-        return self._reason if time.monotonic() < self._paused_until + _GIVEN_UP_S[0] else ""
+        return self._reason if time.monotonic() < self._paused_until + _GIVEN_UP_PAUSE_S[0] else ""
 
     def started(self, *, regular_are_ready: bool) -> None:
         """Note that an extra worker is ready."""
-        self._can_work |= regular_are_ready
+        self._hooks_have_worked |= regular_are_ready
         self._count, self._gave_up, self._reason = 0, False, ""
         self._pauses.reset()
         self._long_pauses.reset()
 
     def regular_started(self) -> None:
         """Note that the start hooks have worked in a regular worker."""
-        self._can_work &= not self.paused
+        self._hooks_have_worked &= not self.paused
 
     def failed(self, reason: str, *, in_application: bool, regular_are_ready: bool) -> None:
         """Pause, because an extra worker could not start."""
         if self.paused:
             return  # several were started at once
         self._count, self._reason = self._count + 1, reason
-        gives_up = in_application and regular_are_ready and not self._can_work and self._count > _PASSING_FAILURES
+        gives_up = (
+            in_application
+            and regular_are_ready
+            and not self._hooks_have_worked
+            and self._count > _MAX_TRANSIENT_FAILURES
+        )
         self._paused_until = time.monotonic() + (self._long_pauses if gives_up else self._pauses).next_s()
         if self._count == 1:
             log.warning(
@@ -109,7 +114,7 @@ class HookFailures:
     @property
     def recent(self) -> str:
         """Like `ExtraFailures.recent`."""
-        is_recent = any(time.monotonic() < until + _GIVEN_UP_S[0] for until in self._paused_until.values())
+        is_recent = any(time.monotonic() < until + _GIVEN_UP_PAUSE_S[0] for until in self._paused_until.values())
         return self._reason if is_recent else ""
 
     def pauses(self, handler: str) -> bool:

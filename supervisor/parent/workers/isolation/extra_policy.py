@@ -68,8 +68,8 @@ class Decision(Enum):
     AWAIT_RETRY = auto()  # the last start has failed
 
 
-_SOON: Final = frozenset({Decision.START, Decision.EVICT, Decision.AWAIT_PROCESS, Decision.AWAIT_EXIT})
-_SLOW: Final = (Loading.SLOW_COMPUTING, Loading.SLOW_WAITING)
+_PROCESS_COMES_SOON: Final = frozenset({Decision.START, Decision.EVICT, Decision.AWAIT_PROCESS, Decision.AWAIT_EXIT})
+_SLOW_LOADING: Final = (Loading.SLOW_COMPUTING, Loading.SLOW_WAITING)
 
 
 class Headroom(NamedTuple):
@@ -152,18 +152,18 @@ class KindRoom(NamedTuple):
     is_paced: bool = False
 
 
-def shortage(spare: Headroom, *, is_first: bool) -> str | None:
+def shortage(headroom: Headroom, *, is_first: bool) -> str | None:
     """Why an automatic extra worker may not start, or None if it may.
 
     Only one that *is_first* for its purpose may take the last place. It may also use reserved memory, because its jobs
     would otherwise use that memory in a regular worker.
     """
-    wanted = 1 if is_first else 2
-    if spare.places < wanted:
+    workers_needed = 1 if is_first else 2
+    if headroom.places < workers_needed:
         return "SUPERVISOR_EXTRA_WORKERS allows no more"
-    if spare.connections < wanted * CONNECTIONS:
+    if headroom.connections < workers_needed * CONNECTIONS:
         return "the other workers use the supervisor's database connections"
-    if spare.memory - (0 if is_first else spare.reserved) < wanted:
+    if headroom.memory - (0 if is_first else headroom.reserved) < workers_needed:
         return LACKS_MEMORY
     return None
 
@@ -194,22 +194,24 @@ class Budget:
         """Decide for the next call in line. For RUN and EVICT, the number is the index of the process."""
         pool = self._pool(need)
         # The process that was used last goes first, so that the surplus ones become idle for long enough to exit.
-        own = next(iter(self._unpromised(pool, Activity.IDLE) or self._unpromised(pool, Activity.STARTING)), None)
-        obstacle = self._obstacle(need, pool, own)
-        if obstacle is None and own is not None:
+        available = self._unpromised(pool, Activity.IDLE) or self._unpromised(pool, Activity.STARTING)
+        own_index = available[0] if available else None
+        obstacle = self._obstacle(need, pool, own_index)
+        if obstacle is None and own_index is not None:
             self.free_bytes -= need.run_bytes
-            self.promised |= {own}
-            if self.processes[own].use is Activity.IDLE:
-                return Decision.RUN, own
-            return Decision.AWAIT_HOOK if self.processes[own].loading in _SLOW else Decision.AWAIT_PROCESS, own
+            self.promised |= {own_index}
+            if self.processes[own_index].use is Activity.IDLE:
+                return Decision.RUN, own_index
+            is_slow = self.processes[own_index].loading in _SLOW_LOADING
+            return Decision.AWAIT_HOOK if is_slow else Decision.AWAIT_PROCESS, own_index
         decision = obstacle or self._turn_to_start(need, pool)
         if decision is not Decision.START and (shared := self.shared(need)) is not None:
             return Decision.RUN, shared
         if obstacle is None:
             self.starts -= decision is Decision.START
-            self._add(need)
+            self._add_starting_process(need)
         elif need.role is Role.ISOLATED and obstacle is not Decision.AWAIT_RETRY:
-            return self._replace(need, pool, own, obstacle)
+            return self._replace(need, pool, own_index, obstacle)
         return decision, 0
 
     def started_ahead(self, needs: Iterable[RunNeed]) -> None:
@@ -217,14 +219,14 @@ class Budget:
         promised = self.promised
         for need in needs:
             self.starts -= 1
-            self._add(need._replace(run_bytes=0))
+            self._add_starting_process(need._replace(run_bytes=0))
         self.promised = promised
 
     def shared(self, need: RunNeed) -> int | None:
         """The busy process that a call may join: the one with the fewest calls, and then the least work to lose."""
-        able = [index for index in self._pool(need) if self.processes[index].room_for(need)]
+        candidates = [index for index in self._pool(need) if self.processes[index].room_for(need)]
         return min(
-            able, key=lambda index: (len(self.processes[index].kinds), self.processes[index].for_s), default=None
+            candidates, key=lambda index: (len(self.processes[index].kinds), self.processes[index].for_s), default=None
         )
 
     def offer(self, need: RunNeed, slots: int) -> KindRoom:
@@ -233,20 +235,22 @@ class Budget:
         One call may be claimed to wait for a new process. The others stay in the queue meanwhile, so that rates space
         their starts, and they can still be replaced.
         """
-        trial, pool = replace(self), [self.processes[index] for index in self._pool(need)]
+        trial = replace(self)
+        pool = [self.processes[index] for index in self._pool(need)]
         is_starting = any(process.use is Activity.STARTING for process in pool)
         if need.role is Role.QUARANTINE:
-            calls, decision = sum(process.room_for(need) for process in pool), trial.assign(need)[0]
+            calls = sum(process.room_for(need) for process in pool)
+            decision = trial.assign(need)[0]
             is_paced = any(process.entries > 0 and process.use is not Activity.STARTING for process in pool)
-            coming = slots if is_paced or is_starting or decision in _SOON else 0
+            coming = slots if is_paced or is_starting or decision in _PROCESS_COMES_SOON else 0
         else:
             calls, is_paced = 0, False
             while (decision := trial.assign(need)[0]) is Decision.RUN:
                 calls += 1
-            coming = 1 + trial._further_runs(need) if decision in _SOON else 0
-        if not is_paced and any(process.loading in _SLOW for process in pool):
+            coming = 1 + trial._further_runs(need) if decision in _PROCESS_COMES_SOON else 0
+        if not is_paced and any(process.loading in _SLOW_LOADING for process in pool):
             coming = 0
-        if not calls and not is_starting and decision in _SOON and decision is not Decision.AWAIT_EXIT:
+        if not calls and not is_starting and decision in _PROCESS_COMES_SOON and decision is not Decision.AWAIT_EXIT:
             return KindRoom(1, max(0, coming - 1), decision, is_paced)
         return KindRoom(calls, coming, decision, is_paced)
 
@@ -259,27 +263,32 @@ class Budget:
         def cost(index: int) -> tuple[bool, bool, bool, int]:
             process = self.processes[index]
             is_busy = process.use is not Activity.IDLE
-            return is_busy and process.for_s >= _LONG_CALL_S, self._is_last_warm(process), is_busy, -self._size(process)
+            return (
+                is_busy and process.for_s >= _LONG_CALL_S,
+                self._is_last_warm(process),
+                is_busy,
+                -self._pool_size(process),
+            )
 
         still_open = [index for index in indexes if not self.processes[index].is_closed]
         chosen = min(still_open, key=cost, default=None)  # the oldest among equals
         return None if chosen is None or (len(still_open) < len(indexes) and cost(chosen)[0]) else chosen
 
-    def _obstacle(self, need: RunNeed, pool: list[int], own: int | None) -> Decision | None:
-        """What keeps a call from using its *own* process, or a new one."""
-        if own is None and need.is_paused:
+    def _obstacle(self, need: RunNeed, pool: list[int], own_index: int | None) -> Decision | None:
+        """What keeps a call from using the process at *own_index*, or a new one."""
+        if own_index is None and need.is_paused:
             return Decision.AWAIT_RETRY
-        if own is None and need.max_processes is not None and len(pool) >= need.max_processes:
+        if own_index is None and need.max_processes is not None and len(pool) >= need.max_processes:
             return Decision.AWAIT_OWN_PLACE
         if need.role is not Role.ISOLATED:
-            lacking = shortage(self.headroom, is_first=not pool) if own is None else None
-            return (
-                None if lacking is None else Decision.AWAIT_MEMORY if lacking == LACKS_MEMORY else Decision.AWAIT_PLACE
-            )
-        others = len(self._with_role(Role.ISOLATED)) - (own is not None)
-        if own is None and others >= self.limit:
+            reason = shortage(self.headroom, is_first=not pool) if own_index is None else None
+            if reason is None:
+                return None
+            return Decision.AWAIT_MEMORY if reason == LACKS_MEMORY else Decision.AWAIT_PLACE
+        others = len(self._with_role(Role.ISOLATED)) - (own_index is not None)
+        if own_index is None and others >= self.limit:
             return Decision.AWAIT_PLACE
-        cost = need.run_bytes + (need.process_bytes if own is None else 0)
+        cost = need.run_bytes + (need.process_bytes if own_index is None else 0)
         return Decision.AWAIT_MEMORY if cost > self.free_bytes and (others or self.yields_memory) else None
 
     def _turn_to_start(self, need: RunNeed, pool: list[int]) -> Decision:
@@ -292,24 +301,28 @@ class Budget:
             if process.loading is not Loading.NOTHING and (process.loading is not Loading.SLOW_WAITING or index in pool)
         ]
         one_at_a_time = need.role is Role.QUARANTINE or not need.is_measured
-        follows = one_at_a_time and any(self.processes[index].use is Activity.STARTING for index in pool)
-        if follows or len(loading) >= self.cores:
-            return Decision.AWAIT_HOOK if any(state in _SLOW for state in loading) else Decision.AWAIT_PROCESS
+        awaits_previous_start = one_at_a_time and any(self.processes[index].use is Activity.STARTING for index in pool)
+        if awaits_previous_start or len(loading) >= self.cores:
+            return Decision.AWAIT_HOOK if any(state in _SLOW_LOADING for state in loading) else Decision.AWAIT_PROCESS
         return Decision.START if self.starts > 0 else Decision.AWAIT_PROCESS
 
-    def _replace(self, need: RunNeed, pool: list[int], own: int | None, obstacle: Decision) -> tuple[Decision, int]:
+    def _replace(
+        self, need: RunNeed, pool: list[int], own_index: int | None, obstacle: Decision
+    ) -> tuple[Decision, int]:
         """Give an isolated run the room of a process that is exiting, or can be evicted."""
         at_own_limit = obstacle is Decision.AWAIT_OWN_PLACE
-        others = pool if at_own_limit else [index for index in self._with_role(Role.ISOLATED) if index != own]
+        others = pool if at_own_limit else [index for index in self._with_role(Role.ISOLATED) if index != own_index]
         exiting = self._unpromised(others, Activity.EXITING)
-        victim = exiting[0] if exiting else None if at_own_limit else self._victim(need, pool, others)
+        if at_own_limit and not exiting:
+            return obstacle, 0
+        victim = exiting[0] if exiting else self._victim(need, pool, others)
         if victim is None:
             return obstacle, 0
-        if own is None:
-            self._add(need)
+        if own_index is None:
+            self._add_starting_process(need)
         else:
             self.free_bytes -= need.run_bytes
-        self.promised |= {victim} if own is None else {victim, own}
+        self.promised |= {victim} if own_index is None else {victim, own_index}
         leaving = self.processes[victim]._replace(use=Activity.EXITING, is_closed=True)
         self.processes = (*self.processes[:victim], leaving, *self.processes[victim + 1 :])
         return Decision.AWAIT_EXIT if exiting else Decision.EVICT, victim
@@ -320,14 +333,16 @@ class Budget:
         for index in idle:
             process = self.processes[index]
             # Two busy pools of one priority even out, and do not keep replacing each other's processes.
-            outranks = (need.priority, len(pool) + 1) < (process.priority, self._size(process))
+            outranks = (need.priority, len(pool) + 1) < (process.priority, self._pool_size(process))
             if (not is_served or outranks or process.for_s >= _UNWANTED_S) and not self._is_last_warm(process):
                 return index
         if is_served or not idle:
             return None
-        rest = [self.processes[index] for index in others if index not in idle]
-        expects_one = any(process.for_s < _LONG_CALL_S and not self._is_last_warm(process) for process in rest)
-        return None if expects_one else idle[0]
+        not_idle = [self.processes[index] for index in others if index not in idle]
+        expects_free_process = any(
+            process.for_s < _LONG_CALL_S and not self._is_last_warm(process) for process in not_idle
+        )
+        return None if expects_free_process else idle[0]
 
     def _further_runs(self, need: RunNeed) -> int:
         """For how many more runs processes can be found at most, without waiting for the end of a run."""
@@ -343,7 +358,7 @@ class Budget:
             runs = min(runs, int(self.free_bytes // max(1, need.run_bytes + need.process_bytes)))
         return max(0, runs)
 
-    def _add(self, need: RunNeed) -> None:
+    def _add_starting_process(self, need: RunNeed) -> None:
         self.free_bytes -= need.run_bytes + need.process_bytes
         self.promised |= {len(self.processes)}
         loading = Loading.EXPECTED if need.loads else Loading.NOTHING
@@ -361,7 +376,7 @@ class Budget:
     def _with_role(self, role: Role) -> list[int]:
         return [index for index, process in enumerate(self.processes) if process.role is role]
 
-    def _size(self, process: PoolProcess) -> int:
+    def _pool_size(self, process: PoolProcess) -> int:
         """How many processes of the same pool have started and stay."""
         return sum(
             (other.role, other.pool) == (process.role, process.pool)
@@ -370,11 +385,11 @@ class Budget:
         )
 
     def _is_last_warm(self, process: PoolProcess) -> bool:
-        return process.is_warm and not process.is_closed and self._size(process) == 1
+        return process.is_warm and not process.is_closed and self._pool_size(process) == 1
 
     def _unpromised(self, among: Iterable[int], use: Activity) -> list[int]:
-        found = [index for index in among if self.processes[index].use is use and index not in self.promised]
-        return sorted(found, key=lambda index: self.processes[index].for_s)
+        indexes = [index for index in among if self.processes[index].use is use and index not in self.promised]
+        return sorted(indexes, key=lambda index: self.processes[index].for_s)
 
 
 def most_quarantine_workers(regular: int) -> int:

@@ -39,7 +39,7 @@ class Request(NamedTuple):
     """A call for which the worker *origin* has waited since a monotonic time."""
 
     origin: WorkerProcess
-    asked: HandOver
+    hand_over: HandOver
     since: float
 
 
@@ -100,8 +100,8 @@ class ExtraProcesses:
         self.hook_failures = HookFailures()
         self.on_ready: Callbacks[[Extra, WorkerProcess]] = Callbacks()
         self.on_gone: Callbacks[[Extra]] = Callbacks()
-        fleet.on_extra_ready.add(self._ready)
-        fleet.on_gone.add(self._gone)
+        fleet.on_extra_ready.add(self._on_worker_ready)
+        fleet.on_gone.add(self._on_worker_exit)
 
     def of(self, role: Role) -> list[Extra]:
         """The workers with *role* that exist or are being started, the oldest first."""
@@ -134,14 +134,17 @@ class ExtraProcesses:
 
     def give(self, extra: Extra, request: Request) -> None:
         """Have *extra* take over a call, as soon as it is ready."""
-        asked = request.asked
-        extra.calls[asked.call.key], extra.unanswered[asked.call.key] = asked, request
-        extra.jobs += len(asked.call.runs)
-        extra.used_at, extra.last_kind, extra.priority = time.monotonic(), asked.needs.handler, asked.priority
+        hand_over = request.hand_over
+        extra.calls[hand_over.call.key] = hand_over
+        extra.unanswered[hand_over.call.key] = request
+        extra.jobs += len(hand_over.call.runs)
+        extra.used_at = time.monotonic()
+        extra.last_kind = hand_over.needs.handler
+        extra.priority = hand_over.priority
         if extra.worker is not None and not extra.is_starting:
             if extra.role is Role.ISOLATED:
-                extra.worker.memory.begin_run(asked.needs.max_memory_mb)
-            extra.worker.tell(TakeOver(asked.call, asked.session))
+                extra.worker.memory.begin_run(hand_over.needs.max_memory_mb)
+            extra.worker.tell(TakeOver(hand_over.call, hand_over.session))
 
     def call_ended(self, extra: Extra, worker: WorkerProcess, key: CallKey) -> None:
         """Note the end of a call, and close *extra* unless it is fit for another."""
@@ -153,7 +156,7 @@ class ExtraProcesses:
             stays = (
                 takes_next_suspect(start_s=extra.start_s, ran_s=ran_s) if extra.role is Role.SUSPECT else extra.reuses
             )
-            extra.closed = extra.closed or not stays or self._is_worn_out(extra, worker)
+            extra.closed = extra.closed or not stays or self._needs_recycling(extra, worker)
             worker.memory.end_run()
         if extra.closed:
             self.close(extra)
@@ -170,7 +173,7 @@ class ExtraProcesses:
             if extra.worker is not None and extra.is_open and not extra.calls and not extra.is_starting:
                 idle_s = time.monotonic() - extra.used_at
                 if idle_s > (_REUSED_IDLE_S if extra.reuses else _IDLE_S[extra.role]) or (
-                    extra.reuses and extra.jobs and self._is_worn_out(extra, extra.worker)
+                    extra.reuses and extra.jobs and self._needs_recycling(extra, extra.worker)
                 ):
                     self.close(extra)
 
@@ -181,11 +184,11 @@ class ExtraProcesses:
             if worker is not None and worker.in_lazy_hook and time.monotonic() - worker.hook_began > _SLOW_HOOK_S:
                 extra.loading = Loading.SLOW_COMPUTING if is_computing(worker.pid) else Loading.SLOW_WAITING
 
-    def _is_worn_out(self, extra: Extra, worker: WorkerProcess) -> bool:
+    def _needs_recycling(self, extra: Extra, worker: WorkerProcess) -> bool:
         settings = self._settings
         if settings.max_jobs is not None and extra.jobs >= settings.max_jobs:
             reason = "max_jobs"
-        elif settings.max_age_s and time.monotonic() - worker.born > settings.max_age_s:
+        elif settings.max_age_s and time.monotonic() - worker.started_at > settings.max_age_s:
             reason = "max_age"
         elif settings.max_rss_mb is not None and worker.grown_mb > settings.max_rss_mb:
             reason = "max_rss"
@@ -196,20 +199,20 @@ class ExtraProcesses:
         log.info("extra_worker.recycling", pid=worker.pid, kind=extra.last_kind, reason=reason, jobs=extra.jobs)
         return True
 
-    def _ready(self, worker: WorkerProcess) -> None:
+    def _on_worker_ready(self, worker: WorkerProcess) -> None:
         if (extra := self.find(worker)) is not None:
             extra.used_at = time.monotonic()
-            extra.start_s = extra.used_at - worker.born
+            extra.start_s = extra.used_at - worker.started_at
             if extra.role is Role.ISOLATED and not extra.reuses:
                 self.last_start_s = extra.start_s
             self.hook_failures.started(extra.handler)
             for request in extra.unanswered.values():
-                worker.tell(TakeOver(request.asked.call, request.asked.session))
+                worker.tell(TakeOver(request.hand_over.call, request.hand_over.session))
             if extra.closed:
                 self.close(extra)
             self.on_ready(extra, worker)
 
-    def _gone(self, worker: WorkerProcess) -> None:
+    def _on_worker_exit(self, worker: WorkerProcess) -> None:
         if (extra := self.find(worker)) is not None:
             # After the other callbacks, which may quarantine its kind or pause further starts.
             asyncio.get_running_loop().call_soon(self._remove, extra)

@@ -19,7 +19,7 @@ from supervisor.settings import Settings
 from supervisor.wire.worker_config import Role
 
 _MIB: Final = 2**20
-_OWN_BYTES: Final = 32 * _MIB  # the pages that a fork soon copies, and a margin for its job
+_WORKER_OVERHEAD_BYTES: Final = 32 * _MIB  # the pages that a fork soon copies, and a margin for its job
 _PARENT_CONNECTIONS: Final = 7
 _WORKER_CONNECTIONS: Final = 3  # in addition to its pool
 _NO_LIMIT_FOR_S: Final = 5.0  # a limit is rarely added to a running container
@@ -41,8 +41,8 @@ class ExtraRoom:
         fleet.on_ready.add(lambda *_: self.failures.regular_started())
         fleet.on_extra_ready.add(lambda _: self.failures.started(regular_are_ready=self._regular_are_ready()))
         fleet.on_extra_failed.add(
-            lambda reason, own: self.failures.failed(
-                reason, in_application=own, regular_are_ready=self._regular_are_ready()
+            lambda reason, in_application: self.failures.failed(
+                reason, in_application=in_application, regular_are_ready=self._regular_are_ready()
             )
         )
 
@@ -66,20 +66,21 @@ class ExtraRoom:
         """What is left for automatic extra workers."""
         settings, fleet = self._settings, self._fleet
         automatic = [role for role in fleet.extra_roles() if role is not Role.ISOLATED]
-        pool = settings.concurrency if settings.pool_size == "auto" else settings.pool_size
-        each = _WORKER_CONNECTIONS + max(pool, settings.least_pool_size)
+        pool_size = settings.concurrency if settings.pool_size == "auto" else settings.pool_size
+        per_worker = _WORKER_CONNECTIONS + max(pool_size, settings.least_pool_size)
         # Regular workers that are starting, and extra workers, count with what they are about to open.
         used = self._parent_connections() + settings.processes + CONNECTIONS * len(automatic)
         for worker in fleet.living():
-            opened = min(each, worker.board.connections)  # one with more uses two pools, which the formula counts twice
+            # One with more uses two pools, which the formula counts twice.
+            opened = min(per_worker, worker.board.connections)
             if worker.role is not Role.ISOLATED:
                 used += max(0, opened - (1 if worker.role is Role.REGULAR else CONNECTIONS))
-        allowed = _PARENT_CONNECTIONS + settings.processes * each
-        spare = Headroom(self.limit - len(automatic), allowed - used, self.free_bytes())
-        if spare.memory == math.inf:
-            return spare
+        allowed = _PARENT_CONNECTIONS + settings.processes * per_worker
+        headroom = Headroom(self.limit - len(automatic), allowed - used, self.free_bytes())
+        if headroom.memory == math.inf:
+            return headroom
         size = self.worker_bytes()
-        return spare._replace(memory=spare.memory / size, reserved=self.reserved_bytes() / size)
+        return headroom._replace(memory=headroom.memory / size, reserved=self.reserved_bytes() / size)
 
     def isolated_would_free_enough(self) -> bool:
         """Whether an automatic worker would have memory if there were no isolated processes."""
@@ -103,8 +104,10 @@ class ExtraRoom:
         """How much more memory the running isolated jobs may take."""
         return sum(worker.memory.unused_bytes() for worker in self._fleet.living())
 
-    def worker_bytes(self, like: Iterable[WorkerProcess] = ()) -> int:
-        """The memory that a new worker takes, if it is *like* these or the regular ones."""
+    def worker_bytes(self, samples: Iterable[WorkerProcess] = ()) -> int:
+        """The memory that a new worker takes, if it is like the *samples* or the regular ones."""
         fleet = self._fleet
-        shared = resident_bytes(pid) if (pid := fleet.spawner_pid) else 0
-        return max([0, *(worker.birth_rss - shared for worker in like or fleet.ready())]) + _OWN_BYTES
+        shared_bytes = resident_bytes(pid) if (pid := fleet.spawner_pid) else 0
+        return (
+            max([0, *(worker.birth_rss - shared_bytes for worker in samples or fleet.ready())]) + _WORKER_OVERHEAD_BYTES
+        )

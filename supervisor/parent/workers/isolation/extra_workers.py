@@ -47,7 +47,7 @@ from supervisor.wire.hand_over_messages import (
 from supervisor.wire.messages import Ready
 from supervisor.wire.worker_config import Role
 
-_WAIT_S: Final = 0.5
+_SEND_BACK_AFTER_S: Final = 0.5
 _URGENT_TURN_S: Final = 2.0  # for a more urgent job to take a free process, before the suspects go on
 
 log = get_logger("fleet")
@@ -67,11 +67,11 @@ class ExtraWorkers:
     def __init__(
         self, settings: Settings, fleet: Fleet, room: ExtraRoom, slots: WorkerSlots, line: WaitingLine
     ) -> None:
-        self._regular = settings.processes
+        self._regular_count = settings.processes
         self._fleet = fleet
         self._room = room
         self._slots = slots
-        self._line = line
+        self._waiting_line = line
         self.quarantine = Quarantine(settings.quarantine_s)
         self.loans = Loans(fleet)
         self.processes = processes = ExtraProcesses(settings, fleet)
@@ -82,20 +82,20 @@ class ExtraWorkers:
         """Called when the suspects of a kind may be claimed again."""
         self.placement = CallPlacement(processes, room, Budgets(settings, processes, room, fleet.entries))
         self._offers = Offers(fleet, self.loans, self._update)
-        self._waiting: list[Request] = []
-        self._kept_apart: tuple[str, ...] = ()
+        self._waiting_requests: list[Request] = []
+        self._quarantined_kinds: tuple[str, ...] = ()
         self._suspects_wait: tuple[str, ...] = ()
         self._last_suspects: dict[str, _LastSuspect] = {}
-        self._is_stale = False
-        self._repeats = LogThrottle(600.0)
+        self._update_scheduled = False
+        self._log_throttle = LogThrottle(600.0)
         self.quarantine.on_change.add(self._update)
         line.on_read.add(self._update)
         processes.on_ready.add(lambda *_: self._update_soon())
-        processes.on_gone.add(self._gone)
-        fleet.on_hand_over.add(self._received)
+        processes.on_gone.add(self._on_extra_exit)
+        fleet.on_hand_over.add(self._handle_message)
         fleet.on_ready.add(self._regular_ready)
         fleet.on_lazy_hook_failed.add(self._lazy_hook_failed)
-        fleet.on_culprit.add(self._blame)
+        fleet.on_culprit.add(self._quarantine_culprit)
         fleet.on_unproven.add(self._narrow_down)
 
     def count(self, role: Role) -> int:
@@ -117,15 +117,15 @@ class ExtraWorkers:
     def waits(self) -> dict[str, Bottleneck]:
         """The kinds whose jobs are left in the queue for lack of an extra worker, each with the cause."""
         without_room = {kind for kind, room in self.placement.offers.items() if not room.calls}
-        return {kind: self.placement.bottleneck(kind) for kind, *_ in self._line.kinds if kind in without_room}
+        return {kind: self.placement.bottleneck(kind) for kind, *_ in self._waiting_line.kinds if kind in without_room}
 
     def make_room(self) -> bool:
         """Evict a worker, so that a suspect gets its turn. Return False if there is none to wait for."""
         return self.placement.make_room("a job that must run alone after a crash")
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Do what depends on time, or on memory and connections. Call it twice a second."""
-        self.quarantine.release_due(time.monotonic(), observed=bool(self._kept_apart))
+        self.quarantine.release_due(time.monotonic(), observed=bool(self._quarantined_kinds))
         self.processes.close_idle()
         self.processes.watch_hooks()
         self._update()
@@ -141,7 +141,7 @@ class ExtraWorkers:
         extras = self.processes.of(Role.ISOLATED)
         idle = [extra.handler for extra in extras if extra.reuses and extra.jobs and extra.is_open and not extra.calls]
         if kinds and 2 * len(idle) >= len(extras) > 0:
-            self._repeats.tell(
+            self._log_throttle.tell(
                 log.warning,
                 "isolated.processes_kept",
                 kinds=kinds[:20],
@@ -154,23 +154,25 @@ class ExtraWorkers:
 
     def _update_soon(self) -> None:
         """Update once for all the messages that have arrived together."""
-        if not self._is_stale:
-            self._is_stale = True
+        if not self._update_scheduled:
+            self._update_scheduled = True
             asyncio.get_running_loop().call_soon(self._update)
 
     def _update(self) -> None:
         """Place the calls that wait, and offer the remaining room to the regular workers."""
-        self._is_stale = False
-        self._kept_apart = self._quarantined_with_turns()
-        left = dict.fromkeys(self._waiting, False) if self._fleet.stopping else self._place()
+        self._update_scheduled = False
+        self._quarantined_kinds = self._quarantined_with_turns()
+        unplaced = dict.fromkeys(self._waiting_requests, False) if self._fleet.stopping else self._place()
         now = time.monotonic()
-        self._waiting = [
-            request for request, is_expected in left.items() if is_expected or now - request.since < _WAIT_S
+        self._waiting_requests = [
+            request
+            for request, is_expected in unplaced.items()
+            if is_expected or now - request.since < _SEND_BACK_AFTER_S
         ]
         rooms, suspects_waited = self.placement.offers, self._suspects_wait
         self._suspects_wait = self._kinds_whose_suspects_wait()
         offer = Offer(
-            self._kept_apart,
+            self._quarantined_kinds,
             {kind: room.calls for kind, room in rooms.items()},
             isolates=not self._room.failures.has_given_up,
             coming={kind: room.coming for kind, room in rooms.items() if room.coming},
@@ -178,50 +180,54 @@ class ExtraWorkers:
             suspects_wait=self._suspects_wait,
         )
         lacks_room = 0 in offer.room.values() or self._suspects_wait
-        self._line.watch(offer.room if lacks_room and not self._fleet.stopping else ())
-        self._offers.tell(offer)
-        for request in left.keys() - self._waiting:
+        self._waiting_line.watch(offer.room if lacks_room and not self._fleet.stopping else ())
+        self._offers.distribute(offer)
+        for request in unplaced.keys() - self._waiting_requests:
             self._send_back(request)
         self.loans.announce()  # after the offers, so that a worker knows of the process that is free with its slot
         if not set(suspects_waited).issubset(self._suspects_wait):
             self.on_suspects_turn()
 
     def _place(self) -> dict[Request, bool]:
-        slots = self._regular * self._slots.count
+        slots = self._regular_count * self._slots.count
         busy = sum(worker.load + self.loans.lent_by(worker.number) for worker in self._fleet.ready())
         return self.placement.place(
-            self._waiting, self._line.kinds, self._kept_apart, slots=slots, free_slots=slots - busy
+            self._waiting_requests,
+            self._waiting_line.kinds,
+            self._quarantined_kinds,
+            slots=slots,
+            free_slots=slots - busy,
         )
 
     def _kinds_whose_suspects_wait(self) -> tuple[str, ...]:
         """One suspect of an isolated kind may wait for a process. It takes turns with more urgent jobs of its kind."""
         offers, now = self.placement.offers, time.monotonic()
-        claimed = {request.asked.needs.kind for request in self._waiting if request.asked.suspect}
-        found = {
+        claimed = {request.hand_over.needs.kind for request in self._waiting_requests if request.hand_over.suspect}
+        kinds = {
             kind
             for kind, room in offers.items()
             if kind in self.placement.isolated and not room.calls
             if kind in claimed or room.decision is Decision.AWAIT_RETRY
         }
-        for kind, *_, next_priority in self._line.kinds:
+        for kind, *_, next_priority in self._waiting_line.kinds:
             if kind in offers and (last := self._last_suspects.get(kind)) is not None and next_priority < last.priority:
                 if not offers[kind].calls:
                     last.yields_until = now + _URGENT_TURN_S
                 if now < last.yields_until:
-                    found.add(kind)
-        return tuple(sorted(found))
+                    kinds.add(kind)
+        return tuple(sorted(kinds))
 
     def _quarantined_with_turns(self) -> tuple[str, ...]:
         """The quarantined kinds, except those that cannot expect an extra worker."""
         quarantined, failures = tuple(self.quarantine.causes), self._room.failures
         if failures.has_given_up:
             return tuple(kind for kind in quarantined if self.processes.hosts_of(kind))
-        if not quarantined or failures.may_pass or self.count(Role.QUARANTINE) or self.count(Role.SUSPECT):
+        if not quarantined or failures.may_be_transient or self.count(Role.QUARANTINE) or self.count(Role.SUSPECT):
             return quarantined
         reason = self.shortage(is_first=True)
         if reason is None or (reason == LACKS_MEMORY and self._memory_will_be_freed()):
             return quarantined
-        self._repeats.tell(
+        self._log_throttle.tell(
             log.warning,
             "quarantine.no_room",
             kinds=quarantined[:20],
@@ -234,8 +240,8 @@ class ExtraWorkers:
         return self._fleet.starting > 0 or self._room.isolated_would_free_enough()
 
     def _send_back(self, request: Request) -> None:
-        request.origin.tell(HandedOver(request.asked.call.key, ()))
-        self.loans.end(request.asked.call.key)
+        request.origin.tell(HandedOver(request.hand_over.call.key, ()))
+        self.loans.end(request.hand_over.call.key)
 
     # ---- what the fleet reports
 
@@ -244,7 +250,7 @@ class ExtraWorkers:
         self.placement.isolated.update((needs.kind, needs) for needs in message.isolated)
         self._update()  # at once, because the offer must arrive before the lanes
 
-    def _received(self, worker: WorkerProcess, message: HandOverMessage) -> None:
+    def _handle_message(self, worker: WorkerProcess, message: HandOverMessage) -> None:
         extra = self.processes.find(worker)
         match message:
             case HandOver(needs=needs):
@@ -256,8 +262,8 @@ class ExtraWorkers:
                         self._last_suspects[needs.kind] = _LastSuspect(message.priority, yields_until)
                 self.loans.begin(worker.number, message.call, suspect=message.suspect)
                 self._offers.used(worker, needs.kind)
-                self._line.claimed(needs.kind, len(message.call.runs))
-                self._waiting.append(Request(worker, message, time.monotonic()))
+                self._waiting_line.claimed(needs.kind, len(message.call.runs))
+                self._waiting_requests.append(Request(worker, message, time.monotonic()))
                 if message.suspect:
                     self._update()  # before the next suspect is asked for
             case TookOver() if extra is not None and message.call in extra.unanswered:
@@ -265,10 +271,10 @@ class ExtraWorkers:
                 return
             case CallEnded():
                 self.loans.end(message.call)
-                if extra is not None and (asked := extra.calls.get(message.call)) is not None:
-                    self.quarantine.ran(asked.needs.kind)
+                if extra is not None and (hand_over := extra.calls.get(message.call)) is not None:
+                    self.quarantine.ran(hand_over.needs.kind)
                     self.processes.call_ended(extra, worker, message.call)
-                    if asked.suspect:
+                    if hand_over.suspect:
                         self.on_room()
             case Takes() if extra is not None:
                 extra.takes = message.calls
@@ -280,7 +286,7 @@ class ExtraWorkers:
                 pass
         self._update_soon()
 
-    def _gone(self, extra: Extra) -> None:
+    def _on_extra_exit(self, extra: Extra) -> None:
         self._update()  # before the jobs are released, so that workers do not hand them over again in vain
         for request in extra.unanswered.values():
             self._send_back(request)
@@ -292,16 +298,18 @@ class ExtraWorkers:
     def _lazy_hook_failed(self, worker: WorkerProcess, reason: str, has_timed_out: bool) -> None:
         if (extra := self.processes.find(worker)) is None or worker.start_hook is None:
             return
-        is_awaited = extra.calls or any(request.asked.needs.handler == extra.handler for request in self._waiting)
+        is_awaited = extra.calls or any(
+            request.hand_over.needs.handler == extra.handler for request in self._waiting_requests
+        )
         if has_timed_out and is_awaited:
             self.processes.hook_failures.timed_out(extra.handler, worker.start_hook.hook or "")
         else:
             self.processes.hook_failures.failed(extra.handler, reason)
 
-    def _blame(self, worker: WorkerProcess, kind: str, cause: str) -> None:
+    def _quarantine_culprit(self, worker: WorkerProcess, kind: str, cause: str) -> None:
         if worker.role is not Role.ISOLATED and self._room.limit:
             self.quarantine.killed(kind, cause, time.monotonic())
 
     def _narrow_down(self, worker: WorkerProcess, kinds: frozenset[str]) -> None:
         if (kind := self.quarantine.narrow_down(kinds, time.monotonic())) is not None:
-            self._blame(worker, kind, "crash")
+            self._quarantine_culprit(worker, kind, "crash")

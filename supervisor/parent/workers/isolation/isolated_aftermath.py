@@ -30,20 +30,21 @@ class IsolatedAftermath:
         self._directory = directory
         self._slow_hooks: set[str] = set()
         self._kinds_with_threads: set[str] = set()
-        fleet.on_gone.add(self._gone)
+        fleet.on_gone.add(self._on_worker_exit)
 
-    def _gone(self, worker: WorkerProcess) -> None:
+    def _on_worker_exit(self, worker: WorkerProcess) -> None:
         if worker.role is not Role.ISOLATED or (extra := self._processes.find(worker)) is None or not extra.jobs:
             return
-        paths, killed = temporary_files.take_list(self._directory, worker.pid), worker.board.started()
-        if paths and killed:
-            run = killed[0]
+        paths = temporary_files.take_list(self._directory, worker.pid)
+        killed_runs = worker.board.started()
+        if paths and killed_runs:
+            run = killed_runs[0]
             clean_up = partial(temporary_files.clean_up, job_id=run.job_id, kind=run.kind, has_steps=run.progressed)
             asyncio.get_running_loop().run_in_executor(None, clean_up, paths)
         if not extra.reuses:
-            self._warn(extra, worker)
+            self._warn_of_costs(extra, worker)
 
-    def _warn(self, extra: Extra, worker: WorkerProcess) -> None:
+    def _warn_of_costs(self, extra: Extra, worker: WorkerProcess) -> None:
         for hook, took_s in worker.eager_hooks_s.items():
             if took_s >= _SLOW_HOOK_S and hook not in self._slow_hooks:
                 self._slow_hooks.add(hook)
@@ -55,12 +56,12 @@ class IsolatedAftermath:
                     remedy="if the handler does not use its value, declare it with @on_worker_start(lazy=True). "
                     'Otherwise declare the handler with isolated="reuse"',
                 )
-        if worker.left_threads and extra.last_kind not in self._kinds_with_threads:
+        if worker.leftover_threads and extra.last_kind not in self._kinds_with_threads:
             self._kinds_with_threads.add(extra.last_kind)
             log.warning(
                 "isolated.threads_ended",
                 kind=extra.last_kind,
-                threads=worker.left_threads,
+                threads=worker.leftover_threads,
                 reason="the handler has left threads behind; any work that they still had has ended with its process",
                 remedy='wait for them before the handler returns, or declare it with isolated="reuse"',
             )

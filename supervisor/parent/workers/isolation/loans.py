@@ -28,8 +28,8 @@ class Loans:
         self._fleet = fleet
         self._loans: dict[CallKey, _Loan] = {}
         self._ended: list[_Loan] = []
-        fleet.on_ready.add(lambda worker, _: self._introduce(worker))
-        fleet.on_gone.add(self._gone)
+        fleet.on_ready.add(lambda worker, _: self._send_loans(worker))
+        fleet.on_gone.add(self._on_worker_exit)
 
     def begin(self, number: int, call: HandlerCall, *, suspect: bool) -> None:
         """Note that the worker with *number* has lent a slot to *call*."""
@@ -65,12 +65,12 @@ class Loans:
         """How many slots of the worker with *number* are lent."""
         return sum(loan.number == number for loan in self._loans.values())
 
-    def _introduce(self, worker: WorkerProcess) -> None:
+    def _send_loans(self, worker: WorkerProcess) -> None:
         for loan in self._loans.values():
             if loan.number == worker.number:
                 worker.tell(Lent(loan.call))
 
-    def _gone(self, worker: WorkerProcess) -> None:
+    def _on_worker_exit(self, worker: WorkerProcess) -> None:
         for key in [key for key, loan in self._loans.items() if loan.retiring is worker]:
             self.end(key)
         self.announce()

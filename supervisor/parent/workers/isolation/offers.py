@@ -22,58 +22,60 @@ _UNUSED_S: Final = 0.1
 
 
 class Offers:
-    """What each regular worker has been offered. *again* is called when `tell` would offer more."""
+    """What each regular worker has been offered. *on_more_room* is called when `distribute` would offer more."""
 
-    def __init__(self, fleet: Fleet, loans: Loans, again: Callable[[], None]) -> None:
+    def __init__(self, fleet: Fleet, loans: Loans, on_more_room: Callable[[], None]) -> None:
         self._fleet = fleet
         self._loans = loans
-        self._again = again
-        self._told: dict[WorkerProcess, Offer] = {}
-        self._seen: Counter[WorkerProcess] = Counter()
-        self._open_since: dict[str, float] = {}
+        self._on_more_room = on_more_room
+        self._sent_offers: dict[WorkerProcess, Offer] = {}
+        self._hand_over_counts: Counter[WorkerProcess] = Counter()
+        self._unused_since: dict[str, float] = {}
         self._timer: asyncio.TimerHandle | None = None
-        fleet.on_gone.add(self._gone)
+        fleet.on_gone.add(self._on_worker_exit)
 
     def used(self, worker: WorkerProcess, kind: str) -> None:
         """Note that *worker* has handed over a call of *kind*."""
-        self._seen[worker] += 1
-        self._open_since.pop(kind, None)
-        if (told := self._told.get(worker)) is not None and told.room.get(kind):
-            self._told[worker] = replace(told, room={**told.room, kind: told.room[kind] - 1})
+        self._hand_over_counts[worker] += 1
+        self._unused_since.pop(kind, None)
+        if (last_offer := self._sent_offers.get(worker)) is not None and last_offer.room.get(kind):
+            self._sent_offers[worker] = replace(last_offer, room={**last_offer.room, kind: last_offer.room[kind] - 1})
 
-    def tell(self, whole: Offer) -> None:
-        """Send each worker its share of the *whole* room, if that has changed."""
-        now, room = time.monotonic(), whole.room
-        self._open_since = {kind: self._open_since.get(kind, now) for kind, calls in room.items() if calls}
+    def distribute(self, total: Offer) -> None:
+        """Send each worker its share of the *total* room, if that has changed."""
+        now, room = time.monotonic(), total.room
+        self._unused_since = {kind: self._unused_since.get(kind, now) for kind, calls in room.items() if calls}
         workers = [worker for worker in self._fleet.ready() if not worker.retiring]
         loads = {worker: worker.load + self._loans.lent_by(worker.number) for worker in workers}
         workers.sort(key=loads.__getitem__)
-        coming = {kind: level(calls, [loads[worker] for worker in workers]) for kind, calls in whole.coming.items()}
+        coming = {kind: level(calls, [loads[worker] for worker in workers]) for kind, calls in total.coming.items()}
         shares: dict[str, list[int]] = {}
         for kind, calls in room.items():
-            held = [self._told[worker].room.get(kind, 0) if worker in self._told else 0 for worker in workers]
-            is_unused = now - self._open_since.get(kind, now) >= _UNUSED_S
+            held = [
+                self._sent_offers[worker].room.get(kind, 0) if worker in self._sent_offers else 0 for worker in workers
+            ]
+            is_unused = now - self._unused_since.get(kind, now) >= _UNUSED_S
             shares[kind] = [-(-calls // len(workers)) for _ in workers] if is_unused else divide(calls, held)
             if calls and 0 in shares[kind] and self._timer is None:
                 self._timer = asyncio.get_running_loop().call_later(_UNUSED_S, self._timed_out)
         for index, worker in enumerate(workers):
             offer = replace(
-                whole,
+                total,
                 room={kind: shares[kind][index] for kind in room},
                 coming={kind: coming[kind][index] for kind in coming},
-                seen=self._seen[worker],
+                seen=self._hand_over_counts[worker],
             )
-            if offer != self._told.get(worker, Offer()):
-                self._told[worker] = offer
+            if offer != self._sent_offers.get(worker, Offer()):
+                self._sent_offers[worker] = offer
                 worker.tell(offer)
 
     def _timed_out(self) -> None:
         self._timer = None
-        self._again()
+        self._on_more_room()
 
-    def _gone(self, worker: WorkerProcess) -> None:
-        self._told.pop(worker, None)
-        self._seen.pop(worker, None)
+    def _on_worker_exit(self, worker: WorkerProcess) -> None:
+        self._sent_offers.pop(worker, None)
+        self._hand_over_counts.pop(worker, None)
 
 
 def divide(calls: int, held: list[int]) -> list[int]:
@@ -91,7 +93,7 @@ def level(calls: int, loads: list[int]) -> list[int]:
     """Divide *calls* among workers with these ascending *loads*, so that the loads become as even as possible."""
     shares = [0] * len(loads)
     for index in reversed(range(len(loads))):
-        even = (calls + sum(loads[: index + 1])) // (index + 1)
-        shares[index] = max(0, even - loads[index])
+        even_load = (calls + sum(loads[: index + 1])) // (index + 1)
+        shares[index] = max(0, even_load - loads[index])
         calls -= shares[index]
     return shares

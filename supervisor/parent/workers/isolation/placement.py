@@ -42,13 +42,13 @@ class CallPlacement:
         self._processes = processes
         self._room = room
         self._budgets = budgets
-        self._wants_reserve = False
+        self._wants_standby_process = False
         self._yielding: set[Extra] = set()
         self._yields_until = 0.0
         self.isolated: dict[str, ProcessNeeds] = {}
         self.offers: dict[str, KindRoom] = {}
         """The room for each isolated or quarantined kind, as of the last `place`."""
-        processes.on_gone.add(self._gone)
+        processes.on_gone.add(self._on_extra_exit)
 
     def place(
         self,
@@ -64,32 +64,33 @@ class CallPlacement:
         Returns:
             The requests that still wait, each with whether room for it is on its way.
         """
-        left: dict[Request, bool] = {}
+        unplaced: dict[Request, bool] = {}
         for request in requests:
-            if request.asked.role is not Role.ISOLATED and not self._place_automatic(request, quarantined):
-                left[request] = False
-        unplaced = {request.asked.needs.kind for request in left}
-        apart = [kind for kind in quarantined if kind not in self.isolated]
-        homeless = {kind for kind in apart if not self._processes.hosts_of(kind)}
-        if homeless & {*unplaced, *(waiting.kind for waiting in line)} and self._room.shortage(is_first=True):
+            if request.hand_over.role is not Role.ISOLATED and not self._place_automatic(request, quarantined):
+                unplaced[request] = False
+        unplaced_kinds = {request.hand_over.needs.kind for request in unplaced}
+        quarantine_only = [kind for kind in quarantined if kind not in self.isolated]
+        without_worker = {kind for kind in quarantine_only if not self._processes.hosts_of(kind)}
+        waiting_kinds = {*unplaced_kinds, *(waiting.kind for waiting in line)}
+        if without_worker & waiting_kinds and self._room.shortage(is_first=True):
             self.make_room("a quarantined kind")
         self.offers = {}
-        if not (apart or self.isolated):
-            return left
+        if not (quarantine_only or self.isolated):
+            return unplaced
         line = [waiting for waiting in line if waiting.kind in self.isolated]
         priorities = {pool_of(Role.ISOLATED, self.isolated[waiting.kind]): waiting.priority for waiting in line[::-1]}
-        budget = self._budgets.current(priorities, automatic=bool(apart))
-        for kind in apart:
+        budget = self._budgets.current(priorities, automatic=bool(quarantine_only))
+        for kind in quarantine_only:
             room = budget.offer(self._budgets.need(Role.QUARANTINE, ProcessNeeds(kind, kind)), slots)
-            self.offers[kind] = room._replace(calls=0) if kind in unplaced else room
-        for request in left:
-            if request.asked.role is Role.QUARANTINE and (offered := self.offers.get(request.asked.needs.kind)):
-                left[request] = offered.coming > 0 or offered.decision is Decision.AWAIT_HOOK
+            self.offers[kind] = room._replace(calls=0) if kind in unplaced_kinds else room
+        for request in unplaced:
+            if request.hand_over.role is Role.QUARANTINE and (offered := self.offers.get(request.hand_over.needs.kind)):
+                unplaced[request] = offered.coming > 0 or offered.decision is Decision.AWAIT_HOOK
         budget.yields_memory = time.monotonic() < self._yields_until
-        if (homeless or budget.yields_memory) and self._room.has_memory_limit:
+        if (without_worker or budget.yields_memory) and self._room.has_memory_limit:
             budget.free_bytes -= self._room.worker_bytes()
-        isolated = [request for request in requests if request.asked.role is Role.ISOLATED]
-        return left | self._place_isolated(budget, isolated, line, slots, free_slots)
+        isolated = [request for request in requests if request.hand_over.role is Role.ISOLATED]
+        return unplaced | self._place_isolated(budget, isolated, line, slots, free_slots)
 
     def bottleneck(self, kind: str) -> Bottleneck:
         """Why *kind* has no room."""
@@ -104,15 +105,17 @@ class CallPlacement:
     def make_room(self, purpose: str) -> bool:
         """Evict a worker, because an automatic *purpose* has none. Return False if there is none to wait for."""
         return not self._room.failures.paused and (
-            self.free_memory(purpose) or self._give_way(Role.QUARANTINE, purpose)
+            self.free_memory(purpose) or self._evict_with_role(Role.QUARANTINE, purpose)
         )
 
     def free_memory(self, purpose: str) -> bool:
         """Do what `make_room` does, but only with isolated processes."""
         lacks_memory = self._room.shortage(is_first=True) == LACKS_MEMORY
-        return lacks_memory and self._room.isolated_would_free_enough() and self._give_way(Role.ISOLATED, purpose)
+        return (
+            lacks_memory and self._room.isolated_would_free_enough() and self._evict_with_role(Role.ISOLATED, purpose)
+        )
 
-    def _give_way(self, role: Role, purpose: str) -> bool:
+    def _evict_with_role(self, role: Role, purpose: str) -> bool:
         if (index := self._budgets.current({}, automatic=False).giving_way(role)) is not None:
             self._evict(self._processes.all[index], purpose)
         self._yielding.update(self._processes.of(role) if role is Role.ISOLATED else ())
@@ -136,54 +139,56 @@ class CallPlacement:
                 self._processes.give(self._processes.all[index], request)
                 return True
             if decision is Decision.START:
-                self._processes.give(self._processes.start(need.role, request.asked.needs), request)
+                self._processes.give(self._processes.start(need.role, request.hand_over.needs), request)
                 self._yielding, self._yields_until = set(), 0.0
                 return True
         return False
 
     def _alternatives(self, request: Request, quarantined: Collection[str]) -> list[RunNeed]:
         """A suspect of a quarantined kind may well kill its worker, so it never shares one with a healthy kind."""
-        asked = request.asked
-        with_its_kind = self._budgets.need(Role.QUARANTINE, asked.needs, jobs=len(asked.call.runs))
-        if asked.role is Role.QUARANTINE:
+        hand_over = request.hand_over
+        with_its_kind = self._budgets.need(Role.QUARANTINE, hand_over.needs, jobs=len(hand_over.call.runs))
+        if hand_over.role is Role.QUARANTINE:
             return [with_its_kind]
-        alone = self._budgets.need(Role.SUSPECT, asked.needs)
-        if asked.needs.kind not in quarantined:
-            return [alone._replace(joins=lambda other: other not in quarantined)]
+        alone = self._budgets.need(Role.SUSPECT, hand_over.needs)
+        if hand_over.needs.kind not in quarantined:
+            return [alone._replace(joins=lambda other_kind: other_kind not in quarantined)]
         return [
-            alone._replace(joins=lambda other: other == asked.needs.kind),
+            alone._replace(joins=lambda other_kind: other_kind == hand_over.needs.kind),
             with_its_kind,
-            alone._replace(joins=lambda other: other in quarantined),
+            alone._replace(joins=lambda other_kind: other_kind in quarantined),
         ]
 
     def _place_isolated(
         self, budget: Budget, requests: Sequence[Request], line: Sequence[WaitingKind], slots: int, free_slots: int
     ) -> dict[Request, bool]:
-        left, is_blocked = {}, False
+        unplaced, is_blocked = {}, False
         for request in requests:
-            asked = request.asked
-            need = self._budgets.need(Role.ISOLATED, asked.needs, asked.priority)
+            hand_over = request.hand_over
+            need = self._budgets.need(Role.ISOLATED, hand_over.needs, hand_over.priority)
             decision, index = (Decision.AWAIT_MEMORY, 0) if is_blocked else budget.assign(need)
             is_blocked = decision is Decision.AWAIT_MEMORY
             if decision is Decision.RUN:
                 self._processes.give(self._processes.all[index], request)
                 continue
             if decision is Decision.START:
-                self._processes.start(Role.ISOLATED, asked.needs)
+                self._processes.start(Role.ISOLATED, hand_over.needs)
             elif decision is Decision.EVICT:
-                self._evict(self._processes.all[index], f"a job of kind {asked.needs.kind}")
+                self._evict(self._processes.all[index], f"a job of kind {hand_over.needs.kind}")
             # A suspect waits here for the next process, or else its handler's backlog would always be first.
-            left[request] = decision not in _SHORTAGES or (asked.suspect and not need.is_paused)
+            unplaced[request] = decision not in _SHORTAGES or (hand_over.suspect and not need.is_paused)
         if not self._room.failures.has_given_up:
             self._offer(budget, line, slots, is_blocked=is_blocked)
             if started := self._start_ahead(replace(budget), line, free_slots):
                 budget.started_ahead(started)
                 self._offer(budget, line, slots, is_blocked=is_blocked)
-        return left
+        return unplaced
 
     def _offer(self, budget: Budget, line: Sequence[WaitingKind], slots: int, *, is_blocked: bool) -> None:
-        waiting = {found.kind: found for found in line}
-        running = {asked.needs.kind for extra in self._processes.of(Role.ISOLATED) for asked in extra.calls.values()}
+        waiting = {entry.kind: entry for entry in line}
+        running = {
+            hand_over.needs.kind for extra in self._processes.of(Role.ISOLATED) for hand_over in extra.calls.values()
+        }
         for kind in dict.fromkeys((*waiting, *self.isolated)):
             need = self._budgets.need(
                 Role.ISOLATED, self.isolated[kind], waiting[kind].priority if kind in waiting else 0
@@ -212,16 +217,16 @@ class CallPlacement:
                 elif decision is None or decision in _SHORTAGES:
                     break
                 free_slots -= 1
-        wants_reserve, self._wants_reserve = self._wants_reserve, False
-        if wants_reserve and not any(pool_of(Role.ISOLATED, self.isolated[waiting.kind]) for waiting in line):
-            anything = ProcessNeeds("", "")
-            need = self._budgets.need(Role.ISOLATED, anything)
+        wants_standby, self._wants_standby_process = self._wants_standby_process, False
+        if wants_standby and not any(pool_of(Role.ISOLATED, self.isolated[waiting.kind]) for waiting in line):
+            generic_needs = ProcessNeeds("", "")
+            need = self._budgets.need(Role.ISOLATED, generic_needs)
             if need.process_bytes <= budget.free_bytes and budget.assign(need)[0] is Decision.START:
-                self._processes.start(Role.ISOLATED, anything)
+                self._processes.start(Role.ISOLATED, generic_needs)
                 started.append(need)
         return started
 
-    def _gone(self, extra: Extra) -> None:
-        self._wants_reserve |= extra.role is Role.ISOLATED and not extra.pool and extra.jobs > 0
+    def _on_extra_exit(self, extra: Extra) -> None:
+        self._wants_standby_process |= extra.role is Role.ISOLATED and not extra.pool and extra.jobs > 0
         if extra in self._yielding:
             self._yielding, self._yields_until = set(), time.monotonic() + _YIELDS_FOR_S

@@ -23,7 +23,7 @@ from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.log import get_logger
 from supervisor.wire.scoreboard_layout import kind_on_board
 
-_LONGEST_S: Final = 86400.0
+_MAX_PERIOD_S: Final = 86400.0
 
 log = get_logger("fleet")
 
@@ -46,15 +46,15 @@ class Quarantine:
     def __init__(self, period_s: float) -> None:
         self._period_s = period_s
         self.terms: dict[str, Term] = {}
-        self._earlier: dict[str, Term] = {}
-        self._declared: tuple[str, ...] = ()
+        self._ended_terms: dict[str, Term] = {}
+        self._declared_kinds: tuple[str, ...] = ()
         self.isolated: set[str] = set()
         """The kinds whose handlers are declared as isolated."""
-        self._unproven: frozenset[str] = frozenset()
-        self._unproven_until = 0.0
+        self._suspected_kinds: frozenset[str] = frozenset()
+        self._suspected_until = 0.0
         self.on_change: Callbacks[[]] = Callbacks()
         """Called when a kind is quarantined or released."""
-        self.on_news: Callbacks[[]] = Callbacks()
+        self.on_local_change: Callbacks[[]] = Callbacks()
         """Called when something has happened here that other supervisors should know."""
 
     @property
@@ -64,43 +64,46 @@ class Quarantine:
 
     def declare(self, kinds: Iterable[str]) -> None:
         """Note the kinds that have handlers, in order to complete the names that a scoreboard has cut."""
-        self._declared = tuple(kinds)
+        self._declared_kinds = tuple(kinds)
 
-    def killed(self, on_board: str, cause: str, now: float) -> None:
-        """Begin or extend the quarantine of the kind that a scoreboard shows as *on_board*."""
+    def killed(self, board_kind: str, cause: str, now: float) -> None:
+        """Begin or extend the quarantine of the kind that a scoreboard shows as *board_kind*."""
         if cause == "crash":
-            self._unproven = frozenset()  # this kind explains the earlier crashes
-        for kind in [declared for declared in self._declared if kind_on_board(declared) == on_board] or [on_board]:
+            self._suspected_kinds = frozenset()  # this kind explains the earlier crashes
+        full_names = [declared for declared in self._declared_kinds if kind_on_board(declared) == board_kind]
+        for kind in full_names or [board_kind]:
             if (term := self.terms.get(kind)) is None:
-                earlier = self._earlier.pop(kind, None)
-                again = earlier is not None and now < earlier.until + _LONGEST_S
-                period_s = max(self._period_s, min(2 * earlier.period_s, _LONGEST_S) if earlier and again else 0.0)
+                last_term = self._ended_terms.pop(kind, None)
+                is_repeat = last_term is not None and now < last_term.until + _MAX_PERIOD_S
+                doubled_s = min(2 * last_term.period_s, _MAX_PERIOD_S) if last_term and is_repeat else 0.0
+                period_s = max(self._period_s, doubled_s)
             else:
                 period_s = term.period_s
             remedy = "fix the handler" if kind in self.isolated else "fix the handler, or declare it with isolated=True"
             self._begin(kind, Term(cause, period_s, now + period_s), remedy, for_s=period_s)
-        self.on_news()
+        self.on_local_change()
 
     def learn(self, stored: StoredQuarantine, now: float) -> bool:
         """Adopt a row of the table. Return whether it lacks a run that has ended here."""
         kind, until = stored.kind, now + stored.left_s
-        term = self.terms.get(kind) or self._earlier.get(kind)
+        term = self.terms.get(kind) or self._ended_terms.get(kind)
         if term is not None and term.is_stored and term.expires_at in (None, stored.expires_at):
             term.expires_at, term.until = stored.expires_at, until
             term.has_run |= stored.has_run
             return term.has_run and not stored.has_run
-        new = Term(stored.cause, stored.period_s, until, stored.has_run, True, stored.expires_at)
+        new_term = Term(stored.cause, stored.period_s, until, stored.has_run, True, stored.expires_at)
         if kind not in self.terms and stored.left_s <= 0:
-            self._earlier[kind] = new
+            self._ended_terms[kind] = new_term
         elif kind not in self.terms or self.terms[kind].is_stored:  # otherwise a later kill is about to be written
             remedy = f"once the cause is fixed, you can run `supervisor kinds end-quarantine {shlex.quote(kind)}`"
             self._begin(
-                kind, new, remedy, for_s=round(stored.left_s, 1), reason="another supervisor has quarantined it"
+                kind, new_term, remedy, for_s=round(stored.left_s, 1), reason="another supervisor has quarantined it"
             )
         return False
 
-    def _begin(self, kind: str, term: Term, remedy: str, **facts: object) -> None:
-        is_new, self.terms[kind] = kind not in self.terms, term
+    def _begin(self, kind: str, term: Term, remedy: str, **log_fields: object) -> None:
+        is_new = kind not in self.terms
+        self.terms[kind] = term
         if is_new:
             register_labels("kind", [kind])  # no worker may have declared it yet
             metrics().quarantined.labels(bounded_label("kind", kind)).inc()
@@ -109,7 +112,7 @@ class Quarantine:
                 "kind.quarantined",
                 kind=kind,
                 cause=term.cause,
-                **facts,
+                **log_fields,
                 did="running its jobs apart from other kinds, until they have behaved for this long",
                 remedy=remedy,
             )
@@ -119,24 +122,24 @@ class Quarantine:
 
         Jobs that must not be repeated cannot be run alone to find the cause, and most of them are innocent.
         """
-        common = kinds & self._unproven if now < self._unproven_until else frozenset()
+        common = kinds & self._suspected_kinds if now < self._suspected_until else frozenset()
         if len(common) == 1:
-            self._unproven = frozenset()
+            self._suspected_kinds = frozenset()
             return next(iter(common))
-        self._unproven, self._unproven_until = common or kinds, now + _LONGEST_S
+        self._suspected_kinds, self._suspected_until = common or kinds, now + _MAX_PERIOD_S
         return None
 
     def ran(self, kind: str) -> None:
         """Note that a run of *kind* has ended, and its worker has survived."""
         if (term := self.terms.get(kind) or self.terms.get(kind_on_board(kind))) is not None and not term.has_run:
             term.has_run = True
-            self.on_news()
+            self.on_local_change()
 
     def release_due(self, now: float, *, observed: bool) -> None:
         """Release the kinds that have behaved. Unless their runs are *observed*, in extra workers, time is enough."""
         for kind, term in list(self.terms.items()):
             if now >= term.until and (term.has_run or not observed):
-                self._earlier[kind] = self.terms.pop(kind)
+                self._ended_terms[kind] = self.terms.pop(kind)
                 metrics().quarantined.labels(bounded_label("kind", kind)).dec()
                 log.info("kind.released", kind=kind, did="running its jobs in the regular workers again")
                 self.on_change()

@@ -20,7 +20,7 @@ from supervisor.parent.common import Common
 from supervisor.parent.workers.isolation.quarantine import Quarantine
 from supervisor.runtime.pauses import wait_at_most
 
-_AGAIN_S: Final = 1.0
+_RETRY_S: Final = 1.0
 
 
 class SharedQuarantine:
@@ -29,29 +29,31 @@ class SharedQuarantine:
     def __init__(self, common: Common, quarantine: Quarantine, *, applies: Callable[[], bool]) -> None:
         self._common = common
         self._quarantine = quarantine
-        self._applies = applies
-        self._asked = asyncio.Event()
+        self._is_enabled = applies
+        self._refresh_requested = asyncio.Event()
         self._failed = False
-        quarantine.on_news.add(self.refresh)
+        quarantine.on_local_change.add(self.refresh)
 
     def refresh(self) -> None:
         """Write and read the table soon."""
-        self._asked.set()
+        self._refresh_requested.set()
 
     async def load(self) -> None:
         """Write and read the table now. A failure is logged, and `run` tries again."""
-        if self._applies():
-            self._failed = not await self._common.periodic.run(self._exchange, "quarantine")
+        if self._is_enabled():
+            self._failed = not await self._common.periodic.run(self._synchronize, "quarantine")
 
     async def run(self) -> None:
         """Follow the changes until cancelled."""
         while True:
-            await wait_at_most(self._asked, _AGAIN_S if self._failed else self._common.settings.renew_every_s)
-            if self._asked.is_set() or self._failed or not self._common.health.listening:
-                self._asked.clear()
+            await wait_at_most(
+                self._refresh_requested, _RETRY_S if self._failed else self._common.settings.renew_every_s
+            )
+            if self._refresh_requested.is_set() or self._failed or not self._common.health.listening:
+                self._refresh_requested.clear()
                 await self.load()
 
-    async def _exchange(self) -> None:
+    async def _synchronize(self) -> None:
         call, schema, terms = self._common.links.call, self._common.schema, self._quarantine.terms
         for kind, term in list(terms.items()):
             if not term.is_stored:

@@ -19,7 +19,7 @@ from supervisor.runtime.pauses import wait_at_most
 from supervisor.settings import ALL_QUEUES
 
 _PAUSE_S: Final = (0.1, 0.5)  # between two reads, with and without a hand-over
-_ROWS: Final = 1000  # for each lane
+_MAX_ROWS: Final = 1000  # for each lane
 
 
 class WaitingLine:
@@ -27,7 +27,7 @@ class WaitingLine:
 
     def __init__(self, common: Common) -> None:
         self._common = common
-        self._watched: Collection[str] = ()
+        self._watched_kinds: Collection[str] = ()
         self._changed = asyncio.Event()
         self.lanes: Callable[[], Mapping[Lane, Mark]] = dict
         """Returns the lanes and their marks."""
@@ -38,39 +38,42 @@ class WaitingLine:
 
     def watch(self, kinds: Collection[str]) -> None:
         """Keep reading the jobs of *kinds*, or stop if there are none."""
-        if kinds and not self._watched:
+        if kinds and not self._watched_kinds:
             self._changed.set()
-        self._watched = kinds
+        self._watched_kinds = kinds
 
     def is_known_since(self, moment: float) -> bool:
         """Whether `kinds` has been read after this monotonic *moment*, or need not be read."""
-        return not self._watched or self._read_at >= moment
+        return not self._watched_kinds or self._read_at >= moment
 
     def claimed(self, kind: str, jobs: int) -> None:
         """Note that some *jobs* of *kind* have left the line."""
-        left = [
+        remaining = [
             waiting._replace(jobs=waiting.jobs - jobs) if waiting.kind == kind else waiting for waiting in self.kinds
         ]
-        self.kinds = [waiting for waiting in left if waiting.jobs > 0]
+        self.kinds = [waiting for waiting in remaining if waiting.jobs > 0]
         self._changed.set()
 
     async def run(self) -> None:
         """Read the line when needed, until cancelled."""
         shortest_s, longest_s = _PAUSE_S
         while True:
-            await (wait_at_most(self._changed, longest_s) if self._watched or self.kinds else self._changed.wait())
+            if self._watched_kinds or self.kinds:
+                await wait_at_most(self._changed, longest_s)
+            else:
+                await self._changed.wait()
             self._changed.clear()
-            if not self._watched or not await self._common.periodic.run(self._read, "waiting_line"):
+            if not self._watched_kinds or not await self._common.periodic.run(self._read, "waiting_line"):
                 self.kinds = []
             self.on_read()
             await asyncio.sleep(shortest_s)
 
     async def _read(self) -> None:
-        common, began = self._common, time.monotonic()
-        served = {queue.name for queue in common.settings.queues}
-        lanes = {lane: mark for lane, mark in self.lanes().items() if {lane.queue, ALL_QUEUES} & served}
-        kinds = set(self._watched).difference(common.kinds.skipped)
+        common, started_at = self._common, time.monotonic()
+        served_queues = {queue.name for queue in common.settings.queues}
+        lanes = {lane: mark for lane, mark in self.lanes().items() if {lane.queue, ALL_QUEUES} & served_queues}
+        kinds = set(self._watched_kinds).difference(common.kinds.skipped)
         self.kinds = await common.links.call(
-            lambda conn: isolation_sql.waiting_line(conn, common.schema, lanes=lanes, kinds=kinds, most_rows=_ROWS)
+            lambda conn: isolation_sql.waiting_line(conn, common.schema, lanes=lanes, kinds=kinds, most_rows=_MAX_ROWS)
         )
-        self._read_at = began
+        self._read_at = started_at

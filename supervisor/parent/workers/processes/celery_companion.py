@@ -31,9 +31,9 @@ from supervisor.wire.worker_config import COMPANION, WorkerConfig
 _RETRY_S: Final = 1.0
 _STEADY_S: Final = 10.0
 """Beat is reported as failing for this long after an exit, so that a crash loop never looks healthy."""
-_LOOK_EVERY_S: Final = 0.01
-_WAIT_S: Final = 10.0
-_KILL_S: Final = 0.2
+_CHECK_EVERY_S: Final = 0.01
+_READ_TIMEOUT_S: Final = 10.0
+_KILL_WAIT_S: Final = 0.2
 _READ_BYTES: Final = 65536
 
 log = get_logger("parent")
@@ -69,22 +69,22 @@ class CompanionProcess:
         if not self._stopping and self._spawned is not None:
             self._touch(DRAINING_NAME)
         self._stopping = True
-        self._tell(DRAINING)
+        self._send(DRAINING)
 
     async def drained(self, deadline: Callable[[], float]) -> None:
         """Tell the process that all workers have exited, and wait for it until *deadline* (monotonic; may shrink)."""
-        self._tell(DRAINED)
+        self._send(DRAINED)
         while self._spawned is not None and time.monotonic() < deadline():  # noqa: ASYNC110 - the deadline moves
-            await asyncio.sleep(_LOOK_EVERY_S)
+            await asyncio.sleep(_CHECK_EVERY_S)
 
     async def stop(self) -> None:
         """Give the process a short grace period, then kill it."""
         self.draining()
-        until = time.monotonic() + GOODBYE_S - _KILL_S
-        await self.drained(lambda: until)
+        deadline = time.monotonic() + GOODBYE_S - _KILL_WAIT_S
+        await self.drained(lambda: deadline)
         if self._spawned is not None:
             self._kill(self._spawned, "it was still running at the shutdown deadline")
-            await self.drained(lambda: until + _KILL_S)
+            await self.drained(lambda: deadline + _KILL_WAIT_S)
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
@@ -93,78 +93,83 @@ class CompanionProcess:
         with contextlib.suppress(OSError):  # the file only orders events, and each wait for it has a limit
             Path(self._shared_dir, name).touch()
 
-    def _tell(self, what: bytes) -> None:
+    def _send(self, message: bytes) -> None:
         if self._spawned is not None:
             with contextlib.suppress(OSError):  # it has just ended
-                self._spawned.stack_socket.send(what)
+                self._spawned.stack_socket.send(message)
 
     async def _run(self, config: WorkerConfig) -> None:
-        budget, repeats = RestartBudget(config.settings), LogThrottle()
+        budget, log_throttle = RestartBudget(config.settings), LogThrottle()
         while not self._stopping:
             try:
                 spawned = await self._spawner.spawn(config, self._entries)
             except SpawnFailed as error:
                 if not self._stopping:
-                    repeats.tell(log.error, "companion.spawn_failed", reason=str(error))
-                    self._note("its process cannot be started")
+                    log_throttle.tell(log.error, "companion.spawn_failed", reason=str(error))
+                    self._set_beat_problem("its process cannot be started")
                 await asyncio.sleep(_RETRY_S)
                 continue
-            code = await self._follow(spawned, config)
+            code = await self._watch_until_exit(spawned, config)
             if not self._stopping:
-                self._exited_at, delay_s = time.monotonic(), budget.delay()
-                self._note("")
+                self._exited_at = time.monotonic()
+                delay_s = budget.delay()
+                self._set_beat_problem("")
                 self._touch(READY_NAME)  # the first jobs need not wait for a process that may exit again
                 log.warning("companion.exited", pid=spawned.pid, code=code, restart_in_s=round(delay_s, 2))
                 await asyncio.sleep(delay_s)
 
-    async def _follow(self, spawned: Spawned, config: WorkerConfig) -> int | None:
+    async def _watch_until_exit(self, spawned: Spawned, config: WorkerConfig) -> int | None:
         """Read the reports of the process until it has ended. Returns its exit code."""
         loop = asyncio.get_running_loop()
-        self._spawned, ended = spawned, loop.create_future()
-        spawned.watch(lambda code: None if ended.done() else ended.set_result(code))
+        self._spawned = spawned
+        exit_future = loop.create_future()
+        spawned.watch(lambda code: None if exit_future.done() else exit_future.set_result(code))
         spawned.stack_socket.setblocking(False)
         log.info("companion.started", pid=spawned.pid)
         if self._stopping:  # the stop began during the start
             spawned.signal(signal.SIGKILL)
-        reading = loop.create_task(self._read(spawned))
+        reader_task = loop.create_task(self._read_reports(spawned))
         try:
-            code: int | None = await ended
+            code: int | None = await exit_future
             return code
         finally:
-            reading.cancel()
-            await asyncio.gather(reading, return_exceptions=True)
+            reader_task.cancel()
+            await asyncio.gather(reader_task, return_exceptions=True)
             program_marks.kill(program_marks.of_worker(config.parent, config.number))
             clear_gauges(config.metrics_dir, COMPANION)
             spawned.sock.close()
             spawned.close()
             self._spawned = None
 
-    async def _read(self, spawned: Spawned) -> None:
-        loop, rest, silent_s = asyncio.get_running_loop(), b"", 0.0
+    async def _read_reports(self, spawned: Spawned) -> None:
+        loop = asyncio.get_running_loop()
+        partial_line = b""
+        silent_s = 0.0
         while silent_s < START_S:
             try:
-                async with asyncio.timeout(_WAIT_S):  # short waits, so that a machine-wide pause counts only once
+                # Short waits, so that a machine-wide pause counts only once.
+                async with asyncio.timeout(_READ_TIMEOUT_S):
                     data = await loop.sock_recv(spawned.stack_socket, _READ_BYTES)
             except TimeoutError:
-                silent_s += _WAIT_S
+                silent_s += _READ_TIMEOUT_S
                 continue
             if not data:
                 return
-            *lines, rest = (rest + data).split(b"\n")
+            *lines, partial_line = (partial_line + data).split(b"\n")
             silent_s = 0.0
             if lines and lines[-1]:
                 problem = json.loads(lines[-1])
                 self._may_have_beat = problem is not None
-                self._note(problem or "")
+                self._set_beat_problem(problem or "")
         self._kill(spawned, f"it has not reported for {START_S:g} s")
 
-    def _note(self, problem: str) -> None:
+    def _set_beat_problem(self, problem: str) -> None:
         if not self._may_have_beat:
             problem = ""
         elif not problem and time.monotonic() - self._exited_at < _STEADY_S:
             problem = "its process has exited"
         self._health.beat_problem = problem
-        self._health.lateness.see(BEAT_PART, not problem)
+        self._health.lateness.observe(BEAT_PART, not problem)
 
     def _kill(self, spawned: Spawned, reason: str) -> None:
         log.warning("companion.killed", pid=spawned.pid, reason=reason)

@@ -23,18 +23,18 @@ class WorkerSlots:
         self._settings = settings
         self._fleet = fleet
         self.count = settings.concurrency
-        fleet.on_ready.add(lambda worker, _: self._tell(worker))
+        fleet.on_ready.add(lambda worker, _: self._send_slots(worker))
 
     def set(self, count: int | None) -> None:
         """Give each worker *count* slots. None restores the value from the settings."""
-        wanted = self._settings.concurrency if count is None else min(count, self._settings.most_slots)
-        if wanted == self.count:
+        new_count = self._settings.concurrency if count is None else min(count, self._settings.most_slots)
+        if new_count == self.count:
             return
-        log.info("slots.set", slots=wanted, before=self.count, asked=count)
-        self.count = wanted
+        log.info("slots.set", slots=new_count, before=self.count, asked=count)
+        self.count = new_count
         for worker in self._fleet.ready():
-            worker.tell(Slots(wanted))
+            worker.tell(Slots(new_count))
 
-    def _tell(self, worker: WorkerProcess) -> None:
+    def _send_slots(self, worker: WorkerProcess) -> None:
         if self.count != self._settings.concurrency:
             worker.tell(Slots(self.count))

@@ -10,7 +10,7 @@ OUT_OF_MEMORY: Final = "memory"
 OVER_LIMIT: Final = "max_memory"
 """The parent killed the process of an isolated run that exceeded its `max_memory_mb`."""
 
-_CODES = {
+_EXIT_DESCRIPTIONS = {
     exit_codes.OK: "it exited with code 0: something in it called os._exit(0)",
     exit_codes.SOFTWARE: f"it failed with an internal error (exit code {exit_codes.SOFTWARE})",
     exit_codes.CUT: f"it exited with jobs still running (exit code {exit_codes.CUT})",
@@ -31,15 +31,17 @@ def death_word(code: int | None) -> str:
             return signal.Signals(-code).name
         except ValueError:
             return "signal"
-    return f"exit {code}" if code in _CODES else "exit"
+    return f"exit {code}" if code in _EXIT_DESCRIPTIONS else "exit"
 
 
-def say_death(number: int, pid: int, code: int | None, *, oom: bool, ahead: bool = False, orderly: bool = False) -> str:
+def say_death(
+    number: int, pid: int, code: int | None, *, oom: bool, preempted_oom: bool = False, orderly: bool = False
+) -> str:
     """Return one line that says which worker ended, by which signal or exit code, and whether memory was the reason.
 
     Args:
         oom: Whether the kernel has killed a process because memory ran out.
-        ahead: Whether the parent killed the worker before the kernel would have.
+        preempted_oom: Whether the parent killed the worker before the kernel would have.
         orderly: Whether the worker had drained. Otherwise a handler may have chosen the exit code.
     """
     if code is not None and code < 0:
@@ -47,13 +49,13 @@ def say_death(number: int, pid: int, code: int | None, *, oom: bool, ahead: bool
             name = signal.Signals(-code).name
         except ValueError:
             name = f"signal {-code}"
-        how = f"killed by {name} ({-code})"
-        if ahead:
-            how += "; the container's memory was nearly used up, and this worker had grown most"
+        description = f"killed by {name} ({-code})"
+        if preempted_oom:
+            description += "; the container's memory was nearly used up, and this worker had grown most"
         elif code == -signal.SIGKILL and oom:
-            how += "; the kernel reports an out-of-memory kill in this control group"
+            description += "; the kernel reports an out-of-memory kill in this control group"
     elif orderly and code == exit_codes.OK:
-        how = "it exited after its last job"
+        description = "it exited after its last job"
     else:
-        how = _CODES.get(code, f"exited with code {code}")
-    return f"worker {number} (pid {pid}): {how}"
+        description = _EXIT_DESCRIPTIONS.get(code, f"exited with code {code}")
+    return f"worker {number} (pid {pid}): {description}"

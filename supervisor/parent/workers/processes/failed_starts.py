@@ -19,8 +19,8 @@ from typing import Final
 from supervisor.runtime.pauses import wait_at_most
 from supervisor.settings import Settings
 
-_MORE_TRIES: Final = 8
-_LONGEST_S: Final = 300.0  # give up after this long without a ready worker, in case each start is slow
+_EXTRA_ATTEMPTS: Final = 8
+_GIVE_UP_AFTER_S: Final = 300.0  # give up after this long without a ready worker, in case each start is slow
 
 
 class FailedStarts:
@@ -28,42 +28,44 @@ class FailedStarts:
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
-        self._began = time.monotonic()
-        self._next_at = 0.0
-        self._lived = asyncio.Event()
-        self._ever = False
+        self._started_at = time.monotonic()
+        self._next_start_at = 0.0
+        self._worker_ready = asyncio.Event()
+        self._ever_ready = False
         self.deaths = 0
         """How many workers ended before they were ready, since one was last ready."""
 
-    def lived(self) -> None:
+    def note_ready(self) -> None:
         """Note that a worker is ready."""
-        self._ever = True
+        self._ever_ready = True
         self.deaths = 0
-        self._next_at = 0.0
-        self._lived.set()
+        self._next_start_at = 0.0
+        self._worker_ready.set()
 
-    def died(self) -> float:
+    def note_failure(self) -> float:
         """Note that a worker ended before it was ready. Returns the seconds until the next one may start."""
         self.deaths += 1
-        self._lived.clear()
+        self._worker_ready.clear()
         if self.deaths < 2:
             return 0.0
         settings, now = self._settings, time.monotonic()
         pause = min(settings.restart_backoff_cap_s, settings.restart_backoff_s * 2.0 ** min(self.deaths - 2, 20))
-        self._next_at = max(now, self._next_at) + pause * random.uniform(0.75, 1.25)
-        return self._next_at - now
+        self._next_start_at = max(now, self._next_start_at) + pause * random.uniform(0.75, 1.25)
+        return self._next_start_at - now
 
     @property
     def succeeded(self) -> bool:
         """Whether a worker was ever ready, so its handlers could be imported."""
-        return self._ever
+        return self._ever_ready
 
     @property
-    def hopeless(self) -> bool:
+    def should_give_up(self) -> bool:
         """Whether to give up, because no worker has ever become ready despite enough attempts."""
-        tried = self.deaths >= self._settings.processes + _MORE_TRIES
-        return not self._ever and (tried or (self.deaths > 1 and time.monotonic() - self._began > _LONGEST_S))
+        attempts_exhausted = self.deaths >= self._settings.processes + _EXTRA_ATTEMPTS
+        return not self._ever_ready and (
+            attempts_exhausted or (self.deaths > 1 and time.monotonic() - self._started_at > _GIVE_UP_AFTER_S)
+        )
 
     async def wait(self, seconds: float) -> None:
         """Wait for *seconds*, or until a worker is ready."""
-        await wait_at_most(self._lived, seconds)
+        await wait_at_most(self._worker_ready, seconds)

@@ -21,6 +21,7 @@ dies (recycling.py); when extra workers start (extra_workers.py); why a worker h
 
 import asyncio
 import itertools
+import logging
 import signal
 import time
 from collections.abc import Callable, Coroutine
@@ -40,9 +41,9 @@ from supervisor.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.parent.workers.processes.worker_states import Happened, ProcessState, Restart, restart
 from supervisor.parent.workers.recovery.crash_policy import Death, crashing_kind
 from supervisor.parent.workers.recovery.crash_recovery import CrashRecovery
-from supervisor.parent.workers.recovery.deaths import Autopsy, log_exit, routine_level
+from supervisor.parent.workers.recovery.deaths import ExitAnalyzer, log_exit, routine_level
 from supervisor.parent.workers.watchdogs.recycling import Recycling
-from supervisor.parent.workers.watchdogs.recycling_warnings import memory_there_is, senseless
+from supervisor.parent.workers.watchdogs.recycling_warnings import senseless, usable_memory_bytes
 from supervisor.parent.workers.watchdogs.stuck_workers import StuckWorkers
 from supervisor.runtime import exit_codes
 from supervisor.runtime.clock import remaining
@@ -108,9 +109,9 @@ class Fleet(FleetEvents):
         self._spawning = 0
         self._failed_starts = FailedStarts(settings)
         self._last_exit = ""
-        self._overdue = StuckWorkers(settings)
+        self._stuck_workers = StuckWorkers(settings)
         self._forking_since: float | None = None
-        self._budgets = [RestartBudget(settings) for _ in range(settings.processes)]
+        self._restart_budgets = [RestartBudget(settings) for _ in range(settings.processes)]
         self._tasks: set[asyncio.Task[None]] = set()
         self.stopping = False
         self.recycling = Recycling(settings, self._retire)
@@ -124,12 +125,12 @@ class Fleet(FleetEvents):
             on_unproven=self.on_unproven,
             on_recovered=self.on_recovered,
         )
-        self._limits_seen = False
-        self._autopsy = Autopsy()
-        self._repeats = LogThrottle()
+        self._limits_checked = False
+        self._exit_analyzer = ExitAnalyzer()
+        self._log_throttle = LogThrottle()
         self.cut = 0
         """How many workers had to exit before their jobs had finished."""
-        self._left = asyncio.Event()
+        self._workers_changed = asyncio.Event()
 
     # ---- current workers
 
@@ -185,34 +186,39 @@ class Fleet(FleetEvents):
     def start(self) -> None:
         """Start all workers."""
         for number in range(self._settings.processes):
-            self._later(self._spawn(number, 0.0))
+            self._start_task(self._spawn(number, 0.0))
 
-    async def _spawn(self, number: int, delay_s: float, *, at_birth: bool = False) -> None:
-        await (self._failed_starts.wait(delay_s) if at_birth else asyncio.sleep(delay_s))
+    async def _spawn(self, number: int, delay_s: float, *, start_failed: bool = False) -> None:
+        await (self._failed_starts.wait(delay_s) if start_failed else asyncio.sleep(delay_s))
         self._spawning += 1
         try:
             await self._start_worker(number)
         finally:
             self._spawning -= 1
-            self._left.set()
+            self._workers_changed.set()
 
     async def _start_worker(self, number: int) -> None:
         while not self.stopping:
             try:
-                await self._fork(self._reserve(number, Role.REGULAR), self.entries)
+                await self._fork(self._reserve_config(number, Role.REGULAR), self.entries)
             except SpawnFailed as error:
                 await self._spawn_failed(number, error)
             else:
                 return
 
     def start_extra(
-        self, role: Role, kind: str, entries: int, started: Callable[[WorkerProcess | None], None], timed_out_hook: str
+        self,
+        role: Role,
+        kind: str,
+        entries: int,
+        on_started: Callable[[WorkerProcess | None], None],
+        timed_out_hook: str,
     ) -> None:
         """Start an extra worker for jobs of *kind*, with a scoreboard of *entries*.
 
-        *started* gets its process, or None if it could not be forked.
+        *on_started* gets its process, or None if it could not be forked.
         """
-        config = replace(self._reserve(None, role), kind=kind, timed_out_hook=timed_out_hook)
+        config = replace(self._reserve_config(None, role), kind=kind, timed_out_hook=timed_out_hook)
         self._spawning += 1
 
         async def start() -> None:
@@ -224,25 +230,26 @@ class Fleet(FleetEvents):
                     self.on_extra_failed(str(error), False)
             finally:
                 self._spawning -= 1
-                self._left.set()
-                started(worker)
+                self._workers_changed.set()
+                on_started(worker)
 
-        self._later(start())
+        self._start_task(start())
 
-    def _reserve(self, number: int | None, role: Role) -> WorkerConfig:
+    def _reserve_config(self, number: int | None, role: Role) -> WorkerConfig:
         """Return the configuration of a new worker, with an identity that no other has. None means any number."""
         taken = {*self._forking, *(worker.identity for worker in self.living())}
-        above = itertools.count(self._settings.processes + 1)  # the companion has the first number after the workers
+        # The companion has the first number after the workers.
+        extra_numbers = itertools.count(self._settings.processes + 1)
         identity = next(
             candidate
-            for candidate in itertools.chain(() if number is None else (number,), above)
+            for candidate in itertools.chain(() if number is None else (number,), extra_numbers)
             if candidate not in taken
         )
         self._forking[identity] = role
         return replace(self._config(identity if number is None else number), role=role, alias=identity)
 
-    async def _fork(self, config: WorkerConfig, entries: int, **facts: str) -> WorkerProcess:
-        counted = self._recovery.counted_by(config.identity)
+    async def _fork(self, config: WorkerConfig, entries: int, **log_fields: str) -> WorkerProcess:
+        counted_runs = self._recovery.counted_by(config.identity)
         self._forking_since = self._forking_since or time.monotonic()
         try:
             spawned = await self._spawner.spawn(config, entries)
@@ -252,11 +259,11 @@ class Fleet(FleetEvents):
         worker = WorkerProcess(
             config,
             spawned,
-            on_message=self._received,
-            on_exit=self._exited,
+            on_message=self._handle_message,
+            on_exit=self._handle_exit,
             on_overdue=lambda worker, kind: self.on_culprit(worker, kind, "timeout"),
         )
-        worker.counted_before = counted
+        worker.counted_before = counted_runs
         if config.role is Role.REGULAR:
             self._workers[config.number] = worker
             log.info("worker.started", slot=worker.number, pid=worker.pid)
@@ -268,9 +275,9 @@ class Fleet(FleetEvents):
                 slot=worker.number,
                 pid=worker.pid,
                 role=config.role,
-                **facts,
+                **log_fields,
             )
-        self.recycling.born(worker)
+        self.recycling.note_started(worker)
         self.on_started(worker)
         self._drain_if_stopping(worker)
         return worker
@@ -285,35 +292,36 @@ class Fleet(FleetEvents):
         worker.tell(Slots(0))
         log.info("worker.retired", slot=worker.number, pid=worker.pid, running=worker.load)
         metrics().restarts.labels(worker.caused or "recycle").inc()
-        self._later(self._spawn(worker.number, 0.0))
+        self._start_task(self._spawn(worker.number, 0.0))
         return True
 
-    def _reinstate(self, number: int, why: str) -> bool:
+    def _reinstate(self, number: int, reason: str) -> bool:
         """Undo a retirement whose replacement has failed to start: the two may need the same port, for example."""
-        old = self._predecessors.pop(number, None)
-        if old is None or not old.alive:
+        predecessor = self._predecessors.pop(number, None)
+        if predecessor is None or not predecessor.alive:
             return False
-        self._extras.remove(old)
-        self._workers[number], old.role = old, Role.REGULAR
-        self.recycling.not_replaced(old)
-        self.on_extra_failed(why, True)
+        self._extras.remove(predecessor)
+        self._workers[number], predecessor.role = predecessor, Role.REGULAR
+        self.recycling.not_replaced(predecessor)
+        self.on_extra_failed(reason, True)
         return True
 
     async def _spawn_failed(self, number: int, error: SpawnFailed) -> None:
         if not self.stopping:  # else the fleet has ended the fork server itself
-            delay_s = max(_SPAWN_RETRY_S, self._failed_starts.died())
-            self._repeats.tell(
+            delay_s = max(_SPAWN_RETRY_S, self._failed_starts.note_failure())
+            self._log_throttle.tell(
                 log.error, "worker.spawn_failed", slot=number, reason=str(error), again_in_s=round(delay_s, 2)
             )
-            if not self._gave_up(f"{error}; before that, {self._last_exit}" if self._last_exit else str(error)):
+            reason = f"{error}; before that, {self._last_exit}" if self._last_exit else str(error)
+            if not self._give_up_if_hopeless(reason):
                 await self._failed_starts.wait(delay_s)
 
-    def _gave_up(self, why: str) -> bool:
-        """Return whether to stop starting workers. If every start has failed, call `on_hopeless`."""
-        if self._failed_starts.hopeless:
+    def _give_up_if_hopeless(self, reason: str) -> bool:
+        """Return whether to stop starting workers. If every start has failed, call `on_give_up`."""
+        if self._failed_starts.should_give_up:
             self.stopping = True
-            self.on_hopeless(
-                f"{self._failed_starts.deaths} starts in a row failed and none succeeded; the last one: {why}"
+            self.on_give_up(
+                f"{self._failed_starts.deaths} starts in a row failed and none succeeded; the last one: {reason}"
             )
         return self.stopping
 
@@ -324,15 +332,15 @@ class Fleet(FleetEvents):
 
     # ---- messages from workers
 
-    def _received(self, worker: WorkerProcess, message: Message) -> None:
+    def _handle_message(self, worker: WorkerProcess, message: Message) -> None:
         match message:
             case Starting():
-                worker.begins_hook(message)
+                worker.note_start_hook(message)
             case CompanionWanted():
                 worker.celery_tasks = frozenset(message.tasks)
                 self.on_companion_wanted()
             case Ready():
-                worker.happened(Happened.READY)
+                worker.apply_event(Happened.READY)
                 worker.session = message.session
                 worker.birth_rss = message.rss
                 worker.queues = message.queues
@@ -340,7 +348,7 @@ class Fleet(FleetEvents):
                 if worker.role is not Role.REGULAR:
                     self.on_extra_ready(worker)
                     return
-                self._failed_starts.lived()
+                self._failed_starts.note_ready()
                 self._predecessors.pop(worker.number, None)
                 register_labels("kind", message.kinds)
                 register_labels("queue", message.queues)
@@ -348,7 +356,7 @@ class Fleet(FleetEvents):
                 self._once_declared(
                     lambda: log.info("worker.ready", slot=worker.number, pid=worker.pid, kinds=kinds, birth_mb=mb)
                 )
-                self._say_odd_limits(worker)
+                self._warn_of_odd_limits(worker)
                 self.on_ready(worker, message)
             case Hungry() if not worker.retiring and worker.role is Role.REGULAR:
                 self.on_hungry(worker, message)
@@ -366,7 +374,7 @@ class Fleet(FleetEvents):
             case HandOver() | TookOver() | Takes() | CallEnded():
                 self.on_hand_over(worker, message)
             case Drained():
-                worker.has_closed, worker.left_threads = message.closed, message.threads
+                worker.has_closed, worker.leftover_threads = message.closed, message.threads
                 log.log(
                     routine_level(worker),
                     "worker.drained",
@@ -380,20 +388,20 @@ class Fleet(FleetEvents):
             case _:
                 pass
 
-    def _say_odd_limits(self, worker: WorkerProcess) -> None:
-        if not self._limits_seen:
-            self._limits_seen = True
-            for text in senseless(self._settings, birth_rss=worker.birth_rss, memory=memory_there_is()):
+    def _warn_of_odd_limits(self, worker: WorkerProcess) -> None:
+        if not self._limits_checked:
+            self._limits_checked = True
+            for text in senseless(self._settings, birth_rss=worker.birth_rss, memory=usable_memory_bytes()):
                 log.warning("limits.odd", reason=text)
 
     # ---- exits
 
-    def _exited(self, worker: WorkerProcess, code: int | None) -> None:
+    def _handle_exit(self, worker: WorkerProcess, code: int | None) -> None:
         # Kill its subprocesses first: a job must not run again while those of its previous run are still alive.
         if pids := program_marks.kill(program_marks.of_worker(self._config(worker.number).parent, worker.identity)):
             log.info("programs.ended", slot=worker.number, pids=pids[:20], reason="their worker has died")
         board = worker.snapshot()
-        death, orderly = self._autopsy.examine(worker, board, code)
+        death, orderly = self._exit_analyzer.examine(worker, board, code)
         if worker in self._extras:
             self._extras.remove(worker)
         self.on_gone(worker)
@@ -404,17 +412,17 @@ class Fleet(FleetEvents):
         if worker.role.runs_alone and worker.has_closed and board.session == worker.session and not board.entries:
             asyncio.get_running_loop().call_soon(worker.close)  # a recovery and its sweeps would cost more than the run
         else:
-            self._later(self._recovery.run(worker, board, death))
+            self._start_task(self._recovery.run(worker, board, death))
         if (kind := crashing_kind(board, death)) is not None:
             self.on_culprit(worker, kind, "timeout" if death.frozen else "crash")
         if worker.role is Role.REGULAR:
             self._restart(worker, code, death, orderly)
         else:
-            self._extra_exited(worker, code, death)
+            self._handle_extra_exit(worker, code, death)
         self.recycling.take_turns()
-        self._left.set()
+        self._workers_changed.set()
 
-    def _extra_exited(self, worker: WorkerProcess, code: int | None, death: Death) -> None:
+    def _handle_extra_exit(self, worker: WorkerProcess, code: int | None, death: Death) -> None:
         if not worker.session:
             if not self.stopping and worker.in_lazy_hook:
                 has_timed_out = worker.caused == "start" or (worker.caused is None and code == exit_codes.OK)
@@ -424,34 +432,38 @@ class Fleet(FleetEvents):
                 self.on_extra_failed(death.why, not no_session and code != -signal.SIGKILL)
             return
         is_routine = death.caused not in (None, "fault") and code == exit_codes.OK
-        level = routine_level(worker) if is_routine else 30 if death.caused in (None, "fault") else 20
+        if is_routine:
+            level = routine_level(worker)
+        else:
+            level = logging.WARNING if death.caused in (None, "fault") else logging.INFO
         log_exit(level, worker, code, death, death.trace, role=worker.role)
         if worker.role is not Role.RETIRED and death.caused not in ("done", "drain"):  # `_retire` has counted
             metrics().restarts.labels(death.caused or "crash").inc()
 
     def _restart(self, worker: WorkerProcess, code: int | None, death: Death, orderly: bool) -> None:
-        what = restart(code, death.caused, orderly=orderly)
+        action = restart(code, death.caused, orderly=orderly)
         trace = death.trace
         failure = worker.boot_failure.traceback if worker.boot_failure is not None else ""
-        if what is Restart.STOP_SERVICE and self._failed_starts.succeeded:
+        if action is Restart.STOP_SERVICE and self._failed_starts.succeeded:
             # The import worked before, so something that it needs, such as a database, is temporarily down.
             self._spawner.end()  # it may remember the failed import; the next one tries again
-            what, trace = Restart.WITHIN_BUDGET, failure or trace
-        if what is Restart.STOP_SERVICE:
+            action, trace = Restart.WITHIN_BUDGET, failure or trace
+        if action is Restart.STOP_SERVICE:
             self.on_fatal(HandlersFailed(", ".join(self._settings.modules), failure or death.why))
             return
         if self.stopping:
             return
-        delay, at_birth = 0.0, not worker.session
-        if at_birth and self._reinstate(worker.number, death.why):
+        delay, start_failed = 0.0, not worker.session
+        if start_failed and self._reinstate(worker.number, death.why):
             return
-        if what is Restart.WITHIN_BUDGET:
-            delay = self._failed_starts.died() if at_birth else self._budgets[worker.number].delay()
-        log_exit(30 if what is Restart.WITHIN_BUDGET else 20, worker, code, death, trace, restart_in_s=round(delay, 2))
-        metrics().restarts.labels(death.caused or ("crash" if what is Restart.WITHIN_BUDGET else "exit")).inc()
+        if action is Restart.WITHIN_BUDGET:
+            delay = self._failed_starts.note_failure() if start_failed else self._restart_budgets[worker.number].delay()
+        level = logging.WARNING if action is Restart.WITHIN_BUDGET else logging.INFO
+        log_exit(level, worker, code, death, trace, restart_in_s=round(delay, 2))
+        metrics().restarts.labels(death.caused or ("crash" if action is Restart.WITHIN_BUDGET else "exit")).inc()
         self._last_exit = death.why
-        if not (at_birth and self._gave_up(death.why)):
-            self._later(self._spawn(worker.number, delay, at_birth=at_birth))
+        if not (start_failed and self._give_up_if_hopeless(death.why)):
+            self._start_task(self._spawn(worker.number, delay, start_failed=start_failed))
 
     # ---- stopping and replacing
 
@@ -460,16 +472,16 @@ class Fleet(FleetEvents):
         self.stopping = True
         for worker in self.living():
             worker.drain(deadline(), reason)
-        sent = deadline()
+        sent_deadline = deadline()
         while self._spawning or self.living():
-            self._left.clear()
+            self._workers_changed.clear()
             if not self.living():
                 self._spawner.end()  # any worker that it still forks is not needed
-            if deadline() < sent:
-                sent = deadline()
+            if deadline() < sent_deadline:
+                sent_deadline = deadline()
                 for worker in self.living():
-                    worker.drain(sent, reason)
-            if remaining(sent + KILL_AFTER_DRAIN_S) <= 0:
+                    worker.drain(sent_deadline, reason)
+            if remaining(sent_deadline + KILL_AFTER_DRAIN_S) <= 0:
                 for worker in self.living():
                     if worker.state is ProcessState.KILLED:
                         continue
@@ -483,11 +495,11 @@ class Fleet(FleetEvents):
                     worker.kill(reason)
             try:
                 async with asyncio.timeout(0.05):
-                    await self._left.wait()
+                    await self._workers_changed.wait()
             except TimeoutError:
                 continue
 
-    async def settle_down(self, timeout_s: float) -> bool:
+    async def wait_for_recoveries(self, timeout_s: float) -> bool:
         """Wait until all recoveries have ended. Returns False if *timeout_s* passed first."""
         return await self._recovery.wait(timeout_s)
 
@@ -498,19 +510,19 @@ class Fleet(FleetEvents):
     def recycle(self) -> None:
         """Recycle workers that are past a limit."""
         if not self.stopping:
-            self.recycling.look([worker for worker in self.living() if worker.state is ProcessState.READY])
+            self.recycling.check([worker for worker in self.living() if worker.state is ProcessState.READY])
 
-    def keep_limits(self, *, database_away: bool) -> None:
+    def kill_stuck_workers(self, *, database_away: bool) -> None:
         """Kill workers that are stuck in one state for too long."""
-        self._overdue.look(self.living(), database_away=database_away, stopping=self.stopping)
-        self._overdue.forking(self._forking_since)
+        self._stuck_workers.check(self.living(), database_away=database_away, stopping=self.stopping)
+        self._stuck_workers.forking(self._forking_since)
 
-    def _later(self, work: Coroutine[None, None, None]) -> None:
+    def _start_task(self, work: Coroutine[None, None, None]) -> None:
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._on_task_done)
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error("fleet.task_failed", error=repr(error), exc_info=error)

@@ -43,7 +43,7 @@ class FleetEvents:
         """Called when the jobs of a dead worker have been recovered."""
         self.on_fatal: Callbacks[[HandlersFailed]] = Callbacks()
         """Called when the handlers cannot be imported, so that no worker can run."""
-        self.on_hopeless: Callbacks[[str]] = Callbacks()
+        self.on_give_up: Callbacks[[str]] = Callbacks()
         """Called with the reason if no worker has ever become ready and the fleet gives up."""
         self.on_companion_wanted: Callbacks[[]] = Callbacks()
         """Called by each new worker whose handlers need a companion process."""

@@ -48,7 +48,7 @@ log = get_logger("spawn")
 class ForkServer(Spawner):
     """Starts workers as forks. It needs /proc, which shows what the import of the handlers has left open."""
 
-    _WHO = "the fork server"
+    _PROCESS_NAME = "the fork server"
 
     def __init__(
         self,
@@ -84,11 +84,11 @@ class ForkServer(Spawner):
         """Log the fork server's import report, if there is one. Returns whether the server must be replaced."""
         if not self._report.exists():
             return False
-        found = json.loads(self._report.read_text(encoding="utf-8"))
+        report = json.loads(self._report.read_text(encoding="utf-8"))
         self._report.unlink()
-        _log_open(found)
-        self._children = [] if found["replaced"] else [ProcessHandle(pid) for pid in found["children"]]
-        return bool(found["replaced"])
+        _log_open_resources(report)
+        self._children = [] if report["replaced"] else [ProcessHandle(pid) for pid in report["children"]]
+        return bool(report["replaced"])
 
     def _replace(self) -> None:
         """End the fork server that has imported the handlers. The next one leaves the import to its workers."""
@@ -120,21 +120,21 @@ class ForkServer(Spawner):
             child.close()
 
 
-def _log_open(found: dict[str, Any]) -> None:
+def _log_open_resources(report: dict[str, Any]) -> None:
     """Log once what the import of the handlers left open, and what that costs."""
-    if found["replaced"]:
+    if report["replaced"]:
         log.warning(
             "handlers.not_shared",
-            open=found["open"],
+            open=report["open"],
             reason="importing the handlers opened resources that processes cannot share after a fork",
             did="each worker imports the handlers itself",
-            costs=f"each worker takes about {found['grown_mb']:.0f} MiB more, and {found['took_s']:.1f} s to start",
+            costs=f"each worker takes about {report['grown_mb']:.0f} MiB more, and {report['took_s']:.1f} s to start",
             remedy="open it in a function with @on_worker_start, which each worker calls after the fork",
         )
-    elif found["as_celery"]:
-        (log.warning if found["has_clients"] else log.info)(
+    elif report["as_celery"]:
+        (log.warning if report["has_clients"] else log.info)(
             "handlers.left_open",
-            open=found["open"],
+            open=report["open"],
             reason="the Celery application opened these resources before the fork",
             did="forking the workers anyway, as Celery does: they share these connections, and do not inherit threads",
             remedy="if tasks use a resource that is not fork-safe, open it in a receiver of worker_process_init",
@@ -142,7 +142,7 @@ def _log_open(found: dict[str, Any]) -> None:
     else:
         log.warning(
             "handlers.server_at_import",
-            open=found["open"],
+            open=report["open"],
             reason="importing the handlers started a server, and only one process can use its address",
             did="left it in the fork server; workers do not have its threads",
             remedy="run the server as a separate process",

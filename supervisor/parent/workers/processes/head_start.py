@@ -25,14 +25,14 @@ from supervisor.worker.starting.fork_hazards import breaks_fork_server
 from supervisor.worker.starting.preload_names import HELD_SIGNALS, PRELOAD
 
 
-class _Waiting(NamedTuple):
+class _WaitingServer(NamedTuple):
     """The socket on which a fork server waits, and the environment that it started with."""
 
     sock: socket.socket
     environment: dict[str, str]
 
 
-_waiting: _Waiting | None = None
+_waiting: _WaitingServer | None = None
 
 
 def can_fork() -> bool:
@@ -63,7 +63,7 @@ def begin() -> None:
         _waiting = _start()
 
 
-def _start() -> _Waiting:
+def _start() -> _WaitingServer:
     this_process.allow_usual_open_files()
     start_resource_tracker()
     forkserver.set_forkserver_preload([PRELOAD])
@@ -73,12 +73,12 @@ def _start() -> _Waiting:
         if os.getcwd() not in sys.path:
             sys.path.insert(0, os.getcwd())
             undo.callback(sys.path.remove, sys.path[0])
-        ours, theirs = socket.socketpair()
-        undo.enter_context(theirs)
+        parent_end, child_end = socket.socketpair()
+        undo.enter_context(child_end)
         stdin = os.dup(message.STDIN)
         undo.callback(os.close, stdin)
         undo.callback(os.dup2, stdin, message.STDIN)
-        os.dup2(theirs.fileno(), message.STDIN)
+        os.dup2(child_end.fileno(), message.STDIN)
         for name, value in {"PYTHONPATH": python_path(), message.WAIT_VARIABLE: "1"}.items():
             undo.callback(_set_variable, name, os.environ.get(name))
             os.environ[name] = value
@@ -87,7 +87,7 @@ def _start() -> _Waiting:
             signal.pthread_sigmask, signal.SIG_SETMASK, signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
         )
         forkserver.ensure_running()
-        return _Waiting(ours, dict(os.environ))
+        return _WaitingServer(parent_end, dict(os.environ))
 
 
 def _set_variable(name: str, value: str | None) -> None:
@@ -102,8 +102,8 @@ def go_ahead() -> None:
     global _waiting
     waiting, _waiting = _waiting, None
     if waiting is not None:
-        before = waiting.environment
-        changed = [name for name in {*before, *os.environ} if before.get(name) != os.environ.get(name)]
+        old_env = waiting.environment
+        changed = [name for name in {*old_env, *os.environ} if old_env.get(name) != os.environ.get(name)]
         with waiting.sock, contextlib.suppress(ConnectionError):  # it has died, so multiprocessing starts another
             message.send(waiting.sock, {name: os.environ.get(name) for name in changed})
 

@@ -26,8 +26,8 @@ class RestartBudget:
         self._crashes.append(now)
         while self._crashes[0] < now - _WINDOW_S:
             self._crashes.popleft()
-        over = len(self._crashes) - self._settings.restart_budget
-        if over <= 0:
+        excess_crashes = len(self._crashes) - self._settings.restart_budget
+        if excess_crashes <= 0:
             return 0.0
-        delay = self._settings.restart_backoff_s * 2.0 ** min(over - 1, 20)
+        delay = self._settings.restart_backoff_s * 2.0 ** min(excess_crashes - 1, 20)
         return min(self._settings.restart_backoff_cap_s, delay) * random.uniform(0.75, 1.25)

@@ -31,7 +31,7 @@ from supervisor.settings import Settings
 from supervisor.wire.handover import STARTED, Handover
 
 _STOP_S: Final = GOODBYE_S
-_LEAST_STOP_S: Final = 0.5
+_MIN_STOP_S: Final = 0.5
 _SPAWN_RETRY_S: Final = 1.0
 _READ_BYTES: Final = 65536
 
@@ -62,7 +62,7 @@ class SideProcess:
         self._program = program
         self._stop_s = stop_s
         self._metrics_dir = metrics_dir
-        self._handed = Handover(settings, database_url, metrics_dir).packed()
+        self._handover_bytes = Handover(settings, database_url, metrics_dir).packed()
         self._budget = RestartBudget(settings)
         self._process: asyncio.subprocess.Process | None = None
         self._task: asyncio.Task[None] | None = None
@@ -104,14 +104,14 @@ class SideProcess:
                 log.error(f"{self.what}.spawn_failed", reason=str(error))
                 await asyncio.sleep(_SPAWN_RETRY_S)
                 continue
-            born = time.monotonic()
+            started_at = time.monotonic()
             await self._started(self._process)
             code = await self._process.wait()
             self._process = None
             if self._metrics_dir is not None:
                 clear_gauges(self._metrics_dir, self.what)
-            what = restart(code, None)
-            if what is Restart.STOP_SERVICE:
+            action = restart(code, None)
+            if action is Restart.STOP_SERVICE:
                 log.error(
                     f"{self.what}.given_up",
                     code=code,
@@ -119,11 +119,11 @@ class SideProcess:
                     did="not restarting it; the workers keep running",
                 )
                 return
-            delay = self._budget.delay() if what is Restart.WITHIN_BUDGET else _SPAWN_RETRY_S
+            delay = self._budget.delay() if action is Restart.WITHIN_BUDGET else _SPAWN_RETRY_S
             log.warning(
                 f"{self.what}.exited",
                 code=code,
-                lived_s=round(time.monotonic() - born, 1),
+                lived_s=round(time.monotonic() - started_at, 1),
                 restart_in_s=round(delay, 2),
             )
             await asyncio.sleep(delay)
@@ -159,7 +159,7 @@ class SideProcess:
         )
         assert process.stdin is not None
         # The pipe stays open, so that EOF tells the process that this parent has exited.
-        process.stdin.write(self._handed)
+        process.stdin.write(self._handover_bytes)
         with contextlib.suppress(ConnectionError):
             await process.stdin.drain()
         log.info(f"{self.what}.started", pid=process.pid)
@@ -171,7 +171,7 @@ def side_processes(
 ) -> tuple[SideProcess | None, list[SideProcess]]:
     """Return the processes that *settings* ask for: the dashboard, and the roles relay and consume."""
     dashboard = SideProcess(settings, database_url) if settings.dashboard_port is not None else None
-    wanted = (("relay", settings.outbox_url), ("consume", settings.consume_url))
+    role_urls = (("relay", settings.outbox_url), ("consume", settings.consume_url))
     roles = [
         SideProcess(
             settings,
@@ -179,9 +179,9 @@ def side_processes(
             what=role,
             program=("pg_supervisor.outbox", role),
             metrics_dir=metrics_dir,
-            stop_s=max(_LEAST_STOP_S, settings.drain_timeout_s),
+            stop_s=max(_MIN_STOP_S, settings.drain_timeout_s),
         )
-        for role, url in wanted
+        for role, url in role_urls
         if url is not None
     ]
     return dashboard, roles

@@ -23,7 +23,7 @@ from supervisor.worker.starting.from_spare import wait_and_run
 from supervisor.worker.starting.preload_names import HELD_SIGNALS
 
 
-class _Waiting(NamedTuple):
+class _WaitingSpare(NamedTuple):
     """A spare, and the pipe on which it waits for its config."""
 
     spawned: Spawned
@@ -33,9 +33,9 @@ class _Waiting(NamedTuple):
 class Spare(Spawner):
     """Starts workers from a spare process. Its role is not known yet, so it gets the largest scoreboard so far."""
 
-    _WHO = "the spare process"
-    _waiting: _Waiting | None = None
-    _ended: _Waiting | None = None
+    _PROCESS_NAME = "the spare process"
+    _waiting: _WaitingSpare | None = None
+    _ended: _WaitingSpare | None = None
     _entries = 0
 
     def _spawn(self, config: WorkerConfig, entries: int) -> Spawned:
@@ -71,25 +71,27 @@ class Spare(Spawner):
             spare.spawned.signal(signal.SIGKILL)
 
 
-def _start(entries: int) -> _Waiting:
+def _start(entries: int) -> _WaitingSpare:
     context = multiprocessing.get_context("spawn")
-    theirs, ours = context.Pipe(duplex=False)
+    child_end, parent_end = context.Pipe(duplex=False)
     # The new interpreter inherits this. Otherwise a signal to the whole group would kill it during its imports.
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, HELD_SIGNALS)
+    old_mask = signal.pthread_sigmask(signal.SIG_BLOCK, HELD_SIGNALS)
     try:
         spawned = start(
-            lambda *ends: context.Process(target=wait_and_run, args=(theirs, *ends), name="worker"), entries, child=True
+            lambda *ends: context.Process(target=wait_and_run, args=(child_end, *ends), name="worker"),
+            entries,
+            child=True,
         )
     except BaseException:
-        ours.close()
+        parent_end.close()
         raise
     finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
-        theirs.close()
-    return _Waiting(spawned, ours)
+        signal.pthread_sigmask(signal.SIG_SETMASK, old_mask)
+        child_end.close()
+    return _WaitingSpare(spawned, parent_end)
 
 
-def _close(spare: _Waiting) -> None:
+def _close(spare: _WaitingSpare) -> None:
     spare.pipe.close()
     spare.spawned.sock.close()
     spare.spawned.close()

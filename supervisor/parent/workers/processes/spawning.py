@@ -40,7 +40,7 @@ from supervisor.worker.starting.preload_names import (
 
 SPAWN_TIMEOUT_S: Final = 10.0
 FIRST_TIMEOUT_S: Final = 120.0
-_CODE_PATIENCE_S: Final = 0.5
+_EXIT_CODE_TIMEOUT_S: Final = 0.5
 
 log = get_logger("spawn")
 
@@ -63,7 +63,7 @@ class Spawned:
         self._process = process
         self._handle = handle
         self._watched = False
-        self._patience: asyncio.TimerHandle | None = None
+        self._exit_code_timer: asyncio.TimerHandle | None = None
 
     def watch(self, on_exit: Callable[[int | None], None]) -> None:
         """Call *on_exit* once with the exit code, which is negative for a signal and None if unknown."""
@@ -71,20 +71,20 @@ class Spawned:
         sentinel: int = self._process.sentinel
         self._watched = True
 
-        def gone() -> None:
+        def await_exit_code() -> None:
             # The fork server reaps the process and writes its exit code. Wait for the code, but not for ever.
-            self._patience = loop.call_later(_CODE_PATIENCE_S, finished)
-            loop.add_reader(sentinel, finished)
+            self._exit_code_timer = loop.call_later(_EXIT_CODE_TIMEOUT_S, report_exit)
+            loop.add_reader(sentinel, report_exit)
 
-        def finished() -> None:
+        def report_exit() -> None:
             loop.remove_reader(sentinel)
             if self._watched:
                 self._watched = False
-                if self._patience is not None:
-                    self._patience.cancel()
+                if self._exit_code_timer is not None:
+                    self._exit_code_timer.cancel()
                 on_exit(self._exit_code())
 
-        self._handle.watch(finished if self._handle.of_child else gone)
+        self._handle.watch(report_exit if self._handle.is_child else await_exit_code)
 
     def _exit_code(self) -> int | None:
         code: int | None = self._process.exitcode  # never blocks: the sentinel has the code or is at EOF
@@ -102,13 +102,13 @@ class Spawned:
         self._process.join(timeout_s)
         return self._process.exitcode is not None
 
-    def signal(self, number: int) -> None:
+    def signal(self, signum: int) -> None:
         """Send a signal. Does nothing if the process is gone."""
-        self._handle.signal(number)
+        self._handle.signal(signum)
 
-    def signal_thread(self, number: int, thread: int) -> None:
+    def signal_thread(self, signum: int, thread: int) -> None:
         """Send a signal that this thread handles, where the system can do that."""
-        self._handle.signal_thread(number, thread)
+        self._handle.signal_thread(signum, thread)
 
     def close(self) -> None:
         """Close the descriptors. Call this once the process is gone."""
@@ -126,7 +126,7 @@ class Spawner(abc.ABC):
         libraries: Modules that workers need besides the handlers. Those that exist are imported beforehand.
     """
 
-    _WHO: ClassVar[str]
+    _PROCESS_NAME: ClassVar[str]
     """What error messages call the process that workers are started from."""
 
     def __init__(
@@ -150,9 +150,9 @@ class Spawner(abc.ABC):
             }
         )
         self._directory = WorkingDirectory()
-        self._turn = asyncio.Lock()
+        self._spawn_lock = asyncio.Lock()
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="spawn")
-        self._proven: int | None = None  # the pid of a fork server that has forked a worker
+        self._warm_server_pid: int | None = None  # the pid of a fork server that has forked a worker
         this_process.allow_usual_open_files()
         program_marks.share_through(metrics_dir)
 
@@ -162,27 +162,31 @@ class Spawner(abc.ABC):
         Raises:
             SpawnFailed: there was none within SPAWN_TIMEOUT_S, or FIRST_TIMEOUT_S for the first of a fork server.
         """
-        async with self._turn:  # each spawn has a time limit of its own
+        async with self._spawn_lock:  # each spawn has a time limit of its own
             self._directory.repair()
             # Before its first fork, a fork server may still be importing handlers, which may take long.
-            patience = SPAWN_TIMEOUT_S if self.pid is not None and self.pid == self._proven else FIRST_TIMEOUT_S
-            forked = asyncio.get_running_loop().run_in_executor(self._thread, self._spawn, config, entries)
+            timeout_s = (
+                SPAWN_TIMEOUT_S if self.pid is not None and self.pid == self._warm_server_pid else FIRST_TIMEOUT_S
+            )
+            future = asyncio.get_running_loop().run_in_executor(self._thread, self._spawn, config, entries)
             try:
-                async with asyncio.timeout(patience):
-                    spawned = await asyncio.shield(forked)
+                async with asyncio.timeout(timeout_s):
+                    spawned = await asyncio.shield(future)
             except TimeoutError as error:
                 # The thread is blocked on the fork server or spare. Kill that process; the next spawn starts a new one.
-                forked.add_done_callback(_discard)
+                future.add_done_callback(_discard)
                 self.kill()
-                raise SpawnFailed(f"{self._WHO} did not answer within {patience:g} s") from error
+                raise SpawnFailed(f"{self._PROCESS_NAME} did not answer within {timeout_s:g} s") from error
             except asyncio.CancelledError:
-                forked.add_done_callback(_discard)
+                future.add_done_callback(_discard)
                 raise
             except BrokenPipeError as error:  # multiprocessing then gives neither a pid nor an exit code
-                raise SpawnFailed(f"the new worker or {self._WHO} ended before it had read the settings") from error
+                raise SpawnFailed(
+                    f"the new worker or {self._PROCESS_NAME} ended before it had read the settings"
+                ) from error
             except Exception as error:
-                raise SpawnFailed(f"{self._WHO} failed: {error!r}") from error
-            self._proven = self.pid
+                raise SpawnFailed(f"{self._PROCESS_NAME} failed: {error!r}") from error
+            self._warm_server_pid = self.pid
             return spawned
 
     def kill(self) -> None:
@@ -205,39 +209,42 @@ class Spawner(abc.ABC):
 
 
 def start(
-    make: Callable[[socket.socket, Scoreboard, socket.socket], BaseProcess], entries: int, *, child: bool = False
+    make_process: Callable[[socket.socket, Scoreboard, socket.socket], BaseProcess],
+    entries: int,
+    *,
+    child: bool = False,
 ) -> Spawned:
-    """Start the process that *make* returns for a channel, a scoreboard and a socket for stacks.
+    """Start the process that *make_process* returns for a channel, a scoreboard and a socket for stacks.
 
     Args:
         child: Whether it is a child of this process, and not of a fork server.
     """
     start_resource_tracker()
     board = Scoreboard.create(entries)
-    ours, theirs = open_pair()
-    asking, asked = socket.socketpair()
+    parent_end, child_end = open_pair()
+    parent_stack_end, child_stack_end = socket.socketpair()
     try:
-        process = make(theirs, board, asked)
+        process = make_process(child_end, board, child_stack_end)
         worker_processes.start(process)
         pid = process.pid
         assert pid is not None
         handle = ProcessHandle(pid, process.is_alive if child else None)
     except BaseException:
-        ours.close()
-        asking.close()
+        parent_end.close()
+        parent_stack_end.close()
         board.close()
         raise
     finally:
-        theirs.close()
-        asked.close()
+        child_end.close()
+        child_stack_end.close()
     board.close_fd()
-    return Spawned(process, handle, ours, board, asking)
+    return Spawned(process, handle, parent_end, board, parent_stack_end)
 
 
-def _discard(forked: asyncio.Future[Spawned]) -> None:
+def _discard(future: asyncio.Future[Spawned]) -> None:
     """Kill a worker that started after its spawn had timed out or been cancelled."""
-    if not forked.cancelled() and forked.exception() is None:
-        spawned = forked.result()
+    if not future.cancelled() and future.exception() is None:
+        spawned = future.result()
         spawned.signal(signal.SIGKILL)
         spawned.sock.close()
         spawned.close()

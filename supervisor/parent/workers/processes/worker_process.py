@@ -30,7 +30,7 @@ from supervisor.wire.messages import (
 from supervisor.wire.scoreboard import ScoreboardEntry, ScoreboardSnapshot
 from supervisor.wire.worker_config import WorkerConfig
 
-_BLOCKED_S: Final = 30.0
+_MAX_BLOCKED_S: Final = 30.0
 
 log = get_logger("fleet")
 
@@ -62,12 +62,13 @@ class WorkerProcess:
         self.role = config.role
         self.pid = spawned.pid
         self.state = ProcessState.STARTING
-        self.born = time.monotonic()
+        self.started_at = time.monotonic()
         self.caused: str | None = None
         """Why the parent drained or killed it, or None if it has not."""
         self.session = 0
         """Its session when it became ready. A different session now means that a database reply was lost."""
         self.birth_rss = 0
+        """Its resident memory when it became ready, in bytes."""
         self.queues: tuple[str, ...] = ()
         """The queues that its scoreboard refers to by number, from 1."""
         self.celery_tasks: frozenset[str] = frozenset()
@@ -84,7 +85,7 @@ class WorkerProcess:
         self.retiring = False
         """Whether it has said that it starts no more jobs."""
         self.memory = MemoryMeter(self.pid)
-        self.left_threads: tuple[str, ...] = ()
+        self.leftover_threads: tuple[str, ...] = ()
         """The threads of isolated runs that were still alive when it had drained."""
         self.over_limit = ""
         """By how much it has exceeded `max_memory_mb`, as a clause, if it was killed for that."""
@@ -110,15 +111,15 @@ class WorkerProcess:
         """The stack traces of the runs that caused its kill, by job and token."""
         self.gil_holders: set[tuple[int, int]] = set()
         """Those of these runs whose stack traces prove that they held the GIL."""
-        self._overdue: set[tuple[int, int]] = set()  # the runs for which it is to be killed
+        self._overdue_runs: set[tuple[int, int]] = set()  # the runs for which it is to be killed
         self.channel = Channel(spawned.sock, on_message=lambda message: on_message(self, message))
         spawned.watch(lambda code: on_exit(self, code))
 
-    def happened(self, what: Happened) -> None:
-        """Apply the state transition for *what*."""
-        self.state = NEXT[self.state, what]
+    def apply_event(self, event: Happened) -> None:
+        """Apply the state transition for *event*."""
+        self.state = NEXT[self.state, event]
 
-    def begins_hook(self, hook: Starting) -> None:
+    def note_start_hook(self, hook: Starting) -> None:
         """Note that it has finished the previous start hook, and calls *hook*."""
         if (previous := self.start_hook) is not None and previous.hook is not None and not previous.lazy:
             self.eager_hooks_s[previous.hook] = time.monotonic() - self.hook_began
@@ -152,11 +153,11 @@ class WorkerProcess:
     @property
     def runs_protected(self) -> bool:
         """Whether it has a protected run (worker/run.py). Only a shutdown then cuts its drain short."""
-        return bool(self._protected())
+        return bool(self._protected_entries())
 
-    def _protected(self) -> list[ScoreboardEntry]:
+    def _protected_entries(self) -> list[ScoreboardEntry]:
         """The protected runs. If the event loop has long been blocked, waiting is unlikely to help most of them."""
-        is_hopeless = self.blocked_since is not None and time.monotonic() - self.blocked_since > _BLOCKED_S
+        is_hopeless = self.blocked_since is not None and time.monotonic() - self.blocked_since > _MAX_BLOCKED_S
         return [entry for entry in self.board.started() if entry.at_most_once or (entry.protected and not is_hopeless)]
 
     @property
@@ -170,17 +171,17 @@ class WorkerProcess:
         Not while it has other protected runs. In that case it is drained, and the caller asks again later.
         """
         for entry in entries:
-            if (entry.job_id, entry.token) not in self._overdue and reason == "deadline" and not self.is_frozen:
+            if (entry.job_id, entry.token) not in self._overdue_runs and reason == "deadline" and not self.is_frozen:
                 self._on_overdue(self, entry.kind)
-            self._overdue.add((entry.job_id, entry.token))
-        if all((entry.job_id, entry.token) in self._overdue for entry in self._protected()):
+            self._overdue_runs.add((entry.job_id, entry.token))
+        if all((entry.job_id, entry.token) in self._overdue_runs for entry in self._protected_entries()):
             return True
         if self.state is ProcessState.READY:
             log.warning(
                 "worker.kill_deferred",
                 slot=self.number,
                 pid=self.pid,
-                job_ids=sorted(job_id for job_id, _ in self._overdue)[:20],
+                job_ids=sorted(job_id for job_id, _ in self._overdue_runs)[:20],
                 reason="these jobs do not stop, but the worker also runs Celery tasks or unrepeatable jobs",
                 did="stopped it from claiming jobs; it is killed when those have finished",
             )
@@ -193,9 +194,9 @@ class WorkerProcess:
         for entry in entries:
             self._on_overdue(self, entry.kind)
 
-    def queue_named(self, place: int) -> str:
+    def queue_label(self, number: int) -> str:
         """Return the metric label of the queue with this number on its scoreboard."""
-        return self.queues[place - 1] if 0 < place <= len(self.queues) else OTHER
+        return self.queues[number - 1] if 0 < number <= len(self.queues) else OTHER
 
     def wake(self, message: Wake) -> None:
         """Tell it to claim jobs."""
@@ -226,14 +227,14 @@ class WorkerProcess:
     def drain(self, deadline: float, reason: str) -> None:
         """Ask it to stop claiming and to exit by *deadline*. A later call can move the deadline earlier."""
         if self.state is ProcessState.STARTING:
-            self.spawned.signal(15)  # it reads no messages while it imports handlers
-        self.happened(Happened.DRAIN)
+            self.spawned.signal(signal.SIGTERM)  # it reads no messages while it imports handlers
+        self.apply_event(Happened.DRAIN)
         self.caused = self.caused or reason
         self.channel.send(Drain(deadline, reason))
 
     def stop_now(self, reason: str) -> None:
         """Ask it to interrupt its jobs and exit."""
-        self.happened(Happened.DRAIN)
+        self.apply_event(Happened.DRAIN)
         self.caused = self.caused or reason
         self.channel.send(Stop(now=True, fenced=reason == "fence"))
 
@@ -246,20 +247,20 @@ class WorkerProcess:
 
     def kill(self, reason: str) -> None:
         """Kill it, whatever it is doing."""
-        self.happened(Happened.KILL)
+        self.apply_event(Happened.KILL)
         self.caused = self.caused or reason
-        self.spawned.signal(9)
+        self.spawned.signal(signal.SIGKILL)
 
     def abort(self, reason: str) -> None:
         """Send SIGABRT, so that its interpreter dumps the stacks of all threads. If it survives, use `kill`."""
-        self.happened(Happened.KILL)
+        self.apply_event(Happened.KILL)
         self.caused = self.caused or reason
         self.spawned.signal(signal.SIGABRT)
 
     def gone(self) -> None:
         """Note that it has exited. Its scoreboard stays readable until `close`."""
         self.channel.finish()
-        self.happened(Happened.GONE)
+        self.apply_event(Happened.GONE)
         self.hungry = False
 
     def close(self) -> None:

@@ -50,7 +50,7 @@ from supervisor.parent.workers.processes.exit_reasons import OVER_LIMIT
 from supervisor.runtime.tracebacks import shorten_traceback
 from supervisor.wire.scoreboard import Phase, ScoreboardEntry, ScoreboardSnapshot
 
-_TURN_S: Final = 0.001
+_SUSPECT_SPACING_S: Final = 0.001
 _HEAD_START_S: Final = 2.0  # long enough for the worker to be replaced
 
 
@@ -101,15 +101,15 @@ def _outcome(entry: ScoreboardEntry, started: list[ScoreboardEntry], death: Deat
         return _over_memory_limit(entry, len(started), death)
     if death.caused == "fault" and not (entry.suspect and len(started) == 1):
         return Outcome(JobEvent.SUSPECT, f"its worker failed while running it: {death.why}", None, "suspect")
-    turn = sum(other.started_ns > entry.started_ns for other in started)
+    later_starts = sum(other.started_ns > entry.started_ns for other in started)
     if death.frozen and death.caused is not None:
         # Jobs with a timeout go first, whatever their priority, because they cannot keep the others waiting for long.
-        wait_s = turn * _TURN_S + (0.0 if entry.deadline_ns else _HEAD_START_S)
+        wait_s = later_starts * _SUSPECT_SPACING_S + (0.0 if entry.deadline_ns else _HEAD_START_S)
         return Outcome(JobEvent.SUSPECT, f"{FROZEN}; {death.why}", wait_s, "killed")
     if death.caused == "recycle":
         return Outcome(JobEvent.INTERRUPTED, f"{RECYCLED}\n{death.why}", reason="interrupted")
-    if guilty := [f"job {running.job_id} ({running.kind})" for running in started if running.killed]:
-        error = f"interrupted ({death.caused}): {death.why}, because {guilty[0]} did not stop in time"
+    if culprits := [f"job {running.job_id} ({running.kind})" for running in started if running.killed]:
+        error = f"interrupted ({death.caused}): {death.why}, because {culprits[0]} did not stop in time"
         return Outcome(JobEvent.INTERRUPTED, error, reason="killed")
     if death.caused not in (None, "fault"):
         reason = "killed" if death.caused in ("deadline", "cancel") else "interrupted"  # the cause has ended meanwhile
@@ -118,24 +118,29 @@ def _outcome(entry: ScoreboardEntry, started: list[ScoreboardEntry], death: Deat
         trace = f"\n{shorten_traceback(death.trace, MAX_ERROR_BYTES)}" if death.trace else ""
         delay = 0.0 if entry.progressed else None
         return Outcome(JobEvent.CRASHED, f"its worker died while running it: {death.why}{trace}", delay, "crash")
-    others = ", ".join(str(other.job_id) for other in started if other.job_id != entry.job_id)[:200]
-    error = f"its worker died while running it and jobs {others}: {death.why}"
+    other_ids = ", ".join(str(other.job_id) for other in started if other.job_id != entry.job_id)[:200]
+    error = f"its worker died while running it and jobs {other_ids}: {death.why}"
     if entry.progressed:
         return Outcome(JobEvent.INTERRUPTED, error, None, "progress")
-    return Outcome(JobEvent.SUSPECT, error, turn * _TURN_S, "suspect")
+    return Outcome(JobEvent.SUSPECT, error, later_starts * _SUSPECT_SPACING_S, "suspect")
 
 
-def _over_memory_limit(entry: ScoreboardEntry, jobs: int, death: Death) -> Outcome:
-    if jobs == 1:
+def _over_memory_limit(entry: ScoreboardEntry, job_count: int, death: Death) -> Outcome:
+    if job_count == 1:
         return Outcome(JobEvent.FAILED, f"memory limit: {death.why}", None, "memory" if entry.suspect else "error")
-    error = f"memory limit: {death.why}, in a batch of {jobs} jobs"
+    error = f"memory limit: {death.why}, in a batch of {job_count} jobs"
     if entry.single_attempt:
         return Outcome(JobEvent.FAILED, error, None, "error")
     return Outcome(JobEvent.SUSPECT, error, 0.0, "killed")
 
 
 def uncounted(
-    board: ScoreboardSnapshot, settlements: Sequence[Settlement], became: Mapping[int, str], *, live: bool, begun: int
+    board: ScoreboardSnapshot,
+    settlements: Sequence[Settlement],
+    new_statuses: Mapping[int, str],
+    *,
+    live: bool,
+    begun: int,
 ) -> tuple[list[tuple[ScoreboardEntry, str]], list[ScoreboardEntry]]:
     """Return the runs missing from the dead worker's metrics: finished runs with their outcomes, and released jobs.
 
@@ -147,12 +152,13 @@ def uncounted(
                                                count them, or had begun to
 
     Args:
-        became: The new status of the jobs that were just settled, by id. A missing job was stored or lost before.
+        new_statuses: The new status of the jobs that were just settled, by id. A missing job was stored or lost before.
         live: Whether the worker's session still held its leases.
         begun: How many runs the worker's metrics files have beyond the number on its scoreboard.
     """
     # Results are per job. If a job had several runs, only the latest held the lease, so the result applies to it.
-    events = {item.id: item.outcome.event for item in sorted(settlements, key=lambda item: item.token)}
+    oldest_first = sorted(settlements, key=lambda settlement: settlement.token)
+    events = {settlement.id: settlement.outcome.event for settlement in oldest_first}
     latest = {entry.job_id: entry for entry in sorted(board.entries, key=lambda entry: entry.token)}
     ended: list[tuple[ScoreboardEntry, str]] = []
     stored: list[tuple[ScoreboardEntry, str]] = []
@@ -160,7 +166,7 @@ def uncounted(
     for entry in board.entries:
         if latest[entry.job_id] is not entry:
             continue
-        status = became.get(entry.job_id)
+        status = new_statuses.get(entry.job_id)
         if status is None:
             if live and entry.event is not None and entry.started_ns:
                 stored.append((entry, entry.event))
@@ -181,4 +187,4 @@ def crashing_kind(board: ScoreboardSnapshot, death: Death) -> str | None:
 
 def culprit(settlements: list[Settlement]) -> int | None:
     """Return the job that is charged for the death, or None if no job is."""
-    return next((item.id for item in settlements if item.outcome.event == JobEvent.CRASHED), None)
+    return next((settlement.id for settlement in settlements if settlement.outcome.event == JobEvent.CRASHED), None)

@@ -38,7 +38,7 @@ from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.pauses import Pauses
 from supervisor.settings import Settings
 from supervisor.wire.scoreboard import Phase, ScoreboardSnapshot
-from supervisor.wire.scoreboard_layout import NAMED
+from supervisor.wire.scoreboard_layout import MAX_LOGGED_IDS
 
 _PAUSE_S: Final = (0.05, 2.0)
 
@@ -77,10 +77,10 @@ class CrashRecovery:
         self._on_culprit = on_culprit
         self._on_unproven = on_unproven
         self._on_recovered = on_recovered
-        self._under_way = 0
-        self._done = asyncio.Event()
-        self._done.set()
-        self._repeats = LogThrottle()
+        self._active_count = 0
+        self._all_done = asyncio.Event()
+        self._all_done.set()
+        self._log_throttle = LogThrottle()
 
     def counted_by(self, identity: int) -> float:
         """Return how many runs the workers with this identity have counted in their metrics files."""
@@ -89,22 +89,22 @@ class CrashRecovery:
     @property
     def under_way(self) -> bool:
         """Whether any recovery is in progress."""
-        return not self._done.is_set()
+        return not self._all_done.is_set()
 
     async def wait(self, timeout_s: float) -> bool:
         """Wait until all recoveries have ended. Returns False if *timeout_s* passed first."""
         try:
             async with asyncio.timeout(timeout_s):
-                await self._done.wait()
+                await self._all_done.wait()
         except TimeoutError:
             return False
         return True
 
     async def run(self, worker: WorkerProcess, board: ScoreboardSnapshot, death: Death) -> None:
         """Recover the jobs of a dead worker. Returns once their outcomes are stored."""
-        self._under_way += 1
-        self._done.clear()
-        started = time.monotonic()
+        self._active_count += 1
+        self._all_done.clear()
+        started_at = time.monotonic()
         # Read this first: the replacement worker writes to the same metrics files, and may start before the database
         # replies.
         begun = round(self.counted_by(worker.identity) - worker.counted_before - board.counted)
@@ -119,34 +119,34 @@ class CrashRecovery:
                 else settlement
                 for settlement in settlements
             ]
-            applied = [settlement for settlement in settlements if settlement.id in {item.id for item in moved}]
+            applied = [settlement for settlement in settlements if settlement.id in {job.id for job in moved}]
             self._on_recovered()
-            self._count(worker, board, settlements, moved, live=live, begun=begun)
-            self._announce(board, settlements, moved)
+            self._count_runs(worker, board, settlements, moved, live=live, begun=begun)
+            self._announce_due_times(board, settlements, moved)
             # With max_crashes=0 the crash counts at once, and the job never runs alone to show if it was the cause.
-            dead = {item.id for item in moved if item.status == "dead"} if death.caused is None else ()
-            ran = [entry for entry in board.entries if entry.phase is Phase.STARTED]
-            kinds = frozenset(entry.kind for entry in ran if entry.job_id in dead)
-            if kinds and len({entry.kind for entry in ran}) > 1:
+            dead_ids = {job.id for job in moved if job.status == "dead"} if death.caused is None else ()
+            started_entries = [entry for entry in board.entries if entry.phase is Phase.STARTED]
+            kinds = frozenset(entry.kind for entry in started_entries if entry.job_id in dead_ids)
+            if kinds and len({entry.kind for entry in started_entries}) > 1:
                 self._on_unproven(worker, kinds)
             elif kinds:
-                self._on_culprit(worker, ran[0].kind, "crash")
+                self._on_culprit(worker, started_entries[0].kind, "crash")
             if settlements:
                 log.warning(
                     "worker.recovered",
                     slot=worker.number,
                     pid=worker.pid,
                     jobs=len(settlements),
-                    job_ids=[verdict.id for verdict in settlements[:NAMED]],
+                    job_ids=[settlement.id for settlement in settlements[:MAX_LOGGED_IDS]],
                     applied=len(moved),
                     charged_job=culprit(applied),
-                    took_ms=round((time.monotonic() - started) * 1000, 1),
-                    **Counter(str(verdict.outcome.event) for verdict in applied),
+                    took_ms=round((time.monotonic() - started_at) * 1000, 1),
+                    **Counter(str(settlement.outcome.event) for settlement in applied),
                 )
         finally:
-            self._under_way -= 1
-            if not self._under_way:
-                self._done.set()
+            self._active_count -= 1
+            if not self._active_count:
+                self._all_done.set()
             worker.close()
 
     async def _store(
@@ -176,26 +176,27 @@ class CrashRecovery:
                         unknown_limit_s=settings.unknown_kind_limit_s,
                     )
                 await sessions_sql.close_session(conn, settings.schema_, session=session)
-            ids = {item.id for item in moved}
+            moved_ids = {job.id for job in moved}
             unmoved = [
                 (entry.job_id, entry.token)
                 for entry in board.entries
-                if entry.job_id not in ids and (entry.phase is Phase.STARTED if live else entry.event == JobEvent.DONE)
+                if entry.job_id not in moved_ids
+                and (entry.phase is Phase.STARTED if live else entry.event == JobEvent.DONE)
             ]
             if not unmoved:
                 return moved, bool(live), set()
-            left = await sessions_sql.overtaken(conn, settings.schema_, [(*run, True) for run in unmoved])
-            return moved, bool(live), set(unmoved) - left
+            overtaken = await sessions_sql.overtaken(conn, settings.schema_, [(*run, True) for run in unmoved])
+            return moved, bool(live), set(unmoved) - overtaken
 
         pauses = Pauses(*_PAUSE_S)
         while True:
             try:
                 return await self._link.call(lambda conn: in_transaction(conn, apply))
             except (DatabaseUnavailable, DatabaseError) as error:
-                self._repeats.tell(log.warning, "recovery.delayed", slot=number, reason=first_line(error))
+                self._log_throttle.tell(log.warning, "recovery.delayed", slot=number, reason=first_line(error))
                 await asyncio.sleep(pauses.next_s() * random.uniform(0.5, 1.5))
 
-    def _count(
+    def _count_runs(
         self,
         worker: WorkerProcess,
         board: ScoreboardSnapshot,
@@ -206,27 +207,29 @@ class CrashRecovery:
         begun: int,
     ) -> None:
         """Count the runs that are stored and that the dead worker has not counted itself."""
-        numbers = metrics()
-        became = {item.id: item.status for item in moved}
-        ended, released = uncounted(board, settlements, became, live=live, begun=begun)
+        counters = metrics()
+        new_statuses = {job.id: job.status for job in moved}
+        ended, released = uncounted(board, settlements, new_statuses, live=live, begun=begun)
         for entry, outcome in ended:
             kind = bounded_label("kind", entry.kind)
-            numbers.jobs.labels(worker.queue_named(entry.queue), kind, outcome).inc()
+            counters.jobs.labels(worker.queue_label(entry.queue), kind, outcome).inc()
         for entry in released:
-            numbers.released.labels(worker.queue_named(entry.queue), entry.reason or "neighbour_died").inc()
+            counters.released.labels(worker.queue_label(entry.queue), entry.reason or "neighbour_died").inc()
         if settlements and not live:
             # Another supervisor reaped the session first, so these settlements changed nothing.
-            numbers.leases_lost.inc(len(settlements) - len(moved))
+            counters.leases_lost.inc(len(settlements) - len(moved))
 
-    def _announce(self, board: ScoreboardSnapshot, settlements: list[Settlement], moved: list[SettledJob]) -> None:
+    def _announce_due_times(
+        self, board: ScoreboardSnapshot, settlements: list[Settlement], moved: list[SettledJob]
+    ) -> None:
         """Announce when the jobs that were queued again are due."""
         events = {
             settlement.id: settlement.outcome.event
             for settlement in sorted(settlements, key=lambda settlement: settlement.token)
         }
         suspects = {entry.job_id for entry in board.entries if entry.suspect}
-        for item in moved:
-            if item.due_in_s is not None and item.due_in_s > 0:
-                self._on_due(item.due_in_s)
-            if item.status == "queued" and (item.id in suspects or events[item.id] == "suspect"):
-                self._on_suspects(max(0.0, item.due_in_s or 0.0))
+        for job in moved:
+            if job.due_in_s is not None and job.due_in_s > 0:
+                self._on_due(job.due_in_s)
+            if job.status == "queued" and (job.id in suspects or events[job.id] == "suspect"):
+                self._on_suspects(max(0.0, job.due_in_s or 0.0))

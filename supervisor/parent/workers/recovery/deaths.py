@@ -3,6 +3,7 @@
 Elsewhere: the words (exit_reasons.py); what follows for its jobs (crash_policy.py) and for its number (fleet.py).
 """
 
+import logging
 from typing import Final
 
 from supervisor.metrics import metrics
@@ -17,18 +18,18 @@ from supervisor.wire.scoreboard import ScoreboardSnapshot, WorkerState
 from supervisor.wire.worker_config import Role
 
 # These series start at 0, because Prometheus sees no increase in a series that begins at 1.
-_DEATHS: Final = ("SIGKILL", "SIGSEGV", "SIGABRT", "SIGBUS", "exit")
+_CRASH_LABELS: Final = ("SIGKILL", "SIGSEGV", "SIGABRT", "SIGBUS", "exit")
 
 log = get_logger("fleet")
 
 
-class Autopsy:
+class ExitAnalyzer:
     """Examines the exits of one parent's workers, and counts the crashes."""
 
     def __init__(self) -> None:
-        self._ooms = oom_kills()
-        for word in _DEATHS:
-            metrics().crashes.labels(word)
+        self._oom_kills = oom_kills()
+        for label in _CRASH_LABELS:
+            metrics().crashes.labels(label)
 
     def examine(self, worker: WorkerProcess, board: ScoreboardSnapshot, code: int | None) -> tuple[Death, bool]:
         """Return how *worker* has died, and whether it left by itself. This notes that the worker is gone."""
@@ -40,29 +41,38 @@ class Autopsy:
         if orderly and caused is None:
             # The worker got a signal from outside and drained, or its own code failed.
             caused = "drain" if code in (exit_codes.OK, exit_codes.CUT) else "fault"
-        ahead = caused == OUT_OF_MEMORY and not orderly
-        if ahead:
+        preempted_oom = caused == OUT_OF_MEMORY and not orderly
+        if preempted_oom:
             caused = None  # treated like the kernel's kill that it prevented
         worker.gone()  # reads its last messages
-        ooms, self._ooms = self._ooms, oom_kills()
-        why = say_death(worker.number, worker.pid, code, oom=self._ooms > ooms, ahead=ahead, orderly=orderly)
+        previous_oom_kills, self._oom_kills = self._oom_kills, oom_kills()
+        description = say_death(
+            worker.number,
+            worker.pid,
+            code,
+            oom=self._oom_kills > previous_oom_kills,
+            preempted_oom=preempted_oom,
+            orderly=orderly,
+        )
         if worker.over_limit:
-            why = f"{worker.over_limit}; {why}"
+            description = f"{worker.over_limit}; {description}"
         if worker.boot_failure is not None and worker.boot_failure.reason:
             if code == exit_codes.OK:  # the exit itself explains nothing
-                why = f"worker {worker.number} (pid {worker.pid})"
-            why += f": {worker.boot_failure.reason}"
+                description = f"worker {worker.number} (pid {worker.pid})"
+            description += f": {worker.boot_failure.reason}"
         if caused in (None, "fault") and (worker.session or worker.role is Role.REGULAR):
             metrics().crashes.labels(death_word(code)).inc()
-        return Death(why, caused, worker.board.fault(), worker.last_stacks, worker.is_frozen), orderly
+        return Death(description, caused, worker.board.fault(), worker.last_stacks, worker.is_frozen), orderly
 
 
 def routine_level(worker: WorkerProcess) -> int:
     """The log level for the routine events of *worker*. Each isolated run has a worker, so those are not shown."""
-    return 10 if worker.role is Role.ISOLATED else 20
+    return logging.DEBUG if worker.role is Role.ISOLATED else logging.INFO
 
 
-def log_exit(level: int, worker: WorkerProcess, code: int | None, death: Death, trace: str, **more: object) -> None:
+def log_exit(
+    level: int, worker: WorkerProcess, code: int | None, death: Death, trace: str, **extra_fields: object
+) -> None:
     """Log that *worker* has exited, with the traceback *trace* if there is one."""
-    facts = {"slot": worker.number, "pid": worker.pid, "code": code, "why": death.why, "caused": death.caused}
-    log.log(level, "worker.exited", **facts, **more, **({"traceback": trace} if trace else {}))
+    fields = {"slot": worker.number, "pid": worker.pid, "code": code, "why": death.why, "caused": death.caused}
+    log.log(level, "worker.exited", **fields, **extra_fields, **({"traceback": trace} if trace else {}))

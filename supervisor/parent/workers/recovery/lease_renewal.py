@@ -26,14 +26,14 @@ async def renew(main: Caller, direct: Caller | None, settings: Settings, session
     work = partial(sessions_sql.renew, schema=settings.schema_, sessions=sessions, lease_s=settings.lease_s)
     if direct is None:
         return await main.call(work)
-    usual = asyncio.create_task(main.call(work))
+    main_task = asyncio.create_task(main.call(work))
     try:
-        await asyncio.wait([usual], timeout=_DIRECT_AFTER * settings.lease_s)
-        if not usual.done() or usual.exception() is not None:
+        await asyncio.wait([main_task], timeout=_DIRECT_AFTER * settings.lease_s)
+        if not main_task.done() or main_task.exception() is not None:
             with suppress(DatabaseUnavailable, DatabaseError):  # the listener reports a direct URL that fails
-                if alive := await direct.call(work):
-                    return alive
-        return await usual
+                if renewed := await direct.call(work):
+                    return renewed
+        return await main_task
     finally:
-        usual.cancel()
-        await asyncio.gather(usual, return_exceptions=True)
+        main_task.cancel()
+        await asyncio.gather(main_task, return_exceptions=True)

@@ -36,9 +36,9 @@ from supervisor.settings import Settings
 
 _FENCE_AT: Final = 0.7
 _KILL_AT: Final = 0.9
-_LATE: Final = 0.2  # fraction of a lease; a longer gap in the event loop means that the process was stopped
-_STEP: Final = 0.05
-_SUSPENDED_S: Final = 0.1
+_MAX_LOOP_GAP: Final = 0.2  # fraction of a lease; a longer gap in the event loop means that the process was stopped
+_SLEEP_STEP: Final = 0.05  # fraction of a lease
+_MIN_SUSPENSION_S: Final = 0.1
 
 log = get_logger("leases")
 
@@ -87,13 +87,13 @@ class Leases:
         self._holders = holders
         self._on_closed = on_closed
         self._on_fenced = on_fenced
-        self._repeats = LogThrottle(10.0)
+        self._log_throttle = LogThrottle(10.0)
         self.renewed_at = time.monotonic()
         """When the last successful renewal was sent, in monotonic seconds."""
         self._fenced = False
         self._suspensions = Suspensions()
         self._suspended_s = self._suspensions.total_s()
-        self._turned_at = time.monotonic() + self._suspended_s
+        self._last_tick_at = time.monotonic() + self._suspended_s
         self._resumed_at = 0.0
 
     async def run(self) -> None:
@@ -104,66 +104,66 @@ class Leases:
                 tasks.create_task(self._fence_in_time())
 
     async def _renew_in_time(self) -> None:
-        every = self._settings.renew_every_s
+        interval_s = self._settings.renew_every_s
         while True:
             ok = await self.renew()
-            await self._sleep(every if ok else min(every, max(0.02, every / 10)))
+            await self._sleep(interval_s if ok else min(interval_s, max(0.02, interval_s / 10)))
 
     async def _sleep(self, seconds: float) -> None:
         """Sleep in small steps, and return early if this process was stopped, so that leases are renewed at once."""
-        began = time.monotonic()
-        while (left := began + seconds - time.monotonic()) > 0 and self._resumed_at <= began:
-            await asyncio.sleep(min(left, _STEP * self._settings.lease_s))
-            self._notice()
+        started_at = time.monotonic()
+        while (remaining_s := started_at + seconds - time.monotonic()) > 0 and self._resumed_at <= started_at:
+            await asyncio.sleep(min(remaining_s, _SLEEP_STEP * self._settings.lease_s))
+            self._detect_suspension()
 
-    def _notice(self) -> None:
+    def _detect_suspension(self) -> None:
         """Detect from gaps between calls that the process was stopped or suspended, and adjust the deadlines.
 
         While a machine is suspended, leases expire, but the monotonic clock of all deadlines here stands still.
         """
         now, suspended_s = time.monotonic(), self._suspensions.total_s()
-        if now + suspended_s - self._turned_at > _LATE * self._settings.lease_s:
+        if now + suspended_s - self._last_tick_at > _MAX_LOOP_GAP * self._settings.lease_s:
             self._resumed_at = now
-        self._turned_at = now + suspended_s
-        if suspended_s - self._suspended_s > _SUSPENDED_S:
+        self._last_tick_at = now + suspended_s
+        if suspended_s - self._suspended_s > _MIN_SUSPENSION_S:
             self.renewed_at -= suspended_s - self._suspended_s
             self._suspended_s = suspended_s
             for holder in self._holders():
                 holder.renewed(self.renewed_at + self._settings.lease_s)
 
-    def _until_share(self, share: float) -> float:
+    def _seconds_until_share(self, share: float) -> float:
         """Return the seconds until *share* of the lease has passed, allowing for one renewal after a resume."""
-        self._notice()
+        self._detect_suspension()
         lease_s = self._settings.lease_s
-        resumed = self._resumed_at + (_LATE + share - _FENCE_AT) * lease_s
-        return max(self.renewed_at + share * lease_s, resumed) - time.monotonic()
+        grace_ends_at = self._resumed_at + (_MAX_LOOP_GAP + share - _FENCE_AT) * lease_s
+        return max(self.renewed_at + share * lease_s, grace_ends_at) - time.monotonic()
 
     async def renew(self) -> bool:
         """Renew all leases once. Returns whether the database answered."""
         holders = {session: holder for holder in self._holders() for session in holder.sessions()}
-        sent, suspended_s = time.monotonic(), self._suspended_s
+        sent_at, suspended_s = time.monotonic(), self._suspended_s
         if holders:
             lease_s = self._settings.lease_s
             try:
-                alive = await lease_renewal.renew(self._link, self._direct, self._settings, list(holders))
+                renewed_sessions = await lease_renewal.renew(self._link, self._direct, self._settings, list(holders))
             except (DatabaseUnavailable, DatabaseError) as error:
-                self._notice()
+                self._detect_suspension()
                 metrics().errors.labels("renew").inc()
-                self._repeats.tell(
+                self._log_throttle.tell(
                     log.warning,
                     "lease.renewal_failed",
                     reason=first_line(error),
                     lease_left_s=round(self.renewed_at + lease_s - time.monotonic(), 1),
                 )
                 return False
-            self._notice()
-            sent -= self._suspended_s - suspended_s
+            self._detect_suspension()
+            sent_at -= self._suspended_s - suspended_s
             for session, holder in holders.items():
-                if session in alive:
-                    holder.renewed(sent + lease_s)
+                if session in renewed_sessions:
+                    holder.renewed(sent_at + lease_s)
                 else:
                     self._on_closed(holder, session)
-        self.renewed_at = sent
+        self.renewed_at = sent_at
         if self._fenced:
             self._fenced = False
             self._on_fenced(False)
@@ -171,14 +171,14 @@ class Leases:
 
     async def _fence_in_time(self) -> None:
         """While no renewal succeeds, stop the running jobs before others can take them."""
-        step = _STEP * self._settings.lease_s
+        step = _SLEEP_STEP * self._settings.lease_s
         while True:
-            if (left := self._until_share(_FENCE_AT)) > 0:
-                await asyncio.sleep(min(left, step))
+            if (remaining_s := self._seconds_until_share(_FENCE_AT)) > 0:
+                await asyncio.sleep(min(remaining_s, step))
                 continue
             if not self._fenced:
                 self._fence()
-            if self._until_share(_KILL_AT) <= 0:
+            if self._seconds_until_share(_KILL_AT) <= 0:
                 for holder in self._holders():
                     if holder.busy and not holder.runs_at_most_once:
                         holder.kill("fence")

@@ -24,9 +24,9 @@ from supervisor.runtime.log import get_logger
 from supervisor.settings import Settings
 from supervisor.wire.scoreboard import ScoreboardSnapshot
 
-_KEPT_S: Final = 60.0
-_SWEPT_S: Final = 300.0  # within this time, the sweeps of a running supervisor meet each job several times
-_LEAST_REACH: Final = 5000
+_ROTATE_MARKS_S: Final = 60.0
+_SWEPT_WITHIN_S: Final = 300.0  # within this time, the sweeps of a running supervisor meet each job several times
+_MIN_SCAN_LIMIT: Final = 5000
 _PAUSE_S: Final = 0.05
 
 log = get_logger("parent")
@@ -38,12 +38,14 @@ class LostClaims:
     def __init__(self, link: Caller, settings: Settings, parent: int) -> None:
         self._link = link
         self._schema = settings.schema_
-        self._parent = parent
+        self._parent_id = parent
         # An upper bound on the jobs that the workers of a few supervisors may have released to the head of a lane.
-        self._reach = max(_LEAST_REACH, 4 * settings.processes * (settings.most_slots + settings.most_prefetched))
-        self._before: dict[Lane, Mark] = {}
-        self._lately: dict[Lane, Mark] = {}
-        self._next_s = 0.0
+        self._scan_limit = max(
+            _MIN_SCAN_LIMIT, 4 * settings.processes * (settings.most_slots + settings.most_prefetched)
+        )
+        self._older_marks: dict[Lane, Mark] = {}
+        self._newer_marks: dict[Lane, Mark] = {}
+        self._rotate_at = 0.0
         self._unsure_until = 0.0
 
     @property
@@ -54,37 +56,44 @@ class LostClaims:
     def note_marks(self, lanes: Mapping[Lane, Mark]) -> None:
         """Remember the lane marks of a minute or two ago. The jobs of a lost claim come after those marks."""
         now = time.monotonic()
-        if now >= self._next_s:
-            self._next_s = now + _KEPT_S
-            self._before, self._lately = self._lately or dict(lanes), dict(lanes)
+        if now >= self._rotate_at:
+            self._rotate_at = now + _ROTATE_MARKS_S
+            self._older_marks, self._newer_marks = self._newer_marks or dict(lanes), dict(lanes)
 
     def gone(self, worker: WorkerProcess, board: ScoreboardSnapshot) -> None:
         """Check whether an exited worker may have left leased jobs: it awaited a reply or had changed its session."""
-        moved = bool(board.next_session) or board.session != worker.session
-        if board.owed_ns or moved:
-            self._unsure_until = time.monotonic() + _SWEPT_S
+        changed_session = bool(board.next_session) or board.session != worker.session
+        if board.owed_ns or changed_session:
+            self._unsure_until = time.monotonic() + _SWEPT_WITHIN_S
 
-    async def give_back(self, lanes: Mapping[Lane, Mark], foreign: tuple[str, ...]) -> None:
+    async def release_jobs(self, lanes: Mapping[Lane, Mark], foreign: tuple[str, ...]) -> None:
         """Release the jobs of lost claims in *lanes*. Returns when none is left.
 
         *foreign* are the kinds that this supervisor's workers do not claim. Raises what Link.call does.
         """
-        marks = [(lane, min(mark, self._before.get(lane, Mark()))) for lane, mark in lanes.items()]
-        since, total = None, 0
+        marks = [(lane, min(mark, self._older_marks.get(lane, Mark()))) for lane, mark in lanes.items()]
+        since, released = None, 0
         while self.unsure:
-            ended = await self._link.call(
+            result = await self._link.call(
                 lambda conn, since=since: parent_sql.sweep_ended(  # type: ignore[misc]
-                    conn, self._schema, marks, parent=self._parent, reach=self._reach, since=since, foreign=foreign
+                    conn,
+                    self._schema,
+                    marks,
+                    parent=self._parent_id,
+                    reach=self._scan_limit,
+                    since=since,
+                    foreign=foreign,
                 )
             )
-            since, total = since or ended.asked_at, total + ended.released
-            if not ended.held and not ended.under_way:
+            since = since or result.asked_at
+            released += result.released
+            if not result.held and not result.under_way:
                 break
             await asyncio.sleep(_PAUSE_S)
         self._unsure_until = 0.0
-        if total:
+        if released:
             log.info(
                 "leftovers.released",
-                jobs=total,
+                jobs=released,
                 reason="this supervisor claimed these jobs, but the database's response was lost",
             )

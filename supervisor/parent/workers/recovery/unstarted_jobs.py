@@ -33,8 +33,8 @@ from supervisor.runtime.log import get_logger
 from supervisor.settings import Settings
 from supervisor.wire.scoreboard import VISIBLE_AFTER_S, Phase
 
-_AGAIN_S: Final = 0.5
-_GONE: Final = (ProcessState.KILLED, ProcessState.EXITED)
+_RETRY_S: Final = 0.5
+_DEAD_STATES: Final = (ProcessState.KILLED, ProcessState.EXITED)
 _RELEASED: Final = Outcome(JobEvent.RELEASED, reason="blocked")
 
 log = get_logger("parent")
@@ -48,26 +48,26 @@ class UnstartedJobs:
         self._settings = settings
         self._periodic = periodic
         self._kinds = kinds
-        self._blocked: asyncio.Queue[WorkerProcess] = asyncio.Queue()
+        self._blocked_workers: asyncio.Queue[WorkerProcess] = asyncio.Queue()
 
     def blocked(self, worker: WorkerProcess) -> None:
         """Queue *worker*, whose event loop is blocked, for the release of its jobs."""
-        self._blocked.put_nowait(worker)
+        self._blocked_workers.put_nowait(worker)
 
     async def run(self) -> None:
         """Release jobs of each blocked worker, until cancelled."""
         async with asyncio.TaskGroup() as group:
             while True:
-                group.create_task(self._relieve(await self._blocked.get()))
+                group.create_task(self._release_with_retries(await self._blocked_workers.get()))
 
-    async def _relieve(self, worker: WorkerProcess) -> None:
+    async def _release_with_retries(self, worker: WorkerProcess) -> None:
         """Retry, even through a database outage, until the jobs are released or the worker is unblocked."""
-        while worker.blocked_since is not None and worker.state not in _GONE:
-            if await self._periodic.run(lambda: self._give_back(worker), "giveback"):
+        while worker.blocked_since is not None and worker.state not in _DEAD_STATES:
+            if await self._periodic.run(lambda: self._release_jobs(worker), "giveback"):
                 return
-            await asyncio.sleep(_AGAIN_S)
+            await asyncio.sleep(_RETRY_S)
 
-    async def _give_back(self, worker: WorkerProcess) -> None:
+    async def _release_jobs(self, worker: WorkerProcess) -> None:
         schema, sessions, board = self._settings.schema_, worker.sessions(), worker.board
         leased: list[tuple[int, int]] = []
         if board.read_header().owed_ns:  # a statement is pending: it may be a claim with an unread reply
@@ -84,11 +84,11 @@ class UnstartedJobs:
                 board.withdraw(entry.index)
                 withdrawn.add((entry.job_id, entry.token))
         await asyncio.sleep(2 * VISIBLE_AFTER_S)
-        if worker.state in _GONE:
+        if worker.state in _DEAD_STATES:
             return  # crash recovery handles all its jobs
-        now = {(entry.job_id, entry.token): entry.phase for entry in board.read().entries}
-        unstarted = [run for run in withdrawn if now.get(run) is Phase.CLAIMED]
-        unstarted += [run for run in leased if run not in now and run not in withdrawn]
+        phases = {(entry.job_id, entry.token): entry.phase for entry in board.read().entries}
+        unstarted = [run for run in withdrawn if phases.get(run) is Phase.CLAIMED]
+        unstarted += [run for run in leased if run not in phases and run not in withdrawn]
         if not unstarted:
             return
         released: list[int] = []
@@ -103,14 +103,14 @@ class UnstartedJobs:
                     unknown_limit_s=self._settings.unknown_kind_limit_s,
                 )
             )
-            released += [item.id for item in moved]
+            released += [job.id for job in moved]
         self._report(worker, released, {(entry.job_id): entry.queue for entry in board.read().entries})
 
     def _report(self, worker: WorkerProcess, released: list[int], queues: dict[int, int]) -> None:
         if not released:
             return
         for job_id in released:
-            metrics().released.labels(worker.queue_named(queues.get(job_id, 0)), "blocked").inc()
+            metrics().released.labels(worker.queue_label(queues.get(job_id, 0)), "blocked").inc()
         log.info(
             "jobs.given_back",
             slot=worker.number,

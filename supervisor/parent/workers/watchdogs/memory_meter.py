@@ -33,17 +33,17 @@ class MemoryMeter:
         self.limit_mb: int | None = None
         """The `max_memory_mb` of the present run. None between runs."""
         self._subprocesses: dict[int, int] = {}  # with the anonymous bytes that each shares with others
-        self._inherited: int | None = None
+        self._first_inherited_bytes: int | None = None
         self.copied_bytes = 0
         """How much of the memory that it shared with the fork server has been copied since its first run began."""
         self._segments: frozenset[Segment] = frozenset()
-        self._of_hooks: frozenset[Segment] | None = None  # attached before the first run
-        self._of_earlier_runs: frozenset[Segment] = frozenset()
-        self._shared = 0  # in the segments of the present run
-        self._shared_earlier = 0
+        self._hook_segments: frozenset[Segment] | None = None  # attached before the first run
+        self._earlier_segments: frozenset[Segment] = frozenset()
+        self._run_shared_bytes = 0  # in the segments of the present run
+        self._earlier_shared_bytes = 0
         self._surveyed_at = float("-inf")
-        self._at_first_run: int | None = None
-        self._before_run = 0
+        self._bytes_at_first_run: int | None = None
+        self._bytes_before_run = 0
         self._is_provisional = False
 
     def begin_run(self, limit_mb: int | None) -> None:
@@ -54,12 +54,12 @@ class MemoryMeter:
             self._is_provisional = time.monotonic() - self._surveyed_at < SURVEY_EVERY_S
             if not self._is_provisional:
                 self.survey(list(self._subprocesses))
-            self._of_earlier_runs = self._segments
-            self._shared_earlier += self._shared
-            self._shared = 0
-            self._before_run = self._total()
-            if self._at_first_run is None:
-                self._at_first_run = self._before_run
+            self._earlier_segments = self._segments
+            self._earlier_shared_bytes += self._run_shared_bytes
+            self._run_shared_bytes = 0
+            self._bytes_before_run = self._total_bytes()
+            if self._bytes_at_first_run is None:
+                self._bytes_at_first_run = self._bytes_before_run
 
     def end_run(self) -> None:
         """Stop counting, and release the reservation."""
@@ -67,24 +67,25 @@ class MemoryMeter:
 
     def survey(self, subprocesses: Sequence[int]) -> None:
         """Read the figures that take longer."""
-        inherited, before = inherited_bytes(self._pid), self._shared
-        if self._inherited is None:
-            self._inherited = inherited
+        inherited, previous_shared = inherited_bytes(self._pid), self._run_shared_bytes
+        if self._first_inherited_bytes is None:
+            self._first_inherited_bytes = inherited
         attached = shared_segments(self._pid)
-        if self._of_hooks is None:
-            self._of_hooks = attached
-        self._segments = attached - self._of_hooks
-        self._shared = shared_bytes(self._pid, self._segments - self._of_earlier_runs)
-        self._shared_earlier = shared_bytes(self._pid, self._segments & self._of_earlier_runs)
-        self.copied_bytes = self._inherited - inherited if inherited else 0  # an exiting process has no memory
+        if self._hook_segments is None:
+            self._hook_segments = attached
+        self._segments = attached - self._hook_segments
+        self._run_shared_bytes = shared_bytes(self._pid, self._segments - self._earlier_segments)
+        self._earlier_shared_bytes = shared_bytes(self._pid, self._segments & self._earlier_segments)
+        # An exiting process has no memory.
+        self.copied_bytes = self._first_inherited_bytes - inherited if inherited else 0
         if self._is_provisional:  # the previous run may have caused the difference
-            self._before_run += self._shared - before
+            self._bytes_before_run += self._run_shared_bytes - previous_shared
         self._subprocesses = {pid: -private_bytes(pid) + anonymous_bytes(pid) for pid in subprocesses}
         self._surveyed_at, self._is_provisional = time.monotonic(), False
 
     def used_bytes(self) -> int:
         """By how much the memory has grown during the present run."""
-        return self._total() - self._before_run
+        return self._total_bytes() - self._bytes_before_run
 
     def unused_bytes(self) -> int:
         """How much more the present run may use. 0 if it has no limit."""
@@ -94,8 +95,10 @@ class MemoryMeter:
         """Whether all runs together have left more behind than one of them may use."""
         if self.limit_mb is None:
             return False
-        return self._total() + self._shared_earlier - (self._at_first_run or 0) > self.limit_mb * 2**20
+        return (
+            self._total_bytes() + self._earlier_shared_bytes - (self._bytes_at_first_run or 0) > self.limit_mb * 2**20
+        )
 
-    def _total(self) -> int:
-        beneath = sum(max(0, anonymous_bytes(pid) - shared) for pid, shared in self._subprocesses.items())
-        return anonymous_bytes(self._pid) + self._shared + beneath
+    def _total_bytes(self) -> int:
+        subprocess_bytes = sum(max(0, anonymous_bytes(pid) - shared) for pid, shared in self._subprocesses.items())
+        return anonymous_bytes(self._pid) + self._run_shared_bytes + subprocess_bytes

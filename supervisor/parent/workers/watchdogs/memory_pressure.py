@@ -32,12 +32,12 @@ from supervisor.runtime.platform.processes import children_by_parent, resident_b
 from supervisor.wire.worker_config import Role
 
 _MIB: Final = 2**20
-_SHARE: Final = 1 / 16
-_RESERVE: Final = (24 * _MIB, 256 * _MIB)
-_FASTEST: Final = 2 * 2**30
+_RESERVE_SHARE: Final = 1 / 16
+_RESERVE_RANGE_BYTES: Final = (24 * _MIB, 256 * _MIB)
+_MAX_GROWTH_RATE: Final = 2 * 2**30
 """Bytes per second. Hardly any process fills memory faster."""
-_LOOK_S: Final = (0.004, 0.25)
-_NO_LIMIT_S: Final = 5.0
+_INTERVAL_RANGE_S: Final = (0.004, 0.25)
+_NO_LIMIT_INTERVAL_S: Final = 5.0
 
 log = get_logger("memory")
 
@@ -52,9 +52,9 @@ class MemoryWatch:
 
     def __init__(self, workers: Callable[[], Iterable[WorkerProcess]], *, places: Sequence[Path] | None = None) -> None:
         self._workers = workers
-        self._places = places
-        self._repeats = LogThrottle()
-        self._killed_programs: list[int] = []
+        self._cgroup_dirs = places
+        self._log_throttle = LogThrottle()
+        self._killed_subprocesses: list[int] = []
 
     async def run(self) -> None:
         """Watch until cancelled."""
@@ -64,62 +64,62 @@ class MemoryWatch:
 
     def look(self) -> float:
         """Kill a worker if memory is running out. Returns the seconds until the next check."""
-        found = memory(self._places)
-        if found is None:
-            return _NO_LIMIT_S
-        room = _room(found)
+        usage = memory(self._cgroup_dirs)
+        if usage is None:
+            return _NO_LIMIT_INTERVAL_S
+        room = _headroom_bytes(usage)
         if room <= 0:
-            self._relieve()
+            self._kill_most_grown()
         else:
-            self._killed_programs = []
-        return next_look_s(room)
+            self._killed_subprocesses = []
+        return next_check_s(room)
 
-    def _relieve(self) -> None:
+    def _kill_most_grown(self) -> None:
         """Kill the worker that has grown most, unless processes that are already exiting may free enough memory."""
-        started = children_by_parent()
-        living = {pid for children in started.values() for pid in children}
+        children_of = children_by_parent()
+        live_pids = {pid for children in children_of.values() for pid in children}
         workers = list(self._workers())
-        programs = [pid for pid in self._killed_programs if pid in living]
-        ending = sum(map(resident_bytes, programs))
-        grown: list[tuple[int, WorkerProcess, list[int]]] = []
+        dying_pids = [pid for pid in self._killed_subprocesses if pid in live_pids]
+        dying_bytes = sum(map(resident_bytes, dying_pids))
+        candidates: list[tuple[int, WorkerProcess, list[int]]] = []
         for worker in workers:
-            beneath = descendants(worker.pid, started)
-            size = sum(resident_bytes(pid) for pid in (worker.pid, *beneath))
+            subprocesses = descendants(worker.pid, children_of)
+            size = sum(resident_bytes(pid) for pid in (worker.pid, *subprocesses))
             if worker.state is ProcessState.KILLED:
-                ending += size
+                dying_bytes += size
             elif worker.birth_rss:
-                grown.append((size - worker.birth_rss, worker, beneath))
-        if not all(resident_bytes(pid) for pid in (*programs, *(worker.pid for worker in workers))):
+                candidates.append((size - worker.birth_rss, worker, subprocesses))
+        if not all(resident_bytes(pid) for pid in (*dying_pids, *(worker.pid for worker in workers))):
             return  # a process is exiting: the cgroup still counts its memory, but its size is no longer shown
-        found = memory(self._places)  # again, because reading all processes has taken a while
-        if found is None or (missing := -_room(found) - ending) <= 0:
+        usage = memory(self._cgroup_dirs)  # again, because reading all processes has taken a while
+        if usage is None or (missing_bytes := -_headroom_bytes(usage) - dying_bytes) <= 0:
             return
-        grown.sort(key=lambda candidate: candidate[0])
-        if not grown or grown[-1][0] < missing:
-            self._repeats.tell(
+        candidates.sort(key=lambda candidate: candidate[0])
+        if not candidates or candidates[-1][0] < missing_bytes:
+            self._log_throttle.tell(
                 log.warning,
                 "memory.short",
-                used_mb=found.used // _MIB,
-                limit_mb=found.limit // _MIB,
+                used_mb=usage.used // _MIB,
+                limit_mb=usage.limit // _MIB,
                 reason="the container's memory is nearly used up, and ending a worker would not free enough",
                 remedy="raise the container's memory limit, or lower SUPERVISOR_PROCESSES",
             )
             return
-        most, worker, self._killed_programs = grown[-1]
-        running = worker.snapshot().runs_named()
+        grown_bytes, worker, self._killed_subprocesses = candidates[-1]
+        job_fields = worker.snapshot().running_jobs_fields()
         worker.caused = OUT_OF_MEMORY  # replaces any earlier reason to exit
         worker.kill(OUT_OF_MEMORY)
-        for pid in self._killed_programs:
+        for pid in self._killed_subprocesses:
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
         log.error(
             "worker.killed",
             slot=worker.number,
             pid=worker.pid,
-            **running,
-            grown_mb=most // _MIB,
-            used_mb=found.used // _MIB,
-            limit_mb=found.limit // _MIB,
+            **job_fields,
+            grown_mb=grown_bytes // _MIB,
+            used_mb=usage.used // _MIB,
+            limit_mb=usage.limit // _MIB,
             reason="the container's memory was nearly used up, and this worker had grown most",
             did="killed it before the kernel could kill the whole container; this counts as a crash",
             remedy="raise the container's memory limit, or give every isolated handler a max_memory_mb that fits in it"
@@ -128,23 +128,25 @@ class MemoryWatch:
         )
 
 
-def next_look_s(room: float) -> float:
+def next_check_s(room: float) -> float:
     """Return the seconds until memory must be checked again, if *room* more bytes may be used."""
-    soonest, latest = _LOOK_S
-    return min(latest, max(soonest, room / _FASTEST))
+    min_s, max_s = _INTERVAL_RANGE_S
+    return min(max_s, max(min_s, room / _MAX_GROWTH_RATE))
 
 
 def free_bytes() -> float:
     """Return how many more bytes this container may use before a worker is killed. Infinite without a limit."""
-    return math.inf if (found := memory()) is None else _room(found)
+    return math.inf if (usage := memory()) is None else _headroom_bytes(usage)
 
 
-def _room(found: Memory) -> float:
+def _headroom_bytes(usage: Memory) -> float:
     """Return how many more bytes may be used before a worker is killed."""
-    least, most = _RESERVE
-    return found.limit - min(max(least, found.limit * _SHARE), most, found.limit / 4) - found.used
+    min_reserve, max_reserve = _RESERVE_RANGE_BYTES
+    return usage.limit - min(max(min_reserve, usage.limit * _RESERVE_SHARE), max_reserve, usage.limit / 4) - usage.used
 
 
-def descendants(pid: int, started: dict[int, list[int]]) -> list[int]:
+def descendants(pid: int, children_of: dict[int, list[int]]) -> list[int]:
     """Return all descendants of a process."""
-    return [descendant for child in started.get(pid, ()) for descendant in (child, *descendants(child, started))]
+    return [
+        descendant for child in children_of.get(pid, ()) for descendant in (child, *descendants(child, children_of))
+    ]

@@ -41,10 +41,10 @@ from supervisor.settings import Settings
 from supervisor.wire.hand_over_messages import Retire
 from supervisor.wire.worker_config import Role
 
-_SPREAD: Final = (0.9, 1.1)
-_GROWTH: Final = 0.1
+_AGE_JITTER: Final = (0.9, 1.1)
+_GROWTH_SHARE: Final = 0.1
 """A further share of SUPERVISOR_MAX_RSS_MB at which a worker counts as still growing."""
-_TURN_S: Final = 3.0
+_MAX_TURN_WAIT_S: Final = 3.0
 """The longest time that a worker at SUPERVISOR_MAX_JOBS waits for another one to exit."""
 
 log = get_logger("fleet")
@@ -73,30 +73,30 @@ class Recycling:
         """Returns whether the container has memory to spare."""
         self._oversized: dict[WorkerProcess, _Oversize] = {}
         self._stalled: dict[WorkerProcess, _Stall] = {}
-        self._logged: dict[WorkerProcess, str] = {}  # with the limit
+        self._logged_limits: dict[WorkerProcess, str] = {}  # with the limit
         self._settings = settings
         self._max_age_s: dict[WorkerProcess, float] = {}
         self._waiting_since: dict[WorkerProcess, float] = {}  # those at SUPERVISOR_MAX_JOBS
         self._still_busy: set[WorkerProcess] = set()  # those of them that wait to retire
-        self._leaves_by: dict[WorkerProcess, float] = {}
+        self._drain_deadlines: dict[WorkerProcess, float] = {}
         self._retired_at: dict[WorkerProcess, float] = {}
 
-    def born(self, worker: WorkerProcess) -> None:
+    def note_started(self, worker: WorkerProcess) -> None:
         """Note that a worker was started: its age counts from now on."""
-        self._max_age_s[worker] = (self._settings.max_age_s or float("inf")) * random.uniform(*_SPREAD)
+        self._max_age_s[worker] = (self._settings.max_age_s or float("inf")) * random.uniform(*_AGE_JITTER)
 
     def gone(self, worker: WorkerProcess) -> None:
         """Note that a worker has exited. The next one may take its turn."""
-        for known in (
+        for by_worker in (
             self._max_age_s,
             self._waiting_since,
-            self._leaves_by,
+            self._drain_deadlines,
             self._retired_at,
             self._stalled,
-            self._logged,
+            self._logged_limits,
             self._oversized,
         ):
-            known.pop(worker, None)
+            by_worker.pop(worker, None)
         self._still_busy.discard(worker)
 
     def at_limit(self, worker: WorkerProcess, limit: str) -> None:
@@ -129,38 +129,38 @@ class Recycling:
 
     def not_replaced(self, worker: WorkerProcess) -> None:
         """Note that a retired worker is a regular one again, because its replacement cannot start next to it."""
-        self._stalled[worker] = _Stall(self._logged.get(worker) if worker.state is ProcessState.READY else None)
+        self._stalled[worker] = _Stall(self._logged_limits.get(worker) if worker.state is ProcessState.READY else None)
 
     @property
     def needs_poll(self) -> bool:
         """Whether `jobs_wait` would begin a drain timeout."""
-        return bool(self._blocking())
+        return bool(self._blocking_stalls())
 
     def jobs_wait(self) -> None:
         """Begin the drain timeout of the stalled workers, because due jobs have no other worker."""
-        for stall in self._blocking():
+        for stall in self._blocking_stalls():
             stall.deadline = time.monotonic() + self._settings.drain_timeout_s
 
-    def _blocking(self) -> list[_Stall]:
+    def _blocking_stalls(self) -> list[_Stall]:
         """The stalled workers without a deadline whose replacements could start more jobs than they still run."""
-        most = self._settings.max_jobs
+        max_jobs = self._settings.max_jobs
         return [
             stall
             for worker, stall in self._stalled.items()
-            if stall.limit is not None and stall.deadline is None and (most is None or worker.load < most)
+            if stall.limit is not None and stall.deadline is None and (max_jobs is None or worker.load < max_jobs)
         ]
 
     def take_turns(self) -> None:
         """Recycle the workers at SUPERVISOR_MAX_JOBS whose turn has come."""
         for worker, since in list(self._waiting_since.items()):
-            if not self._one_is_leaving() or time.monotonic() - since > _TURN_S:
+            if not self._any_worker_is_leaving() or time.monotonic() - since > _MAX_TURN_WAIT_S:
                 del self._waiting_since[worker]
                 (self._retire_or_stall if worker in self._still_busy else self._recycle)(worker, "max_jobs")
 
-    def look(self, ready: Iterable[WorkerProcess]) -> None:
+    def check(self, ready: Iterable[WorkerProcess]) -> None:
         """Recycle one of *ready* that is too old or too large, unless another worker is leaving."""
-        for worker in self._leaves_by:
-            self._end_if_late(worker)
+        for worker in self._drain_deadlines:
+            self._kill_if_late(worker)
         for worker, stall in list(self._stalled.items()):
             self._retire_or_stall(worker, stall.limit)
             if worker in self._stalled and stall.limit and stall.deadline and not remaining(stall.deadline):
@@ -168,18 +168,18 @@ class Recycling:
         for worker, oversize in self._oversized.items():
             self._check_growth(worker, oversize)
         self.take_turns()
-        if self._one_is_leaving():
+        if self._any_worker_is_leaving():
             return
-        most_mb = self._settings.max_rss_mb
+        max_rss_mb = self._settings.max_rss_mb
         for worker in ready:
             if worker.role.runs_alone:
                 continue
-            if most_mb is not None and worker.grown_mb > most_mb and worker not in self._oversized:
+            if max_rss_mb is not None and worker.grown_mb > max_rss_mb and worker not in self._oversized:
                 self._log(worker, "max_rss")
                 self._oversized[worker] = _Oversize(time.monotonic() + self._settings.drain_timeout_s, worker.grown_mb)
                 worker.tell(Retire("max_rss"))
                 return
-            if time.monotonic() - worker.born > self._max_age_s[worker]:
+            if time.monotonic() - worker.started_at > self._max_age_s[worker]:
                 self._recycle(worker, "max_age")
                 return
 
@@ -188,26 +188,26 @@ class Recycling:
         if left_s > self._settings.drain_timeout_s / 2:
             oversize.grown_mb = max(oversize.grown_mb, worker.grown_mb)
         elif not left_s:
-            grows = worker.grown_mb - oversize.grown_mb > _GROWTH * (self._settings.max_rss_mb or 0)
+            grows = worker.grown_mb - oversize.grown_mb > _GROWTH_SHARE * (self._settings.max_rss_mb or 0)
             is_silent = worker.blocked_since is not None  # so it does not report its size
             if grows or is_silent or worker in self._stalled or not self.has_memory():
                 self._recycle(worker, "max_rss", is_due=True)
 
-    def _one_is_leaving(self) -> bool:
-        has_just_retired = any(time.monotonic() - at < _TURN_S for at in self._retired_at.values())
+    def _any_worker_is_leaving(self) -> bool:
+        has_just_retired = any(time.monotonic() - at < _MAX_TURN_WAIT_S for at in self._retired_at.values())
         in_time = [worker for worker, oversize in self._oversized.items() if remaining(oversize.deadline)]
-        return has_just_retired or any(not worker.runs_protected for worker in (*self._leaves_by, *in_time))
+        return has_just_retired or any(not worker.runs_protected for worker in (*self._drain_deadlines, *in_time))
 
     def _recycle(self, worker: WorkerProcess, reason: str, *, is_due: bool = False) -> None:
         if worker.state is ProcessState.READY:
             self._log(worker, reason)
-            self._leaves_by[worker] = time.monotonic() + (0.0 if is_due else self._settings.drain_timeout_s)
-            worker.drain(self._leaves_by[worker], "recycle")
+            self._drain_deadlines[worker] = time.monotonic() + (0.0 if is_due else self._settings.drain_timeout_s)
+            worker.drain(self._drain_deadlines[worker], "recycle")
 
     def _log(self, worker: WorkerProcess, reason: str) -> None:
-        if worker in self._logged:
+        if worker in self._logged_limits:
             return
-        self._logged[worker] = reason
+        self._logged_limits[worker] = reason
         log.info(
             "worker.recycling",
             slot=worker.number,
@@ -215,25 +215,25 @@ class Recycling:
             reason=reason,
             jobs=worker.board.read_header().ended,
             grown_mb=round(worker.grown_mb, 1),
-            age_s=round(time.monotonic() - worker.born, 1),
+            age_s=round(time.monotonic() - worker.started_at, 1),
         )
 
-    def _end_if_late(self, worker: WorkerProcess) -> None:
+    def _kill_if_late(self, worker: WorkerProcess) -> None:
         """Kill a worker that is past its drain deadline. It cannot read messages while a handler holds the GIL.
 
         Otherwise it would keep its jobs for ever, and no other worker could be replaced.
         """
         if worker.runs_protected:
-            self._leaves_by[worker] = time.monotonic() + self._settings.drain_timeout_s
-        if worker.state is ProcessState.KILLED or remaining(self._leaves_by[worker] + KILL_AFTER_DRAIN_S) > 0:
+            self._drain_deadlines[worker] = time.monotonic() + self._settings.drain_timeout_s
+        if worker.state is ProcessState.KILLED or remaining(self._drain_deadlines[worker] + KILL_AFTER_DRAIN_S) > 0:
             return
-        running = worker.snapshot().runs_named()
+        job_fields = worker.snapshot().running_jobs_fields()
         metrics().errors.labels("recycle").inc()
         log.error(
             "worker.killed",
             slot=worker.number,
             pid=worker.pid,
-            **running,
+            **job_fields,
             reason=f"it was due to be recycled, and was still running {self._settings.drain_timeout_s:g} s later",
             did="killed it; its jobs are requeued without using an attempt",
             remedy="give these kinds a timeout, or run code that never returns to Python in a subprocess",

@@ -16,30 +16,30 @@ _SHORTEST_AGE_S: Final = 10.0
 
 def senseless(settings: Settings, *, birth_rss: int, memory: int) -> list[str]:
     """Return one sentence for each limit that makes no sense. *birth_rss* and *memory* are in bytes."""
-    found = []
+    warnings = []
     if settings.max_rss_mb is not None:
-        most = birth_rss + settings.processes * settings.max_rss_mb * _MIB
-        if most > memory:
-            found.append(
+        peak_bytes = birth_rss + settings.processes * settings.max_rss_mb * _MIB
+        if peak_bytes > memory:
+            warnings.append(
                 f"{settings.processes} workers that start with {birth_rss // _MIB} MiB and may each grow by "
-                f"SUPERVISOR_MAX_RSS_MB={settings.max_rss_mb} MiB need {most // _MIB} MiB, but there are only "
+                f"SUPERVISOR_MAX_RSS_MB={settings.max_rss_mb} MiB need {peak_bytes // _MIB} MiB, but there are only "
                 f"{memory // _MIB} MiB: the kernel would kill a worker before it reaches its limit"
             )
     if settings.max_jobs is not None and settings.max_jobs < settings.concurrency:
-        found.append(
+        warnings.append(
             f"SUPERVISOR_MAX_JOBS={settings.max_jobs} is below SUPERVISOR_CONCURRENCY={settings.concurrency}: each "
             "worker is recycled before it has filled its slots once"
         )
     if settings.max_age_s is not None and settings.max_age_s < _SHORTEST_AGE_S:
-        found.append(
+        warnings.append(
             f"SUPERVISOR_MAX_AGE_S={settings.max_age_s:g} is shorter than {_SHORTEST_AGE_S:g} s: workers will be "
             "recycled almost constantly"
         )
-    return found
+    return warnings
 
 
-def memory_there_is() -> int:
+def usable_memory_bytes() -> int:
     """Return how many bytes this supervisor may use: the limit of its cgroup, or the machine's memory."""
-    machine = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-    group = cgroup.memory()
-    return machine if group is None else min(machine, group.limit)
+    machine_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+    cgroup_memory = cgroup.memory()
+    return machine_bytes if cgroup_memory is None else min(machine_bytes, cgroup_memory.limit)

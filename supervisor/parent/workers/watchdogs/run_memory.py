@@ -15,13 +15,13 @@ from supervisor.parent.workers.processes.fleet import Fleet
 from supervisor.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.parent.workers.processes.worker_states import ProcessState
 from supervisor.parent.workers.watchdogs.memory_meter import SURVEY_EVERY_S
-from supervisor.parent.workers.watchdogs.memory_pressure import descendants, next_look_s
+from supervisor.parent.workers.watchdogs.memory_pressure import descendants, next_check_s
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.platform.processes import children_by_parent
 
 _MIB: Final = 2**20
-_OF_ONE_JOB: Final = {"did": "killed its process; this counts as a failed attempt"}
-_OF_A_BATCH: Final = {
+_SINGLE_JOB_LOG_FIELDS: Final = {"did": "killed its process; this counts as a failed attempt"}
+_BATCH_LOG_FIELDS: Final = {
     "did": "killed its process; each job of the batch runs alone next, but those with max_attempts=1 are dead",
     "remedy": "if they all succeed alone, lower batch or raise max_memory_mb",
 }
@@ -34,16 +34,16 @@ class RunMemoryWatch:
 
     def __init__(self, fleet: Fleet) -> None:
         self._fleet = fleet
-        self._some = asyncio.Event()
+        self._limited_run_began = asyncio.Event()
         self._surveyed_at = 0.0
         self._copying_kinds: set[str] = set()
-        fleet.on_hand_over.add(lambda worker, _: self._some.set() if worker.memory.limit_mb else None)
+        fleet.on_hand_over.add(lambda worker, _: self._limited_run_began.set() if worker.memory.limit_mb else None)
 
     async def run(self) -> None:
         """Watch until cancelled."""
         while True:
-            await self._some.wait()
-            self._some.clear()
+            await self._limited_run_began.wait()
+            self._limited_run_began.clear()
             while watched := [worker for worker in self._fleet.living() if worker.memory.limit_mb]:
                 if time.monotonic() - self._surveyed_at > SURVEY_EVERY_S:
                     children = children_by_parent()
@@ -51,7 +51,7 @@ class RunMemoryWatch:
                         worker.memory.survey(descendants(worker.pid, children))
                         self._warn_of_copies(worker)
                     self._surveyed_at = time.monotonic()
-                await asyncio.sleep(next_look_s(min(map(self._check, watched))))
+                await asyncio.sleep(next_check_s(min(map(self._check, watched))))
 
     def _warn_of_copies(self, worker: WorkerProcess) -> None:
         if (copied_mb := worker.memory.copied_bytes // _MIB) <= (worker.memory.limit_mb or 0):
@@ -69,12 +69,14 @@ class RunMemoryWatch:
     def _check(self, worker: WorkerProcess) -> int:
         """Kill *worker* if it is over its limit. Return how many more bytes it may use."""
         limit = (worker.memory.limit_mb or 0) * _MIB
-        if (grown := worker.memory.used_bytes()) > limit and worker.state is not ProcessState.KILLED:
+        if (used_bytes := worker.memory.used_bytes()) > limit and worker.state is not ProcessState.KILLED:
             worker.memory.survey(descendants(worker.pid, children_by_parent()))  # the last survey may be out of date
-            grown = worker.memory.used_bytes()
-        room = limit - grown
+            used_bytes = worker.memory.used_bytes()
+        room = limit - used_bytes
         if room < 0 and worker.state is not ProcessState.KILLED and (started := worker.board.started()):
-            worker.over_limit = f"it used {-(-grown // _MIB)} MiB, more than its max_memory_mb={worker.memory.limit_mb}"
+            worker.over_limit = (
+                f"it used {-(-used_bytes // _MIB)} MiB, more than its max_memory_mb={worker.memory.limit_mb}"
+            )
             worker.caused = OVER_LIMIT  # replaces any earlier reason to exit
             worker.kill(OVER_LIMIT)
             log.error(
@@ -84,6 +86,6 @@ class RunMemoryWatch:
                 slot=worker.number,
                 pid=worker.pid,
                 reason=worker.over_limit,
-                **(_OF_ONE_JOB if len(started) == 1 else _OF_A_BATCH),
+                **(_SINGLE_JOB_LOG_FIELDS if len(started) == 1 else _BATCH_LOG_FIELDS),
             )
         return room

@@ -32,10 +32,10 @@ from supervisor.wire.scoreboard import WorkerState
 START_S: Final = 60.0
 IMPORT_S: Final = 120.0
 STUCK_S: Final = 60.0
-LEAVE_S: Final = 5.0
-DIE_S: Final = 5.0
+EXIT_GRACE_S: Final = 5.0
+KILL_TIMEOUT_S: Final = 5.0
 LOG_S: Final = 15.0  # a start that takes this long is logged
-_STOPPED_S: Final = 2.0
+_PARENT_STOPPED_S: Final = 2.0  # a longer gap between two checks means that the parent was stopped
 _SLOW_HANDLERS: Final = (
     "a module of SUPERVISOR_HANDLERS takes long to import, or hangs",
     "do not wait for a network, a lock or an answer at the top level of these modules",
@@ -49,7 +49,7 @@ log = get_logger("fleet")
 
 
 @dataclass(slots=True)
-class _Stay:
+class _StateTimer:
     """How long a worker has been in a state."""
 
     state: ProcessState
@@ -62,58 +62,58 @@ class StuckWorkers:
     """Enforces the time limit of each worker state."""
 
     def __init__(self, settings: Settings) -> None:
-        self._leave_s = settings.drain_timeout_s + KILL_AFTER_DRAIN_S + LEAVE_S
-        self._stays: dict[WorkerProcess, _Stay] = {}
-        self._looked_at = time.monotonic()
+        self._drain_limit_s = settings.drain_timeout_s + KILL_AFTER_DRAIN_S + EXIT_GRACE_S
+        self._timers: dict[WorkerProcess, _StateTimer] = {}
+        self._checked_at = time.monotonic()
         self._fork_logged_at = 0.0
         self._slow_import = _SLOW_HANDLERS if settings.celery is None else _SLOW_CELERY
 
-    def look(self, living: Iterable[WorkerProcess], *, database_away: bool, stopping: bool) -> None:
+    def check(self, workers: Iterable[WorkerProcess], *, database_away: bool, stopping: bool) -> None:
         """Check all living workers. While the supervisor is *stopping*, draining workers are left to its shutdown."""
         now = time.monotonic()
-        idle = now - self._looked_at
-        self._looked_at = now
-        stays: dict[WorkerProcess, _Stay] = {}
-        for worker in living:
+        gap_s = now - self._checked_at
+        self._checked_at = now
+        timers: dict[WorkerProcess, _StateTimer] = {}
+        for worker in workers:
             state = _state(worker)
-            stay = self._stays.get(worker)
-            if stay is None or stay.state is not state or stay.hook is not worker.start_hook:
-                stay = _Stay(state, worker.start_hook, now)
-            if idle > _STOPPED_S or (database_away and state is not ProcessState.KILLED):
-                stay.since += min(idle, now - stay.since)
-            stays[worker] = stay
-            self._judge(worker, stay, now - stay.since, stopping)
-        self._stays = stays
+            timer = self._timers.get(worker)
+            if timer is None or timer.state is not state or timer.hook is not worker.start_hook:
+                timer = _StateTimer(state, worker.start_hook, now)
+            if gap_s > _PARENT_STOPPED_S or (database_away and state is not ProcessState.KILLED):
+                timer.since += min(gap_s, now - timer.since)
+            timers[worker] = timer
+            self._enforce_limit(worker, timer, now - timer.since, stopping)
+        self._timers = timers
 
-    def _judge(self, worker: WorkerProcess, stay: _Stay, for_s: float, stopping: bool) -> None:
-        match stay.state:
+    def _enforce_limit(self, worker: WorkerProcess, timer: _StateTimer, elapsed_s: float, stopping: bool) -> None:
+        match timer.state:
             case ProcessState.STARTING:
-                limit_s, where, remedy = _start_of(worker)
-                if for_s > limit_s:
-                    self._end(
+                limit_s, phase, remedy = _start_phase(worker)
+                if elapsed_s > limit_s:
+                    self._kill(
                         worker,
                         "start",
-                        for_s,
+                        elapsed_s,
                         limit_s,
-                        f"it never became ready: {where}",
+                        f"it never became ready: {phase}",
                         remedy,
                     )
-                elif for_s > LOG_S and not stay.logged:
-                    stay.logged = True
+                elif elapsed_s > LOG_S and not timer.logged:
+                    timer.logged = True
                     log.warning(
                         "worker.slow_start",
                         slot=worker.number,
                         pid=worker.pid,
-                        for_s=round(for_s, 1),
+                        for_s=round(elapsed_s, 1),
                         limit_s=limit_s,
-                        reason=where,
+                        reason=phase,
                         did="waiting; if it times out, it is killed and another one is started",
                     )
             case ProcessState.READY:
                 board = worker.board.read_header()
-                silent_s = min(for_s, time.monotonic() - board.tick_ns / 1e9)
+                silent_s = min(elapsed_s, time.monotonic() - board.tick_ns / 1e9)
                 if silent_s > STUCK_S and not worker.busy:
-                    self._end(
+                    self._kill(
                         worker,
                         "stuck",
                         silent_s,
@@ -123,44 +123,46 @@ class StuckWorkers:
                         "see what sends it signals (SIGSTOP), and whether the machine has CPU time left",
                     )
             case ProcessState.DRAINING if worker.runs_protected:
-                stay.since = time.monotonic()
-            case ProcessState.DRAINING if for_s > self._leave_s and not stopping:
-                self._end(
+                timer.since = time.monotonic()
+            case ProcessState.DRAINING if elapsed_s > self._drain_limit_s and not stopping:
+                self._kill(
                     worker,
                     "drain",
-                    for_s,
-                    self._leave_s,
+                    elapsed_s,
+                    self._drain_limit_s,
                     "it was asked to exit and is still running",
                     "give long-running kinds a timeout, or raise SUPERVISOR_DRAIN_TIMEOUT_S",
                 )
-            case ProcessState.KILLED if for_s > DIE_S:
-                stay.since = time.monotonic()
-                self._end(
+            case ProcessState.KILLED if elapsed_s > KILL_TIMEOUT_S:
+                timer.since = time.monotonic()
+                self._kill(
                     worker,
                     worker.caused or "kill",
-                    for_s,
-                    DIE_S,
+                    elapsed_s,
+                    KILL_TIMEOUT_S,
                     "it was killed, but its process still exists",
                     "see its state with ps: in state D or U it waits for a disk or a network file system",
                 )
             case _:
                 pass
 
-    def _end(self, worker: WorkerProcess, caused: str, for_s: float, limit_s: float, reason: str, remedy: str) -> None:
+    def _kill(
+        self, worker: WorkerProcess, cause: str, elapsed_s: float, limit_s: float, reason: str, remedy: str
+    ) -> None:
         log.error(
             "worker.overdue",
             slot=worker.number,
             pid=worker.pid,
-            for_s=round(for_s, 1),
+            for_s=round(elapsed_s, 1),
             limit_s=limit_s,
             reason=reason,
             did="killed it; another one is started",
             remedy=remedy,
         )
-        if caused == "start" and worker.state is not ProcessState.KILLED:
-            worker.abort(caused)
+        if cause == "start" and worker.state is not ProcessState.KILLED:
+            worker.abort(cause)
         else:
-            worker.kill(caused)
+            worker.kill(cause)
 
     def forking(self, since: float | None) -> None:
         """Warn if the fork server is slow. *since* is the time of its pending request, or None."""
@@ -176,7 +178,7 @@ class StuckWorkers:
             )
 
 
-def _start_of(worker: WorkerProcess) -> tuple[float, str, str]:
+def _start_phase(worker: WorkerProcess) -> tuple[float, str, str]:
     """Return a starting worker's timeout for its current phase, a description of that phase, and a remedy."""
     hook = worker.start_hook
     if hook is not None and hook.hook is not None:

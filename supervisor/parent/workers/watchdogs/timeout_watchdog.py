@@ -26,8 +26,8 @@ from supervisor.runtime.log import get_logger
 from supervisor.wire.scoreboard import Glance, ScoreboardEntry
 from supervisor.wire.worker_config import Role
 
-LOOK_EVERY_S: Final = 0.1
-_REST_S: Final = 0.25  # while no worker holds a job
+CHECK_EVERY_S: Final = 0.1
+_IDLE_INTERVAL_S: Final = 0.25  # while no worker holds a job
 BLOCKED_AFTER_S: Final = 1.5
 STARVED_AFTER_S: Final = 5.0
 _LIMIT_PROCESSES: Final = "Set max_processes on an isolated handler, because each process loads its own models and data"
@@ -53,10 +53,10 @@ _BLOCKED_BY_TASK: Final = {
     "reason": "the worker does not respond: a Celery task holds the GIL in a long call, or the process gets no CPU",
     "remedy": "nothing, if the task finishes. If it can hang, give it a time_limit",
 }
-_MORE_JOBS: Final = (
+_STARVED_REMEDY: Final = (
     "give long-running kinds their own queue and workers, give them a timeout, or raise SUPERVISOR_CONCURRENCY"
 )
-_MORE_TASKS: Final = (
+_STARVED_CELERY_REMEDY: Final = (
     "give long-running tasks their own queue and supervisor, or raise SUPERVISOR_PROCESSES or SUPERVISOR_CELERY_THREADS"
 )
 
@@ -67,7 +67,7 @@ def _runs_only_celery(worker: WorkerProcess, kinds: Iterable[object]) -> bool:
     return bool(worker.celery_tasks) and worker.celery_tasks.issuperset(kinds)
 
 
-def _overdue(worker: WorkerProcess, glance: Glance) -> list[ScoreboardEntry]:
+def _overdue_runs(worker: WorkerProcess, glance: Glance) -> list[ScoreboardEntry]:
     """The runs for which *worker* is to be killed now."""
     if worker.state is ProcessState.KILLED:
         return []
@@ -122,34 +122,34 @@ class TimeoutWatchdog:
     async def run(self) -> None:
         """Watch until cancelled."""
         while True:
-            some = False
-            late = []
+            any_jobs = False
+            kills = []
             for worker in list(self._workers()):
                 glance = worker.board.glance()
-                some = some or glance.holds_jobs
-                if overdue := _overdue(worker, glance):
-                    late.append(self._kill(worker, overdue))
-                self._blocked(worker)
+                any_jobs = any_jobs or glance.holds_jobs
+                if overdue := _overdue_runs(worker, glance):
+                    kills.append(self._kill(worker, overdue))
+                self._check_blocked(worker)
                 if worker.role is Role.REGULAR:
-                    self._starved(worker, glance)
-            if late:
-                await asyncio.gather(*late)
-            await asyncio.sleep(LOOK_EVERY_S if some else _REST_S)
+                    self._check_starved(worker, glance)
+            if kills:
+                await asyncio.gather(*kills)
+            await asyncio.sleep(CHECK_EVERY_S if any_jobs else _IDLE_INTERVAL_S)
 
     async def _kill(self, worker: WorkerProcess, overdue: list[ScoreboardEntry]) -> None:
         await worker.record_last_stacks(overdue)
-        overdue = _overdue(worker, worker.board.glance()) if worker.alive else []  # they may have ended meanwhile
+        overdue = _overdue_runs(worker, worker.board.glance()) if worker.alive else []  # they may have ended meanwhile
         if not overdue:
             return
-        if worker.is_frozen and (guilty := _known_blockers(worker)):
-            worker.blame_for_freeze(guilty)
-            overdue = guilty
+        if worker.is_frozen and (culprits := _known_blockers(worker)):
+            worker.blame_for_freeze(culprits)
+            overdue = culprits
         if worker.is_frozen:
             log.error(
                 "worker.killed",
                 slot=worker.number,
                 pid=worker.pid,
-                **worker.snapshot().runs_named(),
+                **worker.snapshot().running_jobs_fields(),
                 reason=f"it was frozen when job {overdue[0].job_id} timed out, and any of its jobs may be the cause",
                 did="killed it; each of these jobs runs alone next, without using an attempt",
             )
@@ -167,12 +167,12 @@ class TimeoutWatchdog:
             )
         worker.kill("deadline")
 
-    def _blocked(self, worker: WorkerProcess) -> None:
+    def _check_blocked(self, worker: WorkerProcess) -> None:
         header = worker.board.read_header()
         if not header.tick_ns:
             return
-        stale = time.monotonic() - header.tick_ns / 1e9
-        if stale < BLOCKED_AFTER_S:
+        silent_s = time.monotonic() - header.tick_ns / 1e9
+        if silent_s < BLOCKED_AFTER_S:
             if worker.blocked_since is not None:
                 log.log(
                     routine_level(worker),
@@ -183,43 +183,43 @@ class TimeoutWatchdog:
                 worker.blocked_since = None
             return
         if worker.blocked_since is None:
-            worker.blocked_since = time.monotonic() - stale
+            worker.blocked_since = time.monotonic() - silent_s
             self._on_blocked(worker)
-            running = worker.snapshot().runs_named()
-            if worker.role is Role.ISOLATED and running["kinds"]:
+            job_fields = worker.snapshot().running_jobs_fields()
+            if worker.role is Role.ISOLATED and job_fields["kinds"]:
                 return  # it delays no other job
             metrics().errors.labels("loop_blocked").inc()
             log.warning(
                 "worker.blocked",
                 slot=worker.number,
                 pid=worker.pid,
-                for_s=round(stale, 1),
-                **running,
-                **_why_blocked(worker, running["kinds"]),
+                for_s=round(silent_s, 1),
+                **job_fields,
+                **_why_blocked(worker, job_fields["kinds"]),
             )
 
-    def _starved(self, worker: WorkerProcess, glance: Glance) -> None:
+    def _check_starved(self, worker: WorkerProcess, glance: Glance) -> None:
         """Warn if no slot has become free for long, and jobs have waited since the last one was filled."""
-        claimed, started, newest = glance.claimed, len(glance.started), glance.newest_ns
+        claimed, started, last_start_ns = glance.claimed, len(glance.started), glance.newest_ns
         now = to_ns(time.monotonic())
-        if worker.starved_ns and (started < self._slots.count or newest != worker.starved_ns):
+        if worker.starved_ns and (started < self._slots.count or last_start_ns != worker.starved_ns):
             log.info("worker.fed", slot=worker.number, after_s=round((now - worker.starved_ns) / 1e9, 1))
             worker.starved_ns = 0
         if started < self._slots.count:
             return
         worker.waited_ns = now if claimed else max(worker.waited_ns, worker.board.no_slot_ns)
-        if worker.starved_ns or worker.waited_ns < newest or now - newest < STARVED_AFTER_S * 1e9:
+        if worker.starved_ns or worker.waited_ns < last_start_ns or now - last_start_ns < STARVED_AFTER_S * 1e9:
             return
-        worker.starved_ns = newest
-        running = worker.snapshot().runs_named()
+        worker.starved_ns = last_start_ns
+        job_fields = worker.snapshot().running_jobs_fields()
         metrics().errors.labels("starved").inc()
         log.warning(
             "worker.starved",
             slot=worker.number,
             pid=worker.pid,
-            for_s=round((now - newest) / 1e9, 1),
-            **running,
+            for_s=round((now - last_start_ns) / 1e9, 1),
+            **job_fields,
             reason=f"all {self._slots.count} slots are taken by long-running jobs, while other jobs are waiting for a "
             "slot",
-            remedy=_MORE_TASKS if _runs_only_celery(worker, running["kinds"]) else _MORE_JOBS,
+            remedy=_STARVED_CELERY_REMEDY if _runs_only_celery(worker, job_fields["kinds"]) else _STARVED_REMEDY,
         )
