@@ -70,7 +70,7 @@ class Channel:
         self.closed = False
         self.unknown = 0  # messages of a type this side does not know
         self.malformed = 0
-        self._read_on()
+        self._resume_reading()
 
     # -- Sending ----------------------------------------------------------------------------
 
@@ -88,7 +88,7 @@ class Channel:
         elif not self._pending.add(message):
             return False
         if not self._blocked:
-            self._pump()
+            self._write_pending()
         return not self._unwritable
 
     @property
@@ -103,7 +103,7 @@ class Channel:
             await wait_at_most(self._flushed, timeout)
         return not self.backlog and not self._unwritable
 
-    def _pump(self) -> None:
+    def _write_pending(self) -> None:
         try:
             while True:
                 while self._frames:
@@ -116,7 +116,7 @@ class Channel:
         except (BlockingIOError, InterruptedError):
             if not self._blocked:
                 self._blocked = True
-                self._loop.add_writer(self._sock.fileno(), self._pump)
+                self._loop.add_writer(self._sock.fileno(), self._write_pending)
             return
         except (
             OSError
@@ -138,7 +138,7 @@ class Channel:
             while self._inbox:
                 yield self._inbox.popleft()
                 if len(self._inbox) < INBOX // 2:
-                    self._read_on()
+                    self._resume_reading()
             if self.eof or self.closed:
                 return
             self._arrived.clear()
@@ -149,7 +149,7 @@ class Channel:
         if self.closed:
             return
         self.closed = True
-        self._pause()
+        self._pause_reading()
         if self._blocked:
             self._loop.remove_writer(self._sock.fileno())
         self._sock.close()
@@ -160,27 +160,27 @@ class Channel:
     def finish(self) -> None:
         """Read the last messages of the other side, which is dead, and close."""
         while self._on_message is not None and not (self.eof or self.closed):
-            messages, ended = self._receive()
+            messages, at_eof = self._receive()
             for message in merge_wakes(messages):
                 self._on_message(message)
-            if ended or not messages:
+            if at_eof or not messages:
                 break
         self.close()
 
-    def _read_on(self) -> None:
+    def _resume_reading(self) -> None:
         if not (self._reading or self.eof or self.closed):
             self._reading = True
-            self._loop.add_reader(self._sock.fileno(), self._readable)
+            self._loop.add_reader(self._sock.fileno(), self._on_readable)
 
-    def _pause(self) -> None:
+    def _pause_reading(self) -> None:
         if self._reading:
             self._reading = False
             self._loop.remove_reader(self._sock.fileno())
 
-    def _readable(self) -> None:
-        messages, ended = self._receive()
-        if ended:
-            self._pause()
+    def _on_readable(self) -> None:
+        messages, at_eof = self._receive()
+        if at_eof:
+            self._pause_reading()
             self.eof = True
             self._unwritable = True
         for message in merge_wakes(messages):
@@ -189,9 +189,9 @@ class Channel:
             elif not self.closed:  # a callback may close
                 self._on_message(message)
         if len(self._inbox) >= INBOX:
-            self._pause()
+            self._pause_reading()
         self._arrived.set()
-        if ended:
+        if at_eof:
             if self._flushed is not None:
                 self._flushed.set()
             if self._on_eof is not None and not self.closed:

@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 from supervisor.settings import Settings
 
 STARTED: Final = b"\x04started\n"
-_LENGTH: Final = 8
+_LENGTH_BYTES: Final = 8
 
 
 class Handover(NamedTuple):
@@ -34,12 +34,12 @@ class Handover(NamedTuple):
     def packed(self) -> bytes:
         """The bytes that the parent writes to the process's standard input."""
         data = pickle.dumps(tuple(self))
-        return len(data).to_bytes(_LENGTH, "big") + data
+        return len(data).to_bytes(_LENGTH_BYTES, "big") + data
 
 
 def receive() -> Handover:
     """Read what the parent passes to this process. Call it once, before anything else reads standard input."""
-    size = int.from_bytes(sys.stdin.buffer.read(_LENGTH), "big")
+    size = int.from_bytes(sys.stdin.buffer.read(_LENGTH_BYTES), "big")
     # Only the parent has the other end of this pipe, so the data is as trustworthy as this process's own memory.
     return Handover(*pickle.loads(sys.stdin.buffer.read(size)))  # noqa: S301
 
@@ -64,8 +64,8 @@ async def parent_gone() -> AsyncIterator[asyncio.Event]:
         await reader.read()
         gone.set()
 
-    watching = loop.create_task(watch())
+    watch_task = loop.create_task(watch())
     try:
         yield gone
     finally:
-        watching.cancel()
+        watch_task.cancel()

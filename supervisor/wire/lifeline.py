@@ -33,7 +33,9 @@ from typing import Final
 from supervisor.runtime.platform.machine import boot_id, file_system
 from supervisor.wire import program_marks
 
-_LOCAL: Final = frozenset({"bcachefs", "btrfs", "ext2", "ext3", "ext4", "f2fs", "overlay", "tmpfs", "xfs", "zfs"})
+_LOCAL_FILE_SYSTEMS: Final = frozenset(
+    {"bcachefs", "btrfs", "ext2", "ext3", "ext4", "f2fs", "overlay", "tmpfs", "xfs", "zfs"}
+)
 _PREFIX: Final = "lifeline-"
 
 
@@ -43,75 +45,76 @@ class Lifeline:
     def __init__(self, run_dir: Path, parent: int) -> None:
         self._dir = run_dir
         self._path = run_dir / f"{_PREFIX}{parent}"
-        self._boot = boot_id()
-        self._gone: dict[int, int] = {}  # supervisors that are gone, with the descriptors that hold their locks
+        self._boot_id = boot_id()
+        # Supervisors that are gone, with the descriptors that hold their locks.
+        self._dead_supervisors: dict[int, int] = {}
         self._own: int | None = None
-        self._counts = False
+        self._is_trusted = False
         with contextlib.suppress(OSError):  # without a file, the lease decides
             run_dir.mkdir(parents=True, exist_ok=True)
-            self._counts = bool(self._boot) and file_system(run_dir) in _LOCAL
-            if self._counts:
-                self._own = self._make(parent)
+            self._is_trusted = bool(self._boot_id) and file_system(run_dir) in _LOCAL_FILE_SYSTEMS
+            if self._is_trusted:
+                self._own = self._create_file(parent)
 
-    def _make(self, parent: int) -> int:
-        fresh = self._path.with_name(f".{self._path.name}")
-        own = os.open(fresh, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+    def _create_file(self, parent: int) -> int:
+        temp_path = self._path.with_name(f".{self._path.name}")
+        fd = os.open(temp_path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         try:
             # Lock the file before it gets the name under which others look for it.
-            fcntl.flock(own, fcntl.LOCK_SH | fcntl.LOCK_NB)
-            facts = {"parent": parent, "boot": self._boot, "file": os.fstat(own).st_ino}
-            os.write(own, json.dumps(facts).encode())
-            fresh.rename(self._path)
+            fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            content = {"parent": parent, "boot": self._boot_id, "file": os.fstat(fd).st_ino}
+            os.write(fd, json.dumps(content).encode())
+            temp_path.rename(self._path)
         except BaseException:
-            os.close(own)
-            fresh.unlink(missing_ok=True)
+            os.close(fd)
+            temp_path.unlink(missing_ok=True)
             raise
-        return own
+        return fd
 
     def others_gone(self) -> list[int]:
         """The ids of the other supervisors in this directory that have no process left."""
-        if self._counts:
+        if self._is_trusted:
             with contextlib.suppress(OSError):
                 for path in self._dir.glob(f"{_PREFIX}*"):
                     if path != self._path:
                         self._check(path)
-        return list(self._gone)
+        return list(self._dead_supervisors)
 
     def _check(self, path: Path) -> None:
         try:
-            found = os.open(path, os.O_RDWR | os.O_CLOEXEC)
+            fd = os.open(path, os.O_RDWR | os.O_CLOEXEC)
         except OSError:
             return
         try:
-            fcntl.flock(found, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError:
             # One of its processes lives, or a supervisor (perhaps this one) already holds the exclusive lock.
-            os.close(found)
+            os.close(fd)
             return
         try:
-            facts = json.loads(os.read(found, 1000))
-            parent = int(facts["parent"])
-            certain = facts["boot"] == self._boot and facts["file"] == os.fstat(found).st_ino
+            content = json.loads(os.read(fd, 1000))
+            parent = int(content["parent"])
+            is_genuine = content["boot"] == self._boot_id and content["file"] == os.fstat(fd).st_ino
         except (OSError, ValueError, KeyError, TypeError):
-            certain = False
-        if certain:
+            is_genuine = False
+        if is_genuine:
             program_marks.kill(program_marks.of_service(parent))  # before their jobs run again
-            self._gone[parent] = found
+            self._dead_supervisors[parent] = fd
         else:
             path.unlink(missing_ok=True)
-            os.close(found)
+            os.close(fd)
 
     def forget(self, parents: Iterable[int]) -> None:
         """Remove the files of *parents*, which are gone and whose sessions are now closed."""
         for parent in parents:
             (self._dir / f"{_PREFIX}{parent}").unlink(missing_ok=True)
-            os.close(self._gone.pop(parent))
+            os.close(self._dead_supervisors.pop(parent))
 
     def remove(self) -> None:
         """Remove this supervisor's own file, at a clean stop."""
-        for held in self._gone.values():
-            os.close(held)
-        self._gone.clear()
+        for fd in self._dead_supervisors.values():
+            os.close(fd)
+        self._dead_supervisors.clear()
         if self._own is not None:
             with contextlib.suppress(OSError):
                 self._path.unlink()
@@ -129,8 +132,8 @@ def hold_on(run_dir: Path, parent: int) -> list[int]:
         OSError: The parent is gone, and another supervisor holds the lock. This process must not open a session.
     """
     try:
-        held = os.open(run_dir / f"{_PREFIX}{parent}", os.O_RDONLY | os.O_CLOEXEC)
+        fd = os.open(run_dir / f"{_PREFIX}{parent}", os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError:
         return []
-    fcntl.flock(held, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    return [held]
+    fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    return [fd]

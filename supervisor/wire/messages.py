@@ -353,33 +353,33 @@ _ADAPTER: TypeAdapter[Message] = TypeAdapter(
 )
 
 
-_PLAIN_WAKES: Final = 1_000
-_encoded: dict[str | None, bytes] = {}
-_decoded: dict[bytes, Wake] = {}
+_MAX_CACHED_WAKES: Final = 1_000
+_encode_cache: dict[str | None, bytes] = {}
+_decode_cache: dict[bytes, Wake] = {}
 
 
 def encode(message: Message) -> bytes:
     """Encode *message* as JSON. Lone surrogates and infinite numbers are replaced instead of raising an error."""
     if isinstance(message, Wake) and message.plain:
         # Cached, because this is by far the most frequent message, and it adds to a job's latency.
-        known = _encoded.get(message.queue)
-        if known is None:
-            known = _dumped(message)
-            if len(_encoded) < _PLAIN_WAKES:
-                _encoded[message.queue] = known
-        return known
-    return _dumped(message)
+        data = _encode_cache.get(message.queue)
+        if data is None:
+            data = _to_json(message)
+            if len(_encode_cache) < _MAX_CACHED_WAKES:
+                _encode_cache[message.queue] = data
+        return data
+    return _to_json(message)
 
 
-def _dumped(message: Message) -> bytes:
+def _to_json(message: Message) -> bytes:
     if isinstance(message, BootFailed) and len(message.traceback) > MAX_TEXT:
         text = message.traceback[:2_000] + "\n...\n" + message.traceback[-MAX_TEXT:]
         message = BootFailed(text, message.reason[:2_000], message.no_session)
     try:
         return _ADAPTER.dump_json(message)
     except ValueError:  # a lone surrogate
-        plain = _ADAPTER.dump_python(message)
-        return json.dumps(_clean(plain), ensure_ascii=False, separators=(",", ":")).encode()
+        fields = _ADAPTER.dump_python(message)
+        return json.dumps(_escape_surrogates(fields), ensure_ascii=False, separators=(",", ":")).encode()
 
 
 def decode(data: bytes | bytearray | memoryview) -> Message:
@@ -389,27 +389,27 @@ def decode(data: bytes | bytearray | memoryview) -> Message:
         Unreadable: The bytes are not a message.
     """
     data = bytes(data)
-    known = _decoded.get(data)
-    if known is not None:
-        return known
+    cached = _decode_cache.get(data)
+    if cached is not None:
+        return cached
     try:
         message = _ADAPTER.validate_json(data)
     except ValidationError as error:
-        first = error.errors(include_url=False, include_input=False)[0]
-        place = ".".join(str(part) for part in first["loc"])
+        first_error = error.errors(include_url=False, include_input=False)[0]
+        location = ".".join(str(part) for part in first_error["loc"])
         raise Unreadable(
-            f"{place or 'message'}: {first['msg']}", unknown=first["type"] == "union_tag_invalid"
+            f"{location or 'message'}: {first_error['msg']}", unknown=first_error["type"] == "union_tag_invalid"
         ) from None
-    if len(_decoded) < _PLAIN_WAKES and isinstance(message, Wake) and message.plain:
-        _decoded[data] = message
+    if len(_decode_cache) < _MAX_CACHED_WAKES and isinstance(message, Wake) and message.plain:
+        _decode_cache[data] = message
     return message
 
 
-def _clean(value: Any) -> Any:
+def _escape_surrogates(value: Any) -> Any:
     if isinstance(value, str):
         return value.encode("utf-8", "backslashreplace").decode()
     if isinstance(value, dict):
-        return {_clean(key): _clean(item) for key, item in value.items()}
+        return {_escape_surrogates(key): _escape_surrogates(item) for key, item in value.items()}
     if isinstance(value, (list, tuple)):
-        return [_clean(item) for item in value]
+        return [_escape_surrogates(item) for item in value]
     return value

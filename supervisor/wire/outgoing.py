@@ -32,7 +32,7 @@ class Outgoing:
     def __init__(self) -> None:
         self._control: dict[Hashable, Message] = {}
         self._lanes: dict[LaneName, LaneStart | None] = {}
-        self._wake: WakeSum | None = None
+        self._wake: WakeMerger | None = None
 
     def __bool__(self) -> bool:
         return bool(self._control or self._lanes or self._wake is not None)
@@ -41,7 +41,7 @@ class Outgoing:
         """Keep *message* until it is sent; False if it is refused because too many wait."""
         if isinstance(message, Wake):
             if self._wake is None:
-                self._wake = WakeSum(message)
+                self._wake = WakeMerger(message)
             else:
                 self._wake.add(message)
         elif isinstance(message, Lanes):
@@ -62,10 +62,10 @@ class Outgoing:
         if self._control:
             return self._control.pop(next(iter(self._control)))
         if self._lanes:
-            some = [(lane, self._lanes.pop(lane)) for lane in list(islice(self._lanes, LANES_PER_MESSAGE))]
+            batch = [(lane, self._lanes.pop(lane)) for lane in list(islice(self._lanes, LANES_PER_MESSAGE))]
             return Lanes(
-                lanes=tuple(mark for _, mark in some if mark is not None),
-                remove=tuple(lane for lane, mark in some if mark is None),
+                lanes=tuple(mark for _, mark in batch if mark is not None),
+                remove=tuple(lane for lane, mark in batch if mark is None),
             )
         if self._wake is not None:
             wake, self._wake = self._wake.message(), None
@@ -73,7 +73,7 @@ class Outgoing:
         return None
 
 
-class WakeSum:
+class WakeMerger:
     """Merges several wakes into one, with the earliest point of each lane.
 
     For more than `MAX_SET_BACK` lanes it keeps only one point, the earliest, for all lanes.
@@ -82,33 +82,33 @@ class WakeSum:
     def __init__(self, first: Wake) -> None:
         self._queue = first.queue
         self._lanes: dict[LaneName, int] = {}
-        self._all = first.all_back_to_us
+        self._all_back_to_us = first.all_back_to_us
         self._add_lanes(first.set_back)
 
     def add(self, wake: Wake) -> None:
         if wake.queue != self._queue:
             self._queue = None
         if wake.all_back_to_us is not None:
-            self._all_back(wake.all_back_to_us)
+            self._set_all_back(wake.all_back_to_us)
         self._add_lanes(wake.set_back)
 
-    def _add_lanes(self, points: tuple[SetBack, ...]) -> None:
-        for queue, priority, at_us in points:
-            if self._all is not None and at_us >= self._all:
+    def _add_lanes(self, set_backs: tuple[SetBack, ...]) -> None:
+        for queue, priority, at_us in set_backs:
+            if self._all_back_to_us is not None and at_us >= self._all_back_to_us:
                 continue
             lane = LaneName(queue, priority)
-            known = self._lanes.get(lane)
-            if known is None or at_us < known:
+            earliest_us = self._lanes.get(lane)
+            if earliest_us is None or at_us < earliest_us:
                 self._lanes[lane] = at_us
         if len(self._lanes) > MAX_SET_BACK:
-            self._all_back(min(self._lanes.values()))
+            self._set_all_back(min(self._lanes.values()))
 
-    def _all_back(self, at_us: int) -> None:
-        self._all = at_us if self._all is None else min(self._all, at_us)
-        self._lanes = {lane: at for lane, at in self._lanes.items() if at < self._all}
+    def _set_all_back(self, at_us: int) -> None:
+        self._all_back_to_us = at_us if self._all_back_to_us is None else min(self._all_back_to_us, at_us)
+        self._lanes = {lane: at for lane, at in self._lanes.items() if at < self._all_back_to_us}
 
     def message(self) -> Wake:
-        return Wake(self._queue, tuple(SetBack(*lane, at) for lane, at in self._lanes.items()), self._all)
+        return Wake(self._queue, tuple(SetBack(*lane, at) for lane, at in self._lanes.items()), self._all_back_to_us)
 
 
 def merge_wakes(messages: list[Message]) -> Iterator[Message]:
@@ -116,12 +116,12 @@ def merge_wakes(messages: list[Message]) -> Iterator[Message]:
     if len(messages) == 1:
         yield messages[0]
         return
-    wake: WakeSum | None = None
+    wake: WakeMerger | None = None
     for message in messages:
         if not isinstance(message, Wake):
             yield message
         elif wake is None:
-            wake = WakeSum(message)
+            wake = WakeMerger(message)
         else:
             wake.add(message)
     if wake is not None:

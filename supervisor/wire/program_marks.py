@@ -46,20 +46,20 @@ def marked(marks: range) -> list[int]:
     return [pid for pid in way().marked(marks) if pid != os.getpid()]
 
 
-def send(pids: list[int], number: int) -> None:
+def send(pids: list[int], signum: int) -> None:
     """Send a signal to those of *pids* that still exist, and that this user may signal."""
     for pid in pids:
         with contextlib.suppress(ProcessLookupError, PermissionError):
-            way().send(pid, number)
+            way().send(pid, signum)
 
 
 def kill(marks: range) -> list[int]:
     """Kill the processes with *marks*, and those that they start meanwhile. Returns their pids."""
     killed: list[int] = []
     for _ in range(_KILL_ROUNDS):
-        fresh = [pid for pid in marked(marks) if pid not in killed]
-        if not fresh:
+        new_pids = [pid for pid in marked(marks) if pid not in killed]
+        if not new_pids:
             break
-        send(fresh, signal.SIGKILL)
-        killed += fresh
+        send(new_pids, signal.SIGKILL)
+        killed += new_pids
     return killed

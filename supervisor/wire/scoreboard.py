@@ -54,7 +54,6 @@ from supervisor.wire.scoreboard_layout import (
     MARK,
     NEXT,
     NO_SLOT,
-    OWED,
     PID,
     POOL_FAULT,
     PROGRESSED,
@@ -69,6 +68,7 @@ from supervisor.wire.scoreboard_layout import (
     TICK,
     TOP,
     VOID,
+    WAITING_SINCE,
     WITHDRAWN,
     Glance,
     Phase,
@@ -78,7 +78,7 @@ from supervisor.wire.scoreboard_layout import (
     cut,
     decode,
     fault_as_word,
-    fault_in,
+    fault_from_word,
 )
 
 __all__ = ["Glance", "Phase", "Scoreboard", "ScoreboardEntry", "ScoreboardFull", "ScoreboardSnapshot", "WorkerState"]
@@ -120,14 +120,15 @@ class Scoreboard:
         self._map = mmap.mmap(fd, HEADER + entries * ENTRY + FAULT)
         self._bytes = memoryview(self._map)
         self._words = self._bytes.cast("Q")
-        self._signed = self._bytes.cast("q")
+        self._signed_words = self._bytes.cast("q")
         self._phases = self._bytes[HEADER + 8 : HEADER + entries * ENTRY : ENTRY]
         # Use the lowest entries first, so that few memory pages are in use. The next one is at the end.
         self._free = list(reversed(range(entries)))
         self._sequence = [0] * entries
-        self._kinds: dict[str, tuple[bytes, int]] = {}
-        self._read: dict[int, tuple[int, int]] = {}  # used by the parent: the run that it last read at each entry
-        self._killed: dict[tuple[int, int], bool] = {}
+        self._encoded_kinds: dict[str, tuple[bytes, int]] = {}
+        # Used by the parent: the run that it last read at each entry.
+        self._last_read_runs: dict[int, tuple[int, int]] = {}
+        self._killed_runs: dict[tuple[int, int], bool] = {}
 
     @classmethod
     def create(cls, entries: int) -> Scoreboard:
@@ -151,7 +152,7 @@ class Scoreboard:
 
     def close(self) -> None:
         self.close_fd()
-        for view in (self._phases, self._words, self._signed, self._bytes):
+        for view in (self._phases, self._words, self._signed_words, self._bytes):
             view.release()
         self._map.close()
 
@@ -163,17 +164,17 @@ class Scoreboard:
 
     def claim_all(self, jobs: Sequence[ClaimedJob | _Claimed], queue_numbers: Mapping[str, int]) -> list[int]:
         """Note the *jobs* of one claim. Returns the indexes of their entries."""
-        left = len(self._free) - len(jobs)
-        if left < 0:
+        free_after = len(self._free) - len(jobs)
+        if free_after < 0:
             raise ScoreboardFull(f"all {self.entries} entries of the scoreboard hold jobs")
-        indexes = self._free[left:][::-1]
-        del self._free[left:]
+        indexes = self._free[free_after:][::-1]
+        del self._free[free_after:]
         memory, words, sequences, phases, now = self._map, self._words, self._sequence, self._phases, monotonic_ns()
         kind, text, length = "", b"", 0
         for index, job in zip(indexes, jobs, strict=True):
             if job.kind != kind:
                 kind = job.kind
-                text, length = self._kinds.get(kind) or self._cut_kind(kind)
+                text, length = self._encoded_kinds.get(kind) or self._cut_kind(kind)
             queue = queue_numbers[job.queue]
             offset = HEADER + index * ENTRY
             word = offset >> 3
@@ -276,12 +277,12 @@ class Scoreboard:
 
     def note_request(self) -> None:
         """Note that the worker waits for the database. The time of the first such call stays until `note_answer`."""
-        if not self._words[OWED]:
-            self._words[OWED] = monotonic_ns()
+        if not self._words[WAITING_SINCE]:
+            self._words[WAITING_SINCE] = monotonic_ns()
 
     def note_answer(self) -> None:
         """Note that the worker no longer waits for the database."""
-        self._words[OWED] = self._words[CLAIM_FAULT] = 0
+        self._words[WAITING_SINCE] = self._words[CLAIM_FAULT] = 0
 
     def set_header(
         self,
@@ -299,13 +300,13 @@ class Scoreboard:
         if pid is not None:
             self._words[PID] = pid
         if session is not None:
-            self._signed[SESSION] = session
+            self._signed_words[SESSION] = session
         if state is not None:
             self._words[STATE] = state
         if running is not None:
             self._words[RUNNING] = running
         if next_session is not None:
-            self._signed[NEXT] = next_session
+            self._signed_words[NEXT] = next_session
         if ended is not None:
             self._words[ENDED] = ended
         if rss is not None:
@@ -351,18 +352,18 @@ class Scoreboard:
 
         This is the run that the parent last read at *index*, even if the entry has been reused since.
         """
-        self._killed[self._read[index]] = cancelled
+        self._killed_runs[self._last_read_runs[index]] = cancelled
 
     def withdraw(self, index: int) -> None:
         """Withdraw the run that the parent last read at *index*.
 
         It may start at this very moment. After `VISIBLE_AFTER_S` the scoreboard shows whether it has.
         """
-        job_id, token = self._read[index]
-        mark = (HEADER + index * ENTRY + WITHDRAWN) >> 3
-        self._words[mark + 1] = 0
-        self._signed[mark] = job_id
-        self._words[mark + 1] = token
+        job_id, token = self._last_read_runs[index]
+        withdrawal = (HEADER + index * ENTRY + WITHDRAWN) >> 3
+        self._words[withdrawal + 1] = 0
+        self._signed_words[withdrawal] = job_id
+        self._words[withdrawal + 1] = token
 
     def void_claims(self) -> None:
         """Withdraw all jobs from claims whose replies the worker has not read yet."""
@@ -370,13 +371,13 @@ class Scoreboard:
 
     def read(self) -> ScoreboardSnapshot:
         """Take a snapshot of the scoreboard. Each entry is consistent unless `ScoreboardEntry.torn` is set."""
-        found = (self._entry(held.start()) for held in _HELD.finditer(self._phases.tobytes()))
-        return self._snapshot([entry for entry in found if entry is not None])
+        entries = (self._entry(match.start()) for match in _HELD.finditer(self._phases.tobytes()))
+        return self._snapshot([entry for entry in entries if entry is not None])
 
     def started(self) -> list[ScoreboardEntry]:
         """The entries of the jobs that run. This is cheap even if many others wait."""
-        found = (self._entry(index) for index in self.glance().started)
-        return [entry for entry in found if entry is not None and entry.phase is Phase.STARTED]
+        entries = (self._entry(index) for index in self.glance().started)
+        return [entry for entry in entries if entry is not None and entry.phase is Phase.STARTED]
 
     def mark(self, entry: ScoreboardEntry) -> int:
         """The mark that identifies this started run's call in stack traces."""
@@ -391,12 +392,12 @@ class Scoreboard:
         state = words[STATE]
         return ScoreboardSnapshot(
             pid=words[PID],
-            session=self._signed[SESSION],
+            session=self._signed_words[SESSION],
             tick_ns=words[TICK],
             state=WorkerState(state) if state <= WorkerState.DRAINED else WorkerState.STARTING,
-            owed_ns=words[OWED],
+            owed_ns=words[WAITING_SINCE],
             running=words[RUNNING],
-            next_session=self._signed[NEXT],
+            next_session=self._signed_words[NEXT],
             ended=words[ENDED],
             rss=words[RSS],
             entries=entries,
@@ -420,8 +421,8 @@ class Scoreboard:
         return Bottleneck(number) if number < len(Bottleneck) else Bottleneck.NONE
 
     @bottleneck.setter
-    def bottleneck(self, found: Bottleneck) -> None:
-        self._words[BOTTLENECK] = found
+    def bottleneck(self, bottleneck: Bottleneck) -> None:
+        self._words[BOTTLENECK] = bottleneck
 
     @property
     def no_slot_ns(self) -> int:
@@ -435,7 +436,7 @@ class Scoreboard:
     @property
     def claim_fault(self) -> str:
         """Why the worker's claims or results fail (runtime/database_faults.py). The worker sets it."""
-        return fault_in(self._words[CLAIM_FAULT])
+        return fault_from_word(self._words[CLAIM_FAULT])
 
     @claim_fault.setter
     def claim_fault(self, fault: str) -> None:
@@ -444,7 +445,7 @@ class Scoreboard:
     @property
     def pool_fault(self) -> str:
         """Why a pool of the worker has no connection (runtime/database_faults.py). The worker sets it."""
-        return fault_in(self._words[POOL_FAULT])
+        return fault_from_word(self._words[POOL_FAULT])
 
     @pool_fault.setter
     def pool_fault(self, fault: str) -> None:
@@ -458,42 +459,42 @@ class Scoreboard:
     def glance(self) -> Glance:
         """How many jobs wait and which ones run. It decodes no entry, so it is cheap enough to call often."""
         phases = self._phases.tobytes().rstrip(b"\0")
-        started = [found.start() for found in _STARTED.finditer(phases)]
-        newest = max((self._words[(HEADER + index * ENTRY + 40) >> 3] for index in started), default=0)
-        return Glance(bool(phases), phases.count(Phase.CLAIMED), started, newest)
+        started = [match.start() for match in _STARTED.finditer(phases)]
+        newest_ns = max((self._words[(HEADER + index * ENTRY + 40) >> 3] for index in started), default=0)
+        return Glance(bool(phases), phases.count(Phase.CLAIMED), started, newest_ns)
 
     def overdue(self, now_ns: int, among: Sequence[int] | None = None) -> list[ScoreboardEntry]:
         """The started jobs whose deadline has passed, *among* these entries or all."""
         words = self._words
-        found = []
+        entries = []
         for index in self.glance().started if among is None else among:
             deadline = words[(HEADER + index * ENTRY + 48) >> 3]
             if 0 < deadline <= now_ns:
                 entry = self._entry(index)
                 if entry and not entry.torn and entry.phase is Phase.STARTED and 0 < entry.deadline_ns <= now_ns:
-                    found.append(entry)
-        return found
+                    entries.append(entry)
+        return entries
 
     def _entry(self, index: int) -> ScoreboardEntry | None:
         start = HEADER + index * ENTRY
-        last = b""
+        previous_copy = b""
         for _ in range(8):
             copy = bytes(self._bytes[start : start + ENTRY])
-            if not copy[0] & 1 and copy == last:
+            if not copy[0] & 1 and copy == previous_copy:
                 return self._decode(index, copy, torn=False)
-            last = copy
-        return self._decode(index, last, torn=True)
+            previous_copy = copy
+        return self._decode(index, previous_copy, torn=True)
 
     def _decode(self, index: int, copy: bytes, *, torn: bool) -> ScoreboardEntry | None:
-        entry = decode(index, copy, torn=torn, killed=self._killed)
+        entry = decode(index, copy, torn=torn, killed=self._killed_runs)
         if entry is not None:
-            self._read[index] = (entry.job_id, entry.token)
+            self._last_read_runs[index] = (entry.job_id, entry.token)
         return entry
 
     def _cut_kind(self, kind: str) -> tuple[bytes, int]:
         text = cut(kind, KIND_BYTES)
-        if len(self._kinds) < 1_000:  # a bound, because there may be many kinds without a handler
-            self._kinds[kind] = (text, len(text))
+        if len(self._encoded_kinds) < 1_000:  # a bound, because there may be many kinds without a handler
+            self._encoded_kinds[kind] = (text, len(text))
         return text, len(text)
 
 

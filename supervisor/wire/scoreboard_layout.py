@@ -61,11 +61,11 @@ from typing import Final, NamedTuple
 from supervisor.model.transitions import RUN_ENDS, JobEvent
 
 MAGIC: Final = b"BRD1"
-HEADER: Final = 256
-ENTRY: Final = 320
+HEADER: Final = 256  # bytes
+ENTRY: Final = 320  # bytes
 KIND_BYTES: Final = 48
 ERROR_BYTES: Final = 128
-FAULT: Final = 16 * 1024
+FAULT: Final = 16 * 1024  # bytes for the traceback of a fatal error
 EVENTS: Final = (None, *RUN_ENDS)  # an entry stores the index
 SUSPECT: Final = 1
 PROGRESSED: Final = 2
@@ -74,21 +74,21 @@ AT_MOST_ONCE: Final = 8
 SINGLE_ATTEMPT: Final = 16
 BLAMED: Final = 32
 FLAGS_AT: Final = 66
-NAMED: Final = 20  # the most job ids in one log line
+MAX_LOGGED_IDS: Final = 20  # the most job ids in one log line
 
 EVENT_INDEX: Final = {event: EVENTS.index(end.on_board or event) for event, end in RUN_ENDS.items()}
-TOP = struct.Struct("<4sI")
+TOP = struct.Struct("<4sI")  # the start of the header: MAGIC and the number of entries
 CLAIM = struct.Struct("<qqQQQdBBBBH2x48s")  # from offset 16: all fields but sequence and phase
 START = struct.Struct("<QQ")  # from offset 40
 RETURN = struct.Struct("<dBB")  # from offset 56
-WHOLE = struct.Struct("<QB7xqqQQQdBBBBH2x48s128s8s")
-WITHDRAWN: Final = 256
+ENTRY_FIELDS = struct.Struct("<QB7xqqQQQdBBBBH2x48s128s8s")
+WITHDRAWN: Final = 256  # the offset of the withdrawal in an entry
 MARK: Final = 272 >> 3  # in 8-byte words
-assert WHOLE.size == WITHDRAWN
+assert ENTRY_FIELDS.size == WITHDRAWN
 
 # Header fields, as indexes of 8-byte words.
 LEASE, FLAGS, VOID = 1, 2, 3
-PID, SESSION, TICK, STATE, OWED, RUNNING, NEXT, ENDED, RSS, COUNTED = 8, 9, 10, 11, 12, 13, 14, 15, 16, 17
+PID, SESSION, TICK, STATE, WAITING_SINCE, RUNNING, NEXT, ENDED, RSS, COUNTED = 8, 9, 10, 11, 12, 13, 14, 15, 16, 17
 CONNECTIONS, BOTTLENECK, NO_SLOT = 18, 19, 20
 CLAIM_FAULT, POOL_FAULT = 30, 31
 
@@ -155,11 +155,11 @@ class ScoreboardSnapshot:
     entries: list[ScoreboardEntry]
     counted: int = 0  # runs that are in the metrics and no longer on the scoreboard
 
-    def runs_named(self) -> dict[str, list[str] | list[int]]:
-        """The fields of a log line about the running jobs: their kinds, and at most `NAMED` ids."""
+    def running_jobs_fields(self) -> dict[str, list[str] | list[int]]:
+        """The fields of a log line about the running jobs: their kinds, and at most `MAX_LOGGED_IDS` ids."""
         running = [entry for entry in self.entries if entry.phase is Phase.STARTED]
         kinds = sorted({entry.kind for entry in running})
-        return {"kinds": kinds, "job_ids": [entry.job_id for entry in running[:NAMED]]}
+        return {"kinds": kinds, "job_ids": [entry.job_id for entry in running[:MAX_LOGGED_IDS]]}
 
 
 class Glance(NamedTuple):
@@ -181,7 +181,7 @@ def fault_as_word(fault: str) -> int:
     return int.from_bytes(fault.encode()[:8], "little")
 
 
-def fault_in(word: int) -> str:
+def fault_from_word(word: int) -> str:
     """The reverse of `fault_as_word`."""
     return word.to_bytes(8, "little").rstrip(b"\0").decode("ascii", "replace")
 
@@ -201,7 +201,7 @@ def decode(index: int, copy: bytes, *, torn: bool, killed: Mapping[tuple[int, in
     (
         _, phase, job_id, token, claimed, started, deadline,
         delay, event, error_length, flags, kind_length, queue, kind, error, reason,
-    ) = WHOLE.unpack_from(copy)  # fmt: skip
+    ) = ENTRY_FIELDS.unpack_from(copy)  # fmt: skip
     if phase == Phase.FREE:
         return None
     if phase > Phase.RETURNED or event >= len(EVENTS) or kind_length > KIND_BYTES or error_length > ERROR_BYTES:
