@@ -18,5 +18,5 @@ def note_copied_from(setting: str | None) -> None:
 
 def address_setting() -> str:
     """The name of the setting that holds this process's database URLs."""
-    lists = (name for name in ("SUPERVISOR_DATABASES", "SUPERVISOR_DATABASES_FILE") if os.environ.get(name))
-    return _copied_from or next(lists, "SUPERVISOR_DATABASE_URL")
+    list_variables = (name for name in ("SUPERVISOR_DATABASES", "SUPERVISOR_DATABASES_FILE") if os.environ.get(name))
+    return _copied_from or next(list_variables, "SUPERVISOR_DATABASE_URL")

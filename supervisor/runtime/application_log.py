@@ -22,13 +22,13 @@ import structlog
 
 Write = Callable[[dict[str, Any]], None]
 
-_NOT_EXTRA: Final = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime"}
-_NOT_CHOSEN: Final = logging.WARNING - 1
+_STANDARD_RECORD_FIELDS: Final = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime"}
+_UNSET_LEVEL: Final = logging.WARNING - 1
 """Acts like the root logger's default level, but lets us detect whether the application has set a level."""
-_PRINTING: Final = (structlog.PrintLoggerFactory, structlog.WriteLoggerFactory, structlog.BytesLoggerFactory)
-_LAYOUTS: Final = (structlog.dev.ConsoleRenderer, structlog.processors.KeyValueRenderer)
-_LEVELS: Final = {"msg": "info", "warn": "warning", "exception": "error", "fatal": "critical"}
-_apart: Final[list[logging.Logger]] = []
+_PRINTING_FACTORIES: Final = (structlog.PrintLoggerFactory, structlog.WriteLoggerFactory, structlog.BytesLoggerFactory)
+_TEXT_RENDERERS: Final = (structlog.dev.ConsoleRenderer, structlog.processors.KeyValueRenderer)
+_LEVEL_ALIASES: Final = {"msg": "info", "warn": "warning", "exception": "error", "fatal": "critical"}
+_extra_loggers: Final[list[logging.Logger]] = []
 _logger_named: Final = lru_cache(maxsize=256)(logging.getLogger)  # without the lock that all threads share
 
 
@@ -40,37 +40,40 @@ class LineLogger:
         self.name = name
 
     def __getattr__(self, method: str) -> Callable[..., None]:
-        if (level := _LEVELS.get(method, method)).upper() not in logging.getLevelNamesMapping():
+        if (level := _LEVEL_ALIASES.get(method, method)).upper() not in logging.getLevelNamesMapping():
             raise AttributeError(method)
-        return partial(self._line, level)
+        return partial(self._write_line, level)
 
-    def _line(self, level: str, text: str | bytes | None = None, /, **fields: Any) -> None:
-        self._write({**(fields if text is None else _fields_in(text)), "level": level, "logger": self.name})
+    def _write_line(self, level: str, text: str | bytes | None = None, /, **fields: Any) -> None:
+        self._write({**(fields if text is None else _parse_fields(text)), "level": level, "logger": self.name})
 
 
 def adopt_structlog(write: Write) -> None:
     """Call *write* with what structlog would print."""
     config = structlog.get_config()
     factory, processors = config["logger_factory"], config["processors"]
-    if type(factory) in _PRINTING and all(file is None or _is_terminal(file) for file in vars(factory).values()):
+    prints = type(factory) in _PRINTING_FACTORIES
+    if prints and all(file is None or _is_terminal(file) for file in vars(factory).values()):
         kept = [
-            processor for processor in processors if type(processor) not in _LAYOUTS or processor is not processors[-1]
+            processor
+            for processor in processors
+            if type(processor) not in _TEXT_RENDERERS or processor is not processors[-1]
         ]
         structlog.configure(processors=kept, logger_factory=partial(LineLogger, write))
 
 
-def adopt_root_logger(write: Write, least: int) -> None:
-    """Call *write* with the records of the root logger, from the level *least* on."""
+def adopt_root_logger(write: Write, min_level: int) -> None:
+    """Call *write* with the records of the root logger, from the level *min_level* on."""
     root = logging.getLogger()
-    ours = _take_terminals(root, write)
-    untouched = root.level == ours.level and not ours.terminals and not any(map(_has_output, root.handlers))
-    if untouched or root.level == _NOT_CHOSEN:
-        root.setLevel(least)
-    _install(root, ours, least)
+    bridge = _take_terminals(root, write)
+    untouched = root.level == bridge.level and not bridge.terminals and not any(map(_has_output, root.handlers))
+    if untouched or root.level == _UNSET_LEVEL:
+        root.setLevel(min_level)
+    _install(root, bridge, min_level)
     _drop_djangos_console()
-    for logger in _apart:
+    for logger in _extra_loggers:
         if not logger.propagate:
-            _install(logger, _take_terminals(logger, write), least)
+            _install(logger, _take_terminals(logger, write), min_level)
 
 
 def _drop_djangos_console() -> None:
@@ -80,35 +83,34 @@ def _drop_djangos_console() -> None:
             is_plain = (
                 type(handler) is logging.StreamHandler and handler.formatter is None and _is_terminal(handler.stream)
             )
-            if is_plain and [type(each) for each in handler.filters] == [django_log.RequireDebugTrue]:
+            if is_plain and [type(log_filter) for log_filter in handler.filters] == [django_log.RequireDebugTrue]:
                 logger.removeHandler(handler)
 
 
-def stricter_setting(least: int) -> str | None:
-    """Describe a setting of the application that hides lines of the level *least*. Call this after adoption."""
+def stricter_setting(min_level: int) -> str | None:
+    """Describe a setting of the application that hides lines of the level *min_level*. Call this after adoption."""
     terminals = _root_terminals()
     if terminals and all(map(_debug_only_filters, terminals)):
         return "has the filter RequireDebugTrue on its console handler, and DEBUG is off"
-    if (
-        level := max(logging.root.level, min((terminal.level for terminal in terminals), default=logging.NOTSET))
-    ) > least:
+    terminal_level = min((terminal.level for terminal in terminals), default=logging.NOTSET)
+    if (level := max(logging.root.level, terminal_level)) > min_level:
         return f"has set the root logger or its console handler to {logging.getLevelName(level)}"
-    if (level := _structlog_level()) > least:
+    if (level := _structlog_level()) > min_level:
         return f"has set the level of structlog to {logging.getLevelName(level)}"
     return None
 
 
-def lower_levels(least: int) -> None:
+def lower_levels(min_level: int) -> None:
     """Override each setting that `stricter_setting` would report. Other filters stay, because they may hide secrets."""
-    logging.root.setLevel(min(logging.root.level, least))
+    logging.root.setLevel(min(logging.root.level, min_level))
     terminals = _root_terminals()
     if terminals and all(map(_debug_only_filters, terminals)):
         for log_filter in _debug_only_filters(terminals[0]):
             terminals[0].removeFilter(log_filter)
     for handler in terminals:
-        handler.setLevel(min(handler.level, least))
-    if _structlog_level() > least:
-        structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(least))
+        handler.setLevel(min(handler.level, min_level))
+    if _structlog_level() > min_level:
+        structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(min_level))
 
 
 def _debug_only_filters(handler: logging.Handler) -> list[Any]:
@@ -130,40 +132,48 @@ def _structlog_level() -> int:
 
 
 def _root_terminals() -> list[logging.Handler]:
-    return [own for handler in logging.root.handlers if isinstance(handler, _Records) for own in handler.terminals]
+    return [
+        original
+        for handler in logging.root.handlers
+        if isinstance(handler, _BridgeHandler)
+        for original in handler.terminals
+    ]
 
 
 def adopt_too(logger: logging.Logger) -> None:
     """Treat *logger* like the root logger, if it does not propagate its records."""
-    _apart.append(logger)
+    _extra_loggers.append(logger)
 
 
-def _take_terminals(logger: logging.Logger, write: Write) -> "_Records":
-    ours = next((handler for handler in logger.handlers if isinstance(handler, _Records)), None) or _Records(write)
+def _take_terminals(logger: logging.Logger, write: Write) -> "_BridgeHandler":
+    existing = next((handler for handler in logger.handlers if isinstance(handler, _BridgeHandler)), None)
+    bridge = existing or _BridgeHandler(write)
     for handler in [handler for handler in logger.handlers if _is_terminal(getattr(handler, "stream", None))]:
         logger.removeHandler(handler)
-        ours.terminals.append(handler)
-    return ours
+        bridge.terminals.append(handler)
+    return bridge
 
 
-def _install(logger: logging.Logger, ours: "_Records", least: int) -> None:
-    ours.setLevel(least)
-    others = [handler for handler in logger.handlers if handler is not ours]
+def _install(logger: logging.Logger, bridge: "_BridgeHandler", min_level: int) -> None:
+    bridge.setLevel(min_level)
+    other_handlers = [handler for handler in logger.handlers if handler is not bridge]
     # A filter may change the record, so it has to come first.
-    logger.handlers[:] = sorted([ours, *others], key=lambda handler: handler is ours or not handler.filters)
+    logger.handlers[:] = sorted([bridge, *other_handlers], key=lambda handler: handler is bridge or not handler.filters)
 
 
 def leave_root_logger() -> None:
     """Call this before the application is imported, so that `logging.basicConfig` works as in a plain program."""
     root = logging.getLogger()
     root.handlers[:] = [
-        own for handler in root.handlers for own in (handler.terminals if isinstance(handler, _Records) else [handler])
+        original
+        for handler in root.handlers
+        for original in (handler.terminals if isinstance(handler, _BridgeHandler) else [handler])
     ]
     if root.level == logging.WARNING and not root.handlers:
-        root.setLevel(_NOT_CHOSEN)
+        root.setLevel(_UNSET_LEVEL)
 
 
-class _Records(logging.Handler):
+class _BridgeHandler(logging.Handler):
     """Our handler on the root logger. It replaces `terminals`, the application's handlers for stdout and stderr."""
 
     def __init__(self, write: Write) -> None:
@@ -174,36 +184,37 @@ class _Records(logging.Handler):
     def handle(self, record: logging.LogRecord) -> bool:
         """Write *record* without taking this handler's lock, so that a signal handler may log."""
         for handler in self.terminals or (None,):
-            if (passed := _passed(handler, record)) and (passed := _passed(self, passed)):
+            if (filtered := _apply_filters(handler, record)) and (filtered := _apply_filters(self, filtered)):
                 try:
-                    fields = self._fields(passed, handler)
+                    fields = self._fields(filtered, handler)
                 except Exception as error:  # never fail the caller, and never log unredacted data instead
                     fields = {"event": "log.failed", "error": type(error).__name__}
                 if fields:
-                    self._write({**fields, "level": passed.levelname.lower(), "logger": passed.name})
+                    self._write({**fields, "level": filtered.levelname.lower(), "logger": filtered.name})
                     return True
         return False
 
     def _fields(self, record: logging.LogRecord, terminal: logging.Handler | None) -> dict[str, Any]:
-        if isinstance(terminal, logging.StreamHandler) and _is_own(terminal.stream):
+        if isinstance(terminal, logging.StreamHandler) and _is_application_wrapper(terminal.stream):
             with terminal.lock or contextlib.nullcontext():
                 terminal.emit(record)  # the wrapper may redact, so we write no line of our own
             return {}
         if isinstance(terminal, logging.StreamHandler) and type(terminal).__module__ != "logging":
-            return _fields_in(_written_by(terminal, record))
-        others = [] if terminal else _other_handlers(record)
-        if behind := others and _behind_queues(others):  # their filters see only a copy, in another thread
+            return _parse_fields(_capture_output(terminal, record))
+        other_handlers = [] if terminal else _other_handlers(record)
+        # Their filters see only a copy, in another thread.
+        if queued_handlers := other_handlers and _queue_listener_handlers(other_handlers):
             record = copy.copy(record)
             record.msg, record.args = record.getMessage(), None
-            for displaced in behind:
-                answer: object = displaced.filter(record)
-                record = answer if isinstance(answer, logging.LogRecord) else record
-        for handler in [self, terminal] if terminal else [self, *filter(_has_output, others), *behind]:
+            for queued_handler in queued_handlers:
+                result: object = queued_handler.filter(record)
+                record = result if isinstance(result, logging.LogRecord) else record
+        for handler in [self, terminal] if terminal else [self, *filter(_has_output, other_handlers), *queued_handlers]:
             if handler.formatter is not None and type(handler.formatter) is not logging.Formatter:  # it may redact
-                return _fields_in(handler.format(record))
+                return _parse_fields(handler.format(record))
         fields: dict[str, Any] = {}
-        if not _NOT_EXTRA.issuperset(vars(record)):
-            fields = {key: value for key, value in vars(record).items() if key not in _NOT_EXTRA}
+        if not _STANDARD_RECORD_FIELDS.issuperset(vars(record)):
+            fields = {key: value for key, value in vars(record).items() if key not in _STANDARD_RECORD_FIELDS}
         try:
             fields["event"] = record.getMessage()
         except Exception as error:
@@ -217,46 +228,50 @@ class _Records(logging.Handler):
         return fields
 
 
-def _passed(handler: logging.Handler | None, record: logging.LogRecord) -> logging.LogRecord | None:
+def _apply_filters(handler: logging.Handler | None, record: logging.LogRecord) -> logging.LogRecord | None:
     """Apply the level and filters of *handler*. Returns the resulting record, or None if it is dropped."""
-    answer: object = handler is None or (record.levelno >= handler.level and handler.filter(record))
-    return answer if isinstance(answer, logging.LogRecord) else record if answer else None
+    result: object = handler is None or (record.levelno >= handler.level and handler.filter(record))
+    if isinstance(result, logging.LogRecord):
+        return result
+    return record if result else None
 
 
-def _written_by(handler: "logging.StreamHandler[Any]", record: logging.LogRecord) -> str:
+def _capture_output(handler: "logging.StreamHandler[Any]", record: logging.LogRecord) -> str:
     """Capture the output of a custom handler class, which may redact data in `emit`."""
     if "stream" not in vars(handler):  # its stream cannot be replaced
         return handler.format(record)
     with handler.lock or contextlib.nullcontext():
-        before = handler.setStream(text := io.StringIO())
+        old_stream = handler.setStream(text := io.StringIO())
         try:
             handler.emit(record)
         finally:
-            handler.setStream(before)
+            handler.setStream(old_stream)
     return text.getvalue().removesuffix(handler.terminator)
 
 
-def _fields_in(text: str | bytes) -> dict[str, Any]:
+def _parse_fields(text: str | bytes) -> dict[str, Any]:
     """The fields of a line that the application has rendered: those of a JSON object, or else the text as the event."""
     with contextlib.suppress(ValueError):
         if isinstance(fields := json.loads(text), dict):
             return {"event": fields.get("message", ""), **fields}
-    return {"event": text.decode(errors="replace") if isinstance(text, bytes) else text} if text else {}
+    if not text:
+        return {}
+    return {"event": text.decode(errors="replace") if isinstance(text, bytes) else text}
 
 
 def _other_handlers(record: logging.LogRecord) -> list[logging.Handler]:
     """The application's handlers on the logger of *record* and on its ancestors."""
-    found = []
+    handlers = []
     logger: logging.Logger | None = _logger_named(record.name)
     while logger is not None:
         for handler in logger.handlers:
-            if type(handler) is not _Records:
-                found.append(handler)  # noqa: PERF401 - a comprehension would cost a call for each logger
+            if type(handler) is not _BridgeHandler:
+                handlers.append(handler)  # noqa: PERF401 - a comprehension would cost a call for each logger
         logger = logger.parent
-    return found
+    return handlers
 
 
-def _behind_queues(handlers: list[logging.Handler]) -> list[logging.Handler]:
+def _queue_listener_handlers(handlers: list[logging.Handler]) -> list[logging.Handler]:
     listeners = (getattr(handler, "listener", None) for handler in handlers)
     return [handler for listener in listeners for handler in getattr(listener, "handlers", ())]
 
@@ -265,13 +280,13 @@ def _has_output(handler: logging.Handler) -> bool:
     if isinstance(handler, logging.FileHandler):
         return handler.baseFilename != os.devnull
     in_memory = isinstance(getattr(handler, "stream", None), io.StringIO)
-    return not in_memory and not isinstance(handler, logging.NullHandler | _Records)
+    return not in_memory and not isinstance(handler, logging.NullHandler | _BridgeHandler)
 
 
-def _is_own(stream: object) -> bool:
+def _is_application_wrapper(stream: object) -> bool:
     """Whether *stream* is the application's wrapper around stdout or stderr."""
-    of_python = type(stream).__module__.partition(".")[0] in sys.stdlib_module_names
-    return not of_python and stream not in (sys.stdout, sys.stderr)
+    is_stdlib = type(stream).__module__.partition(".")[0] in sys.stdlib_module_names
+    return not is_stdlib and stream not in (sys.stdout, sys.stderr)
 
 
 def _is_terminal(stream: Any) -> bool:

@@ -17,13 +17,13 @@ class Callbacks(Generic[P]):
     """Functions that take the same arguments."""
 
     def __init__(self) -> None:
-        self._calls: list[Callable[P, object]] = []
+        self._callbacks: list[Callable[P, object]] = []
 
-    def add(self, call: Callable[P, object]) -> None:
-        """Call *call* too, after those that were added before."""
-        self._calls.append(call)
+    def add(self, callback: Callable[P, object]) -> None:
+        """Call *callback* too, after those that were added before."""
+        self._callbacks.append(callback)
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> None:
         """Call them all."""
-        for call in self._calls:
-            call(*args, **kwargs)
+        for callback in self._callbacks:
+            callback(*args, **kwargs)

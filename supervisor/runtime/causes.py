@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Final
 
-_DEEPEST: Final = 100
+_MAX_DEPTH: Final = 100
 
 
 def cause_of(error: BaseException) -> BaseException | None:
@@ -30,8 +30,8 @@ def kept_in(attribute: str) -> Callable[[BaseException], BaseException | None]:
     """Return a function that finds the cause of errors from libraries that store it in *attribute*."""
 
     def cause(error: BaseException) -> BaseException | None:
-        kept = getattr(error, attribute, None)
-        return kept if isinstance(kept, BaseException) else error.__cause__
+        stored_cause = getattr(error, attribute, None)
+        return stored_cause if isinstance(stored_cause, BaseException) else error.__cause__
 
     return cause
 
@@ -40,7 +40,7 @@ def with_causes(
     error: BaseException,
     cause: Callable[[BaseException], BaseException | None] = cause_of,
     *,
-    depth: int = _DEEPEST,
+    depth: int = _MAX_DEPTH,
     members: bool = False,
 ) -> Iterator[BaseException]:
     """Yield *error* and its causes, the nearest first.
@@ -50,17 +50,17 @@ def with_causes(
         members: Also yield the members of groups, each with a chain of its own.
     """
     seen: dict[int, BaseException] = {}  # keeps references, so that no id is reused
-    left = deque([(error, depth)])
-    while left:
-        one, room = left.popleft()
-        if id(one) in seen:
+    pending = deque([(error, depth)])
+    while pending:
+        current, depth_left = pending.popleft()
+        if id(current) in seen:
             continue
-        seen[id(one)] = one
-        yield one
-        if members and isinstance(one, BaseExceptionGroup):
-            left.extend((member, room) for member in one.exceptions)
-        if room > 1 and (following := cause(one)) is not None:
-            left.append((following, room - 1))
+        seen[id(current)] = current
+        yield current
+        if members and isinstance(current, BaseExceptionGroup):
+            pending.extend((member, depth_left) for member in current.exceptions)
+        if depth_left > 1 and (next_error := cause(current)) is not None:
+            pending.append((next_error, depth_left - 1))
 
 
 def leaves(error: BaseException) -> list[BaseException]:
@@ -74,13 +74,13 @@ def leaves(error: BaseException) -> list[BaseException]:
 
 def drop_tracebacks(error: BaseException) -> None:
     """Remove the tracebacks of *error*, its causes and its members, which frees their frames' local variables."""
-    left, seen = [error], set[int]()
-    while left:
-        if id(one := left.pop()) not in seen:
-            seen.add(id(one))
-            one.__traceback__ = None
-            left += [other for other in (one.__cause__, one.__context__) if other is not None]
-            left += one.exceptions if isinstance(one, BaseExceptionGroup) else ()
+    pending, seen = [error], set[int]()
+    while pending:
+        if id(current := pending.pop()) not in seen:
+            seen.add(id(current))
+            current.__traceback__ = None
+            pending += [other for other in (current.__cause__, current.__context__) if other is not None]
+            pending += current.exceptions if isinstance(current, BaseExceptionGroup) else ()
 
 
 def is_debugger_quit(error: BaseException | None) -> bool:

@@ -54,7 +54,7 @@ class DbClock:
         self._now = now
         self._offset = wall() - now()
         self._error = math.inf
-        self._at = now()
+        self._observed_at = now()
 
     @property
     def known(self) -> bool:
@@ -63,7 +63,7 @@ class DbClock:
     @property
     def error_s(self) -> float:
         """How far off the estimate may be now, in seconds; infinite before the first observation."""
-        return self._error + DRIFT * (self._now() - self._at)
+        return self._error + DRIFT * (self._now() - self._observed_at)
 
     def observe(self, database_s: float, sent: float, received: float) -> bool:
         """Update the estimate from one reply.
@@ -80,11 +80,11 @@ class DbClock:
         if not (math.isfinite(database_s) and 0 <= error < math.inf):
             return False
         offset = database_s - (sent + received) / 2
-        current = self.error_s
-        contradicts = abs(offset - self._offset) > error + current
-        if error > current and not contradicts:
+        current_error = self.error_s
+        contradicts = abs(offset - self._offset) > error + current_error
+        if error > current_error and not contradicts:
             return False
-        self._offset, self._error, self._at = offset, error, received
+        self._offset, self._error, self._observed_at = offset, error, received
         return True
 
     def to_monotonic(self, database_s: float) -> float:

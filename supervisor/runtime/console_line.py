@@ -14,8 +14,8 @@ import structlog
 from supervisor.runtime.formatting import escaped
 
 _EVENT_WIDTH: Final = 28
-_OF_SEVERAL_LINES: Final = ("exception", "stack")
-_UNQUOTED: Final = ("event", "level", "timestamp", "logger", "logger_name")
+_MULTILINE_FIELDS: Final = ("exception", "stack")
+_UNQUOTED_FIELDS: Final = ("event", "level", "timestamp", "logger", "logger_name")
 
 
 class _Quoted:
@@ -39,12 +39,14 @@ class ConsoleLine:
         )
 
     def __call__(self, logger: Any, method: str, fields: MutableMapping[str, Any]) -> str:
-        return self._render(logger, method, {escaped(str(key)): _shown(key, value) for key, value in fields.items()})
+        return self._render(
+            logger, method, {escaped(str(key)): _format_value(key, value) for key, value in fields.items()}
+        )
 
 
-def _shown(key: str, value: Any) -> Any:
-    if key in _OF_SEVERAL_LINES and value is not None:
+def _format_value(key: str, value: Any) -> Any:
+    if key in _MULTILINE_FIELDS and value is not None:
         return "\n".join(f"    {escaped(line)}" for line in str(value).split("\n"))
     if not isinstance(value, str) or value.isprintable():
         return value
-    return escaped(value) if key in _UNQUOTED else _Quoted(value)
+    return escaped(value) if key in _UNQUOTED_FIELDS else _Quoted(value)

@@ -9,6 +9,7 @@ import os
 import re
 from collections.abc import Iterable
 
+# The listed hosts.
 # Read the variable directly, because an application that only waits for results never loads the settings.
 _named: set[str] = set(re.findall(r"""[^\s,'"\[\]]+""", os.environ.get("SUPERVISOR_DIRECT_HOSTS", "").lower()))
 

@@ -23,8 +23,9 @@ _PART: Final = re.compile(r"\s*(\d+(?:\.\d+)?)\s*([A-Za-z]+)\s*")
 def sum_of(text: str, units: Mapping[str, float] = SECONDS) -> float | None:
     """Parse *text*, such as 1h30m, as a sum of numbers with *units*. Returns None if it has another form."""
     parts = _PART.findall(text)
-    known = all(unit.lower() in units and (unit != "M" or units is not SECONDS) for _, unit in parts)  # M may be months
-    if not parts or not known or _PART.sub("", text):
+    # M may be months.
+    units_are_known = all(unit.lower() in units and (unit != "M" or units is not SECONDS) for _, unit in parts)
+    if not parts or not units_are_known or _PART.sub("", text):
         return None
     return sum(float(number) * units[unit.lower()] for number, unit in parts)
 
@@ -35,7 +36,7 @@ def seconds(text: str) -> float:
     if text.rstrip()[-1:].isdecimal() and parts and SECONDS.get(parts[-1][1].lower(), 0) > 60:
         advice = "its last number has no unit, so it counts as seconds. For minutes, write 1h30m instead of 1h30"
         warn(f"duration {text!r}: {advice}")
-    found = sum_of(text + "s" if text.rstrip()[-1:].isdecimal() else text)
-    if found is None:
+    total = sum_of(text + "s" if text.rstrip()[-1:].isdecimal() else text)
+    if total is None:
         raise ValueError("is not a duration: write 90 (seconds), 10s, 5m, 1h30m or 2d")
-    return found
+    return total

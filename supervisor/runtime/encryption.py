@@ -38,8 +38,8 @@ START: Final = '{"key_id": "'
 """The prefix of every encrypted value. Most plaintext can be ruled out by checking it."""
 
 _SEALED: Final = re.compile(r'\{"key_id": "([0-9a-f]{8})", "encrypted": "(gAAAAA[\w=-]+)"\}', re.ASCII)
-_COMPRESSED: Final = b"x"  # the first byte of zlib output, and never of JSON
-_LONG: Final = 1024
+_ZLIB_PREFIX: Final = b"x"  # the first byte of zlib output, and never of JSON
+_COMPRESS_ABOVE_BYTES: Final = 1024
 
 
 class Keyring:
@@ -58,20 +58,20 @@ class Keyring:
         except ImportError:
             raise ValueError(f"needs the package cryptography: run {extra_command('encryption')}") from None
         self._keys: dict[str, Fernet] = {}
-        given = [key.strip() for key in text.removeprefix("\ufeff").split(",") if key.strip()]
-        for number, key in enumerate(given, 1):
+        keys = [key.strip() for key in text.removeprefix("\ufeff").split(",") if key.strip()]
+        for number, key in enumerate(keys, 1):
             try:
-                made = Fernet(key.rstrip("=") + "=")  # older releases of cryptography need the padding
+                fernet = Fernet(key.rstrip("=") + "=")  # older releases of cryptography need the padding
             except ValueError:
                 raise ValueError(
-                    f"key {number} of {len(given)} is not 32 bytes in URL-safe base64: make one with "
+                    f"key {number} of {len(keys)} is not 32 bytes in URL-safe base64: make one with "
                     "`openssl rand -base64 32 | tr +/ -_`"
                 ) from None
             # The id is made from the key's text, and another program may have the key with or without its padding.
-            self._keys |= {_id_of(spelt): made for spelt in (key, key.rstrip("="), key.rstrip("=") + "=")}
-        if not given:
+            self._keys |= {_id_of(spelling): fernet for spelling in (key, key.rstrip("="), key.rstrip("=") + "=")}
+        if not keys:
             raise ValueError("has no key")
-        self.ids = tuple(dict.fromkeys(map(_id_of, given)))
+        self.ids = tuple(dict.fromkeys(map(_id_of, keys)))
         """The ids of the keys. The first one encrypts."""
 
     def __contains__(self, key_id: object) -> bool:
@@ -80,10 +80,10 @@ class Keyring:
     def seal(self, text: str, key_id: str | None = None) -> str:
         """Encrypt *text* with the first key, or with that of *key_id*."""
         data = text.encode()
-        if len(data) > _LONG and len(short := zlib.compress(data)) < len(data):
-            data = short
-        used = key_id or self.ids[0]
-        return f'{START}{used}", "encrypted": "{self._keys[used].encrypt(data).decode()}"}}'
+        if len(data) > _COMPRESS_ABOVE_BYTES and len(compressed := zlib.compress(data)) < len(data):
+            data = compressed
+        used_id = key_id or self.ids[0]
+        return f'{START}{used_id}", "encrypted": "{self._keys[used_id].encrypt(data).decode()}"}}'
 
     def open_(self, key_id: str, token: str) -> str:
         """Decrypt *token*. Raises CannotDecrypt."""
@@ -97,7 +97,7 @@ class Keyring:
             data = self._keys[key_id].decrypt(token)
         except InvalidToken:
             raise CannotDecrypt(key_id, self.ids, damaged=True) from None
-        return (zlib.decompress(data) if data.startswith(_COMPRESSED) else data).decode()
+        return (zlib.decompress(data) if data.startswith(_ZLIB_PREFIX) else data).decode()
 
     def renewed(self, text: str) -> str:
         """Re-encrypt with the first key each value in *text* that another of these keys has encrypted.
@@ -118,7 +118,7 @@ def _id_of(key: str) -> str:
 
 
 _keyring: Keyring | None = None
-_is_read = False
+_is_read = False  # whether the keys have been loaded
 
 
 def use(keys: str | None) -> None:
@@ -132,16 +132,16 @@ def keyring() -> Keyring | None:
     """The keys of this process, or None. The first call reads the variable, unless `use` was called before."""
     if not _is_read:
         try:
-            use(_of_environment())
+            use(_keys_from_environment())
         except (ValueError, OSError) as error:
             raise SettingsInvalid([f"{VARIABLE}: {error}"]) from None
     return _keyring
 
 
-def _of_environment() -> str | None:
+def _keys_from_environment() -> str | None:
     """Read the keys from the environment, as a supervisor would. Raises ValueError or OSError."""
-    found = {name.upper(): value for name, value in os.environ.items()}
-    keys, path = found.get(VARIABLE), found.get(f"{VARIABLE}_FILE")
+    environment = {name.upper(): value for name, value in os.environ.items()}
+    keys, path = environment.get(VARIABLE), environment.get(f"{VARIABLE}_FILE")
     if keys and path:
         raise ValueError(f"{VARIABLE}_FILE is set too: keep one")
     if path:
@@ -163,12 +163,12 @@ def seal(text: str) -> str:
 
 def open_(text: str) -> str:
     """Return what `seal` has encrypted. Any other text is returned as it is. Raises CannotDecrypt."""
-    if not text.startswith(START) or (found := _SEALED.fullmatch(text)) is None:
+    if not text.startswith(START) or (match := _SEALED.fullmatch(text)) is None:
         return text
     ring = keyring()
     if ring is None:
-        raise CannotDecrypt(found[1])
-    return ring.open_(found[1], found[2])
+        raise CannotDecrypt(match[1])
+    return ring.open_(match[1], match[2])
 
 
 def key_of(value: object) -> str | None:

@@ -41,8 +41,10 @@ def length(seconds: float | None) -> str:
     units = ((86400, "d"), (3600, "h"), (60, "min"), (1, "s"))
     for (size, name), (smaller, smaller_name) in itertools.pairwise(units):
         if seconds >= size:
-            whole, rest = divmod(round(seconds), size)
-            return f"{whole} {name} {rest // smaller} {smaller_name}" if rest // smaller else f"{whole} {name}"
+            whole, remainder = divmod(round(seconds), size)
+            return (
+                f"{whole} {name} {remainder // smaller} {smaller_name}" if remainder // smaller else f"{whole} {name}"
+            )
     return f"{seconds:.0f} s"
 
 
@@ -71,17 +73,17 @@ def size(number: int | None) -> str:
     return f"{number} B"
 
 
-def first_line(text: str | None, most: int = 200) -> str | None:
-    """The first line of an error's text, cut to *most* characters."""
+def first_line(text: str | None, max_chars: int = 200) -> str | None:
+    """The first line of an error's text, cut to *max_chars*."""
     if not text:
         return None
     line = clean(text.strip().splitlines()[0] if text.strip() else "")
-    return line if len(line) <= most else line[: most - 1] + "…"
+    return line if len(line) <= max_chars else line[: max_chars - 1] + "…"
 
 
-def counted(number: int, one: str, many: str) -> str:
+def counted(number: int, singular: str, plural: str) -> str:
     """*number* followed by the singular or the plural phrase, such as "1 job is" or "2 jobs are"."""
-    return f"{number:,} {one if number == 1 else many}"
+    return f"{number:,} {singular if number == 1 else plural}"
 
 
 def with_article(noun: str) -> str:

@@ -68,8 +68,8 @@ class HealthServer:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._stop: asyncio.Event | None = None
         self._clients: dict[asyncio.Task[None], asyncio.StreamWriter] = {}
-        self._pages = ThreadPoolExecutor(max_workers=1, thread_name_prefix="metrics-page")
-        self._page: asyncio.Future[bytes] | None = None
+        self._render_executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix="metrics-page")
+        self._pending_page: asyncio.Future[bytes] | None = None
 
     def start(self) -> None:
         """Bind the port, and serve from a thread.
@@ -79,10 +79,10 @@ class HealthServer:
         """
         self._socket = self._bind()
         self.port = self._socket.getsockname()[1]
-        begun = threading.Event()
-        self._thread = threading.Thread(target=self._run, args=(begun,), name="health", daemon=True)
+        started = threading.Event()
+        self._thread = threading.Thread(target=self._run, args=(started,), name="health", daemon=True)
         self._thread.start()
-        begun.wait(10)
+        started.wait(10)
 
     def stop(self) -> None:
         """Close the server; clients that still wait for an answer are disconnected."""
@@ -92,14 +92,16 @@ class HealthServer:
             self._loop.call_soon_threadsafe(self._stop.set)
         self._thread.join(5)
         self._thread = None
-        self._pages.shutdown(wait=False, cancel_futures=True)
+        self._render_executor.shutdown(wait=False, cancel_futures=True)
 
     def _bind(self) -> socket.socket:
         try:
-            found = socket.getaddrinfo(self._host, self._wanted_port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+            addresses = socket.getaddrinfo(
+                self._host, self._wanted_port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
+            )
         except (OSError, UnicodeError):
             raise SettingsInvalid([f"SUPERVISOR_HEALTH_HOST={self._host}: no such address"]) from None
-        family, _, _, _, address = found[0]
+        family, _, _, _, address = addresses[0]
         sock = socket.socket(family, socket.SOCK_STREAM)
         try:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -121,19 +123,19 @@ class HealthServer:
             return f"{port}: permission denied: ports below 1024 need a privilege"
         return f"SUPERVISOR_HEALTH_HOST={self._host}: cannot be bound: {error.strerror}"
 
-    def _run(self, begun: threading.Event) -> None:
+    def _run(self, started: threading.Event) -> None:
         # Not uvloop: the standard loop is fast enough here, and its failures are well known.
         with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
-            runner.run(self._serve(begun))
+            runner.run(self._serve(started))
 
-    async def _serve(self, begun: threading.Event) -> None:
+    async def _serve(self, started: threading.Event) -> None:
         self._loop = asyncio.get_running_loop()
         self._loop.set_exception_handler(lambda *_: None)  # a probe that breaks its connection is not worth a log line
         self._stop = asyncio.Event()
-        server = await asyncio.start_server(self._client, sock=self._socket, limit=MAX_REQUEST)
-        begun.set()
+        server = await asyncio.start_server(self._handle_client, sock=self._socket, limit=MAX_REQUEST)
+        started.set()
         await self._stop.wait()
-        # Connections that were just accepted must reach `_client` first. Otherwise nothing closes them, and
+        # Connections that were just accepted must reach `_handle_client` first. Otherwise nothing closes them, and
         # Python 3.13 prints an error from their destructors.
         self._loop.remove_reader(server.sockets[0].fileno())
         while asyncio.all_tasks() - {asyncio.current_task(), *self._clients}:  # noqa: ASYNC110 - only a few turns
@@ -144,7 +146,7 @@ class HealthServer:
             task.cancel()
         await asyncio.gather(*self._clients, return_exceptions=True)
 
-    async def _client(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _handle_client(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         task = asyncio.current_task()
         assert task is not None
         while len(self._clients) >= MAX_CONNECTIONS:  # drop the oldest client: it is the slowest
@@ -155,7 +157,7 @@ class HealthServer:
         try:
             async with asyncio.timeout(PATIENCE_S):
                 head = await reader.readuntil(b"\r\n\r\n")
-                writer.write(await self._answer(head))
+                writer.write(await self._respond(head))
                 await writer.drain()
                 writer.close()
                 await writer.wait_closed()
@@ -164,9 +166,9 @@ class HealthServer:
         finally:
             self._clients.pop(task, None)
 
-    async def _answer(self, head: bytes) -> bytes:
-        method, _, rest = head.partition(b"\r\n")[0].partition(b" ")
-        path = rest.partition(b" ")[0].partition(b"?")[0]
+    async def _respond(self, head: bytes) -> bytes:
+        method, _, target = head.partition(b"\r\n")[0].partition(b" ")
+        path = target.partition(b" ")[0].partition(b"?")[0]
         if method not in (b"GET", b"HEAD"):
             return _response(405, JSON_TYPE, _json({"error": "GET or HEAD only"}))
         body_wanted = method == b"GET"
@@ -185,10 +187,10 @@ class HealthServer:
 
     async def _metrics(self) -> bytes:
         """The page of /metrics; clients that ask at the same time share one page."""
-        if self._page is None or self._page.done():
+        if self._pending_page is None or self._pending_page.done():
             assert self._loop is not None
-            self._page = self._loop.run_in_executor(self._pages, self._render)
-        return await asyncio.shield(self._page)
+            self._pending_page = self._loop.run_in_executor(self._render_executor, self._render)
+        return await asyncio.shield(self._pending_page)
 
 
 _REASONS: Final = {

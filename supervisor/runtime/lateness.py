@@ -18,15 +18,15 @@ from typing import Final, NamedTuple
 
 from supervisor.runtime.database_faults import fault_of, with_cause
 
-_LEAST_FAILURES: Final = 2
-_LONG_S: Final = 5.0  # a round that fails after this long counts as two quick failures
+_MIN_FAILURES: Final = 2
+_SLOW_ROUND_S: Final = 5.0  # a round that fails after this long counts as two quick failures
 
 
 class Limit(NamedTuple):
     """How long a part may try without success before the process is not ready."""
 
     seconds: float
-    says: str
+    problem: str
     """The problem, as a clause without the duration: "the database has not answered"."""
     hint: str = ""
     """Where to look if the database has reported no error."""
@@ -81,8 +81,8 @@ class Lateness:
         """Note that the round failed."""
         part = self._part(name)
         part.running -= 1
-        long = self._now() - (part.trying_since or self._now()) > _LONG_S
-        part.failures = max(part.failures + 1, _LEAST_FAILURES if long else 0)
+        was_slow = self._now() - (part.trying_since or self._now()) > _SLOW_ROUND_S
+        part.failures = max(part.failures + 1, _MIN_FAILURES if was_slow else 0)
 
     @contextmanager
     def round(self, name: str) -> Iterator[None]:
@@ -96,7 +96,7 @@ class Lateness:
             raise
         self.done(name)
 
-    def see(self, name: str, ok: bool, since: float | None = None, fault: str = "") -> None:
+    def observe(self, name: str, ok: bool, since: float | None = None, fault: str = "") -> None:
         """Record the state of a part that is observed from outside.
 
         Args:
@@ -109,7 +109,7 @@ class Lateness:
         if ok:
             part.failures, part.trying_since, part.succeeded_at = 0, None, self._now()
         else:
-            part.failures = _LEAST_FAILURES
+            part.failures = _MIN_FAILURES
             part.trying_since = since if since is not None else part.trying_since or self._now()
 
     def since_success(self) -> dict[str, float]:
@@ -120,12 +120,12 @@ class Lateness:
     def trying(self) -> dict[str, float]:
         """Seconds for which each part has been trying without success; 0 for a part between rounds."""
         now = self._now()
-        found = {}
+        durations = {}
         for name, part in self._parts.items():
             since = part.trying_since
-            tries = part.running or part.failures >= _LEAST_FAILURES
-            found[name] = max(0.0, now - since) if since is not None and tries else 0.0
-        return found
+            is_trying = part.running or part.failures >= _MIN_FAILURES
+            durations[name] = max(0.0, now - since) if since is not None and is_trying else 0.0
+        return durations
 
     def reasons(self) -> list[str]:
         """Why the process is not ready, with numbers; empty while no part is past its limit."""
@@ -139,4 +139,4 @@ class Lateness:
 
 def _reason(limit: Limit, trying_s: float, fault: str) -> str:
     hint = f" ({limit.hint})" if limit.hint and not fault else ""
-    return with_cause(f"{limit.says}{hint} for {trying_s:.0f} s (limit: {limit.seconds:g} s)", fault)
+    return with_cause(f"{limit.problem}{hint} for {trying_s:.0f} s (limit: {limit.seconds:g} s)", fault)

@@ -74,15 +74,15 @@ MAX_LINE: Final = 64_000
 
 LogLevel = Literal["debug", "info", "warning", "error"]
 FieldSource = Callable[[], Mapping[str, Any]]
-Keep = Callable[[Any, Mapping[str, Any]], None]
+CopyLine = Callable[[Any, Mapping[str, Any]], None]
 _Renderer = Callable[[Any, str, MutableMapping[str, Any]], str | bytes]
 
 _SCALARS: Final = frozenset({str, int, float, bool, type(None)})
 _PROCESSORS: Final = [structlog.contextvars.merge_contextvars]
 
-_process: dict[str, Any] = {}
+_process: dict[str, Any] = {}  # the fields of every line of this process
 _bound: ContextVar[tuple[FieldSource, object]] = ContextVar("supervisor_log_fields", default=(dict, None))
-_keep: Keep | None = None
+_copy_line: CopyLine | None = None
 _sources: list[FieldSource] = []
 
 
@@ -110,10 +110,10 @@ def owner_in(context: Context) -> object:
     return context.get(_bound, (None, None))[1]
 
 
-def copy_to(keep: Keep | None) -> None:
-    """Call *keep* for every later line that has an owner, with that owner and the line's own (masked) fields."""
-    global _keep
-    _keep = keep
+def copy_to(receiver: CopyLine | None) -> None:
+    """Call *receiver* for every later line that has an owner, with that owner and the line's own (masked) fields."""
+    global _copy_line
+    _copy_line = receiver
 
 
 def add_source(fields: FieldSource) -> None:
@@ -144,10 +144,10 @@ def keeps_up() -> bool:
 
 def _bound_fields() -> dict[str, Any]:
     bound, _ = _bound.get()
-    found = {**_process, **bound()}
+    fields = {**_process, **bound()}
     for source in _sources:
-        found.update(source())
-    return found
+        fields.update(source())
+    return fields
 
 
 def get_logger(name: str) -> Any:
@@ -222,7 +222,7 @@ def dropped_lines() -> int:
     return 0 if _lines is None else _lines.dropped
 
 
-def _plain(value: Any) -> str:
+def _masked_repr(value: Any) -> str:
     return mask(repr(value))
 
 
@@ -230,12 +230,12 @@ def _as_json(_logger: Any, _method: str, fields: MutableMapping[str, Any]) -> st
     try:
         return _encode(fields)
     except ValueError:  # JSON has no NaN and no Infinity, so they become texts
-        return _encode(json.loads(json.dumps(fields, default=_plain), parse_constant=str))
+        return _encode(json.loads(json.dumps(fields, default=_masked_repr), parse_constant=str))
 
 
-_encode = json.JSONEncoder(default=_plain, ensure_ascii=False, allow_nan=False).encode
-_lines: LogWriter | None = None
-_least = logging.INFO
+_encode = json.JSONEncoder(default=_masked_repr, ensure_ascii=False, allow_nan=False).encode
+_lines: LogWriter | None = None  # the writer, once `configure` has been called
+_least = logging.INFO  # the minimum level that is written
 _is_direct = False
 _renderer: _Renderer = _as_json
 atexit.register(flush)
@@ -250,8 +250,8 @@ class _Logger:
     def __getattr__(self, method: str) -> Any:
         if _lines is None and not _is_direct:
             return getattr(structlog.get_logger(self._sink.name), method)
-        kind: Any = structlog.make_filtering_bound_logger(_least)
-        return getattr(kind(self._sink, _PROCESSORS, {}), method)
+        logger_class: Any = structlog.make_filtering_bound_logger(_least)
+        return getattr(logger_class(self._sink, _PROCESSORS, {}), method)
 
 
 def _write(fields: dict[str, Any]) -> None:
@@ -271,43 +271,43 @@ def _dropped_notice(lines: int) -> str:
 def _render(fields: MutableMapping[str, Any]) -> str:
     """One line of *fields*. Tracebacks become text first, so that the passwords in them are hidden too."""
     try:
-        fields["timestamp"] = _now()
+        fields["timestamp"] = _timestamp()
         if "exc_info" in fields:
             fields = structlog.processors.format_exc_info(None, "", fields)
         # Duplicate keys keep their first position and their last value.
         clean = {"timestamp": None, "level": None, "event": None, **fields, **_bound_fields(), **fields}
         if "event" not in fields:
             del clean["event"]
-        if not _harmless(clean):
-            clean = {_name(key): _clean(key, value) for key, value in clean.items()}
-            fields = {key: clean[key] for key in map(_name, fields)}
-        if _keep is not None and (owner := _bound.get()[1]) is not None:
-            _keep(owner, fields)
+        if not _needs_no_cleaning(clean):
+            clean = {_clean_name(key): _clean(key, value) for key, value in clean.items()}
+            fields = {key: clean[key] for key in map(_clean_name, fields)}
+        if _copy_line is not None and (owner := _bound.get()[1]) is not None:
+            _copy_line(owner, fields)
         line = _renderer(None, "", clean)
         if len(line) > MAX_LINE:
-            kept: dict[str, Any] = {
+            core_fields: dict[str, Any] = {
                 key: clean[key] for key in ("event", "level", "timestamp", "logger") if key in clean
             }
-            line = _renderer(None, "", {**kept, "too_long": len(line)})
+            line = _renderer(None, "", {**core_fields, "too_long": len(line)})
     except Exception as error:  # the renderer failed
         line = _renderer(None, "", {"event": "log.failed", "level": "error", "error": type(error).__name__})
     return line if isinstance(line, str) else line.decode()
 
 
-def _now() -> str:
+def _timestamp() -> str:
     second, microseconds = divmod(time.time_ns() // 1_000, 1_000_000)
-    return f"{_second(second)}.{microseconds:06d}Z"
+    return f"{_format_second(second)}.{microseconds:06d}Z"
 
 
 @lru_cache(maxsize=1)
-def _second(since_epoch: int) -> str:
+def _format_second(since_epoch: int) -> str:
     return time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(since_epoch))
 
 
-def _harmless(fields: Mapping[str, Any]) -> bool:
+def _needs_no_cleaning(fields: Mapping[str, Any]) -> bool:
     """Fast path: whether `_clean` would change none of *fields*. One scan of all strings decides this."""
     values = fields.values()
-    is_text = _texts_among(tuple(fields), tuple(map(type, values)))
+    is_text = _which_are_strings(tuple(fields), tuple(map(type, values)))
     if is_text is None:
         return False
     texts = "\n".join(compress(values, is_text))
@@ -315,14 +315,14 @@ def _harmless(fields: Mapping[str, Any]) -> bool:
 
 
 @lru_cache(maxsize=256)
-def _texts_among(names: tuple[object, ...], types: tuple[type, ...]) -> tuple[bool, ...] | None:
+def _which_are_strings(names: tuple[object, ...], types: tuple[type, ...]) -> tuple[bool, ...] | None:
     """Return which of these fields are strings, or None if a name or a type already requires `_clean`."""
     if _SCALARS.issuperset(types) and SECRET_KEYWORDS.isdisjoint(names) and "".join(map(str, names)).isidentifier():
         return tuple(value_type is str for value_type in types)
     return None
 
 
-def _name(key: object) -> str:
+def _clean_name(key: object) -> str:
     """Mask passwords in a field's name. Identifiers are never masked, because log consumers rely on them."""
     return name if (name := str(key)).isidentifier() else mask(name)
 

@@ -30,21 +30,21 @@ class LogThrottle:
     def __init__(self, every_s: float = 1.0, *, now: Callable[[], float] = time.monotonic, keys: int = 1_000) -> None:
         self._every_s = every_s
         self._now = now
-        self._keys = keys
+        self._max_keys = keys
         self._seen: OrderedDict[object, tuple[float, int]] = OrderedDict()
 
     def allow(self, key: object) -> int | None:
         """None if *key* was already allowed in this interval, else how many events were suppressed since then."""
         now = self._now()
-        last, held = self._seen.get(key, (-1e18, 0))
-        if now - last < self._every_s:
-            self._seen[key] = (last, held + 1)
+        logged_at, suppressed = self._seen.get(key, (-1e18, 0))
+        if now - logged_at < self._every_s:
+            self._seen[key] = (logged_at, suppressed + 1)
             return None
         self._seen[key] = (now, 0)
         self._seen.move_to_end(key)
-        if len(self._seen) > self._keys:
+        if len(self._seen) > self._max_keys:
             self._seen.popitem(last=False)
-        return held
+        return suppressed
 
     def overdue(self, *, all_: bool = False) -> list[tuple[object, int]]:
         """The keys whose interval has passed with suppressed events, and how many; their counts start again at 0.
@@ -53,18 +53,20 @@ class LogThrottle:
         process ends.
         """
         now = self._now()
-        found = [
-            (key, held) for key, (last, held) in self._seen.items() if held and (all_ or now - last >= self._every_s)
+        counts = [
+            (key, suppressed)
+            for key, (logged_at, suppressed) in self._seen.items()
+            if suppressed and (all_ or now - logged_at >= self._every_s)
         ]
-        for key, _ in found:
+        for key, _ in counts:
             self._seen[key] = (now, 0)
-        return found
+        return counts
 
     def tell(self, method: Callable[..., Any], event: str, **fields: Any) -> None:
         """Log *event* with *method* if the interval allows it; `suppressed` counts the events left out before."""
-        held = self.allow(event)
-        if held is not None:
-            method(event, **fields, **({"suppressed": held} if held else {}))
+        suppressed = self.allow(event)
+        if suppressed is not None:
+            method(event, **fields, **({"suppressed": suppressed} if suppressed else {}))
 
 
 class Outage:
@@ -79,21 +81,21 @@ class Outage:
         self._every_s = every_s
         self._settle_s = settle_s
         self._now = now
-        self._since: float | None = None
-        self._last = self._logged_at = 0.0
+        self._began_at: float | None = None
+        self._last_failure_at = self._logged_at = 0.0
 
     def note_failure(self, method: Callable[..., Any], event: str, **fields: Any) -> None:
         """Note a failure. Log *event* with *method* if it is the first, or if the last line is *every_s* ago."""
-        now = self._last = self._now()
-        if self._since is None:
-            self._since = self._logged_at = now
+        now = self._last_failure_at = self._now()
+        if self._began_at is None:
+            self._began_at = self._logged_at = now
             method(event, **fields)
         elif now - self._logged_at >= self._every_s:
             self._logged_at = now
-            method(event, **fields, for_s=round(now - self._since))
+            method(event, **fields, for_s=round(now - self._began_at))
 
     def note_success(self, method: Callable[..., Any], event: str) -> None:
         """Note a success; log *event* with *method* if that ends an outage whose last failure is *settle_s* ago."""
-        if self._since is not None and self._now() - self._last >= self._settle_s:
-            method(event, after_s=round(self._last - self._since, 1))
-            self._since = None
+        if self._began_at is not None and self._now() - self._last_failure_at >= self._settle_s:
+            method(event, after_s=round(self._last_failure_at - self._began_at, 1))
+            self._began_at = None

@@ -49,21 +49,21 @@ class LogWriter:
     def __init__(self, fd: int, *, limit: int = MAX_LINES, notice: Callable[[int], str] = _plain_notice) -> None:
         self._fd = fd
         self._notice = notice
-        self._file = _identity(fd)
-        self._at_once = _FILE_BYTES if stat.S_ISREG(os.fstat(fd).st_mode) else _PIPE_BYTES
+        self._file_id = _identity(fd)
+        self._max_write_bytes = _FILE_BYTES if stat.S_ISREG(os.fstat(fd).st_mode) else _PIPE_BYTES
         self._limit = limit
         self._closed = False
         self.dropped = 0
-        self._fresh()
+        self._reset()
         if hasattr(os, "register_at_fork"):  # Windows has no forks
-            os.register_at_fork(after_in_child=self._fresh)
+            os.register_at_fork(after_in_child=self._reset)
 
-    def _fresh(self) -> None:
+    def _reset(self) -> None:
         # A signal handler that logs may interrupt `put` and call it again. SimpleQueue allows that, Queue does not.
         self._queue: SimpleQueue[bytes | threading.Event] = SimpleQueue()
         self._thread: threading.Thread | None = None
         self._lock = threading.RLock()
-        self._reported = self.dropped
+        self._reported_drops = self.dropped
 
     def put(self, line: str) -> None:
         if self._closed or not line:
@@ -108,11 +108,11 @@ class LogWriter:
         size = 0
         while True:
             item = self._queue.get()
-            missed = self.dropped - self._reported
-            if missed and isinstance(item, bytes) and self._queue.qsize() < self._limit // 2:
-                self._reported += missed
-                item = (self._notice(missed) + "\n").encode() + item
-            if lines and (isinstance(item, threading.Event) or size + len(item) > self._at_once):
+            unreported_drops = self.dropped - self._reported_drops
+            if unreported_drops and isinstance(item, bytes) and self._queue.qsize() < self._limit // 2:
+                self._reported_drops += unreported_drops
+                item = (self._notice(unreported_drops) + "\n").encode() + item
+            if lines and (isinstance(item, threading.Event) or size + len(item) > self._max_write_bytes):
                 self._write(lines)
                 lines, size = [], 0
             if isinstance(item, threading.Event):
@@ -130,7 +130,7 @@ class LogWriter:
         view = memoryview(b"".join(lines))
         while view:
             try:
-                if _identity(self._fd) != self._file:
+                if _identity(self._fd) != self._file_id:
                     # A handler closed the descriptor, and its number was reused, perhaps by a database connection.
                     self.dropped += len(lines)
                     return
@@ -144,5 +144,5 @@ class LogWriter:
 
 def _identity(fd: int) -> tuple[int, int]:
     """The file behind *fd*, as its device and inode."""
-    found = os.fstat(fd)
-    return found.st_dev, found.st_ino
+    status = os.fstat(fd)
+    return status.st_dev, status.st_ino

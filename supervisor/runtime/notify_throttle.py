@@ -22,7 +22,7 @@ from typing import Final
 
 from supervisor.runtime.log import LogThrottle, get_logger
 
-MOST_PER_S: Final = 100
+MOST_PER_S: Final = 100  # the maximum rate of notifications
 LOOK_EVERY_S: Final = 0.01
 SLOWEST_LOOK_S: Final = 0.1
 LEAST_PAUSE_S: Final = 2.0
@@ -51,60 +51,61 @@ class NotifyThrottle:
         who: str = "parent",
         now: Callable[[], float] = time.monotonic,
     ) -> None:
-        self._look = look
+        self._poll = look
         self._on_change = on_change
         self._every_s = every_s
-        self._what = what
+        self._subject = what
         self._log = get_logger(who)
         self._now = now
-        self._repeats = LogThrottle(_LOG_EVERY_S)
-        self._begun = asyncio.Event()
-        self._since = 0.0
-        self._heard = 0
+        self._log_throttle = LogThrottle(_LOG_EVERY_S)
+        self._pause_begun = asyncio.Event()
+        self._window_start = 0.0
+        self._window_count = 0
         self._pause_s = 0.0
-        self._look_in_s = self._every_s
+        self._poll_in_s = self._every_s
         self._resumed_at = float("-inf")
 
     @property
     def paused(self) -> bool:
         """Whether this process wants no notifications now."""
-        return self._begun.is_set()
+        return self._pause_begun.is_set()
 
     def heard(self) -> None:
         """Count one notification, and begin a pause if there are too many."""
         now = self._now()
-        if now - self._since >= 1.0:
-            self._since, self._heard = now, 0
-        self._heard += 1
-        if self._heard > MOST_PER_S and not self.paused:
+        if now - self._window_start >= 1.0:
+            self._window_start, self._window_count = now, 0
+        self._window_count += 1
+        if self._window_count > MOST_PER_S and not self.paused:
             self._pause(now)
 
     def looked(self, found: bool) -> None:
         """Note the result of a query: whether it found any jobs or events."""
-        self._look_in_s = self._every_s if found else min(SLOWEST_LOOK_S, 2 * self._look_in_s)
+        self._poll_in_s = self._every_s if found else min(SLOWEST_LOOK_S, 2 * self._poll_in_s)
 
     def _pause(self, now: float) -> None:
         same_flood = now - self._resumed_at < self._pause_s
         self._pause_s = min(MOST_PAUSE_S, 2 * self._pause_s) if same_flood else LEAST_PAUSE_S
-        self._look_in_s = self._every_s
-        self._begun.set()
+        self._poll_in_s = self._every_s
+        self._pause_begun.set()
         self._on_change()
-        self._repeats.tell(
+        self._log_throttle.tell(
             self._log.info,
             "notifications.paused",
             reason=f"more than {MOST_PER_S} notifications in a second: they delay the commits of other transactions",
-            did=f"polling for {self._what} every {self._every_s * 1000:g} ms instead, less often while there are none",
+            did=f"polling for {self._subject} every {self._every_s * 1000:g} ms instead, less often while there are "
+            "none",
             for_s=self._pause_s,
         )
 
     async def run(self) -> None:
         """Call `look` repeatedly during each pause, until cancelled."""
         while True:
-            await self._begun.wait()
+            await self._pause_begun.wait()
             until = self._now() + self._pause_s
             while self._now() < until:
-                self._look()
-                await asyncio.sleep(self._look_in_s)
-            self._resumed_at, self._heard = self._now(), 0
-            self._begun.clear()
+                self._poll()
+                await asyncio.sleep(self._poll_in_s)
+            self._resumed_at, self._window_count = self._now(), 0
+            self._pause_begun.clear()
             self._on_change()

@@ -17,7 +17,7 @@ from typing import Final
 from supervisor.errors import SupervisorError
 
 _NAME: Final = "pg-supervisor"
-_SOURCE: Final = Path(__file__).resolve().parents[2]
+_SOURCE_ROOT: Final = Path(__file__).resolve().parents[2]
 
 
 def interpreter() -> str:
@@ -29,23 +29,23 @@ def interpreter() -> str:
     name = Path(sys.executable or "").name
     if "python" in name and "wsgi" not in name:
         return sys.executable
-    beside = Path(sys.prefix, "bin", f"python{sys.version_info.major}.{sys.version_info.minor}")
-    if beside.exists():
-        return str(beside)
+    fallback = Path(sys.prefix, "bin", f"python{sys.version_info.major}.{sys.version_info.minor}")
+    if fallback.exists():
+        return str(fallback)
     raise FileNotFoundError(
-        f"sys.executable is {sys.executable!r}, which is not Python, and there is no {beside}: set sys.executable to "
+        f"sys.executable is {sys.executable!r}, which is not Python, and there is no {fallback}: set sys.executable to "
         "the Python of your application (in uWSGI: py-sys-executable)"
     )
 
 
 def shipped_files() -> Path:
     """The directory with docs/, deploy/ and handlers/. Raises SupervisorError if this installation has none."""
-    if (_SOURCE / "pyproject.toml").is_file() and (_SOURCE / "docs").is_dir():
-        return _SOURCE
-    for installed in metadata.distributions(name=_NAME):
-        for file in installed.files or ():
-            if file.match(f"share/{_NAME}/README.md") and (found := Path(file.locate())).is_file():
-                return found.resolve().parent
+    if (_SOURCE_ROOT / "pyproject.toml").is_file() and (_SOURCE_ROOT / "docs").is_dir():
+        return _SOURCE_ROOT
+    for distribution in metadata.distributions(name=_NAME):
+        for file in distribution.files or ():
+            if file.match(f"share/{_NAME}/README.md") and (readme := Path(file.locate())).is_file():
+                return readme.resolve().parent
     raise SupervisorError(
         f"this installation lacks share/{_NAME}, with the manual and the example handlers: "
         "install the package again, into a virtual environment"
@@ -54,32 +54,32 @@ def shipped_files() -> Path:
 
 def extra_command(extra: str) -> str:
     """The shell command that adds *extra* to this installation."""
-    of_image = Path(sys.prefix, "image-extras")  # the Dockerfile writes it
-    if of_image.is_file():
-        extras = [*of_image.read_text().replace(",", " ").split(), extra]
+    extras_file = Path(sys.prefix, "image-extras")  # the Dockerfile writes it
+    if extras_file.is_file():
+        extras = [*extras_file.read_text().replace(",", " ").split(), extra]
         return f"docker build --build-arg EXTRAS={','.join(extras)} ."
-    return shlex.join([*_installer(), *(_packages_of(extra) or [f"{_SOURCE}[{extra}]"])])
+    return shlex.join([*_installer(), *(_packages_of(extra) or [f"{_SOURCE_ROOT}[{extra}]"])])
 
 
 def _installer() -> list[str]:
     """The start of a command that installs packages into the environment of this process."""
-    environment, installed = Path(sys.prefix), _installed()
+    environment, distribution = Path(sys.prefix), _distribution()
     if (environment / "pipx_metadata.json").is_file():
         return ["pipx", "inject", environment.name]
-    if installed is not None and (installed.read_text("INSTALLER") or "").strip() == "uv":
+    if distribution is not None and (distribution.read_text("INSTALLER") or "").strip() == "uv":
         return ["uv", "pip", "install", "--python", sys.executable]
     if find_spec("pip") is None:
         return ["pip", "--python", sys.executable, "install"]
     return [sys.executable, "-m", "pip", "install"]
 
 
-def _installed() -> metadata.Distribution | None:
+def _distribution() -> metadata.Distribution | None:
     return next(iter(metadata.distributions(name=_NAME)), None)
 
 
 def _packages_of(extra: str) -> list[str]:
     """The requirements of *extra*. Empty in a checkout that is not installed."""
-    installed = _installed()
-    lines = (installed.requires or []) if installed is not None else []
-    wanted = re.compile(rf"""(.+?) *; *extra == ['"]{re.escape(extra)}['"]""")
-    return [found[1] for line in lines if (found := wanted.fullmatch(line))]
+    distribution = _distribution()
+    lines = (distribution.requires or []) if distribution is not None else []
+    pattern = re.compile(rf"""(.+?) *; *extra == ['"]{re.escape(extra)}['"]""")
+    return [match[1] for line in lines if (match := pattern.fullmatch(line))]

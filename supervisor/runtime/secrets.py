@@ -27,7 +27,7 @@ SECRET_KEYWORDS: Final = frozenset(
     {"password", "sslpassword", "oauth_client_secret", "scram_client_key", "scram_server_key"}
 )
 # libpq's keywords as of PostgreSQL 18. It refuses any other keyword with an error that quotes it.
-_OPEN_KEYWORDS: Final = (
+_PLAIN_KEYWORDS: Final = (
     "service servicefile passfile user hostaddr host port dbname client_encoding options application_name "
     "fallback_application_name sslmode sslnegotiation sslcert sslkey sslrootcert sslcrl sslcrldir sslsni "
     "sslcertmode sslcompression sslkeylogfile requirepeer require_auth requiressl ssl_min_protocol_version "
@@ -36,13 +36,13 @@ _OPEN_KEYWORDS: Final = (
     "target_session_attrs replication min_protocol_version max_protocol_version oauth_issuer oauth_client_id "
     "oauth_scope"
 )
-KEYWORDS: Final = SECRET_KEYWORDS | frozenset(_OPEN_KEYWORDS.split())
+KEYWORDS: Final = SECRET_KEYWORDS | frozenset(_PLAIN_KEYWORDS.split())
 HIDDEN: Final = "***"
 
 # The schemes of libpq, SQLAlchemy (with a driver's name) and Django's packages.
 _SCHEME = re.compile(r"(?:postgres(?:ql)?|pgsql|psql|postgis|timescale(?:gis)?)(?:\+\w+)?://", re.IGNORECASE)
 _SSL_MODES: Final = frozenset({"disable", "allow", "prefer", "require", "verify-ca", "verify-full"})
-_SSL_WORDS: Final = {"true": "require", "1": "require", "on": "require", "false": "disable", "0": "disable"}
+_SSL_MODE_ALIASES: Final = {"true": "require", "1": "require", "on": "require", "false": "disable", "0": "disable"}
 _TAIL = re.compile(r"([^/?]*)(?:/([^?]*))?(?:\?(.*))?", re.DOTALL)
 _HOST = re.compile(r"(?:\[[0-9A-Fa-f:.%a-z]+\]|[^\s@:/?#\[\]]*)(?::(\d*))?")
 _BAD_PERCENT = re.compile(r"%(?![0-9A-Fa-f]{2})|%00")
@@ -52,8 +52,8 @@ class UnknownOption(ValueError):
     """An option that libpq does not have; `option` is empty if it may be a part of a password."""
 
     def __init__(self, option: str) -> None:
-        named = f"the option {option!r}" if option else "a malformed or unknown option"
-        super().__init__(f"has {named} after the '?', which PostgreSQL's client does not accept: remove it")
+        option_text = f"the option {option!r}" if option else "a malformed or unknown option"
+        super().__init__(f"has {option_text} after the '?', which PostgreSQL's client does not accept: remove it")
         self.option = option
 
 
@@ -80,7 +80,7 @@ def parse(text: str) -> CheckedAddress:
     text = text.strip()
     if not text:
         raise ValueError("is empty")
-    if any(ord(c) < 32 or ord(c) == 127 for c in text):
+    if any(ord(char) < 32 or ord(char) == 127 for char in text):
         raise ValueError("contains a control character (a newline inside?)")
     if scheme := _SCHEME.match(text):
         return _parse_url(text[scheme.end() :])
@@ -93,27 +93,27 @@ def parse(text: str) -> CheckedAddress:
     return _parse_pairs(text)
 
 
-def _parse_url(rest: str) -> CheckedAddress:
+def _parse_url(after_scheme: str) -> CheckedAddress:
     problem = ""
-    head, at, tail = rest.partition("@")
-    if not at or "/" in head:  # libpq looks for user and password before the first slash only
-        head, tail = "", rest
-    if not (_BAD_PERCENT.search(head) or re.search(r"\s", head)):
+    userinfo, at_sign, tail = after_scheme.partition("@")
+    if not at_sign or "/" in userinfo:  # libpq looks for user and password before the first slash only
+        userinfo, tail = "", after_scheme
+    if not (_BAD_PERCENT.search(userinfo) or re.search(r"\s", userinfo)):
         try:
-            return _address(head, at if head else "", tail, literal=False)
+            return _address(userinfo, at_sign if userinfo else "", tail, literal=False)
         except UnknownOption as error:
-            if error.option and error.option not in unquote(head):  # so it is not a part of the password
+            if error.option and error.option not in unquote(userinfo):  # so it is not a part of the password
                 raise
             problem = "has an unknown option after the '?'"
         except ValueError as error:
             problem = str(error)
     # Not a valid URL. If the password is unescaped, it ends at the last @ that is followed by a valid rest.
-    for position in reversed([i for i, c in enumerate(rest) if c == "@"]):
-        head, tail = rest[:position], rest[position + 1 :]
+    for position in reversed([i for i, char in enumerate(after_scheme) if char == "@"]):
+        userinfo, tail = after_scheme[:position], after_scheme[position + 1 :]
         if not tail.partition("/")[0]:
             continue
         try:
-            return _address(head, "@", tail, literal=bool(_BAD_PERCENT.search(head)))
+            return _address(userinfo, "@", tail, literal=bool(_BAD_PERCENT.search(userinfo)))
         except ValueError:
             continue
     raise ValueError(
@@ -122,14 +122,14 @@ def _parse_url(rest: str) -> CheckedAddress:
     )
 
 
-def _address(head: str, at: str, tail: str, *, literal: bool) -> CheckedAddress:
+def _address(userinfo: str, at_sign: str, tail: str, *, literal: bool) -> CheckedAddress:
     tail, dbname, secrets = _check_tail(tail)
-    user, colon, password = head.partition(":")
+    user, colon, password = userinfo.partition(":")
     if not literal:
         user, password = unquote(user), unquote(password)
     if password:
         secrets = (*secrets, password)
-    prefix = quote(user, safe="") + (":" + quote(password, safe="") if colon else "") + at
+    prefix = quote(user, safe="") + (":" + quote(password, safe="") if colon else "") + at_sign
     return CheckedAddress("postgresql://" + prefix + tail, user or None, dbname, secrets)
 
 
@@ -145,43 +145,45 @@ def _check_tail(tail: str) -> tuple[str, str | None, tuple[str, ...]]:
     if re.search(r"\s", tail) or _BAD_PERCENT.search(tail):
         raise ValueError("has a raw space or percent sign")
     for host in hosts.split(","):
-        found = _HOST.fullmatch(host)
-        if not found:
+        host_match = _HOST.fullmatch(host)
+        if not host_match:
             raise ValueError("has a malformed host or port (a port is a number from 1 to 65535)")
-        _check_port(found[1])
+        _check_port(host_match[1])
     if re.search(r"[@/#]", dbname):
         raise ValueError("has a database name with a raw @, / or #")
     options = _options(query)
     for port in options.get("port", []):
         _check_port(port)
     secrets = tuple(value for key in SECRET_KEYWORDS for value in options.get(key, []))
-    options_text = "&".join(f"{key}={quote(','.join(values), safe=_OPEN_SIGNS)}" for key, values in options.items())
-    before = tail.partition("?")[0]
-    return before + ("?" + options_text if options_text else ""), unquote(dbname) or None, secrets
+    options_text = "&".join(
+        f"{key}={quote(','.join(values), safe=_UNESCAPED_CHARS)}" for key, values in options.items()
+    )
+    before_query = tail.partition("?")[0]
+    return before_query + ("?" + options_text if options_text else ""), unquote(dbname) or None, secrets
 
 
-_OPEN_SIGNS: Final = "/:,[]-._~*"
+_UNESCAPED_CHARS: Final = "/:,[]-._~*"
 
 
 def _options(query: str) -> dict[str, list[str]]:
     """The options after the '?', with libpq's names. SQLAlchemy repeats `host`; asyncpg writes `ssl` for `sslmode`."""
-    found: dict[str, list[str]] = {}
+    options: dict[str, list[str]] = {}
     for pair in filter(None, query.split("&")):
         key, equals, value = pair.partition("=")
         value = unquote(value)
-        if key == "ssl" and _SSL_WORDS.get(value.lower(), value) in _SSL_MODES:
-            key, value = "sslmode", _SSL_WORDS.get(value.lower(), value)
+        if key == "ssl" and _SSL_MODE_ALIASES.get(value.lower(), value) in _SSL_MODES:
+            key, value = "sslmode", _SSL_MODE_ALIASES.get(value.lower(), value)
         if not equals or key not in KEYWORDS or ("=" in value and "@" in query):
             # If an @ follows, it may end an unescaped password, and this text may be a part of that password.
-            named = key if equals and re.fullmatch(r"[A-Za-z_]{1,40}", key) and "@" not in query else ""
-            raise UnknownOption(named)
-        found[key] = [*found.get(key, []), value] if key == "host" else [value]
-    hosts = found.get("host", [])
-    if len(hosts) > 1 and "port" not in found:
-        split = [re.fullmatch(r"(.*?)(?::(\d+))?", host) for host in hosts]
-        found["host"] = [pair[1] for pair in split if pair]
-        found["port"] = [",".join(pair[2] or "" for pair in split if pair)]
-    return found
+            option_text = key if equals and re.fullmatch(r"[A-Za-z_]{1,40}", key) and "@" not in query else ""
+            raise UnknownOption(option_text)
+        options[key] = [*options.get(key, []), value] if key == "host" else [value]
+    hosts = options.get("host", [])
+    if len(hosts) > 1 and "port" not in options:
+        matches = [re.fullmatch(r"(.*?)(?::(\d+))?", host) for host in hosts]
+        options["host"] = [pair[1] for pair in matches if pair]
+        options["port"] = [",".join(pair[2] or "" for pair in matches if pair)]
+    return options
 
 
 def _check_port(ports: str | None) -> None:
@@ -219,7 +221,7 @@ def _parse_pairs(text: str) -> CheckedAddress:
 
 
 _MAX_FILE_BYTES: Final = 4 * 2**20
-_known: set[str] = set()
+_known: set[str] = set()  # the secrets that `mask` hides wherever they appear
 
 
 def file_text(path: str) -> str:
@@ -253,16 +255,16 @@ class Source:
         self.path = path
         self.first = first
         self._read_text = read_text
-        self._last = parse(first)
+        self._last_valid = parse(first)
 
     def read(self) -> CheckedAddress:
         """The address in the file now; the last valid one while the file is unreadable or contains no address."""
         try:
-            self._last = parse(self._read_text(self.path))
+            self._last_valid = parse(self._read_text(self.path))
         except (OSError, ValueError):
-            return self._last
-        remember(self._last)
-        return self._last
+            return self._last_valid
+        remember(self._last_valid)
+        return self._last_valid
 
 
 _sources: dict[tuple[str, str], Source] = {}
@@ -280,8 +282,9 @@ def sources() -> tuple[Source, ...]:
 
 _ANY_URL = re.compile(r"[A-Za-z][A-Za-z0-9+.-]{0,30}://")
 _PORT_ONLY = re.compile(r"\d{0,5}(?=[/?,\s'\")\].;]|: |$)")
-_BARE = re.compile(r"(?<![\w/:@*])([\w.+-]{1,64}):[^\s@/*]+@(?=[\w\[.-])")  # user:password@host without a scheme
-_KEYED = re.compile(
+# User:password@host without a scheme.
+_BARE_CREDENTIALS = re.compile(r"(?<![\w/:@*])([\w.+-]{1,64}):[^\s@/*]+@(?=[\w\[.-])")
+_SECRET_OPTION = re.compile(
     r"""(?P<name>\b(?:password|sslpassword|passwd|pwd|oauth_client_secret|scram_client_key|scram_server_key)\b
         \\*["']? \s* [=:] \s*)
         (?: \\*'(?:[^'\\]|\\.|'(?=[^\s"',;)\]}]))*'?               # quoted: to the closing quote, or to the end
@@ -313,31 +316,31 @@ def mask(text: str) -> str:
             last = limit
         text = "".join(pieces) + text[last:]
     if _names_password(text):
-        text = _KEYED.sub(lambda match: match["name"] + HIDDEN, text)
+        text = _SECRET_OPTION.sub(lambda match: match["name"] + HIDDEN, text)
     if "@" in text:
-        text = _BARE.sub(lambda match: f"{match[1]}:{HIDDEN}@", text)
+        text = _BARE_CREDENTIALS.sub(lambda match: f"{match[1]}:{HIDDEN}@", text)
     for secret in sorted(_known, key=len, reverse=True):
         text = text.replace(secret, HIDDEN)
     return text
 
 
-def _mask_authority(rest: str, before: str) -> str:
-    """Hide the password in *rest*: the text after one `scheme://`, up to and including the next, or to the end.
+def _mask_authority(text: str, prefix: str) -> str:
+    """Hide the password in *text*: what follows one `scheme://`, up to and including the next, or to the end.
 
-    *before* is the text in front of *rest*, in lower case.
+    *prefix* is what precedes *text*, in lower case.
     """
-    line = re.split(r"[\r\n]", rest, maxsplit=1)[0]
-    user, colon, after = line.partition(":")
+    line = re.split(r"[\r\n]", text, maxsplit=1)[0]
+    user, colon, after_colon = line.partition(":")
     if not colon or re.search(r"[/\s]", user) or user.rpartition("@")[2].startswith("["):
-        return rest
-    if before.endswith(("postgres://", "postgresql://")) or re.search(r"postgres(?:ql)?\+\w+://$", before):
-        at = line.rfind("@")  # an unescaped password may contain anything: it ends at the last @ of the line
+        return text
+    if prefix.endswith(("postgres://", "postgresql://")) or re.search(r"postgres(?:ql)?\+\w+://$", prefix):
+        at_index = line.rfind("@")  # an unescaped password may contain anything: it ends at the last @ of the line
     else:
         word = re.split(r"\s", line, maxsplit=1)[0]
-        at = word.rfind("@")
-    if at > len(user):
-        return user + ":" + HIDDEN + rest[at:]
-    if _PORT_ONLY.match(after):
-        return rest
-    cut = re.search(r"\s", after)  # no host follows: the text was cut off, or the scheme is not a database's
-    return user + ":" + HIDDEN + (after[cut.start() :] if cut else "") + rest[len(line) :]
+        at_index = word.rfind("@")
+    if at_index > len(user):
+        return user + ":" + HIDDEN + text[at_index:]
+    if _PORT_ONLY.match(after_colon):
+        return text
+    space = re.search(r"\s", after_colon)  # no host follows: the text was cut off, or the scheme is not a database's
+    return user + ":" + HIDDEN + (after_colon[space.start() :] if space else "") + text[len(line) :]

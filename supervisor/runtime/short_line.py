@@ -34,8 +34,8 @@ _RED: Final = "31"
 _GREEN: Final = "32"
 _YELLOW: Final = "33"
 _DIM: Final = "2"
-_LEVELS: Final = {"warning": _YELLOW, "error": _RED, "critical": _RED}
-_ENDS: Final = {
+_LEVEL_COLORS: Final = {"warning": _YELLOW, "error": _RED, "critical": _RED}
+_OUTCOMES: Final = {
     "job.done": "done",
     "job.failed": "failed",
     "job.dead": "dead",
@@ -48,9 +48,9 @@ _ENDS: Final = {
     "job.unknown_kind": "has no handler here",
     "job.no_key": "cannot be decrypted here",
 }
-_OF_EVERY_LINE: Final = frozenset({"timestamp", "level", "event", "logger", "worker"})
-_OF_EVERY_JOB: Final = frozenset({"job_id", "kind", "queue", "attempt", "slot", "trace_id", "span_id"})
-_OF_SEVERAL_LINES: Final = ("traceback", "exception", "stack")
+_COMMON_FIELDS: Final = frozenset({"timestamp", "level", "event", "logger", "worker"})
+_JOB_FIELDS: Final = frozenset({"job_id", "kind", "queue", "attempt", "slot", "trace_id", "span_id"})
+_MULTILINE_FIELDS: Final = ("traceback", "exception", "stack")
 
 
 class ShortLine:
@@ -65,34 +65,34 @@ class ShortLine:
             if event in ROUTINE or (event == "supervisor.stopped" and fields.get("code") == 0):
                 return ""
             if event == START:
-                return self._labelled(fields["label"], fields["text"])
+                return self._format_banner(fields["label"], fields["text"])
             if event == "dashboard.serving":
-                return self._labelled("dashboard", fields["address"])
-        at = datetime.now(UTC).astimezone()
-        if event in _ENDS and fields.get("logger") == "worker" and "kind" in fields:
-            text = self._end(_ENDS[event], level, fields)
+                return self._format_banner("dashboard", fields["address"])
+        now = datetime.now(UTC).astimezone()
+        if event in _OUTCOMES and fields.get("logger") == "worker" and "kind" in fields:
+            text = self._format_outcome(_OUTCOMES[event], level, fields)
         elif event == "supervisor.stopping":
-            text = _stopping(fields)
+            text = _format_stopping(fields)
         else:
-            text = self._other(event, level, fields)
-        return f"{self._painted(f'{at:%H:%M:%S}', _DIM)} {text}"
+            text = self._format_event(event, level, fields)
+        return f"{self._colorize(f'{now:%H:%M:%S}', _DIM)} {text}"
 
-    def _labelled(self, label: str, text: str) -> str:
-        return self._painted(f"{label:<10} ", _DIM) + escaped(text) if label else escaped(text)
+    def _format_banner(self, label: str, text: str) -> str:
+        return self._colorize(f"{label:<10} ", _DIM) + escaped(text) if label else escaped(text)
 
-    def _end(self, end: str, level: str, fields: Mapping[str, Any]) -> str:
+    def _format_outcome(self, outcome: str, level: str, fields: Mapping[str, Any]) -> str:
         kind = escaped(str(fields["kind"]))
-        end_shown = self._painted(end, _GREEN if end == "done" else _LEVELS.get(level, ""))
+        colored_outcome = self._colorize(outcome, _GREEN if outcome == "done" else _LEVEL_COLORS.get(level, ""))
         if "job_id" not in fields:
-            return f"{count(fields.get('suppressed', 0))} more of {kind}: {end_shown}"
-        text = f"job {fields['job_id']} {kind} {end_shown}"
-        if end == "done" and "took_s" in fields:
+            return f"{count(fields.get('suppressed', 0))} more of {kind}: {colored_outcome}"
+        text = f"job {fields['job_id']} {kind} {colored_outcome}"
+        if outcome == "done" and "took_s" in fields:
             took_s = fields["took_s"]
             text += f" in {max(1, round(took_s * 1000))} ms" if took_s < 1 else f" in {length(took_s)}"
         notes = []
         if "reason" in fields:
             notes.append(escaped(str(fields["reason"])))
-        if end in ("failed", "dead") and "max_attempts" in fields:
+        if outcome in ("failed", "dead") and "max_attempts" in fields:
             notes.append(f"attempt {fields['attempt']} of {fields['max_attempts']}")
         if fields.get("retry_in_s"):
             notes.append(f"due in {length(fields['retry_in_s'])}")
@@ -101,30 +101,30 @@ class ShortLine:
         text += f" ({', '.join(notes)})" if notes else ""
         return f"{text}: {escaped(str(fields['error']))}" if "error" in fields else text
 
-    def _other(self, event: str, level: str, fields: Mapping[str, Any]) -> str:
-        words = [] if level == "info" else [self._painted(escaped(level), _LEVELS.get(level, _DIM))]
-        known = _OF_EVERY_LINE.union(_OF_SEVERAL_LINES)
+    def _format_event(self, event: str, level: str, fields: Mapping[str, Any]) -> str:
+        parts = [] if level == "info" else [self._colorize(escaped(level), _LEVEL_COLORS.get(level, _DIM))]
+        omitted_fields = _COMMON_FIELDS.union(_MULTILINE_FIELDS)
         if fields.keys() >= {"job_id", "kind"}:
-            words.append(escaped(f"job {fields['job_id']} {fields['kind']}:"))
-            known |= _OF_EVERY_JOB
-        words.append(escaped(event))
-        words += (
-            self._painted(f"{escaped(str(key))}=", _DIM) + _value(value)
+            parts.append(escaped(f"job {fields['job_id']} {fields['kind']}:"))
+            omitted_fields |= _JOB_FIELDS
+        parts.append(escaped(event))
+        parts += (
+            self._colorize(f"{escaped(str(key))}=", _DIM) + _format_value(value)
             for key, value in fields.items()
-            if key not in known
+            if key not in omitted_fields
         )
-        below = (line for key in _OF_SEVERAL_LINES if fields.get(key) for line in str(fields[key]).splitlines())
-        return "\n    ".join([" ".join(words), *map(escaped, below)])
+        extra_lines = (line for key in _MULTILINE_FIELDS if fields.get(key) for line in str(fields[key]).splitlines())
+        return "\n    ".join([" ".join(parts), *map(escaped, extra_lines)])
 
-    def _painted(self, text: str, code: str) -> str:
+    def _colorize(self, text: str, code: str) -> str:
         return f"\x1b[{code}m{text}\x1b[0m" if self._colors and code else text
 
 
-def _stopping(fields: Mapping[str, Any]) -> str:
+def _format_stopping(fields: Mapping[str, Any]) -> str:
     if "reason" in fields:
         return f"stopping: {escaped(str(fields['reason']))}"
     return f"stopping ({fields.get('signal')}): running jobs get {length(fields.get('drain_timeout_s'))} to finish"
 
 
-def _value(value: object) -> str:
+def _format_value(value: object) -> str:
     return value if isinstance(value, str) and value.isprintable() and value and " " not in value else repr(value)

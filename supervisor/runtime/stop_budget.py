@@ -40,20 +40,20 @@ def needed_s(drain_timeout_s: float) -> float:
 
 def shortage(drain_timeout_s: float, grace_s: float | None) -> str | None:
     """`shortage_and_remedy` as one message."""
-    found = shortage_and_remedy(drain_timeout_s, grace_s)
-    return None if found is None else ". ".join(found)
+    problem = shortage_and_remedy(drain_timeout_s, grace_s)
+    return None if problem is None else ". ".join(problem)
 
 
 def shortage_and_remedy(drain_timeout_s: float, grace_s: float | None) -> tuple[str, str] | None:
     """Why the grace period *grace_s* is too short, and the remedy; None if it is long enough or unknown."""
     if grace_s is None or grace_s >= needed_s(drain_timeout_s):
         return None
-    room = grace_s - needed_s(0)
-    lower = f", or SUPERVISOR_DRAIN_TIMEOUT_S to {room:g}" if room >= 0 else ""
+    max_drain_s = grace_s - needed_s(0)
+    alternative = f", or SUPERVISOR_DRAIN_TIMEOUT_S to {max_drain_s:g}" if max_drain_s >= 0 else ""
     return (
         f"the platform kills the supervisor after {grace_s:g} s, but a shutdown with a drain of {drain_timeout_s:g} s "
         f"may take {needed_s(drain_timeout_s):g} s",
         "Running jobs may then be killed and run again only after their lease has expired. Set "
         "terminationGracePeriodSeconds (or stop_grace_period) and "
-        f"SUPERVISOR_TERMINATION_GRACE_S to {needed_s(drain_timeout_s):g}{lower}",
+        f"SUPERVISOR_TERMINATION_GRACE_S to {needed_s(drain_timeout_s):g}{alternative}",
     )

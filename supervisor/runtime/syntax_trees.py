@@ -4,7 +4,7 @@ import ast
 import threading
 from typing import Final
 
-_parsing: Final = threading.RLock()
+_parse_lock: Final = threading.RLock()
 
 
 def parse(source: str | bytes) -> ast.Module:
@@ -13,7 +13,7 @@ def parse(source: str | bytes) -> ast.Module:
     Python 3.11 raises SystemError if another parse begins during this one. That happens in another thread, or in a
     finalizer that formats a traceback, as asyncio does for a task whose exception was never retrieved.
     """
-    with _parsing:
+    with _parse_lock:
         for _ in range(3):
             try:
                 return ast.parse(source)

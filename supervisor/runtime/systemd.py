@@ -24,7 +24,7 @@ from supervisor.runtime.log import LogThrottle, get_logger
 
 _EVERY_S: Final = 1.0
 _PINGS: Final = 4  # minimum pings per watchdog period
-_MICRO: Final = 1_000_000
+_US_PER_S: Final = 1_000_000
 
 log = get_logger("systemd")
 
@@ -39,7 +39,7 @@ class Systemd:
         self._status = ""
         self._health: Health | None = None
         self._stopping = False
-        self._repeats = LogThrottle()
+        self._log_throttle = LogThrottle()
 
     @classmethod
     def take(cls) -> Self:
@@ -48,7 +48,7 @@ class Systemd:
         period = os.environ.pop("WATCHDOG_USEC", "")
         # It names another process if a wrapper such as `uv run` has started this one. Wrappers send no pings.
         os.environ.pop("WATCHDOG_PID", None)
-        return cls(address, int(period) / _MICRO if period.isdecimal() else 0.0)
+        return cls(address, int(period) / _US_PER_S if period.isdecimal() else 0.0)
 
     @contextmanager
     def reporting(self, health: Health, stop: asyncio.Event, drain_timeout_s: float) -> Iterator[None]:
@@ -57,7 +57,10 @@ class Systemd:
             yield
             return
         self._health = health
-        tasks = [asyncio.create_task(self._repeat(health)), asyncio.create_task(self._on_stop(stop, drain_timeout_s))]
+        tasks = [
+            asyncio.create_task(self._report_periodically(health)),
+            asyncio.create_task(self._on_stop(stop, drain_timeout_s)),
+        ]
         try:
             yield
         finally:
@@ -70,7 +73,7 @@ class Systemd:
         if not self._stopping:
             self._send(READY=1)
 
-    async def _repeat(self, health: Health) -> None:
+    async def _report_periodically(self, health: Health) -> None:
         while True:
             if self._watchdog_s and health.live()[0]:
                 self._unsent["WATCHDOG"] = 1
@@ -80,7 +83,7 @@ class Systemd:
     async def _on_stop(self, stop: asyncio.Event, drain_timeout_s: float) -> None:
         await stop.wait()
         self._stopping = True
-        self._send(STOPPING=1, EXTEND_TIMEOUT_USEC=round(stop_budget.needed_s(drain_timeout_s) * _MICRO))
+        self._send(STOPPING=1, EXTEND_TIMEOUT_USEC=round(stop_budget.needed_s(drain_timeout_s) * _US_PER_S))
 
     def _send(self, **fields: object) -> None:
         """Send *fields*, what is still unsent, and the status if it has changed."""
@@ -97,7 +100,7 @@ class Systemd:
             with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
                 sender.sendto(message.encode(), socket.MSG_DONTWAIT, target)
         except OSError as error:
-            self._repeats.tell(
+            self._log_throttle.tell(
                 log.warning,
                 "systemd.unreachable",
                 reason=f"NOTIFY_SOCKET={self.address}: {error}",

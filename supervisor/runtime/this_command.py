@@ -4,7 +4,7 @@ import os
 import sys
 from typing import Final
 
-_NOT_AT_ONCE: Final = ("--help", "-h", "--reload", "--env-file")
+_NO_HEAD_START_OPTIONS: Final = ("--help", "-h", "--reload", "--env-file")
 """With these options, the process starts no worker, or sets variables that libraries read when they are imported."""
 
 
@@ -15,18 +15,18 @@ def is_command() -> bool:
     )
 
 
-def _own_words() -> list[str]:
+def _own_args() -> list[str]:
     """The arguments of this process. multiprocessing gives a child the `sys.argv` of its parent instead."""
-    words = sys.argv[1:]
-    return words if sys.orig_argv[-len(words) :] == words else []
+    args = sys.argv[1:]
+    return args if sys.orig_argv[-len(args) :] == args else []
 
 
 def drains() -> bool:
     """Whether the command is `supervisor drain`."""
-    return _own_words()[:1] == ["drain"]
+    return _own_args()[:1] == ["drain"]
 
 
 def starts_workers() -> bool:
     """Guess whether the command will start workers from this process, in its present environment."""
-    words = _own_words()
-    return words[:1] == ["run"] and not any(word.partition("=")[0] in _NOT_AT_ONCE for word in words)
+    args = _own_args()
+    return args[:1] == ["run"] and not any(arg.partition("=")[0] in _NO_HEAD_START_OPTIONS for arg in args)

@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVar
 from supervisor.runtime.platform.windows import is_windows
 
 T = TypeVar("T")
-_STOPS: Final = (signal.SIGTERM, signal.SIGINT)
+_STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 
 
 def new_loop() -> asyncio.AbstractEventLoop:
@@ -38,8 +38,8 @@ def runner() -> asyncio.Runner:
 
 def run_fast(work: Coroutine[Any, Any, T]) -> T:
     """Run *work* on a new `fast_loop`."""
-    with asyncio.Runner(loop_factory=fast_loop) as running:
-        return running.run(work)
+    with asyncio.Runner(loop_factory=fast_loop) as loop_runner:
+        return loop_runner.run(work)
 
 
 def watches_sockets(loop: asyncio.AbstractEventLoop) -> bool:
@@ -60,10 +60,10 @@ def on_stop_signals(stop: Callable[[], object]) -> Iterator[None]:
     """Let the running loop call *stop* for each SIGTERM and SIGINT during the block."""
     loop = asyncio.get_running_loop()
     with contextlib.ExitStack() as undo:
-        for number in _STOPS:
+        for signum in _STOP_SIGNALS:
             if is_windows():
-                undo.callback(signal.signal, number, signal.signal(number, lambda *_: loop.call_soon_threadsafe(stop)))
+                undo.callback(signal.signal, signum, signal.signal(signum, lambda *_: loop.call_soon_threadsafe(stop)))
             else:
-                loop.add_signal_handler(number, stop)
-                undo.callback(loop.remove_signal_handler, number)
+                loop.add_signal_handler(signum, stop)
+                undo.callback(loop.remove_signal_handler, signum)
         yield

@@ -6,7 +6,7 @@ import time
 from pathlib import Path
 from typing import Final
 
-_LEAST_JUMP_S: Final = 0.1
+_MIN_JUMP_S: Final = 0.1
 
 
 def processors() -> int:
@@ -22,10 +22,10 @@ def boot_id() -> str:
         return ""
 
 
-def file_system(place: Path) -> str:
-    """The type of the file system of *place*, as the kernel names it; "" if it is unknown."""
-    real_path = os.path.realpath(place)
-    best, found = -1, ""
+def file_system(path: Path) -> str:
+    """The type of the file system of *path*, as the kernel names it; "" if it is unknown."""
+    real_path = os.path.realpath(path)
+    longest_match, fs_type = -1, ""
     try:
         lines = Path("/proc/self/mountinfo").read_text(encoding="utf-8", errors="surrogateescape").splitlines()
     except OSError:
@@ -34,11 +34,12 @@ def file_system(place: Path) -> str:
         mount, _, kind = line.partition(" - ")
         if len(mount.split()) < 5 or not kind.split():
             continue
-        point = mount.split()[4].encode("utf-8", "surrogateescape").decode("unicode_escape")
-        inside = point == "/" or real_path == point or real_path.startswith(f"{point}/")
-        if inside and len(point) >= best:  # if two are mounted on one directory, the later one covers the other
-            best, found = len(point), kind.split()[0]
-    return found
+        mount_point = mount.split()[4].encode("utf-8", "surrogateescape").decode("unicode_escape")
+        inside = mount_point == "/" or real_path == mount_point or real_path.startswith(f"{mount_point}/")
+        # If two are mounted on one directory, the later one covers the other.
+        if inside and len(mount_point) >= longest_match:
+            longest_match, fs_type = len(mount_point), kind.split()[0]
+    return fs_type
 
 
 class Suspensions:
@@ -49,14 +50,14 @@ class Suspensions:
 
     def __init__(self) -> None:
         self._boot_clock: int | None = getattr(time, "CLOCK_BOOTTIME", None) if sys.platform == "linux" else None
-        self._ahead_s = time.time() - time.monotonic()
+        self._wall_offset_s = time.time() - time.monotonic()
         self._jumped_s = 0.0
 
     def total_s(self) -> float:
         """Return a number of seconds that grows by the length of each suspension."""
         if self._boot_clock is not None:
             return time.clock_gettime(self._boot_clock) - time.monotonic()
-        before_s, self._ahead_s = self._ahead_s, time.time() - time.monotonic()
-        if self._ahead_s - before_s > _LEAST_JUMP_S:
-            self._jumped_s += self._ahead_s - before_s
+        old_offset_s, self._wall_offset_s = self._wall_offset_s, time.time() - time.monotonic()
+        if self._wall_offset_s - old_offset_s > _MIN_JUMP_S:
+            self._jumped_s += self._wall_offset_s - old_offset_s
         return self._jumped_s

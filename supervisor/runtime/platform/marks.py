@@ -23,7 +23,7 @@ from typing import ClassVar, Final
 from supervisor.runtime.platform import has_proc, processes
 
 LIMIT: Final = 10  # RLIMIT_LOCKS, which the module `resource` does not name
-_SHOWN: Final = re.compile(rb"Max file locks +(\d+)")
+_LIMIT_LINE: Final = re.compile(rb"Max file locks +(\d+)")
 
 
 class LimitMarks:
@@ -52,11 +52,11 @@ class LimitMarks:
     def marked(self, marks: range) -> list[int]:
         """Return the pids of the living processes that have one of *marks*."""
         pids = [pid for pid in processes.everyone() if self._mark(pid) in marks]
-        return [pid for pid in pids if (found := processes.status(pid)) and not found.ended]
+        return [pid for pid in pids if (status := processes.status(pid)) and not status.ended]
 
-    def send(self, pid: int, number: int) -> None:
+    def send(self, pid: int, signum: int) -> None:
         """Send a signal to one of `marked`."""
-        os.kill(pid, number)
+        os.kill(pid, signum)
 
     @staticmethod
     def _mark(pid: int) -> int:
@@ -66,8 +66,8 @@ class LimitMarks:
             return resource.prlimit(pid, LIMIT)[0]
         except PermissionError:  # a process of another user: only root may signal it
             with contextlib.suppress(OSError):
-                if os.geteuid() == 0 and (shown := _SHOWN.search(Path(f"/proc/{pid}/limits").read_bytes())):
-                    return int(shown[1])
+                if os.geteuid() == 0 and (match := _LIMIT_LINE.search(Path(f"/proc/{pid}/limits").read_bytes())):
+                    return int(match[1])
         except OSError:  # it has ended
             pass
         return 0
@@ -94,31 +94,31 @@ class NotedMarks:
 
     def forget_ended(self) -> None:
         """Delete the notes of exited subprocesses. One of the supervisor's processes must call this regularly."""
-        self._living()
+        self._live_notes()
 
     def marked(self, marks: range) -> list[int]:
         """Return the pids with one of *marks* whose process or process group is still alive."""
-        return sorted({pid for mark, pid in self._living() if mark in marks})
+        return sorted({pid for mark, pid in self._live_notes() if mark in marks})
 
-    def send(self, pid: int, number: int) -> None:
+    def send(self, pid: int, signum: int) -> None:
         try:
-            os.killpg(pid, number)
+            os.killpg(pid, signum)
         except ProcessLookupError:  # it leads no group
-            os.kill(pid, number)
+            os.kill(pid, signum)
 
-    def _living(self) -> list[tuple[int, int]]:
-        found = []
+    def _live_notes(self) -> list[tuple[int, int]]:
+        notes = []
         # If we are out of file descriptors, the parent checks again after this worker has exited.
         with contextlib.suppress(OSError):
             for note in self._directory.glob("*-*") if self._directory else ():
                 mark, pid = map(int, note.name.split("-"))
-                if self._lives(pid):
-                    found.append((mark, pid))
+                if self._is_alive(pid):
+                    notes.append((mark, pid))
                 else:
                     note.unlink(missing_ok=True)
-        return found
+        return notes
 
-    def _lives(self, pid: int) -> bool:
+    def _is_alive(self, pid: int) -> bool:
         with contextlib.suppress(ProcessLookupError, PermissionError):  # its group may live on
             if os.getsid(pid) not in (pid, os.getsid(0)):
                 return False  # the pid was reused

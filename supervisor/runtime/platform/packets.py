@@ -34,7 +34,7 @@ class StreamPackets:
     def __init__(self, sock: socket.socket) -> None:
         self._sock = sock
         self._unsent = b""
-        self._arrived = b""
+        self._received = b""
 
     def send(self, packet: bytes) -> int:
         """Send *packet*. After a BlockingIOError it may be partly sent, so call again with the same packet."""
@@ -48,18 +48,18 @@ class StreamPackets:
                 raise
         return len(packet)
 
-    def recv(self, most: int) -> bytes:
-        """Return the next packet, cut to *most* bytes. At the end of the stream return b"", and drop a half packet."""
-        while missing := self._missing():
-            if not (more := self._sock.recv(missing)):
+    def recv(self, max_bytes: int) -> bytes:
+        """Return the next packet, cut to *max_bytes*. At the end of the stream return b"", and drop a half packet."""
+        while missing := self._missing_bytes():
+            if not (chunk := self._sock.recv(missing)):
                 return b""
-            self._arrived += more
-        packet, self._arrived = self._arrived[_LENGTH_BYTES:], b""
-        return packet[:most]
+            self._received += chunk
+        packet, self._received = self._received[_LENGTH_BYTES:], b""
+        return packet[:max_bytes]
 
-    def _missing(self) -> int:
-        length = int.from_bytes(self._arrived[:_LENGTH_BYTES]) if len(self._arrived) >= _LENGTH_BYTES else 0
-        return _LENGTH_BYTES + length - len(self._arrived)
+    def _missing_bytes(self) -> int:
+        length = int.from_bytes(self._received[:_LENGTH_BYTES]) if len(self._received) >= _LENGTH_BYTES else 0
+        return _LENGTH_BYTES + length - len(self._received)
 
 
 def packets_of(sock: socket.socket) -> socket.socket | StreamPackets:

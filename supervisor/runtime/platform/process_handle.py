@@ -16,7 +16,7 @@ from typing import Final
 
 from supervisor.runtime.platform.processes import started
 
-_LOOK_EVERY_S: Final = 0.1
+_POLL_EVERY_S: Final = 0.1
 
 
 class ProcessHandle:
@@ -26,56 +26,56 @@ class ProcessHandle:
         child_lives: For a child of this process, returns whether it is alive. Nothing else may reap the child.
     """
 
-    def __init__(self, pid: int, child_lives: Callable[[], bool] | None = None) -> None:
+    def __init__(self, pid: int, is_child_alive: Callable[[], bool] | None = None) -> None:
         self._pid = pid
-        self.of_child = child_lives is not None
-        self._lives = child_lives or self._is_the_same
+        self.is_child = is_child_alive is not None
+        self._is_alive = is_child_alive or self._is_same_process
         self._pidfd: int | None = None
         self._timer: asyncio.Handle | None = None
-        self._started: str | None = None
+        self._start_time: str | None = None
         try:
             self._pidfd = os.pidfd_open(pid)
         except (AttributeError, OSError):  # ENOSYS or EPERM, depending on the seccomp profile
-            self._started = None if child_lives else started(pid)
+            self._start_time = None if is_child_alive else started(pid)
 
     def watch(self, on_gone: Callable[[], None]) -> None:
         """Call *on_gone* once, in the running loop, when the process has ended."""
         loop = asyncio.get_running_loop()
         pidfd = self._pidfd
 
-        def gone() -> None:
+        def on_readable() -> None:
             assert pidfd is not None
             loop.remove_reader(pidfd)
             on_gone()
 
-        def look() -> None:
-            if self._lives():
-                self._timer = loop.call_later(_LOOK_EVERY_S, look)
+        def poll() -> None:
+            if self._is_alive():
+                self._timer = loop.call_later(_POLL_EVERY_S, poll)
             else:
                 on_gone()
 
         if pidfd is not None:
-            loop.add_reader(pidfd, gone)
+            loop.add_reader(pidfd, on_readable)
         else:
-            self._timer = loop.call_soon(look)
+            self._timer = loop.call_soon(poll)
 
-    def signal(self, number: int) -> None:
+    def signal(self, signum: int) -> None:
         """Send a signal. Does nothing if the process is gone."""
         with contextlib.suppress(OSError):
             if self._pidfd is not None:
-                signal.pidfd_send_signal(self._pidfd, number)
-            elif self._lives():
-                os.kill(self._pid, number)
+                signal.pidfd_send_signal(self._pidfd, signum)
+            elif self._is_alive():
+                os.kill(self._pid, signum)
 
-    def signal_thread(self, number: int, thread: int) -> None:
+    def signal_thread(self, signum: int, thread: int) -> None:
         """Send a signal that this *thread* of the process handles. Only Linux can."""
         if os.path.exists(f"/proc/{self._pid}/task/{thread}"):
             with contextlib.suppress(OSError):
-                os.kill(thread, number)
+                os.kill(thread, signum)
 
     def close(self) -> None:
         """Close the descriptor. No signal is sent after this."""
-        self._lives = lambda: False
+        self._is_alive = lambda: False
         if self._timer is not None:
             self._timer.cancel()
         if self._pidfd is not None:
@@ -83,5 +83,5 @@ class ProcessHandle:
                 os.close(self._pidfd)
             self._pidfd = None
 
-    def _is_the_same(self) -> bool:
-        return self._started is not None and started(self._pid) in (self._started, "")
+    def _is_same_process(self) -> bool:
+        return self._start_time is not None and started(self._pid) in (self._start_time, "")

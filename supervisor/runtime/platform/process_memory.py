@@ -28,8 +28,8 @@ def private_bytes(pid: int) -> int:
 
     If the kernel does not tell, it is `anonymous_bytes`.
     """
-    written = _field(pid, "smaps_rollup", b"Private_Dirty:")
-    return anonymous_bytes(pid) if written is None else min(written, anonymous_bytes(pid))
+    dirty_bytes = _field(pid, "smaps_rollup", b"Private_Dirty:")
+    return anonymous_bytes(pid) if dirty_bytes is None else min(dirty_bytes, anonymous_bytes(pid))
 
 
 def inherited_bytes(pid: int) -> int:
@@ -40,7 +40,7 @@ def inherited_bytes(pid: int) -> int:
 def shared_segments(pid: int) -> frozenset[Segment]:
     """Return what a process has mapped as shared and writable."""
     lines = [line.split() for line in _read(pid, "maps").splitlines() if b" rw-s " in line]
-    return frozenset((words[3], words[4]) for words in lines if len(words) > 4)
+    return frozenset((fields[3], fields[4]) for fields in lines if len(fields) > 4)
 
 
 def shared_bytes(pid: int, segments: Set[Segment] = frozenset()) -> int:

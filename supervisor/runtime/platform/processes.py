@@ -29,10 +29,10 @@ class ProcessStatus(NamedTuple):
 def status(pid: int) -> ProcessStatus | None:
     """Return the status of *pid*. None if there is no such process, or no /proc."""
     try:
-        head, _, rest = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace").rpartition(")")
-        words = rest.split()
-        ended = words[0] in "ZX" and int(words[17]) <= 1  # the state is that of the first thread only
-        return ProcessStatus(head.partition("(")[2], ended, int(words[1]), words[19])
+        head, _, tail = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace").rpartition(")")
+        fields = tail.split()
+        ended = fields[0] in "ZX" and int(fields[17]) <= 1  # the state is that of the first thread only
+        return ProcessStatus(head.partition("(")[2], ended, int(fields[1]), fields[19])
     except (OSError, IndexError, ValueError):
         return None
 
@@ -41,10 +41,10 @@ def started(pid: int) -> str | None:
     """Return the start time of *pid*, for detecting pid reuse. None if it is gone, "" if unknown."""
     if not has_proc():
         return _ask_ps(pid, "lstart")
-    found = status(pid)
-    if found is None:
+    process = status(pid)
+    if process is None:
         return "" if os.path.exists(f"/proc/{pid}") else None  # perhaps no descriptor is left
-    return None if found.ended else found.started
+    return None if process.ended else process.started
 
 
 def command_line(pid: int) -> str | None:
@@ -65,7 +65,7 @@ def _ask_ps(pid: int, column: str) -> str | None:
     except PermissionError:
         pass  # it belongs to another user
     try:
-        said = subprocess.run(
+        result = subprocess.run(
             ["ps", "-ww", "-o", "stat=", "-o", f"{column}=", "-p", str(pid)],
             # A fixed time zone makes start times comparable, and UTF-8 preserves non-ASCII paths.
             env={"PATH": os.defpath, "TZ": "UTC", "LC_CTYPE": "en_US.UTF-8"},
@@ -76,7 +76,7 @@ def _ask_ps(pid: int, column: str) -> str | None:
         )
     except (OSError, subprocess.SubprocessError):
         return ""
-    state, _, value = os.fsdecode(said.stdout).strip().partition(" ")
+    state, _, value = os.fsdecode(result.stdout).strip().partition(" ")
     return None if state.startswith("Z") else value.strip()
 
 
@@ -92,8 +92,8 @@ def children_by_parent() -> dict[int, list[int]]:
     """Return the living children of each process of `everyone`."""
     children = defaultdict(list)
     for pid in everyone():
-        if (found := status(pid)) and not found.ended:
-            children[found.parent].append(pid)
+        if (process := status(pid)) and not process.ended:
+            children[process.parent].append(pid)
     return children
 
 
@@ -125,9 +125,9 @@ def adopt_orphans() -> None:
         ctypes.CDLL(None).prctl(_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 
 
-def reap_strangers(known: set[int]) -> None:
-    """Reap adopted processes that have ended. The owners of the pids in *known* need the exit status themselves."""
+def reap_orphans(known_pids: set[int]) -> None:
+    """Reap adopted processes that have ended. The owners of *known_pids* need the exit status themselves."""
     for pid in this_process.children_of_thread(os.getpid()):
-        if pid not in known and (found := status(pid)) and found.ended:
+        if pid not in known_pids and (process := status(pid)) and process.ended:
             with contextlib.suppress(ChildProcessError):
                 os.waitpid(pid, os.WNOHANG)

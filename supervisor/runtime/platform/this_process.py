@@ -11,9 +11,9 @@ from supervisor.runtime.platform import has_proc
 
 _USUAL_OPEN_FILES: Final = 1024  # also the most that `select` can watch
 _STDERR: Final = 2
-_MOST_TRIED: Final = 4096
+_MAX_PROBED_FDS: Final = 4096
 _PATH_BYTES: Final = 1024
-_UNKNOWN: Final = (FileNotFoundError, PermissionError, IndexError, ValueError)
+_PROC_ERRORS: Final = (FileNotFoundError, PermissionError, IndexError, ValueError)
 """What reading a fact raises if /proc lacks or hides it."""
 
 
@@ -24,7 +24,7 @@ def resident_bytes() -> int:
         OSError: EMFILE, if no descriptor is left.
     """
     if has_proc():
-        with contextlib.suppress(*_UNKNOWN), open("/proc/self/statm", "rb") as file:
+        with contextlib.suppress(*_PROC_ERRORS), open("/proc/self/statm", "rb") as file:
             return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
     os.close(os.open(os.devnull, os.O_RDONLY))
     return peak_resident_bytes()
@@ -45,19 +45,19 @@ def pid_namespace() -> int:
         return 0
 
 
-def handles(number: int) -> bool:
+def handles(signum: int) -> bool:
     """Whether this signal has a handler. Unless /proc tells, one that was installed from C is not seen."""
     if has_proc():
-        with contextlib.suppress(*_UNKNOWN):
+        with contextlib.suppress(*_PROC_ERRORS):
             caught = Path("/proc/self/status").read_bytes().partition(b"\nSigCgt:")[2].split()[0]
-            return bool(int(caught, 16) >> number - 1 & 1)
-    return signal.getsignal(number) not in (signal.SIG_DFL, signal.SIG_IGN)
+            return bool(int(caught, 16) >> signum - 1 & 1)
+    return signal.getsignal(signum) not in (signal.SIG_DFL, signal.SIG_IGN)
 
 
 def _numbers_in(directory: str) -> list[int]:
     try:
         return [int(name) for name in os.listdir(directory) if name.isdigit()] if has_proc() else []
-    except _UNKNOWN:
+    except _PROC_ERRORS:
         return []
 
 
@@ -69,9 +69,9 @@ def allow_usual_open_files() -> None:
     import resource
 
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = _USUAL_OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, _USUAL_OPEN_FILES)
-    if 0 <= soft < wanted:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+    new_limit = _USUAL_OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, _USUAL_OPEN_FILES)
+    if 0 <= soft < new_limit:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (new_limit, hard))
 
 
 def open_standard_streams() -> bool:
@@ -92,13 +92,13 @@ def open_standard_streams() -> bool:
 
 def descriptors() -> dict[int, os.stat_result]:
     """Return the open descriptors with their status. Without /proc, only the first 4096 numbers are tried."""
-    found = {}
-    for fd in _numbers_in("/proc/self/fd") or range(_MOST_TRIED):
+    statuses = {}
+    for fd in _numbers_in("/proc/self/fd") or range(_MAX_PROBED_FDS):
         try:
-            found[fd] = os.fstat(fd)
+            statuses[fd] = os.fstat(fd)
         except OSError:  # not open, such as the one that listdir used
             continue
-    return found
+    return statuses
 
 
 def path_of(fd: int) -> str | None:
@@ -127,7 +127,10 @@ def is_of_a_process(path: Path) -> bool:
 
 def mapped_files() -> frozenset[str]:
     """Return the files that are mapped into memory, as far as /proc lists them."""
-    with contextlib.suppress(*_UNKNOWN), open("/proc/self/maps", encoding="utf-8", errors="surrogateescape") as file:
+    with (
+        contextlib.suppress(*_PROC_ERRORS),
+        open("/proc/self/maps", encoding="utf-8", errors="surrogateescape") as file,
+    ):
         return frozenset(line.rstrip("\n").split(maxsplit=5)[-1] for line in file if "/" in line)
     return frozenset()
 
@@ -157,19 +160,19 @@ def children_of_thread(thread: int) -> list[int]:
     """Return those of `children` that one thread has started. The main thread also has the adopted ones."""
     try:
         return [int(pid) for pid in Path(f"/proc/self/task/{thread}/children").read_bytes().split()]
-    except _UNKNOWN:  # this file is optional in Linux, and gVisor has none
-        return _searched_children() if thread == os.getpid() else []
+    except _PROC_ERRORS:  # this file is optional in Linux, and gVisor has none
+        return _scan_for_children() if thread == os.getpid() else []
     except OSError:
         return []
 
 
-def _searched_children() -> list[int]:
-    found = []
+def _scan_for_children() -> list[int]:
+    pids = []
     for pid in _numbers_in("/proc") if has_children() else ():
-        with contextlib.suppress(OSError, *_UNKNOWN):
+        with contextlib.suppress(OSError, *_PROC_ERRORS):
             if int(Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[1]) == os.getpid():
-                found.append(pid)
-    return found
+                pids.append(pid)
+    return pids
 
 
 def has_children() -> bool:
