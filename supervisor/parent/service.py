@@ -200,7 +200,7 @@ class Parent:
                     "did not write the latest counts to the table tally",
                 ),
             )
-        await cleanup.close_connections([common.lease_link, common.links, *filter(None, [common.direct_link])])
+        await cleanup.hang_up([common.lease_link, common.links, *filter(None, [common.direct_link])])
         workers.fleet.close()
         self._reporting.close()
         common.lifeline.remove()
