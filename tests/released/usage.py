@@ -97,7 +97,8 @@ class Suite:
                     nodes += [
                         it for word in dict.fromkeys(used) for it in module.definitions.get(word, ()) if it not in nodes
                     ]
-                found[f"{path}::{name}"] = hashlib.sha256("".join(map(ast.dump, nodes)).encode()).hexdigest()
+                code = "".join(map(ast.dump, nodes)).replace(name, "", 1)  # a renamed test is the same test
+                found[f"{path}::{name}"] = hashlib.sha256(code.encode()).hexdigest()
         return found
 
     def tests_that_use(self, module: str, name: str) -> list[str]:

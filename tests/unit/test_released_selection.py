@@ -67,6 +67,7 @@ def test_a_test_keeps_its_fingerprint_unless_it_changes_or_something_of_its_file
     edited = FILE.replace("return Backoff()", "return Backoff(1)").replace("assert ENCRYPTED", "assert not ENCRYPTED")
 
     assert fingerprints(f"# moved\n{FILE}", "tests/new/test_other.py") == before
+    assert fingerprints(FILE.replace("test_constant", "test_renamed"))["test_renamed"] == before["test_constant"]
     assert {name for name, one in fingerprints(edited).items() if one != before[name]} == {
         "test_constant",
         "test_fixture",
