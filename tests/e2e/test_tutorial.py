@@ -1,4 +1,4 @@
-"""The tutorial works as it is printed, from an empty folder up to its part on Compose (deploy/test_tutorial.py)."""
+"""The tutorial works as it is printed, starting from an empty folder."""
 
 from pathlib import Path
 
@@ -21,7 +21,7 @@ def test_a_newcomer_builds_the_shop_and_sees_what_the_page_shows(tmp_path: Path)
     else:
         replaced["../pg-supervisor["] = f"{wheel()}["
         user.narrow_index(f"{wheel()}[embedded,dashboard]\npytest")
-    blocks, _ = tutorial.parts(replaced)
+    blocks = tutorial.read_blocks(replaced)
 
     with tutorial.Reader(user.directory, user.env) as reader:
         reader.follow(blocks[:1])
@@ -35,8 +35,9 @@ def test_a_newcomer_builds_the_shop_and_sees_what_the_page_shows(tmp_path: Path)
             for step in ("charge", "packed:4", "ship"):
                 assert f">{step}</th>" in steps
             orders = user.types("echo 'select item, parcel from orders order by id' | supervisor database --psql")
-            assert orders.stdout.split()[4:-2] == ["lamp", "|", "chair", "|", "table", "|", "PX-17"]
+            assert orders.stdout.split()[4:-2] == ["lamp", "|", "chair", "|", "table", "|", "PX-17", "sofa", "|"]
             log = reader.shell("first").text
             assert "job 2 " not in log, "the order that was rolled back has no job"
-            assert log.count("card charged") == 1
+            assert log.count("order 4: card charged") == 1
+            assert log.count("refunded") == 1
             reader.close()

@@ -19,8 +19,7 @@ from tests.support.service import ROOT
 from tests.support.terminal import CTRL_C, Terminal
 from tests.support.waiting import wait_until
 
-COMPOSE_PART: Final = "## Run it with Docker Compose"
-_KEEPS_RUNNING: Final = ("supervisor run", "supervisor dashboard", "docker compose logs --follow")
+_KEEPS_RUNNING: Final = ("supervisor run", "supervisor dashboard")
 _PROMPT: Final = re.compile(r"\[exit (\d+)\]")
 _TIME: Final = re.compile(r"\d\d:\d\d:\d\d|[\d.]+ ?m?s\b")
 # Without job control, all commands stay in the process group that `Terminal` ends.
@@ -33,17 +32,13 @@ class Block(NamedTuple):
     text: str
 
 
-def parts(replaced: Mapping[str, str]) -> tuple[list[Block], list[Block]]:
-    """The blocks before the part on Compose, and those of that part. *replaced* has words that a test must change."""
+def read_blocks(replaced: Mapping[str, str]) -> list[Block]:
+    """The code blocks of the page. *replaced* has words that a test must change."""
     page = (ROOT / "docs" / "tutorial.md").read_text(encoding="utf-8")
     for printed, used in replaced.items():
         assert printed in page, printed
         page = page.replace(printed, used)
-    local, compose = (
-        [Block(*found) for found in re.findall(r"^```(\w*) ?(.*)\n((?s:.*?))^```$", part, re.MULTILINE)]
-        for part in page.split(COMPOSE_PART)
-    )
-    return local, compose
+    return [Block(*found) for found in re.findall(r"^```(\w*) ?(.*)\n((?s:.*?))^```$", page, re.MULTILINE)]
 
 
 class Shell:
