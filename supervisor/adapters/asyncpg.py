@@ -59,7 +59,7 @@ class AsyncpgAdapter(AsyncAdapter):
         return self
 
     @property
-    def deaf(self) -> str | None:
+    def cannot_listen_reason(self) -> str | None:
         return IN_TRANSACTION if self.in_transaction else None
 
     async def fetch(self, statement: Statement) -> Rows:

@@ -79,7 +79,7 @@ class Adapter(ABC):
         """The adapter that receives notifications on this connection. None if the connection cannot receive any."""
 
     @property
-    def deaf(self) -> str | None:
+    def cannot_listen_reason(self) -> str | None:
         """The reason why this connection cannot LISTEN now, or None if it can."""
         return None
 

@@ -33,7 +33,7 @@ from supervisor.adapters.exactly_once import tolerates_mismatch
 from supervisor.adapters.operation import Statement, sqlstate
 from supervisor.adapters.transaction_state import in_transaction
 from supervisor.errors import InvalidJob, NotExactlyOnce
-from supervisor.patches.django_internals import allow_durable_in, connections_beside, never_closed
+from supervisor.patches.django_internals import allow_durable_in, never_closed, other_connections
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Rows
@@ -166,7 +166,7 @@ def _find_connection_to_same_database(conn: Any) -> Any:
     return None
 
 
-def in_a_transaction(execute: Callable[..., Any], *execute_args: Any) -> Any:
+def execute_in_transaction(execute: Callable[..., Any], *execute_args: Any) -> Any:
     """A Django execute wrapper that runs each statement in a transaction, so that the driver's `read_only` applies."""
     driver = execute_args[-1]["connection"].connection
     with driver.transaction() if driver.autocommit else nullcontext():
@@ -189,7 +189,7 @@ class OtherThreads:
         self._read_only_threads: set[threading.Thread] | None = None
         connection_created.connect(self._on_connection_created, weak=False)
         if len(self._earlier_threads) > 1:  # these threads may have connected already, and Django does not list them
-            for connection in connections_beside(self._wrapper):
+            for connection in other_connections(self._wrapper):
                 self._on_connection_created(connection)
         if hasattr(os, "register_at_fork"):
             os.register_at_fork(after_in_child=self._after_fork)
@@ -237,7 +237,7 @@ class OtherThreads:
 
 
 @contextmanager
-def around_runs(alias: str) -> Iterator[OtherThreads]:
+def guarded_atomic(alias: str) -> Iterator[OtherThreads]:
     """Open a Django transaction, during which other threads may only read through the ORM.
 
     Nested blocks may use `atomic(durable=True)`, as in Django's own tests.
@@ -256,8 +256,8 @@ def around_runs(alias: str) -> Iterator[OtherThreads]:
 
 @contextmanager
 def undone(alias: str) -> Iterator[None]:
-    """Like `around_runs`, but always roll back."""
-    with around_runs(alias):
+    """Like `guarded_atomic`, but always roll back."""
+    with guarded_atomic(alias):
         yield
         transaction.set_rollback(True, using=alias)
 

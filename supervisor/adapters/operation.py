@@ -24,7 +24,7 @@ from functools import cache
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 from supervisor.runtime import direct_hosts
-from supervisor.runtime.causes import kept_in, with_causes
+from supervisor.runtime.causes import cause_in_attribute, with_causes
 
 S = TypeVar("S")
 T = TypeVar("T")
@@ -175,7 +175,7 @@ def sqlstate(error: BaseException) -> str | None:
     return _driver_error(error)[0]
 
 
-def refusal(error: BaseException) -> str:
+def database_message(error: BaseException) -> str:
     """The first line of the database's message in *error*. Further lines may quote data, so they are left out."""
     cause = _driver_error(error)[1]
     return (str(cause).splitlines() or [type(cause).__name__])[0]
@@ -184,7 +184,7 @@ def refusal(error: BaseException) -> str:
 def _driver_error(error: BaseException) -> tuple[str | None, BaseException]:
     """The SQLSTATE and the driver's own error. Libraries wrap that error, some of them more than once."""
     innermost: tuple[str | None, BaseException] = (None, error)
-    for cause in with_causes(error, kept_in("orig"), depth=_MAX_CAUSES):
+    for cause in with_causes(error, cause_in_attribute("orig"), depth=_MAX_CAUSES):
         for name in ("sqlstate", "pgcode"):
             code = getattr(cause, name, None)
             if isinstance(code, str):

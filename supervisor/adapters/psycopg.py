@@ -69,12 +69,12 @@ def is_idle(conn: Connection[Any] | AsyncConnection[Any]) -> bool:
     return conn.pgconn.transaction_status == _IDLE
 
 
-def takes_statements(conn: Connection[Any] | AsyncConnection[Any]) -> bool:
+def accepts_statements(conn: Connection[Any] | AsyncConnection[Any]) -> bool:
     """Whether *conn* is open, and neither busy nor in a transaction that has failed."""
     return conn.pgconn.transaction_status in (_IDLE, pq.TransactionStatus.INTRANS)
 
 
-def own_session(conn: Connection[Any] | AsyncConnection[Any]) -> Statement:
+def is_direct_query_for(conn: Connection[Any] | AsyncConnection[Any]) -> Statement:
     """Return a query for whether *conn* is direct, with no pooler in between."""
     return is_direct_query(conn.info.backend_pid, conn.info.host, conn.info.port)
 
@@ -84,14 +84,14 @@ def address_of(conn: Connection[Any]) -> str:
     return make_conninfo(conn.info.dsn, password=conn.info.password or None)
 
 
-def raise_first(conn: Any, results: list[pq.abc.PGresult]) -> None:
+def raise_first_error(conn: Any, results: list[pq.abc.PGresult]) -> None:
     """Raise the first error among the *results* that *conn* has received."""
     for result in results:
         if result.status == pq.ExecStatus.FATAL_ERROR:
             raise error_from_result(result, encoding="utf-8" if conn.closed else conn.info.encoding)
 
 
-def noting(conn: Any, names: set[str], settings: dict[str, str]) -> Generator[Any, Any, None]:
+def read_missing_settings(conn: Any, names: set[str], settings: dict[str, str]) -> Generator[Any, Any, None]:
     """Read each of *names* that *settings* lacks from the server. The value is empty if unset, or if *conn* is busy."""
     session = conn.pgconn
     for name in names - settings.keys():
@@ -99,7 +99,7 @@ def noting(conn: Any, names: set[str], settings: dict[str, str]) -> Generator[An
         if session.transaction_status == pq.TransactionStatus.INTRANS and session.pipeline_status == _NO_PIPELINE:
             session.send_query_params(b"select current_setting($1, true)", [name.encode()])
             results = yield from execute(session)
-            raise_first(conn, results)
+            raise_first_error(conn, results)
             settings[name] = bytes(results[0].get_value(0, 0) or b"").decode(conn.info.encoding)
 
 
@@ -139,7 +139,7 @@ class _BasePsycopgAdapter(Adapter, Generic[C]):
         return self
 
     @property
-    def deaf(self) -> str | None:
+    def cannot_listen_reason(self) -> str | None:
         conn = self._conn
         if conn.closed:
             return "the connection is closed"
@@ -181,7 +181,7 @@ class PsycopgAdapter(_BasePsycopgAdapter[Connection[Any]], SyncAdapter):
             case Listen(channel):
                 self._was_autocommit = conn.autocommit
                 conn.autocommit = True
-                [(self._is_listening,)] = self.fetch(own_session(conn))
+                [(self._is_listening,)] = self.fetch(is_direct_query_for(conn))
                 if self._is_listening:
                     self.fetch(Statement(f'listen "{channel}"'))
                 return self._is_listening
@@ -230,7 +230,7 @@ class PsycopgAsyncAdapter(_BasePsycopgAdapter[AsyncConnection[Any]], AsyncAdapte
             case Listen(channel):
                 self._was_autocommit = conn.autocommit
                 await conn.set_autocommit(True)
-                [(self._is_listening,)] = await self.fetch(own_session(conn))
+                [(self._is_listening,)] = await self.fetch(is_direct_query_for(conn))
                 if self._is_listening:
                     await self.fetch(Statement(f'listen "{channel}"'))
                 return self._is_listening

@@ -64,7 +64,7 @@ class Psycopg2Adapter(SyncAdapter):
         return self
 
     @property
-    def deaf(self) -> str | None:
+    def cannot_listen_reason(self) -> str | None:
         return IN_TRANSACTION if in_transaction(self._conn) else None
 
     def fetch(self, statement: Statement) -> Rows:

@@ -22,7 +22,7 @@ from weakref import WeakKeyDictionary
 from psycopg import pq
 from psycopg.generators import execute
 
-from supervisor.adapters.psycopg import adapt, raise_first
+from supervisor.adapters.psycopg import adapt, raise_first_error
 from supervisor.model.steps import inside_step
 from supervisor.patches.sql_text import defines, text_of, writes
 from supervisor.patches.statement_hook import Sending, watched
@@ -149,7 +149,7 @@ class _WriteDetector:
     def _compare_counts(self, *, by_step: bool) -> Sending:
         self.conn.pgconn.send_query(_WRITE_COUNTS_QUERY)
         results = yield from execute(self.conn.pgconn)
-        raise_first(self.conn, results)
+        raise_first_error(self.conn, results)
         counts = bytes(results[0].get_value(0, 0) or b"")
         if self._counts_before not in (None, counts):
             self._on_write()

@@ -117,7 +117,7 @@ class Keeper:
         if process.ready(self._start_timeout_s):
             self._service_lock.note_ready()
             self._startup_finished.set()
-            if process.until_gone():
+            if process.wait_until_exited():
                 process.wait()
                 return True
         process.stop()

@@ -141,7 +141,7 @@ class AttachedProcess:
         self.stop()
         return "" if error is None else str(error)
 
-    def until_gone(self) -> bool:
+    def wait_until_exited(self) -> bool:
         """Wait until the service ends by itself. Returns False if the owner wants it to end."""
         while wait([self._pipe, self._stop_requests]):
             if self._stop_requests.poll():
@@ -158,7 +158,7 @@ class AttachedProcess:
             self._process.send_signal(signal.SIGTERM)
         return self.wait()
 
-    def hurry(self) -> None:
+    def cut_drain_short(self) -> None:
         """End the wait for running jobs, after `stop` was called."""
         self._process.send_signal(signal.SIGTERM)
 

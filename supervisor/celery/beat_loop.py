@@ -100,7 +100,7 @@ class BeatLoop:
         self._peer_leads = blocked_s > _BLOCKED_S and self._lease.is_with_peer()
         if blocked_s > _BLOCKED_S and not self._peer_leads:
             remedy = "check what the scheduler waits for, such as RedBeat's lock after a kill"
-            self._log_throttle.tell(
+            self._log_throttle.emit(
                 log.warning, "celery.beat_blocked", at=activity, for_s=round(blocked_s), remedy=remedy
             )
 
@@ -130,7 +130,7 @@ class BeatLoop:
         # A deploy that adds an entry must not fire an alert.
         self._peer_lacks_schedule = bool(peer_entries and missing) and missing == own_entries
         if missing:
-            self._log_throttle.tell(
+            self._log_throttle.emit(
                 log.warning, "celery.beat_lacks_entries", entries=sorted(missing)[:10], remedy=_RENAME_REMEDY
             )
 
@@ -194,6 +194,6 @@ class BeatLoop:
 
     def _record_failure(self, error: BaseException) -> None:
         self._failure = (type(error).__name__, time.monotonic())
-        self._log_throttle.tell(
+        self._log_throttle.emit(
             log.error, "celery.beat_failed", reason=repr(error), did="restarting beat", exc_info=error
         )

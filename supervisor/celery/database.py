@@ -25,7 +25,7 @@ from supervisor.celery.send_errors import as_kombu_errors
 from supervisor.celery.transactions import NamedConnection, adapter_of, has_failed
 from supervisor.db.configured_database import database
 from supervisor.db.connections.client_pool import ClientPool
-from supervisor.db.connections.dashboard_pool import stirs
+from supervisor.db.connections.dashboard_pool import has_pending_data
 from supervisor.db.statements import queue_schema
 from supervisor.errors import DatabaseUnavailable
 from supervisor.runtime import this_worker
@@ -121,7 +121,11 @@ def connection(*, for_task: bool = False) -> Iterator[Any]:
 def _connect(django_conn: Any) -> None:
     """Open Django's connection, or replace one that the server has closed. Outside of requests, nothing else does."""
     is_idle = django_conn.connection is not None and django_conn.autocommit
-    if is_idle and (django_conn.errors_occurred or stirs(django_conn.connection)) and not django_conn.is_usable():
+    if (
+        is_idle
+        and (django_conn.errors_occurred or has_pending_data(django_conn.connection))
+        and not django_conn.is_usable()
+    ):
         django_conn.close()
     try:
         django_conn.ensure_connection()

@@ -66,11 +66,11 @@ class _Lifecycle:
             _log_findings(app, settings, repeats_signals=self._repeats_signals)
             send(signals.worker_ready, sender=worker)
             close_all_connections()  # this thread now rests until the stop
-            companion.say_ready()
+            companion.announce_ready()
             companion.draining.wait()
             if not companion.orphaned:
                 send(signals.worker_shutting_down, sender=worker.hostname, sig="SIGTERM", how="Warm", exitcode=0)
-                companion.say_draining()
+                companion.announce_draining()
         companion.drained.wait()
         if not companion.orphaned:
             app.loader.shutdown_worker()

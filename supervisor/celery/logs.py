@@ -19,7 +19,7 @@ from celery.app.log import TaskFormatter
 from celery.utils.log import ColorFormatter
 
 from supervisor.celery import internals, removed_log_handlers
-from supervisor.runtime.application_log import adopt_too
+from supervisor.runtime.application_log import adopt_logger
 
 _SIGNALS: Final = (signals.setup_logging, signals.after_setup_logger, signals.after_setup_task_logger)
 
@@ -42,7 +42,7 @@ def set_up(app: Any, log_level: str) -> Iterator[None]:
         removed_log_handlers.remember()
     app.log.setup(level, colorize=False, hostname=internals.hostname())
     yield
-    adopt_too(task_logger)
+    adopt_logger(task_logger)
     for logger in (root, task_logger):
         for handler in list(logger.handlers):
             if type(handler) is logging.StreamHandler and handler.formatter not in earlier_formatters:

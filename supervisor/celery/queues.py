@@ -8,7 +8,7 @@ from typing import Final
 
 from supervisor.celery import database
 from supervisor.celery.transactions import adapter_of
-from supervisor.db.sending import ask_often, beside_claims
+from supervisor.db.sending import ask_prepared, retry_on_deadlock
 
 BATCH: Final = 1000
 _MAX_COUNTED_JOBS: Final = 100_000
@@ -39,7 +39,7 @@ def _scan_queue(queue: str, *, purge: bool, max_jobs: float) -> int:
 def _batch(queue: str, purge: bool, cursor: object) -> tuple[int, object]:
     """The number of tasks in the batch that follows the position *cursor*, and the next position."""
     statement = partial(
-        ask_often, database.schema(), "celery_backlog", queue=queue, purge=purge, cursor=cursor, most=BATCH
+        ask_prepared, database.schema(), "celery_backlog", queue=queue, purge=purge, cursor=cursor, most=BATCH
     )
-    [(tasks, cursor)] = database.run_with_retry(lambda conn: adapter_of(conn).run(beside_claims(statement)))
+    [(tasks, cursor)] = database.run_with_retry(lambda conn: adapter_of(conn).run(retry_on_deadlock(statement)))
     return int(tasks), cursor

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from supervisor.celery import database
 from supervisor.celery.transactions import adapter_of
-from supervisor.db.sending import array, ask_often
+from supervisor.db.sending import array, ask_prepared
 from supervisor.runtime.encryption import open_, seal
 
 if TYPE_CHECKING:
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 def execute_on(conn: object, name: str, **arguments: Any) -> Rows:
     """Send a statement of celery/queries.sql on *conn*."""
-    return adapter_of(conn).run(ask_often(database.schema(), name, **arguments))
+    return adapter_of(conn).run(ask_prepared(database.schema(), name, **arguments))
 
 
 def execute(name: str, **arguments: Any) -> Rows:

@@ -23,7 +23,7 @@ from typing import Annotated, Any, TypeVar
 import typer
 
 from supervisor.cli import plan
-from supervisor.cli.error_report import say, usage_error
+from supervisor.cli.error_report import print_notice, usage_error
 from supervisor.cli.job_commands import FORMS, CommandForm
 from supervisor.cli.matching_jobs import (
     carry_out,
@@ -151,19 +151,19 @@ def _run_command(form: CommandForm, jobs: Selection | list[int], run_options: Ru
         if run_options.dry_run and sys.stdout.isatty():  # scripts may parse the summary, so in a pipe it has no prefix
             output.console().print("a real run would report: ", style="yellow", end="")
         elif run_options.dry_run and answer.done + answer.asked:
-            say("nothing was changed; a real run would report:")
+            print_notice("nothing was changed; a real run would report:")
         form.print_result(output.console(), answer)
         if answer.left:
-            say(f"skipped: {_format_ids(answer.left)}: {job_command.why_left}")
+            print_notice(f"skipped: {_format_ids(answer.left)}: {job_command.why_left}")
         if ineligible_ids := sorted(set(missing).difference(form.refused_ids)):
-            say(
+            print_notice(
                 f"{job_command.unfit}{', or not in the plan' if unplanned_ids else ''}: "
                 f"{_format_ids(ineligible_ids)}{form.wrong_status_hint}"
             )
         if run_options.dry_run and answer.done + answer.asked:
-            say("DRY RUN: the lines above show what would happen. To do it, run the command without --dry-run")
+            print_notice("DRY RUN: the lines above show what would happen. To do it, run the command without --dry-run")
     if answer.added:
-        say(
+        print_notice(
             f"enqueued while the command ran, possibly as failure handlers: {_format_ids(answer.added)}: "
             f"{job_command.verb} again when they have finished"
         )

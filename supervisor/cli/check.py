@@ -119,7 +119,7 @@ def check(
     from supervisor.cli.common import load
     from supervisor.cli.each_database import EachDatabase, database_timeout_s
     from supervisor.db.configured_database import database
-    from supervisor.db.queries.preflight import Wanted
+    from supervisor.db.queries.preflight import JobSelection
     from supervisor.errors import SchemaMissing
     from supervisor.preflight import caller
     from supervisor.preflight.findings import LEVELS, RULES, Findings
@@ -134,7 +134,7 @@ def check(
         replay="strict" if strict else None,
     )
     semaphore = threading.Semaphore(_MAX_CONCURRENT_DATABASES)
-    job_filter = Wanted(queue or [], ignore_kind or [], dead)
+    job_filter = JobSelection(queue or [], ignore_kind or [], dead)
     notices = {True: _NETWORK_RETRY_NOTICE, False: _NETWORK_BLOCKED_NOTICE}
 
     def on_failed_import(is_repeated: bool) -> None:

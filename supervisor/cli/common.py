@@ -66,7 +66,7 @@ def connection(settings: Settings, *, dry_run: bool = False) -> Iterator[SyncCon
     Args:
         dry_run: Do all in one transaction, and roll it back at the end.
     """
-    from supervisor.cli.error_report import say
+    from supervisor.cli.error_report import print_notice
     from supervisor.db.queries import operator as operator_sql
 
     with (
@@ -84,7 +84,7 @@ def connection(settings: Settings, *, dry_run: bool = False) -> Iterator[SyncCon
             return
         with conn.transaction(force_rollback=True):
             yield conn
-        say("this was a dry run: nothing was changed")
+        print_notice("this was a dry run: nothing was changed")
 
 
 def serve(settings: Settings, *, migrate_first: bool = False, reload: bool = False) -> int:
@@ -148,7 +148,7 @@ def run_parent(settings: Settings, url: str, watch: Watch = nullcontext, *, syst
     return uvloop.run(run())
 
 
-before_leaving: Callbacks[[]] = Callbacks()
+before_exit: Callbacks[[]] = Callbacks()
 """Called by `exit_now`, which runs no exit function of Python."""
 
 
@@ -157,7 +157,7 @@ def exit_now(code: int) -> None:
     log.flush(stop_budget.LAST_LINES_S)
     sys.stdout.flush()
     sys.stderr.flush()
-    before_leaving()
+    before_exit()
     _remove_socket_directory()
     os._exit(code)
 

@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
-from supervisor.cli.error_report import say
+from supervisor.cli.error_report import print_notice
 from supervisor.cli.options import By, DryRun, JobId, Json, user_name
 
 
@@ -71,15 +71,15 @@ def correct(
         text += f": `supervisor jobs retry {job_id}` queues it again"
     output.console().print(text, style="green" if result.changed else "yellow")
     if result.kept_steps:
-        say(
+        print_notice(
             "these steps keep the results or signals that they recorded with the old arguments: "
             f"{', '.join(result.kept_steps)}. To repeat one, {'cancel the job, and ' * (result.status == 'queued')}"
             f"preview a retry with `supervisor jobs retry {job_id} --dry-run --from STEP`"
         )
     if is_new_queue:
-        say(f"the queue {queue!r} is not in use yet: check its name, and that a supervisor runs it")
+        print_notice(f"the queue {queue!r} is not in use yet: check its name, and that a supervisor runs it")
     if not result.checked:
-        say(
+        print_notice(
             "the arguments were not fully validated: set SUPERVISOR_HANDLERS so that this command can import the job's "
             "handler"
         )

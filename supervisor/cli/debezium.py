@@ -47,7 +47,7 @@ def debezium(
     a plain INSERT into the outbox table still publishes the event, but reports 0 rows.
     """
     from supervisor.cli.common import connection, load
-    from supervisor.cli.error_report import say, usage_error
+    from supervisor.cli.error_report import print_notice, usage_error
     from supervisor.model.new_event import HEADER_NAME, HEADER_NAME_RULE
     from supervisor.outbox.debezium import NAME, ROUTER_HEADER, configuration, default_name
     from supervisor.outbox.queries import debezium as debezium_sql
@@ -65,12 +65,12 @@ def debezium(
     if name is None:
         name = state.name if state and NAME.fullmatch(state.name) else default_name(server.database, settings.schema_)
     if server.wal_level != "logical":
-        say(
+        print_notice(
             f"wal_level is {server.wal_level}: run `alter system set wal_level = logical`, and restart the server. "
             "On RDS and Aurora, set rds.logical_replication to 1 in the parameter group instead"
         )
     if server.host.startswith(("/", "@")):
-        say("Debezium cannot use this Unix socket: check database.hostname and database.port")
+        print_notice("Debezium cannot use this Unix socket: check database.hostname and database.port")
         server = server._replace(host="localhost")
     script = debezium_sql.preparation(settings.schema_, name, server.database)
     config = configuration(server, settings.schema_, name, header or ())

@@ -94,7 +94,7 @@ def quit_interrupts(current_run: Callable[[], Run | None]) -> Iterator[None]:
                 run.stop_reason = "cancel"
 
     probe(debugger_quit.patch)
-    with debugger_quit.quitting_by(_RecordedQuit):
+    with debugger_quit.raising_on_quit(_RecordedQuit):
         yield
     if quits:
         raise quits[0]

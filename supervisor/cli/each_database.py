@@ -24,7 +24,7 @@ import typer
 
 from supervisor.cli import output
 from supervisor.cli.common import connection
-from supervisor.cli.error_report import exit_code, one_line, say
+from supervisor.cli.error_report import exit_code, one_line, print_notice
 from supervisor.db.connections.link import is_outage
 from supervisor.db.schema import naming
 from supervisor.errors import DatabaseUnavailable, SettingsInvalid, SupervisorError
@@ -70,7 +70,7 @@ class EachDatabase(Generic[T]):
         for name, outcome in self._outcomes():
             if isinstance(outcome, SupervisorError):
                 self.failures[name] = outcome
-                say(f"database {name}: {self._failure_reason(name)}")
+                print_notice(f"database {name}: {self._failure_reason(name)}")
             elif isinstance(outcome, Exception):
                 raise outcome
             else:
@@ -99,9 +99,11 @@ class EachDatabase(Generic[T]):
             return
         summary, names = f"{len(failed)} of {len(self.names)} databases", ", ".join(failed)
         if skip_down and self.results and all(map(self._is_down, failed)):
-            say(f"{summary} could not be reached, and were skipped: {names}. Repeat the command when they are back")
+            print_notice(
+                f"{summary} could not be reached, and were skipped: {names}. Repeat the command when they are back"
+            )
             return
-        say(f"{summary} failed: {names}")
+        print_notice(f"{summary} failed: {names}")
         raise typer.Exit(max(map(exit_code, self.failures.values())))
 
     def _is_down(self, name: str) -> bool:

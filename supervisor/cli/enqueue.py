@@ -60,8 +60,8 @@ def _parameter(name: str, option: Option) -> inspect.Parameter:
     if option.type.words:
         python_type = Literal[option.type.words]
     elif option.name in KEYS or option.type.sql == "text[]":
-        metavar = option.in_a_shell.rpartition("-")[2].upper()
-    option_info = typer.Option(option.in_a_shell, metavar=metavar, help=option.help)
+        metavar = option.cli_flag.rpartition("-")[2].upper()
+    option_info = typer.Option(option.cli_flag, metavar=metavar, help=option.help)
     annotation = cast(Any, Annotated)[python_type | None, option_info]
     default = "skip" if name == "on_conflict" else None
     return inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=annotation)
@@ -71,8 +71,8 @@ def _parse_option(option: Option, raw_value: Any) -> Any:
     """The value for NewJob of what was *raw_value* in the shell."""
     parse = _CLI_TYPES[option.type.sql][2]
     if parse is parse_header:
-        return dict(read_option(option.in_a_shell, text, parse) for text in raw_value)
-    return raw_value if parse is None else read_option(option.in_a_shell, raw_value, parse)
+        return dict(read_option(option.cli_flag, text, parse) for text in raw_value)
+    return raw_value if parse is None else read_option(option.cli_flag, raw_value, parse)
 
 
 def _with_options(command: Callable[..., None]) -> Callable[..., None]:

@@ -22,15 +22,15 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 
 from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.cli import output
-from supervisor.cli.error_report import CommandFailed, exit_code, one_line, say
+from supervisor.cli.error_report import CommandFailed, exit_code, one_line, print_notice
 from supervisor.cli.payload_file import PayloadFile, bad_line, read_payloads
 from supervisor.client import bulk_parts
-from supervisor.client.enqueueing import adding_part
+from supervisor.client.enqueueing import enqueue_part_operation
 from supervisor.db.queries import enqueue as enqueue_sql
 from supervisor.db.queries.kinds import declared
 from supervisor.db.queries.operator import StatementRefused, refusals
 from supervisor.errors import DatabaseUnavailable, InvalidJob
-from supervisor.model.keys import filled, unfilled, with_braces
+from supervisor.model.keys import filled, key_templates, unfilled
 from supervisor.model.new_job import NewJob, SimilarJobs
 
 if TYPE_CHECKING:
@@ -64,7 +64,7 @@ def enqueue_file(
             outcome = "The jobs were enqueued"
         jobs.print_result(as_json=as_json)
     except KeyboardInterrupt:
-        say(f"interrupted. {outcome}")
+        print_notice(f"interrupted. {outcome}")
         raise
     return served_kinds
 
@@ -108,9 +108,9 @@ class _Jobs:
 
         A key keeps braces that name no argument, so the jobs of such lines share it. That gets a warning.
         """
-        templates = with_braces(self._options)
+        templates = key_templates(self._options)
         arguments = self._options.get("arguments", {})
-        explicit_templates = with_braces(self._prototype.keys)
+        explicit_templates = key_templates(self._prototype.keys)
         missing_counts: Counter[tuple[str, str]] = Counter()
         first_lines: dict[tuple[str, str], int] = {}
         for position, line_number in enumerate(self._payloads.lines if templates else ()):
@@ -131,7 +131,7 @@ class _Jobs:
             suffix = f" (and {output.count(count - 1)} more)" if count > 1 else ""
             effect = "count as duplicates of each other" if option == "unique_key" else "share that key"
             location = f"line {first_lines[option, name]}{suffix}"
-            say(f"{location}: {name!r} is missing, so {option} keeps the text {{{name}}}. These jobs {effect}")
+            print_notice(f"{location}: {name!r} is missing, so {option} keeps the text {{{name}}}. These jobs {effect}")
 
     def send(self, conn: SyncConn, schema: str, progress: Callable[[int], None]) -> None:
         """Insert the jobs in the open transaction of *conn*, which must roll back if this raises."""
@@ -145,7 +145,7 @@ class _Jobs:
         for positions, reserved in plan.parts(sizes, enqueue_sql.PART_BYTES, self._on_conflict):
             with self._translate_errors(schema, positions):
                 results = adapter.run(
-                    adding_part(adapter, schema, self._jobs_at(positions), self._on_conflict, reserved)
+                    enqueue_part_operation(adapter, schema, self._jobs_at(positions), self._on_conflict, reserved)
                 )
             for position, result in zip(positions, results, strict=True):
                 self._ids[position], self._created[position] = result

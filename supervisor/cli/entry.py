@@ -47,8 +47,8 @@ def _run_with_head_start() -> None:
         with lasting_imports():
             import supervisor.parent.service  # noqa: F401
             from supervisor.cli import root, service
-            from supervisor.cli.common import before_leaving
-        before_leaving.add(head_start.cancel)
+            from supervisor.cli.common import before_exit
+        before_exit.add(head_start.cancel)
         app = root.new_app()
         app.command()(service.run)  # importing and building the other commands would delay the first job
         root.complete(app)

@@ -25,7 +25,7 @@ import typer
 from typer.core import TyperCommand, TyperGroup
 
 from supervisor.cli import help_page
-from supervisor.cli.error_report import say
+from supervisor.cli.error_report import print_notice
 from supervisor.cli.single_names import warn_of_lists
 from supervisor.errors import SettingsInvalid
 from supervisor.runtime.advice import redirected
@@ -49,7 +49,10 @@ class CommandWithEnvFile(TyperCommand):
 
     def invoke(self, ctx: Any) -> Any:
         """Read the files, then run the command."""
-        with _use_database(ctx.meta.get(_DATABASE_OPTION)), nullcontext() if _is_service(ctx) else redirected(say):
+        with (
+            _use_database(ctx.meta.get(_DATABASE_OPTION)),
+            nullcontext() if _is_service(ctx) else redirected(print_notice),
+        ):
             _load_into_environment(ctx.meta.get(OPTION, ()))
             warn_of_lists(ctx)
             return super().invoke(ctx)

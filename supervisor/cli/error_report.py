@@ -88,7 +88,7 @@ def one_line(error: SupervisorError) -> str:
 
 def report(error: SupervisorError) -> int:
     """Print *error* on stderr and return its exit code."""
-    say(one_line(error))
+    print_notice(one_line(error))
     return exit_code(error)
 
 
@@ -97,11 +97,11 @@ def report_fault() -> int:
     if unsupported := driver_support.of_import(sys.exception()):
         return report(unsupported)
     sys.stderr.write(mask(traceback.format_exc()))
-    say("this is a bug in the program: please report it with the lines above")
+    print_notice("this is a bug in the program: please report it with the lines above")
     return exit_codes.SOFTWARE
 
 
-def say(line: str) -> None:
+def print_notice(line: str) -> None:
     """Print a line on stderr that starts with the program's name."""
     sys.stderr.write(f"supervisor: {clean(line)}\n")
     sys.stderr.flush()

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from supervisor.cli import trial
-from supervisor.cli.error_report import read_option, say, usage_error
+from supervisor.cli.error_report import print_notice, read_option, usage_error
 from supervisor.cli.matching_jobs import NOT_PERMITTED, carry_out
 from supervisor.cli.selection import parse_duration
 from supervisor.cli.trial import MAX_REHEARSED, read_share
@@ -245,18 +245,20 @@ class _RetryForm(CommandForm):
     def print_result(self, out: Console, answer: Answer) -> None:
         super().print_result(out, answer)
         for job_id in self.refused_ids:
-            say(f"job {job_id} has committed its transaction, and a retry would repeat it: do its other steps by hand")
+            print_notice(
+                f"job {job_id} has committed its transaction, and a retry would repeat it: do its other steps by hand"
+            )
         if answer.done and self._new_keys:
-            say("the repeated steps get new idempotency keys, so external services will do the work again")
+            print_notice("the repeated steps get new idempotency keys, so external services will do the work again")
         elif answer.done and self._repeats_steps:
-            say(self._idempotency_notice())
+            print_notice(self._idempotency_notice())
         if (
             answer.done
             and self._compensating
             and not self._new_keys
             and (self._repeats_steps or self._repeated_steps(answer))
         ):
-            say(retry_preview.COMPENSATING)
+            print_notice(retry_preview.COMPENSATING)
         for job_id, obstacles in self._obstacles.items():
             if answer.done and job_id not in answer.left:
                 self._print_obstacles(job_id, obstacles)
@@ -280,20 +282,20 @@ class _RetryForm(CommandForm):
 
     def _print_obstacles(self, job_id: int, obstacles: retry_preview.Obstacles) -> None:
         if obstacles.blocked_by is not None:
-            say(
+            print_notice(
                 f"job {job_id} cannot start until its compensation job, job {obstacles.blocked_by}, has "
                 f"succeeded, but that job is dead or cancelled. Fix the cause, then run "
                 f"`supervisor jobs retry {obstacles.blocked_by}`. That compensates the remaining steps, and "
                 f"job {job_id} then runs them again"
             )
         if obstacles.unanswered is not None and not self._repeats_steps:
-            say(
+            print_notice(
                 f"job {job_id} will stop again at a step whose result could not be stored. Supply that result with "
                 f"`supervisor jobs answer {job_id} {quoted(clean(obstacles.unanswered))} --value JSON`"
             )
         if obstacles.handled and not self._repeats_steps:
             verb = "may" if self._steps.get(job_id) or obstacles.blocked_by else "will"  # compensated steps run again
-            say(
+            print_notice(
                 f"job {job_id} caught a step's error and then failed. A plain retry replays that error, so it {verb} "
                 "fail the same way unless you have changed the code. To run the step again, retry the dead job with "
                 f"--from. Preview that with `supervisor jobs retry {job_id} --dry-run --from STEP`"
@@ -363,7 +365,7 @@ class _RescheduleForm(CommandForm):
         out.print(f"{count(len(moved_jobs))} rescheduled{due}", style="green")
         if asleep := sum(moved.waited_for == "sleep" for moved in moved_jobs):
             out.print(f"{count(asleep)} of them sleeping until that time")
-        if waiting := sum(moved.waits_on for moved in moved_jobs):
+        if waiting := sum(moved.may_keep_waiting for moved in moved_jobs):
             out.print(f"{count(waiting)} of them still waiting for a signal, a message, child jobs or a dependency")
 
 

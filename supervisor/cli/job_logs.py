@@ -40,10 +40,10 @@ def logs(
     from supervisor.cli import output
     from supervisor.cli.jobs import no_such_job
     from supervisor.db.queries import operator as operator_sql
-    from supervisor.features.job_logs.queries import MOST_RUNS, job_logs
+    from supervisor.features.job_logs.queries import MAX_LOGGED_RUNS, job_logs
 
     with db.connect() as conn:
-        run_logs = job_logs(conn, db.schema, job_id, decrypt=decrypt)[-(runs or MOST_RUNS) :]
+        run_logs = job_logs(conn, db.schema, job_id, decrypt=decrypt)[-(runs or MAX_LOGGED_RUNS) :]
         if not run_logs and operator_sql.show_job(conn, db.schema, job_id, most=0) is None:
             raise no_such_job(job_id, db)
     if as_json:
@@ -53,8 +53,8 @@ def logs(
     out = output.console()
     if not run_logs:
         out.print(f"no lines: job {job_id} has logged none within SUPERVISOR_KEEP_LOG_DAYS", style="dim")
-    elif len(run_logs) == MOST_RUNS:
-        out.print(f"only the last {MOST_RUNS} runs with log lines are kept", style="dim")
+    elif len(run_logs) == MAX_LOGGED_RUNS:
+        out.print(f"only the last {MAX_LOGGED_RUNS} runs with log lines are kept", style="dim")
     for run in run_logs:
         _show(out, run)
 

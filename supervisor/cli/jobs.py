@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from supervisor.control.handler_steps import HandlerStep
     from supervisor.db.queries.gates import JobGate
     from supervisor.db.queries.messages import Mailbox
-    from supervisor.db.queries.set_aside import ItemAside
+    from supervisor.db.queries.set_aside import SetAsideItem
     from supervisor.model.forecast import Forecast
 
 
@@ -240,7 +240,7 @@ def _show(
     gate: JobGate | None,
     steps: list[HandlerStep],
     forecast: Forecast | None,
-    set_aside: list[ItemAside],
+    set_aside: list[SetAsideItem],
     follow_up_label: str,
 ) -> None:
     from rich.table import Table
@@ -249,7 +249,7 @@ def _show(
     from supervisor.cli import output
     from supervisor.control.story import status_word, time_of
     from supervisor.features.forecast.estimate import words
-    from supervisor.runtime.tracebacks import shorten_traceback, with_whole_errors
+    from supervisor.runtime.tracebacks import shorten_traceback, with_full_errors
 
     grid = Table.grid(padding=(0, 2))
     grid.add_column(style="dim", no_wrap=True)
@@ -338,7 +338,7 @@ def _show(
             if step.asks:
                 out.print(Text(f"to resolve step {step.name}, run one of:", style="bold"))
                 out.print(Text(_answer_commands(row["id"], step)), soft_wrap=True)
-    errors = with_whole_errors(row["errors"] or [], row["last_error"])
+    errors = with_full_errors(row["errors"] or [], row["last_error"])
     if errors:
         table = output.table("Errors, oldest first", ("at", "event", "attempt", "error"), fold=("error",))
         for error in errors:

@@ -40,7 +40,7 @@ def list_(db: DatabaseOptions, as_json: Json = False) -> None:
     with db.connect() as conn:
         stores = {key: dict[str, int]() for key in (ring.ids if ring else ())}
         rows_by_key = _group_by_key(keys_sql.usage(conn, db.schema))
-        services = keys_sql.of_services(conn, db.schema)
+        services = keys_sql.keys_by_supervisor(conn, db.schema)
     unencrypted = rows_by_key.pop(None, {})
     stores |= {key: row_counts for key, row_counts in rows_by_key.items() if key is not None}
     if as_json:
@@ -89,7 +89,7 @@ def reencrypt(db: DatabaseOptions, as_json: Json = False) -> None:
     primary_key_id = ring.ids[0]
     changed = Counter[str]()
     with db.connect() as conn:
-        _check_services(keys_sql.of_services(conn, db.schema), primary_key_id)
+        _check_services(keys_sql.keys_by_supervisor(conn, db.schema), primary_key_id)
         for pass_number in range(_MAX_PASSES + 1):
             remaining = [
                 key_usage
@@ -101,7 +101,7 @@ def reencrypt(db: DatabaseOptions, as_json: Json = False) -> None:
                 break
             old_key_ids = {str(key_usage.key_id) for key_usage in readable}
             for store in sorted({key_usage.store for key_usage in readable}):
-                changed[store] += keys_sql.encrypt_anew(conn, db.schema, store, ring, old_key_ids)
+                changed[store] += keys_sql.reencrypt_store(conn, db.schema, store, ring, old_key_ids)
     summary = f"{output.count(changed.total())} rows were re-encrypted with key {primary_key_id}"
     if remaining:
         raise CommandFailed(f"{summary}, but other keys are still needed. {_explain_remaining(remaining, ring)}")

@@ -24,7 +24,7 @@ import typer
 from supervisor.adapters.operation import sqlstate
 from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.cli import plan
-from supervisor.cli.error_report import CommandFailed, say
+from supervisor.cli.error_report import CommandFailed, print_notice
 from supervisor.control import consequences, paging
 from supervisor.control.job_commands import RetryJobs
 from supervisor.runtime import exit_codes
@@ -68,16 +68,18 @@ def print_consequences(
         except Exception as error:
             if sqlstate(error) != NOT_PERMITTED:  # the command itself needs no right on a table
                 raise
-            say("this role may not read steps, so the steps that are compensated or run again are not listed")
+            print_notice("this role may not read steps, so the steps that are compensated or run again are not listed")
             return consequences.Preview([])
     for line in format_lines(preview):
-        say(clean(line))
+        print_notice(clean(line))
     if preview.undecided:
-        say("to choose, run `supervisor jobs retry` with --dependent keep or --dependent repeat (and --dry-run first)")
+        print_notice(
+            "to choose, run `supervisor jobs retry` with --dependent keep or --dependent repeat (and --dry-run first)"
+        )
     if any(line.effect == "orphan" for line in preview.found):
-        say("`supervisor jobs retry --skip-orphans` leaves out the child jobs of compensated workflows")
+        print_notice("`supervisor jobs retry --skip-orphans` leaves out the child jobs of compensated workflows")
     if redelivery := next((line for line in preview.found if line.effect.endswith("message_again")), None):
-        say(f"if a message is wrong, find and discard it with `supervisor jobs discard {redelivery.first}`")
+        print_notice(f"if a message is wrong, find and discard it with `supervisor jobs discard {redelivery.first}`")
     return preview
 
 
@@ -159,7 +161,9 @@ def carry_out(
             except BaseException:
                 progress.stop()
                 if changed_count:
-                    say(f"interrupted after {counted(changed_count, 'job, which stays', 'jobs, which stay')} changed")
+                    print_notice(
+                        f"interrupted after {counted(changed_count, 'job, which stays', 'jobs, which stay')} changed"
+                    )
                 raise
 
 
@@ -180,23 +184,23 @@ def _print_skipped(
         )
 
     if selection.no_follow_ups and (skipped := extra_matches(replace(selection, no_follow_ups=False))) > 0:
-        say(
+        print_notice(
             f"skipping {count(skipped)} failure handler jobs (when_dead handlers and their child jobs), which may be "
             "compensations: to include them, select them with --kind"
         )
     if selection.no_rejected and (skipped := extra_matches(replace(selection, no_rejected=False))) > 0:
-        say(
+        print_notice(
             f"skipping {counted(skipped, 'job that was', 'jobs that were')} rejected on purpose (Reject): "
             "to retry one, give its id"
         )
     if selection.no_replaced and (skipped := extra_matches(replace(selection, no_replaced=False))) > 0:
-        say(
+        print_notice(
             f"skipping {counted(skipped, 'child job that was', 'child jobs that were')} replaced: "
             "to retry one, give its id"
         )
     only_scheduled = "scheduled" in selection.statuses and {"waiting", "queued"}.isdisjoint(selection.statuses)
     if only_scheduled and (skipped := extra_matches(replace(selection, statuses=(*selection.statuses, "waiting")))) > 0:
-        say(
+        print_notice(
             f"skipping {count(skipped)} waiting jobs, such as those that sleep in a step: to include them, use "
             "--status scheduled,waiting"
         )

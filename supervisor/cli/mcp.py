@@ -181,7 +181,7 @@ class ToolRunner:
         """Carry out a call, and return its answer."""
         from pydantic import ValidationError
 
-        from supervisor.cli.mcp_answers import fitted
+        from supervisor.cli.mcp_answers import to_limited_json
 
         confirm_code = arguments.get("confirm") if tool.changes else None
         try:
@@ -226,7 +226,7 @@ class ToolRunner:
             document = {"would_be": document, "changed": False, "confirm": code}
         if output.messages:
             document = {**document, "said": output.messages}
-        return ToolAnswer(fitted(document, _MAX_ANSWER_CHARS))
+        return ToolAnswer(to_limited_json(document, _MAX_ANSWER_CHARS))
 
     def _remember_dry_run(self, code: str, args: list[str]) -> None:
         now = time.monotonic()

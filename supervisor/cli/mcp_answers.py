@@ -18,7 +18,7 @@ _TRUNCATION_LIMITS: Final = ((4000, 100), (1000, 50), (300, 20), (100, 10), (40,
 """The longest text and the longest list, from the mildest cut to the hardest."""
 
 
-def fitted(document: Mapping[str, Any], max_chars: int) -> str:
+def to_limited_json(document: Mapping[str, Any], max_chars: int) -> str:
     """*document* as JSON of at most *max_chars* characters."""
     document = _shorten_tracebacks(document)
     text = _to_json(document)

@@ -118,7 +118,7 @@ def migrate(
                     role_prefix=prefix,
                     database_name=db_settings.database_name,
                     as_release=release,
-                    say=lambda text: error_report.say(output.clean(text)),
+                    say=lambda text: error_report.print_notice(output.clean(text)),
                 )
             except SchemaTooNew as too_new:
                 if not keep_newer:

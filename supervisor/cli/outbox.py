@@ -158,7 +158,7 @@ def _change_parked_events(
     as_json: bool,
 ) -> None:
     from supervisor.cli import output, plan
-    from supervisor.cli.error_report import say, usage_error
+    from supervisor.cli.error_report import print_notice, usage_error
     from supervisor.db.queries.operator import refusals
     from supervisor.outbox.queries import operator as outbox_sql
 
@@ -196,7 +196,7 @@ def _change_parked_events(
             f"{output.count(len(changed_ids))} {past_tense}", style="green" if changed_ids else "yellow"
         )
         if missing:
-            say(f"not parked: {', '.join(map(str, missing[:10]))}{' and more' if len(missing) > 10 else ''}")
+            print_notice(f"not parked: {', '.join(map(str, missing[:10]))}{' and more' if len(missing) > 10 else ''}")
     if missing:
         raise typer.Exit(exit_codes.FAILED)
 

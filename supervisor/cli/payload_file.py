@@ -16,7 +16,7 @@ from itertools import chain
 from tempfile import TemporaryFile
 from typing import IO, Final
 
-from supervisor.cli.error_report import CommandFailed, say, usage_error
+from supervisor.cli.error_report import CommandFailed, print_notice, usage_error
 from supervisor.errors import InvalidJob
 from supervisor.model.payload import MAX_PAYLOAD_BYTES, NOT_AN_OBJECT, JsonText, check_json, syntax_problem
 
@@ -82,7 +82,9 @@ class PayloadFile:
             self._can_write = False
             if self._file is not None:
                 self._file.truncate(self._file_size)
-            say(f"cannot write a temporary file ({error.strerror}), so the lines stay in memory. TMPDIR sets its place")
+            print_notice(
+                f"cannot write a temporary file ({error.strerror}), so the lines stay in memory. TMPDIR sets its place"
+            )
         else:
             self._file_size += written
             self._buffer.clear()

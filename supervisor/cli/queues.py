@@ -194,7 +194,7 @@ def _run_and_report(
     unchanged_text: str,
 ) -> None:
     from supervisor.cli import output
-    from supervisor.cli.error_report import say
+    from supervisor.cli.error_report import print_notice
     from supervisor.features.queue_limits import queries as queues_sql
 
     with db.connect(dry_run=dry_run) as conn:
@@ -207,12 +207,12 @@ def _run_and_report(
         text = f"queue {output.clean(queue)} {changed_text if changed else unchanged_text}"
         output.console().print(text, style="green" if changed else "yellow", markup=False)
     if not is_known:
-        say(f"no job of queue {output.clean(queue)!r} is known yet: is the name right?")
+        print_notice(f"no job of queue {output.clean(queue)!r} is known yet: is the name right?")
 
 
 def _count_running_jobs(conn: SyncConn, schema: str, queue: str) -> None:
     """Count the running jobs for a new max_running. A supervisor may count at the same time, or finish the count."""
-    from supervisor.cli.error_report import say
+    from supervisor.cli.error_report import print_notice
     from supervisor.features.queue_limits import queries as queues_sql
 
     deadline = time.monotonic() + _COUNT_TIMEOUT_S
@@ -221,7 +221,9 @@ def _count_running_jobs(conn: SyncConn, schema: str, queue: str) -> None:
             counting = queues_sql.Counting(stored)
             while counting.try_step(conn, schema) is None:
                 if time.monotonic() > deadline:
-                    say("the running jobs are not counted yet: claims begin when a supervisor has counted them")
+                    print_notice(
+                        "the running jobs are not counted yet: claims begin when a supervisor has counted them"
+                    )
                     return
                 time.sleep(0 if counting.reading else _COUNT_RETRY_S)
 

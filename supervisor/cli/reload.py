@@ -56,7 +56,9 @@ def run_reloading(settings: Settings, database_url: str) -> int:
         event_writer.send_bytes(_STOP)
 
     previous_handlers = [(signum, signal.signal(signum, stop)) for signum in _SIGNALS]
-    threading.Thread(target=_watch, args=(places(settings.modules), event_writer), name="files", daemon=True).start()
+    threading.Thread(
+        target=_watch, args=(watched_roots(settings.modules), event_writer), name="files", daemon=True
+    ).start()
     try:
         return service.run()
     finally:
@@ -89,7 +91,7 @@ class _Service:
         ready = False
         while True:
             ready = ready or process.ready(None)
-            if ready and process.until_gone():
+            if ready and process.wait_until_exited():
                 return process.wait()
             match self._next_event():
                 case _Event.STOP:
@@ -113,16 +115,16 @@ class _Service:
     def _stop_process(self, process: AttachedProcess) -> int:
         """Stop *process*. Another signal ends its wait for running jobs."""
 
-        def hurry() -> None:
+        def cut_drain_short() -> None:
             while self._events.recv_bytes() != _STOP:
                 pass
-            process.hurry()
+            process.cut_drain_short()
 
-        threading.Thread(target=hurry, name="hurry", daemon=True).start()
+        threading.Thread(target=cut_drain_short, name="hurry", daemon=True).start()
         return process.stop()
 
 
-def places(modules: tuple[str, ...]) -> list[Path]:
+def watched_roots(modules: tuple[str, ...]) -> list[Path]:
     """The directories and files to watch: the current directory, and where the handlers are."""
     roots = {Path.cwd()}
     for module in modules:
@@ -134,10 +136,10 @@ def places(modules: tuple[str, ...]) -> list[Path]:
 
 
 def _watch(roots: list[Path], event_writer: Any) -> None:
-    previous = dict(sources(roots))
+    previous = dict(source_files(roots))
     while True:
         started_at = time.monotonic()
-        current = dict(sources(roots))
+        current = dict(source_files(roots))
         if current != previous:
             names = sorted({path for path, _ in set(current.items()) ^ set(previous.items())})
             suffix = f" and {len(names) - _MAX_NAMES_SHOWN} more" if len(names) > _MAX_NAMES_SHOWN else ""
@@ -146,7 +148,7 @@ def _watch(roots: list[Path], event_writer: Any) -> None:
         time.sleep(max(_SCAN_INTERVAL_S, _SLEEP_TO_SCAN_RATIO * (time.monotonic() - started_at)))
 
 
-def sources(roots: list[Path]) -> Iterator[tuple[str, tuple[int, int]]]:
+def source_files(roots: list[Path]) -> Iterator[tuple[str, tuple[int, int]]]:
     """Each Python file, with what changes when it is written. Hidden directories and environments are left out."""
     for root in roots:
         if root.is_file():

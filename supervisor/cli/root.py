@@ -17,7 +17,7 @@ from typing import Annotated, Any
 import typer
 
 from supervisor.cli.env_files import CommandWithEnvFile, GroupWithEnvFile
-from supervisor.cli.error_report import report, report_fault, say
+from supervisor.cli.error_report import print_notice, report, report_fault
 from supervisor.errors import SupervisorError
 from supervisor.runtime import exit_codes
 from supervisor.runtime.platform.this_process import open_standard_streams
@@ -125,10 +125,10 @@ def run(app: typer.Typer, args: Sequence[str] | None, program: str) -> int:
             return exit_codes.USAGE
         command = getattr(getattr(error, "ctx", None), "command_path", program)
         text = " ".join(error.format_message().replace("Value error, ", "").split())
-        say(f"{mask(text)} (see `{command} --help`)")
+        print_notice(f"{mask(text)} (see `{command} --help`)")
         return exit_codes.USAGE
     except typer.Abort:
-        say("nothing was done")
+        print_notice("nothing was done")
         return exit_codes.FAILED
     except KeyboardInterrupt:
         return exit_codes.INTERRUPTED

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
-from supervisor.cli.error_report import read_option, say, usage_error
+from supervisor.cli.error_report import print_notice, read_option, usage_error
 from supervisor.cli.options import By, DryRun, Json, user_name
 from supervisor.features.cron.pitfalls import warn_of_schedule
 from supervisor.model.cron import read_timing
@@ -295,7 +295,7 @@ def _run_and_report(
             changed = command(conn, db.schema) is not False
         current = _read_schedule(conn, db.schema, name)
     for warning in dict.fromkeys(str(warning.message) for warning in caught):
-        say(warning)
+        print_notice(warning)
     if current and current.problem is None:  # the command may have set only the interval or only the time zone
         warn_of_schedule(name, None, current.cron, current.tz)
     if current:

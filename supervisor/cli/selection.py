@@ -14,7 +14,7 @@ from typing import Annotated, Any
 
 import typer
 
-from supervisor.cli.error_report import read_option, say, usage_error
+from supervisor.cli.error_report import print_notice, read_option, usage_error
 from supervisor.control.selection import CONDITIONS, STATUSES, Selection, from_texts, status_words
 from supervisor.errors import InvalidJob
 from supervisor.model.options import OPTIONS
@@ -22,7 +22,7 @@ from supervisor.model.options import OPTIONS
 
 def option_of(name: str) -> str:
     """The option for the condition *name*. One that `supervisor enqueue` has too is typed as it is there."""
-    return OPTIONS[name].in_a_shell if name in OPTIONS else "--" + name.replace("_", "-")
+    return OPTIONS[name].cli_flag if name in OPTIONS else "--" + name.replace("_", "-")
 
 
 def filter_options(statuses: tuple[str, ...]) -> Iterator[Parameter]:
@@ -59,7 +59,7 @@ def selection_from_options(
             problem = f"is given {len(values)} times, but takes one value"
             if strict:
                 raise usage_error(option_of(name), f"{problem}: run the command once for each")
-            say(f"{option_of(name)} {problem}: only the last one counts")
+            print_notice(f"{option_of(name)} {problem}: only the last one counts")
     if strict and any("," in tag for tag in texts.get("tags", ())):
         raise usage_error(
             "--tag", "takes no comma: repeat --tag for jobs that have all tags, or run the command once for each tag"
@@ -67,7 +67,7 @@ def selection_from_options(
     with as_usage_error():
         selection = select(from_texts(texts))
     if len(tags := selection.conditions.get("tags", ())) > 1:
-        say(f"only jobs that have all {len(tags)} tags match: {' and '.join(tags)}")
+        print_notice(f"only jobs that have all {len(tags)} tags match: {' and '.join(tags)}")
     return selection
 
 

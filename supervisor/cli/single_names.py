@@ -6,7 +6,7 @@ Names may contain commas and spaces, so the command still uses the text as one n
 import re
 from typing import Any, Final
 
-from supervisor.cli.error_report import say
+from supervisor.cli.error_report import print_notice
 
 _SINGLE_NAME_PARAMETERS: Final = ("queue", "kind", "ignore_kind", "need", "remove")
 _LIST_PATTERN: Final = re.compile(r"[\w.:-]+(?:(?: *[,;|] *| +)[\w.:-]+)+")
@@ -21,4 +21,4 @@ def warn_of_lists(ctx: Any) -> None:
         for value in parsed if isinstance(parsed, list | tuple) else [parsed]:
             if isinstance(value, str) and _LIST_PATTERN.fullmatch(value):
                 option = parameter.opts[0] if parameter.opts[0].startswith("-") else parameter.name.upper()
-                say(f"{option} takes one name, so {value!r} is not read as a list")
+                print_notice(f"{option} takes one name, so {value!r} is not read as a list")

@@ -31,7 +31,7 @@ def slots(
     that is higher. If SUPERVISOR_PREFETCH is not set, it counts as 400.
     """
     from supervisor.cli import output
-    from supervisor.cli.error_report import CommandFailed, say, usage_error
+    from supervisor.cli.error_report import CommandFailed, print_notice, usage_error
     from supervisor.db.queries import status as status_sql
 
     if count is not None and reset:
@@ -66,7 +66,7 @@ def slots(
             )
             output.console().print(text, markup=False)
     if unconfirmed:
-        say(
+        print_notice(
             f"{', '.join(map(output.clean, unconfirmed))} has not responded yet, or runs a release that does "
             "not support this command"
         )

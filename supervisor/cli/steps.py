@@ -10,7 +10,7 @@ from typing import Annotated
 import typer
 
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
-from supervisor.cli.error_report import say, usage_error
+from supervisor.cli.error_report import print_notice, usage_error
 from supervisor.cli.options import JobId, Json
 from supervisor.runtime import exit_codes
 
@@ -40,9 +40,9 @@ def signal(
     elif changed:
         output.console().print("removed" if remove else "sent", style="green")
     elif remove:
-        say(f"there is no signal {name!r}: nothing was changed")
+        print_notice(f"there is no signal {name!r}: nothing was changed")
     else:
-        say(f"signal {name!r} was already sent, and keeps its first value: nothing was changed")
+        print_notice(f"signal {name!r} was already sent, and keeps its first value: nothing was changed")
     if not changed:
         raise typer.Exit(exit_codes.FAILED)
 
@@ -110,7 +110,7 @@ def hand_on(
     elif moved:
         output.console().print(f"{moved} moved to job {to}", style="green")
     else:
-        say(f"job {job_id} has no unreceived messages: nothing was changed")
+        print_notice(f"job {job_id} has no unreceived messages: nothing was changed")
     if not moved:
         raise typer.Exit(exit_codes.FAILED)
 
@@ -139,25 +139,25 @@ def discard(
         if as_json:
             output.print_json({"id": job_id, "messages": [row._asdict() for row in rows]})
             return
-        table = output.table("Messages", messages_sql.Listed._fields, right=("message",))
+        table = output.table("Messages", messages_sql.ListedMessage._fields, right=("message",))
         for row in rows:
             table.add_row(*(output.cell(str(field)) for field in row))
         output.console().print(table if rows else f"job {job_id} has no messages")
-        say(f"nothing was changed: to discard a message, run `supervisor jobs discard {job_id} MESSAGE`")
+        print_notice(f"nothing was changed: to discard a message, run `supervisor jobs discard {job_id} MESSAGE`")
         return
     with db.connect() as conn:
         outcome, step = messages_sql.discard(conn, db.schema, job_id, message)
     if as_json:
         output.print_json({"id": job_id, "message": message, "discarded": outcome == "discarded", "recorded_in": step})
     if outcome != "discarded":
-        say(
+        print_notice(
             f"job {job_id} {'is running' if outcome == 'running' else f'has no message {message}'}: nothing was changed"
         )
         raise typer.Exit(exit_codes.FAILED)
     if not as_json:
         output.console().print("discarded", style="green")
     if step is not None:
-        say(
+        print_notice(
             "the job has begun other steps since, so it replays the recorded value until that step is repeated. Once "
             f"the job is dead or cancelled, preview that with: {preview_retry(job_id, step)}"
         )
@@ -206,7 +206,7 @@ def answer(
         output.console().print(f"job {job_id} queued again", style="green")
     if row is not None:
         reason = "has committed its transaction" if row["reason"] == "committed" else f"is {row['status']}, not dead"
-        say(f"job {job_id} {reason}: nothing was changed")
+        print_notice(f"job {job_id} {reason}: nothing was changed")
         raise typer.Exit(exit_codes.FAILED)
 
 

@@ -17,13 +17,13 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from supervisor.cli.error_report import CommandFailed, say, usage_error
+from supervisor.cli.error_report import CommandFailed, print_notice, usage_error
 from supervisor.cli.options import DatabaseUrl, Json, Schema
 from supervisor.runtime import exit_codes
 
 if TYPE_CHECKING:
     from supervisor.adapters.django import OtherThreads
-    from supervisor.inline.foreground import Foreground, Tried
+    from supervisor.inline.foreground import Foreground, TryResult
     from supervisor.model.handler import Handler
     from supervisor.settings import Settings
 
@@ -188,7 +188,7 @@ def _run(
     commit: bool,
     skip_waits: bool,
     post_mortem: bool,
-) -> tuple[Tried, str | None]:
+) -> tuple[TryResult, str | None]:
     """How the job has ended, and the error of an on_commit function if one has failed after the commit."""
     from supervisor.cli import debugging
     from supervisor.cli.common import connection
@@ -225,7 +225,7 @@ def _run(
     return trial, None
 
 
-def _run_in_foreground(foreground: Foreground, handler: Handler[...], payload: str) -> Tried:
+def _run_in_foreground(foreground: Foreground, handler: Handler[...], payload: str) -> TryResult:
     """Run the job, and report what keeps it from ending."""
     from supervisor.cli import debugging
     from supervisor.inline.foreground import TransactionEnded
@@ -254,16 +254,16 @@ def _transaction(conn: Any) -> Iterator[tuple[Any, OtherThreads | None]]:
         from supervisor.adapters import django
 
         if (wrapper := django.connected_like(conn)) is not None:
-            with django.around_runs(wrapper.alias) as threads:
+            with django.guarded_atomic(wrapper.alias) as threads:
                 yield wrapper, threads
             return
     with conn.transaction():
         yield conn, None
 
 
-def _verdict(trial: Tried) -> tuple[int, str]:
+def _verdict(trial: TryResult) -> tuple[int, str]:
     """The exit code, and how the job has ended in words."""
-    from supervisor.inline.foreground import MOST_RUNS
+    from supervisor.inline.foreground import MAX_RUNS
     from supervisor.runtime.formatting import first_line, length
 
     last_run = trial.ran
@@ -283,8 +283,8 @@ def _verdict(trial: Tried) -> tuple[int, str]:
     if last_run.event not in ("waiting", "snoozed", "unavailable"):
         detail = "it would be retried" if last_run.status == "queued" else f"it would be {last_run.status}"
         return exit_codes.FAILED, f"has failed ({detail}): {error}"
-    if trial.runs == MOST_RUNS:
-        return exit_codes.UNFINISHED, f"did not finish in {MOST_RUNS} runs"
+    if trial.runs == MAX_RUNS:
+        return exit_codes.UNFINISHED, f"did not finish in {MAX_RUNS} runs"
     if last_run.event == "unavailable":
         return exit_codes.UNFINISHED, f"would wait for an unavailable dependency: {error}"
     if last_run.event == "snoozed" and not any(wait.error for wait in trial.waits):
@@ -317,7 +317,7 @@ def _flush_and_print(line: str) -> None:
 
     sys.stdout.flush()
     log.flush()
-    say(mask(line))
+    print_notice(mask(line))
 
 
 @contextmanager

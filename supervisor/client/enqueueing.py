@@ -245,12 +245,12 @@ class _Client:
         return adapter.run(_enqueue_bulk(adapter, schema_name, with_inherited(jobs), None, conflict_mode))
 
 
-def adding(adapter: Adapter, schema: str, jobs: Sequence[NewJob]) -> Operation[list[Enqueued]]:
+def enqueue_operation(adapter: Adapter, schema: str, jobs: Sequence[NewJob]) -> Operation[list[Enqueued]]:
     """Like `enqueue_many`, as part of another operation. The jobs must already have their inherited headers."""
     return _enqueue_bulk(adapter, schema, jobs, None, "skip")
 
 
-def adding_part(
+def enqueue_part_operation(
     adapter: Adapter, schema: str, jobs: Sequence[NewJob], conflict_mode: str, reservation: Reservation | None
 ) -> Operation[list[Enqueued]]:
     """Send one part of a `bulk_parts.Plan`. The caller provides the transaction, and raises for conflicts."""

@@ -71,7 +71,7 @@ def publish(
     [event] = _with_trace_context([NewEvent(topic, payload, key=key, headers=headers, event_id=event_id)])
 
     def operation() -> Operation[Published]:
-        return _as_published((yield from publish_sql.one(schema_name, event)))
+        return _as_published((yield from publish_sql.add_event(schema_name, event)))
 
     return adapter.run(operation())
 
@@ -95,7 +95,7 @@ def publish_many(
     documents = _documents(_with_trace_context(new_events), adapter.part_bytes)
 
     def operation() -> Operation[list[Published]]:
-        return [_as_published(answer) for answer in (yield from publish_sql.many(schema_name, documents))]
+        return [_as_published(answer) for answer in (yield from publish_sql.add_events(schema_name, documents))]
 
     return adapter.run(operation())
 

@@ -28,8 +28,8 @@ from supervisor.runtime.encryption import seal
 
 __all__ = ["remove_signal", "signal", "signal_many"]
 
-KEPT_S: Final = 30 * 86_400.0
-MAX_KEPT_S: Final = 366 * 86_400.0
+DEFAULT_KEEP_S: Final = 30 * 86_400.0
+MAX_KEEP_S: Final = 366 * 86_400.0
 MAX_BULK_BYTES: Final = 64 * 1024 * 1024
 
 
@@ -39,7 +39,7 @@ def signal(
     name: str,
     value: object = None,
     *,
-    keep: Seconds = KEPT_S,
+    keep: Seconds = DEFAULT_KEEP_S,
     schema: str | None = None,
 ) -> bool | Coroutine[Any, Any, bool]:
     """Send a signal in the current transaction of `conn`, to wake the workflows that are waiting for it.
@@ -68,13 +68,17 @@ def signal(
     """
     schema_name = queue_schema(schema)
     text = _encode_signal(name, value)
-    keep_s = check_seconds("keep", keep, MAX_KEPT_S)
+    keep_s = check_seconds("keep", keep, MAX_KEEP_S)
     return adapters.of(conn).run(signals_sql.signal(schema_name, name, text, keep_s))
 
 
 @sync_or_async
 def signal_many(
-    conn: UserConn | AsyncUserConn, signals: Mapping[str, object], *, keep: Seconds = KEPT_S, schema: str | None = None
+    conn: UserConn | AsyncUserConn,
+    signals: Mapping[str, object],
+    *,
+    keep: Seconds = DEFAULT_KEEP_S,
+    schema: str | None = None,
 ) -> set[str] | Coroutine[Any, Any, set[str]]:
     """Send many signals atomically, in one statement. The other arguments and the exceptions are as for `signal`.
 
@@ -92,7 +96,7 @@ def signal_many(
     texts = {name: _encode_signal(name, value) for name, value in signals.items()}
     if (size := sum(len(f"{name}{text}".encode()) for name, text in texts.items())) > MAX_BULK_BYTES:
         raise InvalidJob("signals", f"have {size:,} bytes, and the limit is {MAX_BULK_BYTES:,}: send them in parts")
-    return adapters.of(conn).run(signals_sql.signal_many(schema_name, texts, check_seconds("keep", keep, MAX_KEPT_S)))
+    return adapters.of(conn).run(signals_sql.signal_many(schema_name, texts, check_seconds("keep", keep, MAX_KEEP_S)))
 
 
 def _encode_signal(name: str, value: object) -> str:

@@ -252,7 +252,7 @@ def _fill_over_pool(pool: Any, reader: StreamReader, seconds: float) -> None:
     with ExitStack() as stack:
         with PoolWait(None if seconds == math.inf else seconds) as wait:
             conn = stack.enter_context(pool.connection(wait.seconds))
-        if not wait.in_vain:
+        if not wait.timed_out:
             _fill(conn, reader, wait.left_s or seconds)
 
 
@@ -260,5 +260,5 @@ async def _fill_over_pool_async(pool: Any, reader: StreamReader, seconds: float)
     async with AsyncExitStack() as stack:
         with PoolWait(None if seconds == math.inf else seconds) as wait:
             conn = await stack.enter_async_context(pool.connection(wait.seconds))
-        if not wait.in_vain:
+        if not wait.timed_out:
             await _fill(conn, reader, wait.left_s or seconds)

@@ -148,7 +148,7 @@ class _TracedEnqueueSpan(EnqueueSpan):
         self._span_scope.__exit__(None, None, None)
         try:
             if error is not None:
-                self._span.set_attribute(ERROR_TYPE, name_of(error))
+                self._span.set_attribute(ERROR_TYPE, error_type_name(error))
                 self._span.set_status(self._api.StatusCode.ERROR)
             self._span.end()
         except Exception:  # a span processor failed, but the enqueue is done
@@ -187,7 +187,7 @@ def _carrier() -> Mapping[str, str]:
     return carrier
 
 
-def name_of(error: BaseException) -> str:
+def error_type_name(error: BaseException) -> str:
     """The name that spans use for the type of an error."""
     error_class = type(error)
     return (

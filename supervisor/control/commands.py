@@ -135,9 +135,9 @@ class JobCommand(ABC):
         schema: str,
         jobs: Selection | list[int],
         start: paging.Place | None = None,
-        watch: Callable[[Answer, int], object] | None = None,
+        on_batch: Callable[[Answer, int], object] | None = None,
     ) -> Operation[Answer]:
-        """Apply the command to *jobs*. After each batch, *watch* gets the answer so far and the batch size."""
+        """Apply the command to *jobs*. After each batch, *on_batch* gets the answer so far and the batch size."""
         answer = Answer()
         unprocessed = set[int]()
         parts: list[Selection] | list[list[int]]
@@ -156,8 +156,8 @@ class JobCommand(ABC):
             missing_before = len(answer.missing)
             yield from self.apply(schema, batch, answer)
             unprocessed.difference_update(set(batch).difference(answer.missing[missing_before:]))
-            if watch is not None:
-                watch(answer, len(batch))
+            if on_batch is not None:
+                on_batch(answer, len(batch))
 
         for part in parts:
             yield from paging.batches(schema, part, apply_batch, start)

@@ -15,13 +15,13 @@ from supervisor.metrics.labels import OTHER
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
 
-MOST_NAMES: Final = 1_000
+MAX_NAMES: Final = 1_000
 """The most kinds, and the most queues, that are offered."""
 
 
 def choices(schema: str) -> Operation[dict[str, list[str]]]:
     """The values to offer, by the name of their condition."""
-    kinds, queues = yield from finding.names_in_use(schema, most=MOST_NAMES, period_s=SIX_HOURS_S, other=OTHER)
+    kinds, queues = yield from finding.names_in_use(schema, most=MAX_NAMES, period_s=SIX_HOURS_S, other=OTHER)
     return {
         "status": list(status_words()),
         "kind": kinds,

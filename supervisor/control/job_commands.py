@@ -247,7 +247,7 @@ class DeleteJobs(JobCommand):
         schema: str,
         jobs: Selection | list[int],
         start: paging.Place | None = None,
-        watch: Callable[[Answer, int], object] | None = None,
+        on_batch: Callable[[Answer, int], object] | None = None,
     ) -> Operation[Answer]:
         if (
             isinstance(jobs, list)
@@ -255,14 +255,14 @@ class DeleteJobs(JobCommand):
             or jobs.among is not None
             or self.changes_matches(jobs)
         ):
-            return (yield from super().carry_out(schema, jobs, start, watch))
+            return (yield from super().carry_out(schema, jobs, start, on_batch))
         # Jobs that a deleted job has started inherit its tags, so one round can make more jobs match.
         start = start or (yield from paging.begin(schema))
         done = 0
 
         def report_total(answer: Answer, size: int) -> None:
-            if watch is not None:
-                watch(replace(answer, done=done + answer.done), size)
+            if on_batch is not None:
+                on_batch(replace(answer, done=done + answer.done), size)
 
         while (answer := (yield from super().carry_out(schema, jobs, start, report_total))).done:
             done += answer.done

@@ -256,7 +256,7 @@ def reschedule_jobs(
     command = RescheduleJobs(run_at, None if in_ is None else check_seconds("in_", in_, MAX_DELAY_S, zero=True))
 
     def result(answer: Answer) -> Rescheduled:
-        return Rescheduled(answer.done, sum(moved_job.waits_on for moved_job in answer.moved.values()))
+        return Rescheduled(answer.done, sum(moved_job.may_keep_waiting for moved_job in answer.moved.values()))
 
     return _run_command(conn, schema, command, jobs, filters, dry_run, result)
 

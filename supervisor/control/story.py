@@ -28,7 +28,7 @@ from supervisor.control.time_spent import Period, RecordedRun
 from supervisor.model.steps import COMPENSATION_SUFFIX
 from supervisor.model.transitions import RUN_ENDS
 from supervisor.runtime.formatting import length
-from supervisor.runtime.tracebacks import with_whole_errors
+from supervisor.runtime.tracebacks import with_full_errors
 
 KEPT_ENTRIES: Final = 10  # the SQL function `append_event` keeps as many
 _IMMEDIATE_S: Final = 1.0
@@ -158,7 +158,7 @@ def tell(row: Mapping[str, Any], now: datetime) -> Story:
     ]
     until = row["finished_at"] or now
     handler_steps = steps_of(row)
-    past_events = list(_past_events(with_whole_errors(entries, row.get("last_error"))))
+    past_events = list(_past_events(with_full_errors(entries, row.get("last_error"))))
     run_events = [*past_events, *_current_run_events(row, until, past_events, handler_steps)]
     steps = [
         *_enqueue_events(row, entries),
@@ -194,7 +194,7 @@ def tell(row: Mapping[str, Any], now: datetime) -> Story:
     ordered = [step for step in steps if step.at is None] + dated
     ordered = [replace(step, to_come=step.at is not None and step.at > now) for step in ordered]
     unknown = tuple(_describe_gaps(row, entries))
-    periods = time_spent.divided(known_periods, row["created_at"], until)
+    periods = time_spent.divide_time(known_periods, row["created_at"], until)
     return Story(row["id"], row["kind"], row["queue"], row["status"], tuple(_with_intervals(ordered)), unknown, periods)
 
 

@@ -105,7 +105,7 @@ def between_runs(
         yield Period("before", created, min(step.began_at or until for step in steps))
 
 
-def divided(known_periods: Iterable[Period], began: datetime, ended: datetime) -> tuple[Period, ...]:
+def divide_time(known_periods: Iterable[Period], began: datetime, ended: datetime) -> tuple[Period, ...]:
     """Divide the time from *began* to *ended* into consecutive periods, using the overlapping *known_periods*."""
     changes: list[tuple[datetime, str, int]] = []
     for period in (Period("unknown", began, ended), *known_periods):

@@ -76,7 +76,7 @@ log = get_logger("dashboard")
 
 
 @dataclass(frozen=True, slots=True)
-class Done:
+class ActionResult:
     """The result of one command.
 
     Attributes:
@@ -94,8 +94,8 @@ class Done:
     recorded: int = 0
     orphans: int = 0
 
-    def __add__(self, other: Done) -> Done:
-        return Done(self.command, *map(sum, zip(astuple(self)[1:], astuple(other)[1:], strict=True)))
+    def __add__(self, other: ActionResult) -> ActionResult:
+        return ActionResult(self.command, *map(sum, zip(astuple(self)[1:], astuple(other)[1:], strict=True)))
 
     def query(self) -> dict[str, int | str]:
         """The result as parameters for the address of the next page."""
@@ -103,7 +103,7 @@ class Done:
         return {"said": self.command, **{name: number for name, number in numbers.items() if number}}
 
     @classmethod
-    def read(cls, params: QueryParams) -> Done | None:
+    def read(cls, params: QueryParams) -> ActionResult | None:
         """What `query` has written, or None."""
         job_actions = (*COMMANDS, *FAILURE_COMMANDS)
         queue_actions = (*QUEUE_COMMANDS, *_ALL_QUEUES_TEXTS, *_KIND_TEXTS)
@@ -205,11 +205,11 @@ def job_command(command: str, fields: Mapping[str, str]) -> JobCommand:
     if command == "retry":
         return retry(fields)
     if command == "reschedule":
-        return job_commands.RescheduleJobs(**when(fields))
+        return job_commands.RescheduleJobs(**parse_due_time(fields))
     return job_commands.CancelJobs(FORCE_GRACE_S) if command == "force" else JOB_COMMANDS[command]()
 
 
-async def carry_out(answers: SharedAnswers, command: str, ids: list[int], fields: Mapping[str, str]) -> Done:
+async def carry_out(answers: SharedAnswers, command: str, ids: list[int], fields: Mapping[str, str]) -> ActionResult:
     """Carry out *command* on the jobs of *ids*. Raises RequestRefused for what cannot be done."""
     if command == "answer":
         result = await _answer_step(answers, ids, fields)
@@ -217,7 +217,7 @@ async def carry_out(answers: SharedAnswers, command: str, ids: list[int], fields
         result = await _send_signal(answers, ids, fields)
     elif command == "correct":
         corrected = await correct(answers, ids, fields)
-        result = Done(
+        result = ActionResult(
             command, done=int(corrected.changed), missing=int(not corrected.checked), waiting=len(corrected.kept_steps)
         )
     elif command == "send":
@@ -225,8 +225,8 @@ async def carry_out(answers: SharedAnswers, command: str, ids: list[int], fields
     else:
         bulk_command = job_command(command, fields)
         answer = await answers.send(lambda schema: bulk_command.carry_out(schema, ids))
-        waiting = sum(moved_job.waits_on for moved_job in answer.moved.values())
-        result = Done(command, answer.done, answer.asked, len(answer.left), len(answer.missing), waiting)
+        waiting = sum(moved_job.may_keep_waiting for moved_job in answer.moved.values())
+        result = ActionResult(command, answer.done, answer.asked, len(answer.left), len(answer.missing), waiting)
         result = replace(result, recorded=answer.recorded, orphans=answer.orphans)
     answers.invalidate()
     log_action("dashboard.order", order=command, job_ids=list(ids)[:20], done=result.done, asked=result.asked)
@@ -253,7 +253,7 @@ def failure_retry_fields(fields: Mapping[str, str]) -> dict[str, str]:
     return {"dependent": fields.get("dependent", ""), "skip_orphans": "1"}
 
 
-async def _answer_step(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[str, str]) -> Done:
+async def _answer_step(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[str, str]) -> ActionResult:
     """Say what became of a step: `value` is what it returned, as JSON. With `again` it runs again."""
     step = fields.get("step", "")
     if len(ids) != 1 or not step or "\0" in step:
@@ -267,10 +267,10 @@ async def _answer_step(answers: SharedAnswers, ids: Sequence[int], fields: Mappi
         if error.field != "step":
             raise RequestRefused(400, f"The {error.field} {error.reason}.") from None
         raise RequestRefused(409, f"{error.reason[:1].upper()}{error.reason[1:]}.") from None
-    return Done("answer", done=int(answered), missing=int(not answered))
+    return ActionResult("answer", done=int(answered), missing=int(not answered))
 
 
-async def _send_signal(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[str, str]) -> Done:
+async def _send_signal(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[str, str]) -> ActionResult:
     """Send the `signal` that a job waits for. Its name is percent-encoded, because browsers change line breaks."""
     name = unquote(fields.get("signal", ""))
     if len(ids) != 1 or not name:
@@ -282,10 +282,10 @@ async def _send_signal(answers: SharedAnswers, ids: Sequence[int], fields: Mappi
         if error.field != "signal":
             raise RequestRefused(400, f"The {error.field} {error.reason}.") from None
         raise RequestRefused(409, f"Nothing was sent: {error.reason}.") from None
-    return Done("signal", done=int(is_first), taken=int(not is_first))
+    return ActionResult("signal", done=int(is_first), taken=int(not is_first))
 
 
-async def _send_message(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[str, str]) -> Done:
+async def _send_message(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[str, str]) -> ActionResult:
     """Send a message to a job. Its `topic` is percent-encoded, as the name of a signal is."""
     topic = unquote(fields.get("topic", ""))
     if len(ids) != 1 or not topic:
@@ -299,7 +299,7 @@ async def _send_message(answers: SharedAnswers, ids: Sequence[int], fields: Mapp
         if error.field != signals.WRONG_KEY_FIELD:
             raise RequestRefused(400, f"The {error.field} {error.reason}.") from None
         raise RequestRefused(409, f"Nothing was sent: {error.reason}.") from None
-    return Done("send", done=1)
+    return ActionResult("send", done=1)
 
 
 def json_value(text: str) -> object:
@@ -319,7 +319,7 @@ def failure_of(fields: Mapping[str, str]) -> str:
         raise RequestRefused(400, f"The failure {error.reason}.") from None
 
 
-async def carry_out_on_failure(answers: SharedAnswers, trials: Trials, fields: Mapping[str, str]) -> Done:
+async def carry_out_on_failure(answers: SharedAnswers, trials: Trials, fields: Mapping[str, str]) -> ActionResult:
     """Retry all dead jobs of a failure, or try some first. Raises RequestRefused for what cannot be done."""
     command = fields.get("order", "")
     if command not in FAILURE_COMMANDS:
@@ -331,8 +331,8 @@ async def carry_out_on_failure(answers: SharedAnswers, trials: Trials, fields: M
         else:
             trials.start(failure, {"rehearse": "rehearsal"}.get(command, command))
         log_action("dashboard.order", order=command, failure=failure)
-        return Done(command)
-    result = Done("retry")
+        return ActionResult(command)
+    result = ActionResult("retry")
     async for ids, _ in answers.batches(job_commands.RetryJobs.select({"failure": failure})):
         if ids:
             result += await carry_out(answers, "retry", ids, failure_retry_fields(fields))
@@ -340,7 +340,7 @@ async def carry_out_on_failure(answers: SharedAnswers, trials: Trials, fields: M
     return replace(result, missing=0)
 
 
-async def carry_out_on_queue(answers: SharedAnswers, fields: Mapping[str, str], author: str) -> Done:
+async def carry_out_on_queue(answers: SharedAnswers, fields: Mapping[str, str], author: str) -> ActionResult:
     """Carry out what a form of the queues page says. Raises RequestRefused for what cannot be done."""
     command, queue = fields.get("order", ""), fields.get("queue", "")
     if not queue or "\0" in queue:
@@ -351,7 +351,7 @@ async def carry_out_on_queue(answers: SharedAnswers, fields: Mapping[str, str], 
         raise RequestRefused(400, f"{error.field}: {error.reason}".capitalize() + ".") from None
     answers.invalidate()
     log_action("dashboard.queue_order", order=command, queue=queue)
-    return Done(command)
+    return ActionResult(command)
 
 
 def _queue_action(command: str, queue: str, fields: Mapping[str, str], author: str) -> Callable[[Conn, str], object]:
@@ -377,7 +377,7 @@ def _queue_action(command: str, queue: str, fields: Mapping[str, str], author: s
             raise RequestRefused(400, f"The command must be one of {', '.join(QUEUE_COMMANDS)}.")
 
 
-async def carry_out_on_kind(answers: SharedAnswers, fields: Mapping[str, str], author: str) -> Done:
+async def carry_out_on_kind(answers: SharedAnswers, fields: Mapping[str, str], author: str) -> ActionResult:
     """Pause or resume a kind. Raises RequestRefused for what cannot be done."""
     command, kind, unknown = fields.get("order", ""), fields.get("kind", ""), False
     try:
@@ -393,10 +393,10 @@ async def carry_out_on_kind(answers: SharedAnswers, fields: Mapping[str, str], a
         raise RequestRefused(400, f"{error.field}: {error.reason}".capitalize() + ".") from None
     answers.invalidate()
     log_action("dashboard.kind_order", order=command, kind=kind)
-    return Done(command, missing=int(unknown))
+    return ActionResult(command, missing=int(unknown))
 
 
-async def carry_out_on_need(answers: SharedAnswers, fields: Mapping[str, str], author: str) -> Done:
+async def carry_out_on_need(answers: SharedAnswers, fields: Mapping[str, str], author: str) -> ActionResult:
     """Hold the jobs that need something, or let them run. Raises RequestRefused for what cannot be done."""
     command, need = fields.get("order", ""), fields.get("need", "")
     try:
@@ -411,10 +411,10 @@ async def carry_out_on_need(answers: SharedAnswers, fields: Mapping[str, str], a
         raise RequestRefused(400, f"{error.field}: {error.reason}".capitalize() + ".") from None
     answers.invalidate()
     log_action("dashboard.need_order", order=command, need=need)
-    return Done(command)
+    return ActionResult(command)
 
 
-async def carry_out_on_schedule(answers: SharedAnswers, fields: Mapping[str, str], author: str) -> Done:
+async def carry_out_on_schedule(answers: SharedAnswers, fields: Mapping[str, str], author: str) -> ActionResult:
     """Carry out what a form of the schedules page says. Raises RequestRefused for what cannot be done."""
     command, name = SCHEDULE_COMMANDS.get(fields.get("order", "")), fields.get("name", "")
     added = True
@@ -434,10 +434,10 @@ async def carry_out_on_schedule(answers: SharedAnswers, fields: Mapping[str, str
         raise RequestRefused(409, f"{error.field}: {error.reason}".capitalize() + ".") from None
     answers.invalidate()
     log_action("dashboard.schedule_order", order=command, name=name)
-    return Done(command, taken=int(not added))
+    return ActionResult(command, taken=int(not added))
 
 
-async def carry_out_on_events(answers: SharedAnswers, command: str, ids: Sequence[int]) -> Done:
+async def carry_out_on_events(answers: SharedAnswers, command: str, ids: Sequence[int]) -> ActionResult:
     """Carry out *command* on the parked events of *ids*. Raises RequestRefused for what cannot be done."""
     action = EVENT_COMMANDS.get(command)
     if action is None:
@@ -445,7 +445,7 @@ async def carry_out_on_events(answers: SharedAnswers, command: str, ids: Sequenc
     changed_ids = await answers.pool.command(action, ids)
     answers.invalidate()
     log_action("dashboard.event_order", order=command, event_ids=list(ids)[:20], done=len(changed_ids))
-    return Done(command, done=len(changed_ids), missing=len(ids) - len(changed_ids))
+    return ActionResult(command, done=len(changed_ids), missing=len(ids) - len(changed_ids))
 
 
 def parse_ids(texts: Sequence[str], noun: str = "job") -> list[int]:
@@ -459,7 +459,7 @@ def parse_ids(texts: Sequence[str], noun: str = "job") -> list[int]:
     return sorted({int(text) for text in texts})
 
 
-def when(fields: Mapping[str, str]) -> dict[str, Any]:
+def parse_due_time(fields: Mapping[str, str]) -> dict[str, Any]:
     """The time in a form: `at` (ISO, UTC by default), or `in` with `unit` (s, min, h, d). Without either, now."""
     at, delay = fields.get("at", "").strip(), fields.get("in", "").strip()
     if at and delay:

@@ -21,7 +21,7 @@ from starlette.types import Receive, Scope, Send
 
 from supervisor.dashboard import csrf, forms
 from supervisor.dashboard.access import AccessGuard
-from supervisor.dashboard.actions import Done
+from supervisor.dashboard.actions import ActionResult
 from supervisor.dashboard.database_view import DatabaseView
 from supervisor.dashboard.error_pages import RequestRefused, problem
 from supervisor.dashboard.headers import SecurityHeaders
@@ -135,7 +135,7 @@ class Dashboard:
     def refused(self, request: Request, what: str) -> None:
         """Log that a request was refused because of *what*."""
         client = request.client.host if request.client else None
-        self._log_throttle.tell(log.warning, "dashboard.refused", what=what, client=client)
+        self._log_throttle.emit(log.warning, "dashboard.refused", what=what, client=client)
 
     async def form(self, request: Request) -> list[tuple[str, str]]:
         """The fields of a form. Raises RequestRefused if the form does not come from a page of this dashboard."""
@@ -175,7 +175,7 @@ class Dashboard:
         """*page* as HTML or JSON, whichever the request asks for. *here* names its entry in the navigation."""
         if wants_json(request):
             return as_json(page.data, page.status)
-        result = Done.read(request.query_params)
+        result = ActionResult.read(request.query_params)
         is_authorized = self.guard.is_allowed_host(request) and self.guard.is_authenticated(request)
         common: Mapping[str, Any] = {
             "here": here,
@@ -205,7 +205,7 @@ class Dashboard:
 
     async def _error_response(self, request: Request, error: Exception) -> Response:
         if isinstance(error, SupervisorError):
-            self._log_throttle.tell(log.warning, "dashboard.trouble", reason=str(error), path=_relative_path(request))
+            self._log_throttle.emit(log.warning, "dashboard.trouble", reason=str(error), path=_relative_path(request))
         response = self.answer(request, problem(error), here="")
         if isinstance(error, HTTPException) and error.headers:
             response.headers.update(error.headers)

@@ -367,7 +367,7 @@ def _safe_local_path(target: str) -> str:
     return target if is_safe and target.startswith("/") and not target.startswith("//") else "/"
 
 
-def _redirect_to_list(request: Request, path: str, query: str, result: actions.Done) -> RedirectResponse:
+def _redirect_to_list(request: Request, path: str, query: str, result: actions.ActionResult) -> RedirectResponse:
     """Lead back to a list. Only its filters are kept: a forged form could otherwise put anything into the address."""
     filters = [pair for pair in parse_qsl(query[:_MAX_RETURN_URL_CHARS]) if pair[0] in _FILTERS]
     return _redirect(request, path, [*filters, *result.query().items()])

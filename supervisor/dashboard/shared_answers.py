@@ -148,7 +148,7 @@ class SharedAnswers:
             try:
                 await self.pool.look(dashboard_sql.look, seconds=_VIEWER_REPORT_TTL_S)
             except SupervisorError as error:
-                self._log_throttle.tell(log.info, "dashboard.look_untold", reason=str(error))
+                self._log_throttle.emit(log.info, "dashboard.look_untold", reason=str(error))
 
 
 async def _as_coroutine(query: Callable[[], Awaitable[T]]) -> T:

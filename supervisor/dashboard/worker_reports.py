@@ -10,7 +10,7 @@ from typing import Any, Final
 from supervisor.db.connections.dashboard_pool import Conn
 from supervisor.db.queries import dashboard as dashboard_sql
 from supervisor.db.queries import status as status_sql
-from supervisor.db.queries.dashboard import Named, WorkerRow
+from supervisor.db.queries.dashboard import JobSummary, WorkerRow
 
 _JOBS_SHOWN: Final = 20
 _MAX_JOBS_LOOKED_UP: Final = 2_000
@@ -70,7 +70,7 @@ def fleet(conn: Conn, schema: str) -> list[dict[str, Any]]:
     return supervisors
 
 
-def _worker(row: WorkerRow, report: dict[str, Any], names: dict[int, Named]) -> dict[str, Any]:
+def _worker(row: WorkerRow, report: dict[str, Any], names: dict[int, JobSummary]) -> dict[str, Any]:
     jobs = []
     for job in report["jobs"][:_JOBS_SHOWN]:
         job_row = names.get(job["id"])

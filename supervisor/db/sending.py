@@ -38,7 +38,7 @@ def ask(schema: str, name: str, /, **arguments: Any) -> Operation[Rows]:
     return _execute(schema, Statement(text, tuple([arguments[parameter] for parameter in names])))
 
 
-def ask_often(schema: str, name: str, /, **arguments: Any) -> Operation[Rows]:
+def ask_prepared(schema: str, name: str, /, **arguments: Any) -> Operation[Rows]:
     """Do what `ask` does, with a statement that is worth preparing."""
     text, names = positional(name, schema)
     return _execute(schema, Statement(text, tuple([arguments[parameter] for parameter in names]), often=True))
@@ -49,7 +49,7 @@ def send(schema: str, text: str, /, *args: Any, often: bool = False) -> Operatio
     return _execute(schema, Statement(render(text, schema), args, often))
 
 
-def beside_claims(statement: Callable[[], Operation[Rows]]) -> Operation[Rows]:
+def retry_on_deadlock(statement: Callable[[], Operation[Rows]]) -> Operation[Rows]:
     """Run a statement that locks queued jobs, and retry it if it deadlocks with concurrent claims."""
     attempts = 0
     while True:

@@ -15,7 +15,7 @@ from typing import Final
 from supervisor.client.enqueueing import enqueue_many
 from supervisor.db.queries import sessions as sessions_sql
 from supervisor.db.queries import worker as worker_sql
-from supervisor.db.queries.demo import SCHEMA, Held
+from supervisor.db.queries.demo import SCHEMA, SessionJobs
 from supervisor.demo.setup import BATCH, LEASE_S, Setup, new_jobs
 from supervisor.model.claims import Lane, Mark
 
@@ -73,7 +73,7 @@ class CrashStage:
             4, "killed_culprit", "the running job: status, attempts, crashes", "done, 1, 1", _join_values(slow_outcome)
         )
 
-    def _hold_a_batch(self) -> tuple[Held, list[int]]:
+    def _hold_a_batch(self) -> tuple[SessionJobs, list[int]]:
         """A worker that runs a slow job and has claimed nine more, and the ids of all ten jobs.
 
         A worker may claim fewer, if its last jobs ran longer or if another worker claims some of the ten. Then this
@@ -87,7 +87,7 @@ class CrashStage:
             holder, ids = self._start_slow_batch()
         return holder, ids
 
-    def _start_slow_batch(self) -> tuple[Held, list[int]]:
+    def _start_slow_batch(self) -> tuple[SessionJobs, list[int]]:
         self._setup.warm_up()
         ids = self._setup.enqueue(["slow"] + ["email"] * (BATCH - 1))
         return self._setup.until(lambda: self._db.holder(ids[0]), "a worker runs the slow job"), ids

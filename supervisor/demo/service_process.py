@@ -101,7 +101,7 @@ class LabService:
         """Seconds from *since* (monotonic) until a worker with this number was ready. None if none was."""
         return next((ready_at - since for ready_at in self._ready_times.get(number, []) if ready_at > since), None)
 
-    def last_words(self) -> str:
+    def recent_warnings(self) -> str:
         """The last warnings and errors of the log, for the text of an error."""
         messages = []
         for line in list(self._lines)[-_LAST_LINES:]:

@@ -103,12 +103,12 @@ class Setup:
                 return result
             if alive and (code := self.service.exit_code) is not None:
                 raise DemoFailed(
-                    f"the supervisor exited with code {code} before {description}: {self.service.last_words()}"
+                    f"the supervisor exited with code {code} before {description}: {self.service.recent_warnings()}"
                 )
             if time.monotonic() > deadline:
                 self.service.stalled |= self.service.renewed_late
                 raise DemoFailed(
-                    f"timed out after {within_s:g} s waiting until {description}: {self.service.last_words()}"
+                    f"timed out after {within_s:g} s waiting until {description}: {self.service.recent_warnings()}"
                 )
             self.screen.draw()
             time.sleep(_POLL_EVERY_S)

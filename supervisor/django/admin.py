@@ -172,7 +172,7 @@ class JobListFilter(admin.ListFilter):
                 "help": condition.help,
                 "text": text,
                 "known": [(value, clean(value)) for value in dict.fromkeys([*values, text]) if value and values],
-                "is_list": 0 < len(values) < filter_choices.MOST_NAMES,
+                "is_list": 0 < len(values) < filter_choices.MAX_NAMES,
                 "is_folded": not text and name not in _COMMON_CONDITIONS,
             }
 
@@ -300,7 +300,7 @@ class JobAdmin(QueueAdminBase):
         operation = _build_command(request, command_class).carry_out(
             queue_schema(None),
             sorted(job.pk for job in selected_jobs),
-            watch=lambda progress, _: changed_counts.append(progress.done + progress.asked),
+            on_batch=lambda progress, _: changed_counts.append(progress.done + progress.asked),
         )
         try:
             answer: Any = adapters.of(queue_connection()).run(operation)

@@ -47,7 +47,7 @@ def candidates(jobs: QuerySet[Any], term: str, limit: int) -> list[int]:
     by_key: Any = adapter.run(paging.latest(schema, Selection(STATUSES, {"key": term}), limit))
     choices: Any = adapter.run(filter_choices.choices(schema))
     kinds = choices["kind"]
-    may_match = len(kinds) == filter_choices.MOST_NAMES or any(term.upper() in kind.upper() for kind in kinds)
+    may_match = len(kinds) == filter_choices.MAX_NAMES or any(term.upper() in kind.upper() for kind in kinds)
     matching = jobs.filter(kind__icontains=term).order_by("-pk").values_list("pk", flat=True)
     exact_ids = [*jobs.filter(pk__in=_as_ids(term)).values_list("pk", flat=True), *by_key]
     by_kind: list[int] = []

@@ -16,7 +16,7 @@ from typing import Final
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from supervisor.adapters.django import address
-from supervisor.db.queries.database_identity import BehindAddress, identify
+from supervisor.db.queries.database_identity import DatabaseFacts, identify
 from supervisor.db.statements import queue_schema
 from supervisor.django.database import LABEL, allows_queue, database_name, has_tenant_databases, queue_alias
 
@@ -97,7 +97,7 @@ def _describe_sharing(alias: str, other_alias: str) -> str:
     )
 
 
-def _identify_databases(aliases: list[str]) -> dict[str, BehindAddress | None]:
+def _identify_databases(aliases: list[str]) -> dict[str, DatabaseFacts | None]:
     addresses = [address(connections[alias]) for alias in aliases]
     with ThreadPoolExecutor(_MAX_THREADS) as pool:
         return dict(zip(aliases, pool.map(partial(identify, schema=queue_schema(None)), addresses), strict=True))

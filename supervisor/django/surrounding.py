@@ -43,7 +43,7 @@ from supervisor.django.database import (
     was_served,
 )
 from supervisor.errors import InvalidJob
-from supervisor.patches.django_internals import is_of_test
+from supervisor.patches.django_internals import is_test_block
 from supervisor.patches.django_nesting import Nesting, committed_aliases, nesting_of
 
 _thread_state: Final = threading.local()
@@ -125,7 +125,7 @@ def _open_transactions(committed_alias: str | None) -> tuple[list[str], list[str
     atomic_aliases, request_aliases = [], []
     in_request = getattr(_thread_state, "in_request", not apps.is_installed("supervisor.django"))
     for connection in connections.all(initialized_only=True):
-        blocks = sum(not is_of_test(block) for block in connection.atomic_blocks)
+        blocks = sum(not is_test_block(block) for block in connection.atomic_blocks)
         if (
             blocks == 1
             and in_request

@@ -27,7 +27,7 @@ from supervisor.django.one_database import open_block, other_database_error
 from supervisor.errors import NotExactlyOnce
 from supervisor.model.job import Job
 from supervisor.model.run_services import InStep
-from supervisor.patches.django_internals import is_of_test
+from supervisor.patches.django_internals import is_test_block
 from supervisor.patches.sql_text import ends_transaction, text_of, writes
 
 
@@ -75,7 +75,7 @@ def job_atomic(job: Job, *, read_committed: bool = False) -> Iterator[None]:
 @contextmanager
 def _open_transaction(job: Job, alias: str, read_committed: bool, *, in_test: bool) -> Iterator[Any]:
     caller_blocks = [block for _, block in getattr(job.services, "outer_blocks", ())]
-    if any(block not in caller_blocks and not is_of_test(block) for block in connections[alias].atomic_blocks):
+    if any(block not in caller_blocks and not is_test_block(block) for block in connections[alias].atomic_blocks):
         raise RuntimeError(
             "job_atomic cannot be nested in transaction.atomic(), because it is a durable block that must commit by "
             "itself. Remove the outer atomic() block or @transaction.atomic decorator: job_atomic replaces it"

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, TypeVar, cast
 
 from supervisor.db.queries.database_health import TableHealth
-from supervisor.db.queries.doctor import Asker, Hearing, ServerFacts, hears
+from supervisor.db.queries.doctor import DoctorQueries, ListenTestResult, ServerFacts, hears
 from supervisor.runtime.platform.cgroup import ROOT
 from supervisor.settings import Settings
 
@@ -73,7 +73,7 @@ class Context:
     """
 
     settings: Settings
-    ask: Asker | None
+    ask: DoctorQueries | None
     address: str | None = None
     kinds: frozenset[str] | None = None
     purpose: str = "worker"
@@ -88,7 +88,7 @@ class Context:
         return self.settings.schema_
 
     @property
-    def db(self) -> Asker:
+    def db(self) -> DoctorQueries:
         """The queries. Only checks that need the database may use this."""
         assert self.ask is not None
         return self.ask
@@ -101,14 +101,14 @@ class Context:
         """Whether the address leads through a connection pooler."""
         return await self._cached("pooled", self.db.pooled)
 
-    async def hears(self) -> Hearing:
+    async def hears(self) -> ListenTestResult:
         """Whether a test notification arrives at `address`, which must be set. Raises DatabaseUnavailable."""
         address, timeout_s = self.address, self.settings.connect_timeout_s
         assert address is not None
         main_url = self.settings.database_url if self.settings.listen_database_url else None
         queue_url = main_url.get_secret_value() if main_url else address
         return await self._cached(
-            "hears", lambda: hears(address, self.schema, queue_at=queue_url, connect_timeout_s=timeout_s)
+            "hears", lambda: hears(address, self.schema, queue_url=queue_url, connect_timeout_s=timeout_s)
         )
 
     async def health(self) -> TableHealth:

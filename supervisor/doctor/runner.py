@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from supervisor.db.connections.link import TIMEOUTS, DatabaseError, answered, first_line
-from supervisor.db.queries.doctor import Asker
+from supervisor.db.queries.doctor import DoctorQueries
 from supervisor.db.queries.worker import Connection
 from supervisor.doctor.checks import (
     citus,
@@ -129,7 +129,7 @@ async def examine(
         queues: The queues that the configured handlers declare.
     """
     limits = limits or Thresholds()
-    queries = None if conn is None else Asker(conn, settings.schema_, patience_s=limits.patience_s)
+    queries = None if conn is None else DoctorQueries(conn, settings.schema_, patience_s=limits.patience_s)
     context = Context(settings, queries, address, kinds, purpose, limits, cgroup or ROOT, queues)
     findings: list[Finding] = []
     skipped: list[str] = []

@@ -42,7 +42,7 @@ class HostedRun(Protocol):
     stop_reason: str | None
     lost: bool
     finished: bool
-    ends_on: Any
+    finishing_conn: Any
 
     # It sets these:
     leaves: Outcome | None
@@ -52,7 +52,7 @@ class HostedRun(Protocol):
     result: str | None
     calls: StepCalls | None
 
-    def stop(self, why: str) -> bool:
+    def stop(self, reason: str) -> bool:
         """Ask the handler to stop."""
         ...
 
@@ -60,7 +60,7 @@ class HostedRun(Protocol):
         """Return whether *error* may be due to a shutdown that killed a subprocess. If so, stop the run."""
         ...
 
-    def check_whole(self) -> None:
+    def check_complete(self) -> None:
         """Raise CancelledError if the run's subprocesses were killed, because its work may be incomplete."""
         ...
 

@@ -262,7 +262,7 @@ class Runs:
             yield ask(schema, "bury_finished", **burial(job, refusal.error, testing_sql.KEEP_ALL))
         elif done and writes_kept:
             outcome = Outcome.done()
-            stored = run.finished and not run.still_owes
+            stored = run.finished and not run.has_unstored_result
             if stored or (yield testing_sql.finish(schema, session, run.ack(), *run.kept())):
                 settled = SettledJob(job.id, "done", None)
         else:

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from supervisor import adapters
 from supervisor.adapters.base import SyncAdapter
-from supervisor.client.enqueueing import adding
+from supervisor.client.enqueueing import enqueue_operation
 from supervisor.db.queries import commits as commits_sql
 from supervisor.db.queries import foreground as foreground_sql
 from supervisor.db.queries import messages as messages_sql
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 
 _UNDECLARED_KIND: Final = "supervisor try"
 MAX_REAL_WAIT_S: Final = 10.0
-MOST_RUNS: Final = 100
+MAX_RUNS: Final = 100
 """Of one job. A job that polls or restarts may never end."""
 
 
@@ -84,7 +84,7 @@ class _ForegroundRun(InlineRun):
 
 
 @dataclass(frozen=True, slots=True)
-class Tried:
+class TryResult:
     """The last run of a job: of the one that was asked for, or of a gathered one that keeps it from going on.
 
     Attributes:
@@ -98,7 +98,7 @@ class Tried:
     waits: list[StepWait]
     runs: int
 
-    def failed(self, error: str) -> Tried:
+    def failed(self, error: str) -> TryResult:
         """This run as one that has failed with *error*, after its handler has returned."""
         return replace(self, ran=replace(self.ran, event="failed", status="queued", reason="error", error=error))
 
@@ -159,17 +159,17 @@ class Foreground(Runs):
         if line := stalls.overdue(run, run.ended):
             self._report(line)
 
-    def try_job(self, handler: Handler[...], payload: str) -> Tried:
+    def try_job(self, handler: Handler[...], payload: str) -> TryResult:
         """Add a job of *handler* and run it. The connection is a sync one. Raises TransactionEnded."""
         adapter = self.adapter
         assert isinstance(adapter, SyncAdapter)
-        adapter.run(foreground_sql.be_patient())
+        adapter.run(foreground_sql.disable_timeouts())
         adapter.run(commits_sql.never_commit())
         adapter.run(foreground_sql.mark())
         driver = adapter.driver
         try:
             with refusing_transaction_end(driver), stalls.reported(driver, self.schema, self.current_run, self._report):
-                tried = cast("Tried", carry_out(adapter, self._enqueue_and_run(handler, payload)))
+                tried = cast("TryResult", carry_out(adapter, self._enqueue_and_run(handler, payload)))
         except Exception as error:
             adapter.take_rollback_mark()
             if not driver.closed and not adapter.run(foreground_sql.back_to_mark()):
@@ -178,11 +178,11 @@ class Foreground(Runs):
         adapter.run(commits_sql.allow_commit())
         return tried
 
-    def _enqueue_and_run(self, handler: Handler[...], payload: str) -> Actions[Tried]:
+    def _enqueue_and_run(self, handler: Handler[...], payload: str) -> Actions[TryResult]:
         yield from self.start()
         # Under its own kind it would get the keys that running services declare, and compete with real jobs for them.
         options: dict[str, Any] = dict(handler.settled)
-        [added] = yield adding(self.adapter, self.schema, [NewJob(_UNDECLARED_KIND, payload, **options)])
+        [added] = yield enqueue_operation(self.adapter, self.schema, [NewJob(_UNDECLARED_KIND, payload, **options)])
         yield foreground_sql.set_kind(self.schema, added.id, handler.kind)
         for topic, value in self._messages:
             yield messages_sql.send(self.schema, added.id, topic, value)
@@ -206,7 +206,7 @@ class Foreground(Runs):
             text = "".join(value if isinstance(value, str) else json.dumps(value) + "\n" for value in values)
             self._report(f"stream {name}: {text}")
 
-    def _run_through_waits(self, job_id: int) -> Actions[Tried]:
+    def _run_through_waits(self, job_id: int) -> Actions[TryResult]:
         """Run the job again after each wait that can end here."""
         runs = 0
         while True:
@@ -214,11 +214,11 @@ class Foreground(Runs):
             assert self.current is not None
             runs += 1
             waits: list[StepWait] = yield foreground_sql.waits(self.schema, job_id)
-            tried = Tried(ran, self.current.value, waits, runs)
+            tried = TryResult(ran, self.current.value, waits, runs)
             is_backing_off = ran.event == "snoozed" and any(wait.error for wait in waits)
-            if not (ran.event == "waiting" or is_backing_off) or runs == MOST_RUNS:
+            if not (ran.event == "waiting" or is_backing_off) or runs == MAX_RUNS:
                 return tried
-            members: list[int] = yield foreground_sql.own_members(self.schema, job_id)
+            members: list[int] = yield foreground_sql.own_child_jobs(self.schema, job_id)
             for member in members:
                 child_run = yield from self._run_through_waits(member)
                 if child_run.ran.status == "queued":
@@ -233,7 +233,7 @@ class Foreground(Runs):
         for wait in waits:
             name = wait.signal or ""
             if name in self._signals and (
-                yield foreground_sql.hand_signal(self.schema, job_id, name, self._signals[name])
+                yield foreground_sql.deliver_signal(self.schema, job_id, name, self._signals[name])
             ):
                 return True
         timed_waits = [(max(0.0, wait.left_s), wait) for wait in waits if wait.left_s is not None]

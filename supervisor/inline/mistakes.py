@@ -14,7 +14,7 @@ from itertools import chain, islice, starmap
 from types import FunctionType
 from typing import Final
 
-from supervisor.model.annotations import inspected
+from supervisor.model.annotations import inspect_signature
 from supervisor.model.handler import Handler
 from supervisor.model.sources import JOB_TYPES, name_of, named_by, sources_of
 from supervisor.model.steps import AGENT_NOT_STRICT, USE_RUN_AGENT
@@ -175,7 +175,7 @@ class _Source:
                 continue
             name = function.__name__
             args = call.args[2:]
-            parameters = list(inspected(function).parameters)
+            parameters = list(inspect_signature(function).parameters)
             if name_of(call.func) == "spawn" and not self._has_job(args) and not _mentions_job(function):
                 yield call.lineno, f"each replay would call {name} again: spawn a function that calls it in job.step"
             if name_of(call.func) != "step":

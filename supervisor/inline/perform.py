@@ -26,13 +26,13 @@ from supervisor.inline.mistakes import cautions_in, mistakes_in
 from supervisor.model.batch import outcomes
 from supervisor.model.finders import find
 from supervisor.model.handler import Handler, registry
-from supervisor.model.inherited import handed_on_by_all
+from supervisor.model.inherited import shared_batch_headers
 from supervisor.model.outcome import Outcome
 from supervisor.model.progress_timeout import progress_timeout_of
-from supervisor.worker.hooks import CallPlain, RunningHooks, directly, in_one_context
+from supervisor.worker.hooks import RunningHooks, SyncCaller, directly, in_one_context
 from supervisor.worker.job_services import WorkerRunServices
 from supervisor.worker.run import Run
-from supervisor.worker.running.invoke import check_begun, failure_of, job_of, judge
+from supervisor.worker.running.invoke import failure_of, job_of, judge, reject_generator
 
 if TYPE_CHECKING:
     from supervisor.inline.job_services import InlineStore
@@ -132,7 +132,7 @@ class InlineRun:
     @contextmanager
     def _as_parent(self, handler: Handler[...]) -> Iterator[None]:
         """Let the jobs that are added in the block inherit from this one."""
-        context_token = parent_headers.set(handed_on_by_all([self.run.job.headers], handler.batch_by))
+        context_token = parent_headers.set(shared_batch_headers([self.run.job.headers], handler.batch_by))
         try:
             with hidden_from_hooks() if self._drained else nullcontext():
                 yield
@@ -197,7 +197,7 @@ class InlineRun:
         finally:
             if self._shared.late_hooks.running is not None:
                 self._shared.steps.finish(self._shared.late_hooks.stop())
-        check_begun(handler, value)
+        reject_generator(handler, value)
         return _single_result(
             handler, self._shared.steps.await_for_thread(value) if inspect.isawaitable(value) else value
         )
@@ -216,7 +216,7 @@ class InlineRun:
         return bool(needed.life or needed.around or needed.errors)
 
     @asynccontextmanager
-    async def _hooks_of(self, handler: Handler[...], call: CallPlain) -> AsyncIterator[RunningHooks]:
+    async def _hooks_of(self, handler: Handler[...], call: SyncCaller) -> AsyncIterator[RunningHooks]:
         """Start and stop the hooks that concern *handler*; *call* calls the plain ones."""
         hooks = self._shared.hooks
         hooks.call = call
@@ -228,7 +228,7 @@ class InlineRun:
             await self._shared.late_hooks.stop()
             await hooks.stop(lambda: math.inf)
 
-    async def _call_within_hooks(self, handler: Handler[...], in_thread: CallPlain) -> None:
+    async def _call_within_hooks(self, handler: Handler[...], in_thread: SyncCaller) -> None:
         self._shared.hooks.in_handler_thread = in_thread
         call = in_one_context(in_thread)
         async with self._hooks_of(handler, call) as hooks:
@@ -288,7 +288,7 @@ class InlineRun:
 
 
 @contextmanager
-def _one_thread() -> Iterator[CallPlain]:
+def _one_thread() -> Iterator[SyncCaller]:
     """Yield a function that makes all its calls in one thread, which starts when it is first needed."""
     pool = ThreadPoolExecutor(1, "handler")
     try:

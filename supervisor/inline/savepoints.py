@@ -19,14 +19,14 @@ from supervisor.adapters.exactly_once import may_end_early
 from supervisor.adapters.psycopg import (
     PsycopgAdapter,
     PsycopgAsyncAdapter,
+    accepts_statements,
     async_transaction,
+    is_direct_query_for,
     is_idle,
     lent,
-    noting,
-    own_session,
-    takes_statements,
+    read_missing_settings,
 )
-from supervisor.db.connections.lasting import lasts_for_run
+from supervisor.db.connections.lasting import state_persists_in_run
 from supervisor.db.queries import commits as commits_sql
 from supervisor.patches.sql_text import custom_settings, ends_transaction, text_of
 from supervisor.patches.statement_hook import Sending, watched
@@ -65,9 +65,9 @@ class Savepoints:
                 with self._open(conn, snapshot):
                     yield
         finally:
-            if snapshot is not None and takes_statements(conn):
+            if snapshot is not None and accepts_statements(conn):
                 with conn.transaction():
-                    adapter.run(self._reset(snapshot, own_session(conn) if is_top_level else None))
+                    adapter.run(self._reset(snapshot, is_direct_query_for(conn) if is_top_level else None))
 
     @asynccontextmanager
     async def async_block(self, conn: Any) -> AsyncIterator[None]:
@@ -86,9 +86,9 @@ class Savepoints:
                 with self._open(conn, snapshot):
                     yield
         finally:
-            if snapshot is not None and takes_statements(conn):
+            if snapshot is not None and accepts_statements(conn):
                 async with async_transaction(conn):
-                    await adapter.run(self._reset(snapshot, own_session(conn) if is_top_level else None))
+                    await adapter.run(self._reset(snapshot, is_direct_query_for(conn) if is_top_level else None))
 
     @contextmanager
     def for_handler(self, conn: Any, *, is_async: bool) -> Iterator[Any]:
@@ -98,7 +98,7 @@ class Savepoints:
         of release 0.2.0 gets *conn* itself, and so finds its adapters in its next block.
         """
         session = conn.pgconn
-        if session.pipeline_status or lasts_for_run():  # only the object that has begun a pipeline can use it
+        if session.pipeline_status or state_persists_in_run():  # only the object that has begun a pipeline can use it
             yield conn
             return
         notify_handler = session.notify_handler
@@ -132,7 +132,7 @@ class Savepoints:
 
     def _end(self, snapshot: BeforeBlock) -> Operation[None]:
         try:
-            yield from commits_sql.as_at_commit(snapshot)
+            yield from commits_sql.emulate_commit(snapshot)
         except Exception as error:
             self.refused = error
             raise
@@ -164,7 +164,7 @@ def refusing_transaction_end(
                 "commits, and an error rolls back"
             )
         names = custom_settings(text, params)
-        return noting(conn, names, settings) if settings is not None and names else None
+        return read_missing_settings(conn, names, settings) if settings is not None and names else None
 
     with watched(conn, check):
         yield

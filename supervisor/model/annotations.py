@@ -12,7 +12,7 @@ from typing import Any
 if sys.version_info >= (3, 14):
     from annotationlib import Format, get_annotations
 
-    def inspected(fn: Callable[..., object]) -> inspect.Signature:
+    def inspect_signature(fn: Callable[..., object]) -> inspect.Signature:
         """The signature of *fn*."""
         return inspect.signature(fn, annotation_format=Format.FORWARDREF)
 
@@ -22,7 +22,7 @@ if sys.version_info >= (3, 14):
 
 else:
 
-    def inspected(fn: Callable[..., object]) -> inspect.Signature:
+    def inspect_signature(fn: Callable[..., object]) -> inspect.Signature:
         """The signature of *fn*."""
         return inspect.signature(fn)
 

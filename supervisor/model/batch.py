@@ -33,7 +33,7 @@ from typing import Any, Final, TypeVar
 from pydantic import BaseModel, RootModel
 
 from supervisor.errors import InvalidHandler, InvalidJob, PayloadInvalid
-from supervisor.model.annotations import inspected
+from supervisor.model.annotations import inspect_signature
 from supervisor.model.hooks import StartHook, provided_to
 from supervisor.model.job import Job
 from supervisor.model.payload import JsonText
@@ -84,7 +84,7 @@ class Batch(list[T]):
         services = self.jobs[0].services if self.jobs else None
         if services is None:
             raise RuntimeError("this batch is not in a worker: there is no transaction to finish its jobs in")
-        return services.transaction_of_all()
+        return services.batch_transaction()
 
 
 def outcomes(return_value: object, count: int) -> Sequence[object]:
@@ -206,7 +206,7 @@ def _read_batch(kind: str, fn: Callable[..., object], size: object) -> BatchSign
     if isinstance(size, bool) or not isinstance(size, int) or not 1 <= size <= MAX_BATCH:
         raise InvalidHandler(kind, f"batch must be a number from 1 to {MAX_BATCH:,}")
     provided = provided_to(fn)
-    parameters = [name for name in inspected(fn).parameters if name not in provided]
+    parameters = [name for name in inspect_signature(fn).parameters if name not in provided]
     annotations = annotations_of(kind, fn, provided)
     if len(parameters) != 1 or typing.get_origin(annotations.get(parameters[0])) is not Batch:
         raise InvalidHandler(

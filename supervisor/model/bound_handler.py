@@ -24,7 +24,7 @@ from typing import (
 
 from supervisor.errors import InvalidJob
 from supervisor.model.job_options import Enqueued
-from supervisor.model.keys import fill_keys_many, filled, with_braces
+from supervisor.model.keys import fill_keys_many, filled, key_templates
 from supervisor.model.new_job import UNDECLARED_PRIORITY, NewJob, SimilarJobs, explain_unknown_option, job_options
 from supervisor.model.options import EnqueueOptions, combined
 from supervisor.model.payload import EMPTY, JsonText
@@ -204,7 +204,7 @@ class BoundHandler(Generic[P]):
         object.__setattr__(template, "as_given", True)
         if not owner._has_priority and self._options.get("priority") is None:
             object.__setattr__(template, "priority", UNDECLARED_PRIORITY)
-        self._key_templates = with_braces(options)
+        self._key_templates = key_templates(options)
         self._template_job = template
         return template
 

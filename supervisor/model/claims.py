@@ -49,7 +49,7 @@ class Lane(NamedTuple):
         return self.priority > SUSPECTS // 2
 
     @property
-    def of_suspects(self) -> "Lane":
+    def suspect_lane(self) -> "Lane":
         """The lane that holds this lane's suspects."""
         return Lane(self.queue, self.priority + SUSPECTS)
 

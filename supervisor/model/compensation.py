@@ -19,12 +19,12 @@ from typing import Any, Final, TypeAlias, cast, get_args
 
 from supervisor.errors import InvalidHandler, InvalidStep, PayloadInvalid
 from supervisor.model import signature
-from supervisor.model.annotations import inspected
+from supervisor.model.annotations import inspect_signature
 from supervisor.model.ended import Ended, EndedJob, EndedStep
 from supervisor.model.handler import Handler, handler
 from supervisor.model.job import Job
 from supervisor.model.outcome import InDoubt
-from supervisor.model.return_values import Returned, Unstorable
+from supervisor.model.return_values import ReturnCodec, Unstorable
 from supervisor.model.steps import COMPENSATION_SUFFIX, inside_step
 from supervisor.runtime.suggestions import quoted
 
@@ -51,7 +51,7 @@ class Compensation:
             if not inspect.isroutine(inspect.unwrap(function)) or function.__name__ == "<lambda>":
                 raise Unstorable("it must be a function, not a lambda, a partial or another object")
             declared = signature.read(workflow.kind, function)
-            Returned(function)  # validates the return type
+            ReturnCodec(function)  # validates the return type
             self.result_name = next((parameter for parameter in declared.positional[:1] if parameter != "item"), None)
             if unknown := sorted(declared.required - {self.result_name, "item", *arguments}):
                 raise Unstorable(f"{unknown[0]!r} is not an argument of the workflow")
@@ -92,7 +92,7 @@ class Compensation:
     ) -> tuple[Any, ...]:
         """Return the function and the arguments for a step of *job*. *hook_values* is keyed by hook name."""
         provided = {name: hook_values[hook.name] for name, hook in self.signature.provided.items()}
-        call = inspected(self.function).bind(**self.bind(job, ended.payload, value, step.item), **provided)
+        call = inspect_signature(self.function).bind(**self.bind(job, ended.payload, value, step.item), **provided)
         return partial(self.function, **call.kwargs) if call.kwargs else self.function, *call.args
 
 
@@ -121,7 +121,7 @@ def declare_compensations(workflow: Handler[...], functions: Mapping[str, Callab
     function: Any = awaited if workflow.is_async else plain
     function.__module__ = workflow.module
     function.__qualname__ = f"{workflow.fn.__qualname__}.compensate"
-    function.__signature__ = inspect.Signature([*inspected(function).parameters.values()][:2])
+    function.__signature__ = inspect.Signature([*inspect_signature(function).parameters.values()][:2])
     kind, *aliases = (name + COMPENSATION_SUFFIX for name in (workflow.kind, *workflow.aliases))
     compensation_handler = handler(
         kind, aliases=aliases, queue=workflow.queue, priority=workflow.priority, replay="strict"

@@ -24,7 +24,7 @@ from supervisor.errors import InvalidHandler, InvalidJob, InvalidSchedule, Inval
 from supervisor.features.cron.intervals import check_jitter
 from supervisor.features.cron.pitfalls import warn_of_schedule
 from supervisor.features.needs.model import Needs
-from supervisor.model.annotations import inspected
+from supervisor.model.annotations import inspect_signature
 from supervisor.model.backoff import Backoff, BackoffFunction
 from supervisor.model.batch import headers_of_batch, signature_of
 from supervisor.model.bound_handler import BoundHandler
@@ -34,13 +34,13 @@ from supervisor.model.hooks import StartHook
 from supervisor.model.isolation import check_isolation
 from supervisor.model.job import Job
 from supervisor.model.job_options import check_int, check_seconds
-from supervisor.model.keys import Arguments, arguments_of, filled, template_arguments, warn_if_template, with_braces
+from supervisor.model.keys import Arguments, arguments_of, filled, key_templates, template_arguments, warn_if_template
 from supervisor.model.options import OPTIONS, USUAL, EnqueueOptions, check_extra_options, check_option_values, combined
 from supervisor.model.parameters import parameters_of
 from supervisor.model.payload import JsonText, check_key, check_name, check_text
 from supervisor.model.replay import REPLAYS, Replay, usual
 from supervisor.model.retry_on import RetryOn, check_retry_on
-from supervisor.model.return_values import DEFAULT_MAX_BYTES, MAX_KEPT_S, MOST_BYTES, Returns
+from supervisor.model.return_values import DEFAULT_MAX_BYTES, MAX_KEPT_S, MAX_RESULT_BYTES, Returns
 from supervisor.model.signature import Signature
 from supervisor.model.task_rules import TaskRules
 from supervisor.runtime.advice import warn
@@ -250,7 +250,7 @@ class Handler(BoundHandler[P]):
         self.main_thread = bool(main_thread)
         self.expects_steps = batch is None and (self.signature.job_parameter is not None if steps is None else steps)
         self.arguments = arguments_of(fn, self.signature.defaults, self.signature.required)
-        self._key_templates = with_braces({"unique_key": unique_key, **self.more})
+        self._key_templates = key_templates({"unique_key": unique_key, **self.more})
         try:
             self.needs = Needs(needs, self.signature.defaults)
             self._template_arguments = template_arguments(self._key_templates, self.arguments)
@@ -383,7 +383,7 @@ class Handler(BoundHandler[P]):
             line = f'job.gather("name", [{self.fn.__name__}.new_job(...)])'
             raise InvalidStep(jobs[0].kind, self.kind, f"a direct call would ignore its `compensate`: write {line}")
         if self.signature.provided:
-            passed = inspected(self.fn).bind_partial(*args, **kwargs).arguments
+            passed = inspect_signature(self.fn).bind_partial(*args, **kwargs).arguments
             for name, hook in self.signature.provided.items():
                 if name not in passed:
                     reason = f"only a worker fills it, by the start hook {hook.name}"
@@ -403,7 +403,7 @@ def _returns(kind: str, fn: Callable[..., Any], result_for: object, max_bytes: o
         return None
     try:
         kept_s = check_seconds("result_for", result_for, MAX_KEPT_S)
-        limit = check_int("max_result_bytes", max_bytes, 1, MOST_BYTES)
+        limit = check_int("max_result_bytes", max_bytes, 1, MAX_RESULT_BYTES)
     except InvalidJob as error:
         raise InvalidHandler(kind, f"{error.field}: {error.reason}") from None
     return Returns(kind, fn, kept_s=kept_s, max_bytes=limit, each=each)
@@ -431,7 +431,7 @@ def _follow_up_of(kind: str, option: str, failure_handler: Handler[...]) -> dict
     for name, risk in _FORBIDDEN_IN_FAILURE_HANDLER.items():
         if name in options:
             raise invalid(f"has a {name}, so {risk}: leave that out")
-    if options.pop("arguments", None) and (keys := with_braces({**options, "tags": None})):
+    if options.pop("arguments", None) and (keys := key_templates({**options, "tags": None})):
         raise invalid(
             f"names an argument in its {next(iter(keys))}, which a failure handler cannot fill: use a fixed key"
         )

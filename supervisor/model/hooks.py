@@ -37,7 +37,7 @@ from datetime import timedelta
 from typing import Any, ClassVar, Concatenate, Final, Generic, NoReturn, Protocol, TypeVar, cast, overload
 
 from supervisor.errors import InvalidHook, InvalidJob
-from supervisor.model.annotations import inspected
+from supervisor.model.annotations import inspect_signature
 from supervisor.model.job import Job
 from supervisor.model.job_options import check_seconds
 from supervisor.runtime.formatting import with_article
@@ -94,7 +94,7 @@ class Hook:
         self.fn = fn
         self.name = f"{getattr(fn, '__module__', '?')}.{getattr(fn, '__qualname__', repr(fn))}"
         self.takes = provided_to(fn)
-        parameters = inspected(fn).parameters.values()
+        parameters = inspect_signature(fn).parameters.values()
         by_position = [
             parameter
             for parameter in parameters
@@ -351,7 +351,7 @@ def on_enqueue(fn: EnqueueFunction) -> EnqueueFunction:
 
 def provided_to(fn: Callable[..., Any]) -> Mapping[str, StartHook[Any]]:
     """Return the start hooks whose values *fn* takes, by parameter."""
-    parameters = inspected(fn).parameters.values()
+    parameters = inspect_signature(fn).parameters.values()
     return {
         parameter.name: parameter.default.hook for parameter in parameters if isinstance(parameter.default, Provided)
     }

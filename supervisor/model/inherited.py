@@ -63,7 +63,7 @@ def batch_key(headers: str, batch_by: Sequence[str] | None, *, has_hook: bool) -
     return json.dumps(shared_headers, sort_keys=True) if shared_headers else ""
 
 
-def handed_on_by_all(headers: Sequence[str], batch_by: Sequence[str] | None) -> str:
+def shared_batch_headers(headers: Sequence[str], batch_by: Sequence[str] | None) -> str:
     """Return the headers that all jobs of a batch share, as JSON. Those in *batch_by* count as inherited.
 
     *headers* has one JSON text per job.

@@ -31,7 +31,7 @@ def check_item(item: object) -> int | str:
     return normalized
 
 
-def wholes_of(item: int | str) -> list[tuple[str, ...]]:
+def item_prefixes(item: int | str) -> list[tuple[str, ...]]:
     """Return every prefix of the stored *item*, as strings: for (7, "a"), these are ("7",) and ("7", "a")."""
     try:
         parts = json.loads(item) if isinstance(item, str) and item.startswith('["') else [item]

@@ -41,7 +41,7 @@ _KEPT_CHARACTERS: Final = 200  # an overlong key is cut to this length, followed
 _ARGUMENTS_ATTRIBUTE: Final = "_supervisor_arguments"
 
 
-def with_braces(options: Mapping[str, Any]) -> dict[str, Any]:
+def key_templates(options: Mapping[str, Any]) -> dict[str, Any]:
     """Return the keys in the validated *options* that contain braces, and all tags if any of them does."""
     templates: dict[str, Any] = {name: key for name in KEYS if isinstance(key := options.get(name), str) and "{" in key}
     if any("{" in tag for tag in options.get("tags") or ()):
@@ -95,13 +95,13 @@ def _fill_by_column(key: str, payloads: Columns, arguments: Arguments) -> list[s
     return keys if all(keys) and max(map(len, keys)) <= MAX_KEY_BYTES // 4 else None  # 4 bytes a character at most
 
 
-def filled_for_schedule(declared: Mapping[str, Any], schedule_keys: Container[str], payload: str) -> dict[str, Any]:
+def fill_schedule_keys(declared: Mapping[str, Any], schedule_keys: Container[str], payload: str) -> dict[str, Any]:
     """Return the handler's filled keys for an encrypted schedule, and their templates (`keys_to_fill` in SQL).
 
     Args:
         schedule_keys: The keys that the schedule sets itself.
     """
-    keys = {name: key for name, key in with_braces(declared).items() if name not in schedule_keys}
+    keys = {name: key for name, key in key_templates(declared).items() if name not in schedule_keys}
     arguments = declared.get("arguments", {})
     return {"from": {**keys, "arguments": arguments}, "keys": filled(keys, payload, arguments)}
 

@@ -25,13 +25,13 @@ from supervisor.errors import InvalidJob
 from supervisor.model.branches import Result_co
 from supervisor.model.inherited import inherited_names
 from supervisor.model.job_options import MAX_DELAY_S, check_int, check_seconds
-from supervisor.model.keys import Arguments, filled, with_braces
+from supervisor.model.keys import Arguments, filled, key_templates
 from supervisor.model.options import (
+    EXTRA_OPTIONS,
     KEYS,
     MAX_PRIORITY,
     MAX_TIMEOUT_S,
     MIN_PRIORITY,
-    MORE,
     USUAL,
     JobFields,
     UsualNumber,
@@ -83,7 +83,7 @@ class NewJob(JobFields, Generic[Result_co]):
     run_at_text: str | None = field(init=False, repr=False, compare=False)
     delay_s: float | None = field(init=False, repr=False, compare=False)
     timeout_s: float | None = field(init=False, repr=False, compare=False)
-    #: The options of MORE that were set, as enqueue_many takes them.
+    #: The options of EXTRA_OPTIONS that were set, as enqueue_many takes them.
     more: Mapping[str, Any] = field(init=False, repr=False, compare=False)
     #: Whether a handler built this job. If so, its options are complete and its key templates are filled.
     as_given: bool = field(default=False, init=False, repr=False, compare=False)
@@ -115,14 +115,14 @@ class NewJob(JobFields, Generic[Result_co]):
         set_field(
             self,
             "more",
-            check_extra_options(dict(zip(MORE, extra_values, strict=True)), self.unique_key)
+            check_extra_options(dict(zip(EXTRA_OPTIONS, extra_values, strict=True)), self.unique_key)
             if has_extra_options
             else {},
         )
 
     @property
     def plain(self) -> bool:
-        """Whether the job has no unique key and none of MORE, so that storing it is a simple insert."""
+        """Whether the job has no unique key and none of EXTRA_OPTIONS, so that storing it is a simple insert."""
         return self.unique_key is None and not self.more
 
     @property
@@ -195,7 +195,7 @@ class NewJob(JobFields, Generic[Result_co]):
         job = self._copy()
         for name, key in keys.items():
             object.__setattr__(job, name, key)
-        object.__setattr__(job, "more", {**self.more, **{name: keys[name] for name in keys if name in MORE}})
+        object.__setattr__(job, "more", {**self.more, **{name: keys[name] for name in keys if name in EXTRA_OPTIONS}})
         return job
 
     def filled(self, declared: Mapping[str, Any]) -> NewJob:
@@ -208,7 +208,7 @@ class NewJob(JobFields, Generic[Result_co]):
             InvalidJob: A key cannot be filled.
         """
         tags = (*declared.get("tags", ()), *self.more.get("tags", ()))
-        keys = {} if self.as_given else with_braces({**declared, **self.keys, "tags": tags})
+        keys = {} if self.as_given else key_templates({**declared, **self.keys, "tags": tags})
         arguments: Arguments = declared.get("arguments", {})
         return self.with_keys(filled(keys, self.payload_json, arguments)) if keys else self
 
@@ -337,8 +337,8 @@ def elements(jobs: Sequence[NewJob], on_conflict: str) -> Iterable[str]:
 
 
 _shared_fields_of: Final = attrgetter("kind", "run_at_text", "delay_s", "timeout_s", "headers_json", "as_given", *USUAL)
-_extra_options_of: Final = attrgetter(*MORE)
-_NO_EXTRA_OPTIONS: Final = (None,) * len(MORE)
+_extra_options_of: Final = attrgetter(*EXTRA_OPTIONS)
+_NO_EXTRA_OPTIONS: Final = (None,) * len(EXTRA_OPTIONS)
 
 
 def _payload_json(payload: Mapping[str, Any] | str | None) -> JsonText:

@@ -103,7 +103,7 @@ class Option(NamedTuple):
     flag: str | None = None
 
     @property
-    def in_a_shell(self) -> str:
+    def cli_flag(self) -> str:
         """The option's command-line flag."""
         return f"--{self.flag or self.name.replace('_', '-')}"
 
@@ -226,9 +226,11 @@ USUAL: Final[Mapping[str, UsualText | UsualNumber]] = {
 #: The options that the fast paths for inserting jobs support.
 PLAIN: Final = ("queue", "priority", "run_at", "delay", "max_attempts", "max_crashes", "timeout", "headers")
 #: The other options, such as keys, limits and deadlines. They are validated only for jobs that set one.
-MORE: Final = tuple(name for name in OPTIONS if name not in (*PLAIN, "unique_key", "on_conflict", "as_given"))
-#: Those of MORE that a handler may declare for storing with its jobs. Workers apply its timeouts themselves.
-DECLARED: Final = tuple(name for name in MORE if Where.HANDLER in OPTIONS[name].where and name != "progress_timeout")
+EXTRA_OPTIONS: Final = tuple(name for name in OPTIONS if name not in (*PLAIN, "unique_key", "on_conflict", "as_given"))
+#: Those of EXTRA_OPTIONS that a handler may declare for storing with its jobs. Workers apply its timeouts themselves.
+DECLARED: Final = tuple(
+    name for name in EXTRA_OPTIONS if Where.HANDLER in OPTIONS[name].where and name != "progress_timeout"
+)
 #: The key options. These and the tags may be templates.
 KEYS: Final = tuple(option.name for option in _TABLE if option.type is _KEY)
 KEY_OF_OPTION: Final[Mapping[str, str]] = {option.name: option.key for option in _TABLE if option.key}
@@ -240,7 +242,7 @@ _REQUIRED_PAIRS: Final = (
 
 
 def check_extra_options(options: Mapping[str, Any], unique_key: str | None) -> dict[str, Any]:
-    """Validate the *options* of MORE, and return them in the format of `enqueue_many`.
+    """Validate the *options* of EXTRA_OPTIONS, and return them in the format of `enqueue_many`.
 
     Raises:
         InvalidJob: An option is invalid, or another option that it requires is missing.

@@ -262,7 +262,7 @@ _FOR_OTHER_WORKERS: Final = (UnknownArguments, CannotDecrypt, UnknownKind)
 _PRECEDENCE: Final = (InDoubt, InvalidStep, Reject, Cancel, *_FATAL_ERRORS, *_FOR_OTHER_WORKERS, Unavailable, Retry)
 
 
-def decisive(error: BaseException) -> BaseException:
+def decisive_error(error: BaseException) -> BaseException:
     """Return the member of the group *error* that decides the outcome, or *error* itself if there is none."""
     if not isinstance(error, BaseExceptionGroup):
         return error
@@ -290,7 +290,7 @@ def _requested_delay_s(error: BaseException) -> float:
 def is_failure(error: BaseException | None) -> bool:
     """Whether *error* is an ordinary failure of a step, as opposed to a control-flow exception such as Retry."""
     control_flow_types = (Retry, Snooze, Cancel, InDoubt, InvalidStep, Unavailable)
-    return isinstance(error, Exception) and not isinstance(decisive(error), control_flow_types)
+    return isinstance(error, Exception) and not isinstance(decisive_error(error), control_flow_types)
 
 
 @dataclass(frozen=True, slots=True)
@@ -397,7 +397,7 @@ class Outcome:
     def from_exception(cls, exc: BaseException) -> Outcome:
         """Return the outcome for *exc*, which was raised by the handler or while preparing its call."""
         try:
-            if (member := decisive(exc)) is not exc:
+            if (member := decisive_error(exc)) is not exc:
                 outcome = cls.from_exception(member)
                 others = _describe_members("beside", [error for error in errors_in(exc) if error is not member])
                 return replace(outcome, error=outcome.error and _storable_text("\n".join([outcome.error, *others])))

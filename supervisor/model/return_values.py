@@ -2,7 +2,7 @@
 
     return value --pydantic, by the annotation--> plain values --payload.py--> JSON text --pydantic--> return value
 
-`Returned` works for any function. `Returns` adds the limits and errors for a handler's stored results.
+`ReturnCodec` works for any function. `Returns` adds the limits and errors for a handler's stored results.
 
 Always true: an accepted value is stored and read back equal. Errors never quote a value. Without an annotation, a value
 is serialized by its own type, as pydantic does for `Any`, and is read back as plain JSON.
@@ -33,7 +33,7 @@ from supervisor.model.payload import SIMPLE_INT_BITS, JsonText, encode_value
 from supervisor.runtime.formatting import with_article
 
 DEFAULT_MAX_BYTES: Final = 64 * 1024
-MOST_BYTES: Final = 8 * 1024 * 1024
+MAX_RESULT_BYTES: Final = 8 * 1024 * 1024
 MAX_KEPT_S: Final = 366 * 86_400.0
 
 _CONFIG: Final = ConfigDict(ser_json_bytes="base64", val_json_bytes="base64", ser_json_inf_nan="constants")
@@ -47,7 +47,7 @@ class Unfit(Unstorable):
     """A value does not match its function's return type, or its type has no JSON form."""
 
 
-class Returned:
+class ReturnCodec:
     """The JSON form of what one function returns.
 
     Args:
@@ -71,7 +71,7 @@ class Returned:
         self._validate_json = accept_large_floats(self._adapter.validate_json)
         self._simple_types = tuple(kind for kind in (type(None), int) if annotation is kind or annotation is Any)
 
-    def as_it_is(self, value: object) -> str | None:
+    def encode_simple(self, value: object) -> str | None:
         """Return the JSON text of None or an integer without using pydantic, if possible. Many steps return these."""
         if type(value) not in self._simple_types:
             return None
@@ -156,7 +156,7 @@ class Returns:
         self.kept_s = kept_s
         self.max_bytes = max_bytes
         try:
-            self._codec = Returned(fn, each=each)
+            self._codec = ReturnCodec(fn, each=each)
         except Unstorable as error:
             raise InvalidHandler(kind, f"result_for: {error}") from error
 
@@ -170,7 +170,7 @@ class Returns:
 
     def encode_for_workflow(self, value: object) -> ChildResult:
         """Do what `encode` does for a child job, and add the form in which a step would record *value*."""
-        if (simple := self._codec.as_it_is(value)) is not None and len(simple) <= self.max_bytes:
+        if (simple := self._codec.encode_simple(value)) is not None and len(simple) <= self.max_bytes:
             return ChildResult(simple)
         text, value = self._encode_or_convert(value)
         try:
@@ -188,7 +188,7 @@ class Returns:
         loss = None
         for by_name in (False, True):  # a model may serialize under different field names than it parses
             try:
-                text = self._codec.encode(value, field="result", max_bytes=MOST_BYTES, nul=True, by_name=by_name)
+                text = self._codec.encode(value, field="result", max_bytes=MAX_RESULT_BYTES, nul=True, by_name=by_name)
                 restored = self._codec.decode(text)
             except Unstorable as error:
                 loss = str(error)
@@ -214,7 +214,7 @@ class Returns:
 
 
 def returns_nothing(fn: Callable[..., object], *, each: bool = False) -> bool:
-    """Whether the return annotation of *fn* allows only None. *each* is as for `Returned`."""
+    """Whether the return annotation of *fn* allows only None. *each* is as for `ReturnCodec`."""
     try:
         annotation = _return_annotation(fn)
     except Unstorable:

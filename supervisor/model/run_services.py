@@ -151,7 +151,7 @@ class RunServices(Protocol):
         """
         ...
 
-    def transaction_of_all(self) -> JobTransaction:
+    def batch_transaction(self) -> JobTransaction:
         """Return a new transaction that finishes all jobs of the batch."""
         ...
 

@@ -26,7 +26,7 @@ from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError,
 from pydantic.errors import PydanticSchemaGenerationError
 
 from supervisor.errors import CannotDecrypt, InvalidHandler, InvalidJob, PayloadInvalid, UnknownArguments
-from supervisor.model.annotations import inspected, raw_annotations_of
+from supervisor.model.annotations import inspect_signature, raw_annotations_of
 from supervisor.model.hooks import StartHook, provided_to
 from supervisor.model.job import Job
 from supervisor.model.job_views import AsyncJob, SyncJob
@@ -215,7 +215,7 @@ def read(kind: str, fn: Callable[..., object]) -> Signature:
     positional: list[str] = []
     job_parameter: str | None = None
     by_position = True
-    for index, (name, parameter) in enumerate(inspected(fn).parameters.items()):
+    for index, (name, parameter) in enumerate(inspect_signature(fn).parameters.items()):
         if parameter.kind is parameter.POSITIONAL_ONLY:
             raise InvalidHandler(kind, f"parameter {name!r} is positional-only; a payload has names: remove the '/'")
         if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):

@@ -177,7 +177,7 @@ class Consumer:
 
     def _report_problem(self, reason: str, problem: str = _NO_BROKER) -> None:
         self._problem = problem
-        self._log_throttle.tell(log.warning, "broker.unreachable", reason=reason, did="trying again")
+        self._log_throttle.emit(log.warning, "broker.unreachable", reason=reason, did="trying again")
         self._set_connected(False)
 
     def _set_connected(self, connected: bool) -> None:
@@ -213,7 +213,7 @@ class Consumer:
         try:
             await self._commit(jobs, parked, stop)
         except DatabaseError as error:
-            self._log_throttle.tell(log.warning, "batch.refused", reason=first_line(error), did="storing one by one")
+            self._log_throttle.emit(log.warning, "batch.refused", reason=first_line(error), did="storing one by one")
             for event in parked:
                 await self._commit([], [event], stop)
             for delivery, job in jobs:
@@ -244,7 +244,7 @@ class Consumer:
             self.counts[outcome] += count
             metrics().consumed_events.labels(outcome).inc(count)
         for event in parked:
-            self._log_throttle.tell(
+            self._log_throttle.emit(
                 log.error, "event.parked", topic=event.topic, event_id=event.event_id, reason=event.reason
             )
 
@@ -261,7 +261,7 @@ class Consumer:
                     raise
                 reason = first_line(error)
             # If the answer was lost, the events may be committed. Then the inbox has them, and drops them now.
-            self._log_throttle.tell(log.warning, "consumer.database_away", reason=reason, did="trying again")
+            self._log_throttle.emit(log.warning, "consumer.database_away", reason=reason, did="trying again")
             if stop.is_set():
                 raise _Stopped
             await asyncio.sleep(random.uniform(0.2, 0.5))

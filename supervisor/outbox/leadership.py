@@ -108,7 +108,7 @@ class Leadership:
                 self.fault = ""
             except (DatabaseUnavailable, DatabaseError) as error:
                 self.fault = fault_of(error)
-                self._log_throttle.tell(log.warning, "relay.not_renewed", reason=first_line(error), did="trying again")
+                self._log_throttle.emit(log.warning, "relay.not_renewed", reason=first_line(error), did="trying again")
             if not self.holds and self._buffer.parts:
                 log.warning(
                     "relay.lease_passed",

@@ -7,7 +7,7 @@ from supervisor.metrics.gauges import Values
 from supervisor.outbox.queries.operator import OutboxState
 
 
-def of_outbox(state: OutboxState) -> Values:
+def outbox_gauges(state: OutboxState) -> Values:
     """The gauges of the outbox and the inbox."""
     return {
         "outbox_pending": {(): state.pending},

@@ -141,7 +141,7 @@ class Subscriptions:
                     await link.call(partial(self._record_topics, starting=False))
                     renew_at = time.monotonic() + _RENEW_EVERY_S
             except (DatabaseUnavailable, DatabaseError) as error:
-                self._log_throttle.tell(
+                self._log_throttle.emit(
                     log.warning, "consumer.not_replayed", reason=first_line(error), did="trying again"
                 )
 
@@ -164,8 +164,8 @@ class Subscriptions:
             return
         if replay.problem:
             remedy = "see `supervisor inbox replay --all --dry-run`"
-            self._log_throttle.tell(
+            self._log_throttle.emit(
                 log.warning, "event.stays_parked", id=entry.id, reason=replay.problem, remedy=remedy
             )
         else:
-            self._log_throttle.tell(log.info, "event.replayed", id=entry.id, topic=entry.topic)
+            self._log_throttle.emit(log.info, "event.replayed", id=entry.id, topic=entry.topic)

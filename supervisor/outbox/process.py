@@ -163,7 +163,7 @@ async def schema_ready(settings: Settings, database_url: str, stop: asyncio.Even
             except (DatabaseUnavailable, DatabaseError) as error:
                 if getattr(error, "sqlstate", None) in _SCHEMA_MISSING_SQLSTATES:
                     raise SchemaMissing(settings.schema_) from error
-                log_throttle.tell(
+                log_throttle.emit(
                     log.warning, "relay.database_away", reason=first_line(error), did="waiting for the database"
                 )
             await wait_at_most(stop, pauses.next_s())

@@ -128,11 +128,11 @@ class Relay:
                 if self._listener.elsewhere
                 else "a transaction-mode pooler is in between"
             ),
-            queue_at=database_url,
+            queue_url=database_url,
             suffix=relay_sql.CHANNEL_SUFFIX,
         )
         self._notify_throttle = NotifyThrottle(
-            look=self._read_soon, on_change=self._throttle_changed, what="events", who="relay"
+            poll=self._read_soon, on_change=self._throttle_changed, subject="events", logger_name="relay"
         )
         self._log_throttle = LogThrottle(every_s=5.0)
         self._read_now = True
@@ -269,13 +269,13 @@ class Relay:
                 with self.lateness.round("look"):
                     row_count = await self._reader.look(max(1, room))
             except (DatabaseUnavailable, DatabaseError) as error:
-                self._log_throttle.tell(
+                self._log_throttle.emit(
                     log.warning, "relay.database_away", reason=first_line(error), did="trying again"
                 )
                 self._read_now = True
                 await asyncio.sleep(_DATABASE_PAUSE_S)
                 continue
-            self._notify_throttle.looked(row_count > 0)
+            self._notify_throttle.note_poll_result(row_count > 0)
             self._sender.send()
             self._pause = self._next_pause(row_count)
             self._next_read_at = time.monotonic() + self._pause
@@ -353,7 +353,7 @@ class Relay:
         if payload == "released":
             self._check_held = True
         elif payload == "added":
-            self._notify_throttle.heard()
+            self._notify_throttle.handle_notification()
         elif payload == "parts":
             self.lead.renew_soon()
             return
@@ -363,7 +363,7 @@ class Relay:
         self._read_soon()
 
     def _listen_lost(self, reason: str) -> None:
-        self._log_throttle.tell(log.warning, "relay.deaf", reason=reason, did="polling until notifications work again")
+        self._log_throttle.emit(log.warning, "relay.deaf", reason=reason, did="polling until notifications work again")
 
 
 def _link(url: str, settings: Settings, name: str, *, timeout_s: float) -> Link:

@@ -149,7 +149,7 @@ class Sender:
             self._on_refused(event, str(error))
         except TopicDown as error:
             self._buffer.refused(event, self.closed.close(event.topic, mask(str(error))))
-            self._log_throttle.tell(
+            self._log_throttle.emit(
                 log.warning,
                 "topic.full",
                 topic=event.topic,
@@ -219,7 +219,7 @@ class Sender:
         while True:
             await self._disconnected.wait()
             if self._failures or self._last_confirmed_sent_at:
-                self._log_throttle.tell(
+                self._log_throttle.emit(
                     log.warning, "broker.down", reason=self.error, did="waits for the broker; no attempt is counted"
                 )
             await self._publisher.close()
@@ -235,7 +235,7 @@ class Sender:
             except (BrokerDown, TimeoutError) as error:
                 self._failed_connects += 1
                 self.error = mask(str(error)) or f"no answer within {_CONNECT_S:g} s"
-                self._log_throttle.tell(log.warning, "broker.unreachable", reason=self.error, did="trying again")
+                self._log_throttle.emit(log.warning, "broker.unreachable", reason=self.error, did="trying again")
                 continue
             log.info("broker.connected")
             self.error, self._failed_connects = None, 0

@@ -30,7 +30,7 @@ from supervisor.db.connections.link import DatabaseError, Link, first_line
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics.gauges import Values
 from supervisor.outbox import process as roles
-from supervisor.outbox.outbox_metrics import of_outbox
+from supervisor.outbox.outbox_metrics import outbox_gauges
 from supervisor.outbox.queries import operator as outbox_sql
 from supervisor.runtime.health_server import STALE_S, HealthServer
 from supervisor.runtime.lateness import Lateness
@@ -224,16 +224,16 @@ async def _watch(role: Role, settings: Settings, database_url: str, health: Role
                 state = await link.call(lambda conn: outbox_sql.state_async(conn, settings.schema_))
             except DatabaseUnavailable as error:
                 health.database_up = False
-                log_throttle.tell(log.warning, f"{role}.unwatched", reason=first_line(error), did="trying again")
+                log_throttle.emit(log.warning, f"{role}.unwatched", reason=first_line(error), did="trying again")
             except (
                 DatabaseError
             ) as error:  # the database answers: the schema may be missing, or the query took too long
                 health.database_up = True
-                log_throttle.tell(log.warning, f"{role}.unwatched", reason=first_line(error), did="trying again")
+                log_throttle.emit(log.warning, f"{role}.unwatched", reason=first_line(error), did="trying again")
             else:
                 health.database_up = True
                 read_at = time.monotonic()
-                gauges.put("outbox", of_outbox(state), good_for_s=_VALID_FOR_INTERVALS * interval_s + _TICK_S)
+                gauges.put("outbox", outbox_gauges(state), good_for_s=_VALID_FOR_INTERVALS * interval_s + _TICK_S)
             await asyncio.sleep(interval_s if health.database_up else min(interval_s, _TICK_S))
     finally:
         await link.close()

@@ -114,7 +114,7 @@ class Writer:
                         await self._store_refused()
                         self._lateness.progressed("store")
             except (DatabaseUnavailable, DatabaseError) as error:
-                self._log_throttle.tell(
+                self._log_throttle.emit(
                     log.warning,
                     "relay.not_stored",
                     reason=first_line(error),
@@ -197,12 +197,12 @@ class Writer:
         if answer.parked:
             self._count("parked")
             self._buffer.parked(event)
-            self._log_throttle.tell(
+            self._log_throttle.emit(
                 log.error, "event.parked", **log_fields, remedy="supervisor outbox list, replay or drop"
             )
         else:
             self._buffer.refused(event, answer.wait_s)
-            self._log_throttle.tell(log.warning, "event.refused", **log_fields, again_in_s=round(answer.wait_s, 1))
+            self._log_throttle.emit(log.warning, "event.refused", **log_fields, again_in_s=round(answer.wait_s, 1))
 
     def _count(self, outcome: str, events: int = 1) -> None:
         self.counts[outcome] += events

@@ -37,7 +37,7 @@ class ParentFeatures:
             on_limited=maintenance.tick_soon,
         )
         dispatch.notifications.is_paused = self._queues.paused
-        dispatch.notifications.on_settings.add(self._queues.heard)
+        dispatch.notifications.on_settings.add(self._queues.handle_notification)
         maintenance.after_sweep.append(self._queues.tick)
         small_batches = SmallBatches(self._queues.limits, settings.max_jobs)
         self._queues.on_change.add(small_batches.check)
@@ -49,7 +49,7 @@ class ParentFeatures:
         fleet.on_ready.add(lambda _, message: self._cron.declare(message.kinds, message.entries))
 
         self._pauses = needs.KnownPauses(
-            on_paused=dispatch.release_unstarted, on_resumed=dispatch.poller.look_now, skip=common.kinds.also_skip
+            on_paused=dispatch.release_unstarted, on_resumed=dispatch.poller.poll_now, skip=common.kinds.also_skip
         )
         need_states = needs.NeedBroadcast(fleet.living)
         maintenance.timers.on_checked.add(lambda result: need_states.update(self._pauses.take_from(result.needs or {})))
@@ -64,8 +64,8 @@ class ParentFeatures:
         )
         fleet.on_started.add(self._stacks.worker_started)
         fleet.on_gone.add(self._stacks.worker_gone)
-        dispatch.notifications.on_stack.add(self._stacks.heard)
-        dispatch.on_listening_lost.add(self._stacks.look_now)
+        dispatch.notifications.on_stack.add(self._stacks.handle_notification)
+        dispatch.on_listening_lost.add(self._stacks.poll_now)
 
     def start(self) -> None:
         """Start the background tasks."""
@@ -77,7 +77,7 @@ class ParentFeatures:
         links, settings = self._common.links, self._common.settings
         queues = await self._queues.read()
         return {
-            **queue_limits.of_settings(queues, depths),
+            **queue_limits.settings_gauges(queues, depths),
             **await cron.gauges(links, settings.schema_),
             **await needs.gauges(links, settings.schema_),
             **await self._pauses.gauges(links, settings.schema_),

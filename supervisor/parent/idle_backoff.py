@@ -1,6 +1,6 @@
 """Slows down the parent's periodic queries while the supervisor is idle (*at rest*).
 
-    awake --no work for AWAKE_S, and notifications arrive--> at rest --any sign of work--> awake
+    awake --no work for IDLE_AFTER_S, and notifications arrive--> at rest --any sign of work--> awake
 
 Longer intervals miss nothing, because new work is announced by a notification or a worker, or is due at a known time.
 The remaining queries are only a safety net for lost announcements.
@@ -18,7 +18,7 @@ from typing import Final
 
 from supervisor.runtime.pauses import wait_at_most
 
-AWAKE_S: Final = 10.0
+IDLE_AFTER_S: Final = 10.0
 
 
 class IdleBackoff:
@@ -33,7 +33,7 @@ class IdleBackoff:
     @property
     def resting(self) -> bool:
         """Whether there has been no work for a while."""
-        return self._listening() and self._now() - self._worked_at >= AWAKE_S
+        return self._listening() and self._now() - self._worked_at >= IDLE_AFTER_S
 
     def work(self) -> None:
         """Record possible activity, and end all long waits."""

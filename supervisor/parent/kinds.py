@@ -96,7 +96,7 @@ class Kinds:
         while self._pending_callbacks:
             self._pending_callbacks.pop(0)()
 
-    def ask(self) -> None:
+    def refresh(self) -> None:
         """Refresh the foreign kinds, because another supervisor has announced kinds that may be new."""
         self._wakeup.set()
 

@@ -51,7 +51,7 @@ class Periodic:
             log_method = (
                 log.warning if error.sqlstate in TIMEOUTS and not self._timeout_recurs(task_name) else log.error
             )
-            self._log_throttle.tell(log_method, f"{task_name}.refused", reason=f"{error.sqlstate}: {first_line(error)}")
+            self._log_throttle.emit(log_method, f"{task_name}.refused", reason=f"{error.sqlstate}: {first_line(error)}")
         except Exception as error:
             errors.inc()
             suppressed = self._log_throttle.allow(task_name)

@@ -186,7 +186,7 @@ class Parent:
         cleanup.begin(time.monotonic())  # if there was no drain
         _, all_jobs_released = await asyncio.gather(
             workers.stop_side_processes(),
-            cleanup.put_back(
+            cleanup.requeue_jobs(
                 workers.fleet.wait_for_recoveries,
                 lambda: workers.lost_claims.release_jobs(self._dispatch.lanes.known, common.kinds.foreign),
             ),
@@ -200,7 +200,7 @@ class Parent:
                     "did not write the latest counts to the table tally",
                 ),
             )
-        await cleanup.hang_up([common.lease_link, common.links, *filter(None, [common.direct_link])])
+        await cleanup.close_connections([common.lease_link, common.links, *filter(None, [common.direct_link])])
         workers.fleet.close()
         self._reporting.close()
         common.lifeline.remove()

@@ -55,7 +55,7 @@ class ShutdownCleanup:
         """The seconds left until the deadline."""
         return max(0.0, (self._deadline or 0.0) - time.monotonic())
 
-    async def put_back(
+    async def requeue_jobs(
         self, wait_for_recovery: Callable[[float], Awaitable[bool]], leftovers: Callable[[], Awaitable[None]]
     ) -> bool:
         """Wait for the recovery of exited workers, then release *leftovers*. Returns whether both succeeded."""
@@ -99,7 +99,7 @@ class ShutdownCleanup:
                         raise
                 await asyncio.sleep(_PAUSE_S)
 
-    async def hang_up(self, links: Sequence[Closeable]) -> None:
+    async def close_connections(self, links: Sequence[Closeable]) -> None:
         """Close the connections. One that is stuck on an unresponsive database is left to close at process exit."""
         close_tasks = [asyncio.get_running_loop().create_task(link.close()) for link in links]
         await asyncio.wait(close_tasks, timeout=min(stop_budget.HANG_UP_S, self.left_s + 0.1))

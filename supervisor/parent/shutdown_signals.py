@@ -85,7 +85,7 @@ class ShutdownSignals:
         if os.isatty(0) or os.isatty(2):
             self._stop(signal.SIGHUP)
         else:
-            self._log_throttle.tell(
+            self._log_throttle.emit(
                 log.warning,
                 "hangup.ignored",
                 reason="settings and handlers are only read at the start",

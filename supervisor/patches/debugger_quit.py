@@ -20,7 +20,7 @@ patch = Patch(__name__)
 
 
 @contextmanager
-def quitting_by(error: type[BaseException]) -> Iterator[None]:
+def raising_on_quit(error: type[BaseException]) -> Iterator[None]:
     """Let the debugger raise *error* in this block."""
     original = bdb.BdbQuit
     vars(bdb)["BdbQuit"] = error if patch.on else original
@@ -36,7 +36,7 @@ def _raises_the_replacement() -> bool:
     debugger.reset()
     debugger.quitting = True
     try:
-        with quitting_by(InterruptedError):
+        with raising_on_quit(InterruptedError):
             debugger.dispatch_line(sys._getframe())
     except InterruptedError:
         return True

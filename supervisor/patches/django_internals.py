@@ -24,7 +24,7 @@ from supervisor.patches import Patch
 patch = Patch(__name__)
 
 
-def connections_beside(connection: object) -> list[Any]:
+def other_connections(connection: object) -> list[Any]:
     """The other connections with the backend of *connection*, in all threads."""
     return (
         [
@@ -55,7 +55,7 @@ def allow_durable_in(block: Any) -> None:
     block._from_testcase = True
 
 
-def is_of_test(block: object) -> bool:
+def is_test_block(block: object) -> bool:
     """Whether this `atomic` block surrounds a test case, or a run that is rolled back."""
     return getattr(block, "_from_testcase", False)
 

@@ -39,7 +39,7 @@ _registered_at_import: Final[dict[partial[Any], str]] = {}
 
 
 @contextlib.contextmanager
-def noting_registered() -> Iterator[None]:
+def recording_exit_functions() -> Iterator[None]:
     """Note the functions that are registered inside this block. Newer Pythons drop them in a fork."""
     if patch.apply():
         patch.wrap(atexit, "register", _register)

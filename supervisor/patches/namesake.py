@@ -26,7 +26,7 @@ from importlib.machinery import PathFinder, SourceFileLoader
 from types import ModuleType
 
 from supervisor.patches import Patch
-from supervisor.runtime.pid1 import obey_early
+from supervisor.runtime.pid1 import install_early_sigterm_handler
 from supervisor.runtime.this_command import drains, is_command, starts_workers
 
 patch = Patch(__name__)
@@ -66,7 +66,7 @@ def complete(package: ModuleType) -> None:
     """Give *package* our public names, and the modules of supervisord if it is on the path."""
     if is_complete(package):
         return
-    obey_early()  # before the slow imports
+    install_early_sigterm_handler()  # before the slow imports
     directories = [os.path.abspath(os.path.join(entry, "supervisor")) for entry in sys.path]
     supervisord_dirs = [
         directory for directory in directories if os.path.isfile(os.path.join(directory, "supervisord.py"))

@@ -121,7 +121,7 @@ def give(marks: Marks) -> None:
         _marks = marks
 
 
-def for_all_jobs() -> bool:
+def is_starting_shared_process() -> bool:
     """Whether a pool or a helper of `multiprocessing` is starting the process."""
     modules = (str(frame.f_globals.get("__name__")) for frame, _ in traceback.walk_stack(sys._getframe()))
     # The worker itself was called by a fork server.

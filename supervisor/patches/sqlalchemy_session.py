@@ -23,7 +23,7 @@ patch = Patch(__name__)
 
 
 @contextmanager
-def choosing_by(session: Any, get_bind: Callable[..., Any]) -> Iterator[None]:
+def overriding_get_bind(session: Any, get_bind: Callable[..., Any]) -> Iterator[None]:
     """Let *get_bind* choose the connections of *session*."""
     original = session.get_bind
     session.get_bind = get_bind if patch.on else original
@@ -34,7 +34,7 @@ def choosing_by(session: Any, get_bind: Callable[..., Any]) -> Iterator[None]:
 
 
 @contextmanager
-def commits_told_to(session: Any, stand_in: object) -> Iterator[Any]:
+def replacing_commit_listeners(session: Any, stand_in: object) -> Iterator[Any]:
     """Put *stand_in* in the place of the `after_commit` listeners of *session*, and yield these."""
     if not patch.on:
         yield None
@@ -66,7 +66,7 @@ def _knows_the_attributes() -> bool:
 
     committed: list[object] = []
     engine = create_engine("postgresql+psycopg://", json_serializer=repr, isolation_level="SERIALIZABLE")
-    with Session() as session, commits_told_to(session, committed.append):
+    with Session() as session, replacing_commit_listeners(session, committed.append):
         for event in ("after_transaction_create", "before_commit", "after_transaction_end"):
             setattr(session.dispatch, event, lambda *_: None)  # the application's listeners expect its own sessions
         session.commit()

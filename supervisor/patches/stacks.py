@@ -89,7 +89,7 @@ class Thread:
                     self.work = id(work)
 
 
-class Census:
+class ProcessSnapshot:
     """The threads and tasks of the process. Many jobs may time out at once, and they share one."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop | None) -> None:
@@ -237,7 +237,7 @@ def frame_of(link: Any) -> FrameType | None:
 @patch.probe
 def _finds_the_caller() -> bool:
     task = asyncio.current_task()
-    return task is not None and bool(Census(task.get_loop()).tasks and of_task(task, None))
+    return task is not None and bool(ProcessSnapshot(task.get_loop()).tasks and of_task(task, None))
 
 
 def in_debugger() -> bool:

@@ -22,7 +22,7 @@ from supervisor.patches import Patch
 patch = Patch(__name__)
 
 
-def surrounded(function: Callable[..., Any], around: Callable[..., Any]) -> Callable[..., Any] | None:
+def with_wrapped_function(function: Callable[..., Any], around: Callable[..., Any]) -> Callable[..., Any] | None:
     """If *function* is `sync_to_async(plain)`: one like it that calls `around(plain)`."""
     if type(function).__name__ != "SyncToAsync" or not hasattr(function, "func") or not patch.on:
         return None
@@ -36,5 +36,5 @@ def surrounded(function: Callable[..., Any], around: Callable[..., Any]) -> Call
 async def _calls_the_wrapper() -> bool:
     from asgiref.sync import sync_to_async
 
-    wrapper = surrounded(sync_to_async(object, thread_sensitive=False), repr)
+    wrapper = with_wrapped_function(sync_to_async(object, thread_sensitive=False), repr)
     return wrapper is not None and await wrapper() == repr(object)

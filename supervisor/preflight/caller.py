@@ -49,7 +49,7 @@ class _NotImported(Exception):
 def check(
     url: str,
     settings: Settings,
-    wanted: preflight_sql.Wanted,
+    wanted: preflight_sql.JobSelection,
     *,
     limit_s: float,
     import_network: bool | None,

@@ -89,5 +89,5 @@ def _deny(path: Path) -> NoReturn:
 
 def _changes_nothing(event: str, path: Path) -> bool:
     if event == "open":  # /dev/null, a terminal, or the pipe behind /dev/stderr
-        return path.is_char_device() or this_process.is_of_a_process(path)
+        return path.is_char_device() or this_process.is_proc_path(path)
     return os.path.lexists(path) if event == "os.mkdir" else event == "os.remove" and not os.path.lexists(path)

@@ -193,7 +193,7 @@ def read_only(conn: Any, *, with_django: bool = True) -> tuple[Any, Callable[[],
 
         if (wrapper := django.connected_like(conn)) is not None:
             conn, begin = wrapper, partial(django.undone, wrapper.alias)
-            wrapper.execute_wrappers.append(django.in_a_transaction)
+            wrapper.execute_wrappers.append(django.execute_in_transaction)
     refuse_writes(adapters.of(conn).driver)
     return conn, begin
 

@@ -140,7 +140,7 @@ def _root_terminals() -> list[logging.Handler]:
     ]
 
 
-def adopt_too(logger: logging.Logger) -> None:
+def adopt_logger(logger: logging.Logger) -> None:
     """Treat *logger* like the root logger, if it does not propagate its records."""
     _extra_loggers.append(logger)
 

@@ -26,7 +26,7 @@ def shown_before(error: BaseException) -> BaseException | None:
     return error.__context__
 
 
-def kept_in(attribute: str) -> Callable[[BaseException], BaseException | None]:
+def cause_in_attribute(attribute: str) -> Callable[[BaseException], BaseException | None]:
     """Return a function that finds the cause of errors from libraries that store it in *attribute*."""
 
     def cause(error: BaseException) -> BaseException | None:

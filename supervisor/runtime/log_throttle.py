@@ -24,7 +24,7 @@ class LogThrottle:
     """Allows one event of each key per interval, and counts the others.
 
     >>> throttle = LogThrottle(every_s=1.0)
-    >>> throttle.tell(log.warning, "database.unreachable", reason="connection refused")
+    >>> throttle.emit(log.warning, "database.unreachable", reason="connection refused")
     """
 
     def __init__(self, every_s: float = 1.0, *, now: Callable[[], float] = time.monotonic, keys: int = 1_000) -> None:
@@ -62,7 +62,7 @@ class LogThrottle:
             self._seen[key] = (now, 0)
         return counts
 
-    def tell(self, method: Callable[..., Any], event: str, **fields: Any) -> None:
+    def emit(self, method: Callable[..., Any], event: str, **fields: Any) -> None:
         """Log *event* with *method* if the interval allows it; `suppressed` counts the events left out before."""
         suppressed = self.allow(event)
         if suppressed is not None:

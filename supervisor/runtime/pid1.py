@@ -14,7 +14,7 @@ import signal
 from supervisor.runtime.this_command import is_command
 
 
-def obey_early() -> None:
+def install_early_sigterm_handler() -> None:
     """Let SIGTERM end this process, if it is process 1 and the command `supervisor`."""
     if os.getpid() == 1 and is_command():
         signal.signal(signal.SIGTERM, lambda number, _: os._exit(128 + number))

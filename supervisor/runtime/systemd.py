@@ -100,7 +100,7 @@ class Systemd:
             with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
                 sender.sendto(message.encode(), socket.MSG_DONTWAIT, target)
         except OSError as error:
-            self._log_throttle.tell(
+            self._log_throttle.emit(
                 log.warning,
                 "systemd.unreachable",
                 reason=f"NOTIFY_SOCKET={self.address}: {error}",

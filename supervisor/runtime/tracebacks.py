@@ -65,7 +65,7 @@ def cut_middle(text: str, max_chars: int) -> str:
     return start + _cut_mark(len(text) - room) + end
 
 
-def with_whole_errors(entries: Sequence[Mapping[str, Any]], last_error: str | None) -> list[Mapping[str, Any]]:
+def with_full_errors(entries: Sequence[Mapping[str, Any]], last_error: str | None) -> list[Mapping[str, Any]]:
     """Return the *entries* of a job's column `errors`, with the full text of *last_error* in the latest one.
 
     An error that an earlier release truncated gets a line that says so.

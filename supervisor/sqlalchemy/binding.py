@@ -32,7 +32,7 @@ from supervisor.errors import NotExactlyOnce
 from supervisor.model.job import Job
 from supervisor.model.steps import inside_step
 from supervisor.patches.sql_text import ends_transaction, writes
-from supervisor.patches.sqlalchemy_session import choosing_by, private
+from supervisor.patches.sqlalchemy_session import overriding_get_bind, private
 from supervisor.sqlalchemy.dialect import BorrowedConnection
 
 _TARGET_QUERY: Final = """
@@ -92,7 +92,7 @@ class Binding(AbstractContextManager["Binding"]):
             self._override(self._user_session, "bind", _as_async(main_bind) if is_async else main_bind)
             self._override(session, "bind", main_bind)
         self._override(session, "join_transaction_mode", "create_savepoint")
-        self._exit_stack.enter_context(choosing_by(session, self._get_bind))
+        self._exit_stack.enter_context(overriding_get_bind(session, self._get_bind))
         self._listen(session, "after_begin", self._after_begin)
         buffers[self._driver] = self
         self._exit_stack.callback(buffers.pop, self._driver, None)

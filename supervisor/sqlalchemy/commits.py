@@ -21,7 +21,7 @@ from typing import Any, Final
 from sqlalchemy import event, inspect
 from sqlalchemy.orm import Session, SessionTransaction
 
-from supervisor.patches.sqlalchemy_session import commits_told_to
+from supervisor.patches.sqlalchemy_session import replacing_commit_listeners
 
 _END_EVENTS: Final = ("after_transaction_end", "after_soft_rollback")
 
@@ -33,7 +33,7 @@ class Commits(AbstractContextManager["Commits"]):
         self._session = session
         self._will_roll_back = undone
         self._exit_stack = ExitStack()
-        self._listeners = self._exit_stack.enter_context(commits_told_to(session, self))
+        self._listeners = self._exit_stack.enter_context(replacing_commit_listeners(session, self))
         self._defer: Callable[[Callable[[], None]], None] | None = None
         self._has_withheld_commit = False
         self._commit_actions: Sequence[Callable[[], object]] = ()

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from supervisor.db.embedded.server import EmbeddedPostgres
-from supervisor.db.schema.test_databases import Scratch, careless, forget_jobs, rolled_back
+from supervisor.db.schema.test_databases import Scratch, disable_durability, forget_jobs, rolled_back
 from supervisor.db.statements import queue_schema
 from supervisor.runtime.platform.windows import refuse_on_windows
 
@@ -47,7 +47,7 @@ def supervisor_server() -> Iterator[str]:
     try:
         with EmbeddedPostgres() as embedded:
             address = embedded.start(directory)
-            careless(address)
+            disable_durability(address)
             yield address
     finally:
         shutil.rmtree(directory, ignore_errors=True)

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from supervisor.model.annotations import inspected
+from supervisor.model.annotations import inspect_signature
 from supervisor.model.finders import find
 from supervisor.model.handler import BoundHandler, registry
 from supervisor.model.keys import Arguments, arguments_of_call
@@ -49,5 +49,7 @@ def target_of(target: Any) -> Target:
 
 def _target_of_task(kind: str, function: Any, skipped_parameters: int) -> Target:
     arguments = arguments_of_call(function, skipped_parameters)
-    takes_any = any(parameter.kind is parameter.VAR_KEYWORD for parameter in inspected(function).parameters.values())
+    takes_any = any(
+        parameter.kind is parameter.VAR_KEYWORD for parameter in inspect_signature(function).parameters.values()
+    )
     return Target(kind, arguments, None if takes_any else frozenset({"args", "kwargs", *arguments}))

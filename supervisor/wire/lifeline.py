@@ -48,13 +48,13 @@ class Lifeline:
         self._boot_id = boot_id()
         # Supervisors that are gone, with the descriptors that hold their locks.
         self._dead_supervisors: dict[int, int] = {}
-        self._own: int | None = None
+        self._own_fd: int | None = None
         self._is_trusted = False
         with contextlib.suppress(OSError):  # without a file, the lease decides
             run_dir.mkdir(parents=True, exist_ok=True)
             self._is_trusted = bool(self._boot_id) and file_system(run_dir) in _LOCAL_FILE_SYSTEMS
             if self._is_trusted:
-                self._own = self._create_file(parent)
+                self._own_fd = self._create_file(parent)
 
     def _create_file(self, parent: int) -> int:
         temp_path = self._path.with_name(f".{self._path.name}")
@@ -115,14 +115,14 @@ class Lifeline:
         for fd in self._dead_supervisors.values():
             os.close(fd)
         self._dead_supervisors.clear()
-        if self._own is not None:
+        if self._own_fd is not None:
             with contextlib.suppress(OSError):
                 self._path.unlink()
-            os.close(self._own)
-            self._own = None
+            os.close(self._own_fd)
+            self._own_fd = None
 
 
-def hold_on(run_dir: Path, parent: int) -> list[int]:
+def hold_lock(run_dir: Path, parent: int) -> list[int]:
     """Lock the file of the supervisor *parent* for as long as this process lives. Without such a file, do nothing.
 
     Returns:

@@ -36,7 +36,7 @@ def of_worker(parent: int, number: int) -> range:
     return of_service(parent)[number << _RUN_BITS : number + 1 << _RUN_BITS]
 
 
-def share_through(service_dir: str) -> None:
+def set_directory(service_dir: str) -> None:
     """Set a directory that is private to this supervisor. Some platforms need it to store marks."""
     keep_notes_in(Path(service_dir, "programs"))
 

@@ -33,7 +33,7 @@ class BottleneckWatch:
         self._recent.append(bottleneck)
         is_pool = bottleneck in (Bottleneck.CONNECTIONS, Bottleneck.SERVER_CONNECTIONS)
         if reason := self._pools.connect_error:
-            self._log_throttle.tell(log.warning, "pool.unavailable", reason=reason, did="trying again")
+            self._log_throttle.emit(log.warning, "pool.unavailable", reason=reason, did="trying again")
         elif is_pool and self._recent.count(bottleneck) >= _WARN_AFTER_TICKS:
             self._warn_of_long_waits()
         return max(Bottleneck, key=self._recent.count)
@@ -46,7 +46,7 @@ class BottleneckWatch:
             action = "let them wait in their slots, because pacing is off"
             kinds = {run.job.kind for run, since in self._pools.waiters() if run is not None and since <= cutoff}
         if kinds:
-            self._log_throttle.tell(
+            self._log_throttle.emit(
                 log.warning,
                 "pool.exhausted",
                 kinds=sorted(kinds),
@@ -61,5 +61,5 @@ class BottleneckWatch:
         if self._pacer.interpreter.is_busy or self._pacer.meter.is_saturated:
             return Bottleneck.PROCESSOR
         if self._jobs.slots_used >= self._jobs.slots:
-            return Bottleneck.MAIN_THREAD if self._jobs.one_by_one else Bottleneck.SLOTS
+            return Bottleneck.MAIN_THREAD if self._jobs.main_thread_mode else Bottleneck.SLOTS
         return Bottleneck.NONE

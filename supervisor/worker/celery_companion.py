@@ -48,12 +48,12 @@ class Companion:
         self.beat_problem: Callable[[], str | None] | None = None
         """Returns why beat is unhealthy: "" if it is healthy, None if there is no beat. The integration sets it."""
 
-    def say_ready(self) -> None:
+    def announce_ready(self) -> None:
         """Allow the workers to start claiming."""
         self.ready.set()
         Path(self._shared_dir, READY_NAME).touch()
 
-    def say_draining(self) -> None:
+    def announce_draining(self) -> None:
         """Allow the workers to exit."""
         Path(self._shared_dir, DRAINING_NAME).unlink(missing_ok=True)
 

@@ -82,7 +82,7 @@ class AsyncConnections:
             if django_connections() is not None:
                 from asgiref.sync import SyncToAsync
 
-                SyncToAsync.single_thread_executor.submit(give_back_connections)
+                SyncToAsync.single_thread_executor.submit(release_connections)
 
 
 def close_stale_connections() -> None:
@@ -105,7 +105,7 @@ def release_pooled_connections() -> None:
         _for_each_open(lambda wrapper: wrapper.close() if _is_pooled(wrapper) else None)
 
 
-def give_back_connections() -> None:
+def release_connections() -> None:
     """Release this thread's connections as at the end of a request. CONN_MAX_AGE decides which stay open."""
     _for_each_open(lambda wrapper: wrapper.close() if _is_pooled(wrapper) else wrapper.close_if_unusable_or_obsolete())
 
@@ -182,7 +182,7 @@ def _is_pooled(wrapper: Any) -> bool:
 
 
 def _warn_not_closed(error: Exception) -> None:
-    _log_throttle.tell(log.warning, "connection.not_closed", reason=repr(error), framework="django")
+    _log_throttle.emit(log.warning, "connection.not_closed", reason=repr(error), framework="django")
 
 
 def _may_be_closed(connection: Any) -> bool:

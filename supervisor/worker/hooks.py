@@ -37,7 +37,7 @@ _MIN_STOP_S: Final = 0.5
 """The minimum time that a stop hook gets, even if the jobs have used up the drain timeout."""
 _NOTHING: Final = object()
 
-CallPlain = Callable[[Callable[[], Any]], Awaitable[Any]]
+SyncCaller = Callable[[Callable[[], Any]], Awaitable[Any]]
 
 log = get_logger("hooks")
 
@@ -78,7 +78,7 @@ class RunningHooks:
             run there, because a browser or an SQLite connection works only in the thread that has opened it.
     """
 
-    def __init__(self, call: CallPlain = directly, call_lifecycle_hook: CallPlain | None = None) -> None:
+    def __init__(self, call: SyncCaller = directly, call_lifecycle_hook: SyncCaller | None = None) -> None:
         self.call = call
         self._call_lifecycle_hook = call_lifecycle_hook or call  # calls synchronous start and stop hooks
         self.made: dict[StartHook[Any], Any] = _HookValues()
@@ -87,7 +87,7 @@ class RunningHooks:
         self._teardowns: list[tuple[Hook, Callable[[], Awaitable[object]]]] = []
         self._order: dict[Hook, int] = {}
         self.lazy = LazyHooks(self._begin_lazy)
-        self.in_handler_thread: CallPlain | None = None
+        self.in_handler_thread: SyncCaller | None = None
         self._log_throttle = LogThrottle(5.0)
 
     # ---- the life of a worker
@@ -97,7 +97,7 @@ class RunningHooks:
         hooks: Hooks,
         *,
         on_begin: Callable[[StartHook[Any]], object] = lambda _: None,
-        call: CallPlain | None = None,
+        call: SyncCaller | None = None,
         one_run: bool = False,
     ) -> None:
         """Call the start hooks in order, skipping those already in `made`. Call `stop` later, even if this fails.
@@ -162,7 +162,7 @@ class RunningHooks:
         call = directly if hook.is_async else in_one_context(self.in_handler_thread or in_new_thread)
         self.made[hook] = await self._begin(hook, call, call)
 
-    async def _begin(self, hook: StartHook[Any], call: CallPlain, at_stop: CallPlain) -> Any:
+    async def _begin(self, hook: StartHook[Any], call: SyncCaller, at_stop: SyncCaller) -> Any:
         result = await call(lambda: hook.fn(**self.given(hook)))
         if inspect.iscoroutine(result):
             return await result
@@ -174,7 +174,7 @@ class RunningHooks:
         self._teardowns.append((hook, lambda: self._finish(hook, result, at_stop)))
         return value
 
-    async def _finish(self, hook: Hook, generator: Any, call: CallPlain) -> None:
+    async def _finish(self, hook: Hook, generator: Any, call: SyncCaller) -> None:
         """Run the rest of a start hook's generator, after its `yield`."""
         second_value = await (anext(generator, _NOTHING) if hook.is_async else call(lambda: next(generator, _NOTHING)))
         if second_value is not _NOTHING:
@@ -251,7 +251,7 @@ class RunningHooks:
                     hook.fn(job, error, **hook_values)
             except BaseException as hook_error:
                 metrics().errors.labels("hook").inc()
-                self._log_throttle.tell(
+                self._log_throttle.emit(
                     log.error,
                     "hook.failed",
                     hook=hook.name,
@@ -435,7 +435,7 @@ def _second_yield_error(hook: Hook) -> RuntimeError:
     return RuntimeError(f"the middleware {hook.name} yields twice")
 
 
-def in_one_context(send: CallPlain) -> CallPlain:
+def in_one_context(send: SyncCaller) -> SyncCaller:
     """Wrap *send*, which calls a function off the event loop, so that all calls share one `contextvars.Context`.
 
     The functions see the calling task's context variables, and their changes are copied back. The context must be

@@ -59,7 +59,7 @@ class WorkerRunServices:
             self.steps.refuse("transaction", _OUTSIDE_OF_STEP.format("await " * handler.is_async), is_step=False)
         return FinishingTransaction([self._run], self._shared.transactions.on(lend))
 
-    def transaction_of_all(self) -> FinishingTransaction:
+    def batch_transaction(self) -> FinishingTransaction:
         """A transaction that commits together with the completion of all jobs in the batch."""
         runs = [run for run in self._run.together or [self._run] if run.outcome is None]
         return FinishingTransaction(runs, self._shared.transactions)

@@ -40,7 +40,7 @@ def adopt_logging(settings: Settings, *, after_start_hooks: bool = False) -> Non
 
 def renew_seeds() -> None:
     """Reseed the random number generators, so that workers do not share a sequence."""
-    if seeds.renew(even_if_given=_expects_0_3()) and _is_release_unknown():
+    if seeds.renew(even_if_seeded=_expects_0_3()) and _is_release_unknown():
         compatibility.warn_of_change(
             _COMPATIBILITY_POINT,
             None,

@@ -134,7 +134,7 @@ class Worker:
         )
         self._hooks.lazy.timed_out = config.timed_out_hook
         self._hooks.lazy.on_timeout = self._replace_worker
-        self._start_hooks = StartHooks(self._hooks, self._heed_sigterm if main_thread is None else None)
+        self._start_hooks = StartHooks(self._hooks, self._install_sigterm_handler if main_thread is None else None)
 
     @property
     def left_s(self) -> float:
@@ -238,7 +238,7 @@ class Worker:
         own_handler = self._handlers.get(config.kind)
         handler_hooks = () if own_handler is None else own_handler.signature.provided.values()
         loop = asyncio.get_running_loop()
-        self._heed_sigterm()
+        self._install_sigterm_handler()
         self._channel = Channel(self._sock, on_message=self._on_message, on_eof=self._parent_gone)
         with gevent_check.around_start_hooks(), workflow_engine.around_start_hooks(self._handlers):
             drain_reason = await self._start_hooks.call(self._channel.send, handler_hooks if self._is_extra else None)
@@ -317,7 +317,7 @@ class Worker:
             batches,
         )
 
-    def _heed_sigterm(self) -> None:
+    def _install_sigterm_handler(self) -> None:
         def drain() -> None:
             self._drain("signal")
 
@@ -389,10 +389,10 @@ class Worker:
                 return True
             except DatabaseUnavailable as error:
                 reason = error.reason
-                throttle.tell(logger.debug, "database.unreachable", reason=reason, slot=self._config.number)
+                throttle.emit(logger.debug, "database.unreachable", reason=reason, slot=self._config.number)
             except Exception as error:
                 reason = first_line(error)
-                throttle.tell(logger.error, "session.refused", reason=reason, slot=self._config.number)
+                throttle.emit(logger.error, "session.refused", reason=reason, slot=self._config.number)
             failures += 1
             if self._is_extra and failures == _EXTRA_WORKER_ATTEMPTS:
                 self._send(BootFailed("", f"it could not open its session: {reason}", no_session=True))

@@ -75,6 +75,6 @@ class Progress:
             self._stored = {}
             for unstored in batch:
                 self._latest.setdefault(unstored[0].key, unstored)
-            self._log_throttle.tell(log.warning, "progress.delayed", reason=error.reason, runs=len(batch))
+            self._log_throttle.emit(log.warning, "progress.delayed", reason=error.reason, runs=len(batch))
         except DatabaseError as error:
-            self._log_throttle.tell(log.warning, "progress.refused", reason=first_line(error), runs=len(batch))
+            self._log_throttle.emit(log.warning, "progress.refused", reason=first_line(error), runs=len(batch))

@@ -37,7 +37,7 @@ from supervisor.model.hooks import hooks
 from supervisor.model.inherited import batch_key
 from supervisor.model.outcome import Outcome
 from supervisor.model.progress_timeout import PROGRESS_HEADER, progress_timeout_of
-from supervisor.model.return_values import MOST_BYTES, Returns, returns_nothing
+from supervisor.model.return_values import MAX_RESULT_BYTES, Returns, returns_nothing
 from supervisor.model.steps import EXACT_SEPARATOR, GATHERED_FOR_S, PARENT_HEADER
 from supervisor.model.task_rules import TaskRules
 from supervisor.model.transitions import JobEvent
@@ -83,12 +83,12 @@ class Run:
         "diverged",
         "ended",
         "ended_in_step",
-        "ends_on",
         "entry",
         "exact_result",
         "finished",
         "finished_in_cleanup",
         "finishing",
+        "finishing_conn",
         "handled",
         "handler",
         "has_step_timeout",
@@ -144,7 +144,7 @@ class Run:
         self._batch_key: str | None = None
         self.conn: Any = None
         """The connection of the handler's open transaction."""
-        self.ends_on: Any = None
+        self.finishing_conn: Any = None
         """The connection of the open transaction that will finish the job. Also set in tests."""
         self.programs: Programs | None = None
         """The subprocesses that the handler has started. In a batch, the first run holds them all."""
@@ -303,12 +303,12 @@ class Run:
     def returned(self, value: object) -> Outcome:
         """Return the outcome for a handler that returned *value*, and keep the value if results are stored.
 
-        Raises InvalidResult, or CancelledError from `check_whole`.
+        Raises InvalidResult, or CancelledError from `check_complete`.
         """
         if self.leaves is not None:
             return self.leaves
         if self.stop_reason is not None:
-            self.check_whole()
+            self.check_complete()
         handler = self.handler
         if (handler is not None and handler.returns is None and self.job.headers == "{}") or self.returns is None:
             # The first condition is a fast path. `kept()` is used because only the worker knows `keep_payload`.
@@ -332,7 +332,7 @@ class Run:
                 return Outcome.done()
         return Outcome.kept()
 
-    def check_whole(self) -> None:
+    def check_complete(self) -> None:
         """Raise CancelledError if the run's subprocesses were terminated, because its work may be incomplete."""
         programs = (self if self.together is None else self.together[0]).programs
         if programs is not None and programs.ended and not self.finished:
@@ -380,7 +380,7 @@ class Run:
         return None
 
     @property
-    def still_owes(self) -> bool:
+    def has_unstored_result(self) -> bool:
         """Whether the job is done, but its result has yet to be stored."""
         return self.finished and self.owes
 
@@ -471,7 +471,7 @@ def _returns_nothing(handler: Handler[...]) -> bool:
 def _gathered_returns(handler: Handler[...]) -> Returns:
     """How to store the result of a gathered job whose handler has no `result_for`."""
     return Returns(
-        handler.kind, handler.fn, kept_s=GATHERED_FOR_S, max_bytes=MOST_BYTES, each=handler.batch is not None
+        handler.kind, handler.fn, kept_s=GATHERED_FOR_S, max_bytes=MAX_RESULT_BYTES, each=handler.batch is not None
     )
 
 

@@ -17,7 +17,7 @@ from supervisor.model.hooks import StartHook
 from supervisor.model.run_services import Lend
 from supervisor.patches import sync_to_async
 from supervisor.worker import orm_statements
-from supervisor.worker.frameworks import atomic_blocks, give_back_connections
+from supervisor.worker.frameworks import atomic_blocks, release_connections
 from supervisor.worker.hooks import RunningHooks
 from supervisor.worker.late_hooks import LateHooks
 from supervisor.worker.run import Run
@@ -75,7 +75,7 @@ class SharedServices:
 
     def in_its_thread(self, function: Callable[..., Any], around: Callable[..., Any]) -> Callable[..., Any] | None:
         """If *function* is `sync_to_async(plain)`, return an equivalent wrapper that calls `around(plain)`."""
-        return sync_to_async.surrounded(function, around)
+        return sync_to_async.with_wrapped_function(function, around)
 
     async def hook_values(self, run: HostedRun, wanted: Mapping[str, StartHook[Any]]) -> dict[str, Any]:
         """The values of start hooks for a step. A test calls a hook only when a step first needs it."""
@@ -98,7 +98,7 @@ class SharedServices:
 
     def thread_ends(self) -> None:
         """Release this thread's Django connections."""
-        give_back_connections()
+        release_connections()
 
     def open_connections(self) -> set[object]:
         """The connections of Django on which the handler has entered `atomic()` in this thread."""

@@ -226,7 +226,7 @@ class _Traces(Traces):
         self._warn(error, "the job continues; its span is missing or incomplete")
 
     def _warn(self, error: Exception, action: str) -> None:
-        self._log_throttle.tell(log.warning, "traces.broken", reason=repr(error), did=action)
+        self._log_throttle.emit(log.warning, "traces.broken", reason=repr(error), did=action)
 
     def stop(self, timeout_s: float) -> None:
         # An exporter that hangs would also hang in its shutdown. So both run in a thread that this process can abandon.
@@ -334,7 +334,7 @@ class _StepSpan(AbstractContextManager[None]):
 
 def _add_error(span: Span, error: BaseException) -> str:
     """Add *error* to *span* without its message, because that may quote the payload. Return the name of its type."""
-    name = tracing.name_of(error)
+    name = tracing.error_type_name(error)
     frames = traceback.format_tb(error.__traceback__, limit=-_MAX_FRAMES)
     stacktrace = shorten_traceback(mask("".join(frames)), _MAX_STACKTRACE_CHARS)
     span.add_event("exception", {"exception.type": name, "exception.stacktrace": stacktrace})

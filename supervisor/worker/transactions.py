@@ -34,7 +34,7 @@ from supervisor.adapters.psycopg import async_transaction
 from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.db.connections.lasting import explain_failure
 from supervisor.db.connections.pool_limits import PoolExhausted
-from supervisor.db.queries.last_statement import LastStatement, commits_too, send_last, send_last_sync
+from supervisor.db.queries.last_statement import LastStatement, send_last, send_last_commits, send_last_sync
 from supervisor.db.queries.run_ends import Cost, finishing, note_spent, note_spent_sync
 from supervisor.errors import LeaseLost
 from supervisor.model.run_services import Lend
@@ -169,7 +169,7 @@ class HandlerTransaction:
                 statement = self._checked_last_statement()
                 if costs := self._costs():
                     await note_spent(self._conn, transactions.schema, transactions.session(), costs)
-                accepted = commits_too(self._conn)  # assume a commit until the reply arrives
+                accepted = send_last_commits(self._conn)  # assume a commit until the reply arrives
                 accepted = await send_last(self._conn, transactions.schema, statement)
                 if not accepted:
                     raise LeaseLost(self._run.job.id)
@@ -216,7 +216,7 @@ class HandlerTransaction:
                 statement = self._checked_last_statement()
                 if costs := self._costs():
                     note_spent_sync(self._conn, transactions.schema, transactions.session(), costs)
-                accepted = commits_too(self._conn)  # assume a commit until the reply arrives
+                accepted = send_last_commits(self._conn)  # assume a commit until the reply arrives
                 accepted = send_last_sync(self._conn, transactions.schema, statement)
                 if not accepted:
                     raise LeaseLost(self._run.job.id)
@@ -228,7 +228,7 @@ class HandlerTransaction:
     def _checked_last_statement(self) -> LastStatement:
         if self._run.lost:
             raise LeaseLost(self._run.job.id)
-        self._run.check_whole()
+        self._run.check_complete()
         return self._last_statement()
 
     def _last_statement(self) -> LastStatement:
@@ -287,7 +287,7 @@ class FinishingTransaction(HandlerTransaction):
         self._is_cleanup = self._run.all_stopped or isinstance(sys.exception(), asyncio.CancelledError)
         if (steps := self._steps) is not None:
             await steps.others_ended()
-        self._run.ends_on = await super().__aenter__()
+        self._run.finishing_conn = await super().__aenter__()
         return self._conn
 
     def __enter__(self) -> Any:
@@ -298,7 +298,7 @@ class FinishingTransaction(HandlerTransaction):
         )
         if (steps := self._steps) is not None:
             steps.wait_for_others()
-        self._run.ends_on = super().__enter__()
+        self._run.finishing_conn = super().__enter__()
         return self._conn
 
     def _last_statement(self) -> LastStatement:
@@ -322,7 +322,7 @@ class FinishingTransaction(HandlerTransaction):
         return [(*run.key, run.spent) for run in self._runs if run.spent is not None]
 
     def _on_block_exit(self, succeeded: bool) -> None:
-        self._run.ends_on = None
+        self._run.finishing_conn = None
         for run in self._runs:
             run.finishing = succeeded
 

@@ -21,7 +21,7 @@ from typing_extensions import TypedDict  # pydantic asks for this one before Pyt
 
 from supervisor import handler
 from supervisor.errors import InvalidJob
-from supervisor.model.return_values import Returned, Unstorable
+from supervisor.model.return_values import ReturnCodec, Unstorable
 
 handler_module = importlib.import_module("supervisor.model.handler")
 T = TypeVar("T")
@@ -158,7 +158,7 @@ def test_a_large_float_arrives_beside_an_equal_whole_number() -> None:
 
     def measure() -> float: ...
 
-    form = Returned(measure)
+    form = ReturnCodec(measure)
     assert repr(form.decode(form.encode(1.7e18, field="result", max_bytes=100))) == "1.7e+18"
     with pytest.raises(Unstorable, match="does not fit"):
         form.decode('"many"')

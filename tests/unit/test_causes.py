@@ -12,7 +12,7 @@ from supervisor.errors import InvalidStep, JobsFailed, SignalTimeout
 from supervisor.features.needs.model import says_away
 from supervisor.model.outcome import Outcome, is_failure
 from supervisor.model.retry_on import judged
-from supervisor.runtime.causes import kept_in, leaves, with_causes
+from supervisor.runtime.causes import cause_in_attribute, leaves, with_causes
 from supervisor.testing import run
 from supervisor.worker.frameworks import AsyncConnections
 
@@ -105,5 +105,5 @@ def test_every_walk_through_causes_ends(place):
 def test_causes_come_nearest_first():
     outer, wrapped, driver = RuntimeError(), RuntimeError(), psycopg.errors.UniqueViolation()
     outer.__cause__, wrapped.orig, driver.__cause__ = wrapped, driver, outer
-    assert list(with_causes(outer, kept_in("orig"))) == [outer, wrapped, driver]
+    assert list(with_causes(outer, cause_in_attribute("orig"))) == [outer, wrapped, driver]
     assert sqlstate(outer) == "23505"

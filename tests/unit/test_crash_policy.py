@@ -3,7 +3,7 @@
 import pytest
 
 from supervisor.model.claims import Settlement
-from supervisor.parent.workers.processes.exit_reasons import say_death
+from supervisor.parent.workers.processes.exit_reasons import describe_exit
 from supervisor.parent.workers.recovery.crash_policy import Death, culprit, judge, uncounted
 from supervisor.wire.scoreboard import Phase, Scoreboard, ScoreboardEntry, ScoreboardSnapshot, WorkerState
 
@@ -119,7 +119,7 @@ def test_every_settlement_carries_the_token_of_its_run() -> None:
     ],
 )
 def test_a_death_is_reported_with_its_cause(code: int, oom: bool, words: str) -> None:
-    text = say_death(2, 4711, code, oom=oom)
+    text = describe_exit(2, 4711, code, oom=oom)
     assert words in text
     assert "worker 2 (pid 4711)" in text
 
@@ -161,7 +161,7 @@ def test_two_runs_of_one_job_are_one_culprit() -> None:
     verdicts = judge(seen, Death("killed by signal 11"), base_s=1, cap_s=1)
     board.close()
     assert [(one.token, one.outcome.event) for one in verdicts] == [(1, "crashed"), (2, "crashed")]
-    ended, released = uncounted(seen, verdicts, {7: "queued"}, live=True, begun=0)
+    ended, released = uncounted(seen, verdicts, {7: "queued"}, live=True, already_counted=0)
     assert ([(entry.token, event) for entry, event in ended], released) == ([(2, "crashed")], [])
 
 

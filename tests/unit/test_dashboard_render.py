@@ -11,10 +11,10 @@ from starlette.datastructures import QueryParams
 
 from supervisor.control.selection import select
 from supervisor.dashboard import actions
-from supervisor.dashboard.actions import Done
+from supervisor.dashboard.actions import ActionResult
 from supervisor.dashboard.error_pages import RequestRefused, problem
-from supervisor.dashboard.pages.jobs import Asked
-from supervisor.dashboard.pages.queues import MINUTES, as_lines, hour
+from supervisor.dashboard.pages.jobs import JobListQuery
+from supervisor.dashboard.pages.queues import MINUTES, as_minute_series, hour_summary
 from supervisor.dashboard.render import as_json, environment, pretty, visible
 from supervisor.dashboard.sparkline import spark
 from supervisor.db.queries.dashboard import MinuteCount
@@ -97,41 +97,41 @@ def test_json_is_contained_and_anything_else_is_text(text: str, holds: bool) -> 
 )
 def test_invalid_query_parameters_are_refused(words: str) -> None:
     with pytest.raises(RequestRefused) as refused:
-        Asked.read(QueryParams(words))
+        JobListQuery.read(QueryParams(words))
     assert refused.value.status_code == 400
 
 
 def test_lines_are_added_up_and_what_is_out_of_range_is_left_out() -> None:
-    lines = as_lines(
+    lines = as_minute_series(
         [MinuteCount("a", "done", 0, 2), MinuteCount("a", "done", 59, 3), MinuteCount("a", "failed", 5, 1),
          MinuteCount("a", "dead", 5, 1),
          MinuteCount("a", "done", 60, 9), MinuteCount("a", "done", -1, 9), MinuteCount("b", "odd", 1, 1)]
     )  # fmt: skip
-    seen = hour(lines["a"])
+    seen = hour_summary(lines["a"])
     assert (len(seen["done_line"]), seen["done_in_hour"], seen["bad_in_hour"], seen["bad_line"][5]) == (
         MINUTES,
         5,
         2,
         2,
     )
-    assert hour(lines["b"])["bad_in_hour"] == 0
-    assert hour({})["done_line"] == [0] * MINUTES
+    assert hour_summary(lines["b"])["bad_in_hour"] == 0
+    assert hour_summary({})["done_line"] == [0] * MINUTES
 
 
 def test_the_result_of_a_command_is_passed_as_numbers_in_the_url() -> None:
-    done = Done("retry", done=2, taken=1)
-    again = Done.read(QueryParams({name: str(value) for name, value in done.query().items()}))
+    done = ActionResult("retry", done=2, taken=1)
+    again = ActionResult.read(QueryParams({name: str(value) for name, value in done.query().items()}))
     assert again == done
     assert again is not None
     assert again.text().startswith("2 jobs requeued")
-    assert Done.read(QueryParams("said=<b>&done=1")) is None
-    assert Done.read(QueryParams("said=retry&done=<b>&missing=9999999999999")) == Done("retry")
+    assert ActionResult.read(QueryParams("said=<b>&done=1")) is None
+    assert ActionResult.read(QueryParams("said=retry&done=<b>&missing=9999999999999")) == ActionResult("retry")
 
 
 def test_times_of_a_form() -> None:
-    assert actions.when({}) == {}
-    assert actions.when({"at": "2030-01-31T12:00"}) == {"at": datetime(2030, 1, 31, 12, tzinfo=UTC)}
-    assert actions.when({"in": " 1.5 ", "unit": "h"}) == {"delay_s": 5400.0}
+    assert actions.parse_due_time({}) == {}
+    assert actions.parse_due_time({"at": "2030-01-31T12:00"}) == {"at": datetime(2030, 1, 31, 12, tzinfo=UTC)}
+    assert actions.parse_due_time({"in": " 1.5 ", "unit": "h"}) == {"delay_s": 5400.0}
 
 
 def test_error_pages_hide_passwords_and_internal_details() -> None:

@@ -15,7 +15,7 @@ from supervisor.parent.workers.isolation.extra_policy import (
     Headroom,
     PoolProcess,
     RunNeed,
-    most_quarantine_workers,
+    max_quarantine_workers,
     shortage,
     suspects_allowed,
 )
@@ -102,11 +102,11 @@ def test_isolation_ends_only_for_a_hook_that_keeps_failing_in_extra_workers_alon
 )
 def test_a_quarantined_kind_spreads_before_it_shares(loads, may_start, processes, chosen):
     host = PoolProcess("feed", Activity.IDLE, role=Role.QUARANTINE, takes=3, entries=100)
-    hosts = tuple(host._replace(use=Activity.BUSY, kinds=("feed",) * load) if load else host for load in loads)
+    hosts = tuple(host._replace(activity=Activity.BUSY, kinds=("feed",) * load) if load else host for load in loads)
     budget = Budget(hosts, 0, math.inf, starts=1, headroom=Headroom(5 if may_start else 0, 100, math.inf))
 
     decision, index = budget.assign(
-        RunNeed("feed", role=Role.QUARANTINE, max_processes=most_quarantine_workers(processes))
+        RunNeed("feed", role=Role.QUARANTINE, max_processes=max_quarantine_workers(processes))
     )
 
     assert {Decision.RUN: index, Decision.START: len(loads)}.get(decision) == chosen

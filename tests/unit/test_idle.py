@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable
 
-from supervisor.parent.idle_backoff import AWAKE_S, IdleBackoff
+from supervisor.parent.idle_backoff import IDLE_AFTER_S, IdleBackoff
 
 FAR_S = 600.0
 
@@ -24,7 +24,7 @@ async def test_a_supervisor_rests_after_a_time_without_work_and_only_while_liste
     hears = {"now": True}
     rest, clock = made(lambda: hears["now"])
     seen = [rest.resting]
-    clock.at += AWAKE_S
+    clock.at += IDLE_AFTER_S
     seen.append(rest.resting)
     hears["now"] = False
     seen.append(rest.resting)
@@ -42,7 +42,7 @@ async def test_an_active_supervisor_uses_the_short_wait() -> None:
 
 async def test_at_rest_work_ends_the_long_wait_and_so_does_its_own_event() -> None:
     rest, clock = made()
-    clock.at += AWAKE_S
+    clock.at += IDLE_AFTER_S
     for ends in ("work", "event"):
         event = asyncio.Event()
         waiting = asyncio.get_running_loop().create_task(rest.wait(event, 0.0, FAR_S))
@@ -50,7 +50,7 @@ async def test_at_rest_work_ends_the_long_wait_and_so_does_its_own_event() -> No
         assert not done
         if ends == "work":
             rest.work()
-            clock.at += AWAKE_S
+            clock.at += IDLE_AFTER_S
         else:
             event.set()
         async with asyncio.timeout(10):
@@ -60,6 +60,6 @@ async def test_at_rest_work_ends_the_long_wait_and_so_does_its_own_event() -> No
 
 async def test_a_wait_that_is_not_longer_at_rest_ends_in_time() -> None:
     rest, clock = made()
-    clock.at += AWAKE_S
+    clock.at += IDLE_AFTER_S
     async with asyncio.timeout(10):
         await rest.wait(asyncio.Event(), 0.01, 0.0)

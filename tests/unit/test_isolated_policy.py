@@ -69,16 +69,16 @@ def test_no_line_of_runs_exceeds_a_limit_or_waits_for_nothing():
         sizes = Counter(one.pool for one in (*had, *started))
         assert len(started) <= min(cores, limit - len(had)), seed
         assert all(sizes[need.pool] <= (need.max_processes or limit) for need in started), seed
-        assert len(taken) == len({index for index in taken if had[index].use is Activity.IDLE}), seed
+        assert len(taken) == len({index for index in taken if had[index].activity is Activity.IDLE}), seed
         used = sum(need.run_bytes for need in running) + sum(need.process_bytes for need in started)
         assert used <= free or len(running) == len(had) + len(started) == 1, seed
-        if all(one.use is Activity.IDLE for one in had):
+        if all(one.activity is Activity.IDLE for one in had):
             assert decisions[0][1] in (Decision.RUN, Decision.START, Decision.EVICT), seed
 
 
 MODEL = PoolProcess("model", Activity.IDLE, 60.0, is_warm=True)
 PARSER = PoolProcess("parser", Activity.BUSY, 1.0, is_warm=True)
-IDLE_PARSER = PARSER._replace(use=Activity.IDLE, for_s=0.0)
+IDLE_PARSER = PARSER._replace(activity=Activity.IDLE, for_s=0.0)
 
 
 @pytest.mark.parametrize(
@@ -116,7 +116,7 @@ def test_further_processes_go_to_the_most_urgent_jobs(priority, own, parsers, ev
     ],
 )
 def test_an_isolated_process_gives_up_its_memory_for_an_automatic_worker(processes, victim):
-    assert Budget(tuple(processes), 5, 0, starts=1).giving_way(Role.ISOLATED) == victim
+    assert Budget(tuple(processes), 5, 0, starts=1).eviction_candidate(Role.ISOLATED) == victim
 
 
 @pytest.mark.parametrize(

@@ -207,9 +207,9 @@ def test_a_lane_that_was_not_read_to_its_end_keeps_its_mark() -> None:
 
 def test_the_suspects_of_a_known_lane_are_found_before_the_parent_has_found_their_lane() -> None:
     marks = LaneMarks({"*": 1})
-    marks.publish([(A, at(5)), (B.of_suspects, at(7))])
+    marks.publish([(A, at(5)), (B.suspect_lane, at(7))])
     lanes, found, _ = marks.plan_suspects()
-    assert dict(zip(lanes, found, strict=True)) == {A.of_suspects: Mark(), B.of_suspects: at(7)}
+    assert dict(zip(lanes, found, strict=True)) == {A.suspect_lane: Mark(), B.suspect_lane: at(7)}
 
 
 def test_each_skipped_kind_keeps_its_own_cursor():

@@ -11,18 +11,18 @@ from pathlib import Path
 import pytest
 
 from supervisor.wire import lifeline
-from supervisor.wire.lifeline import Lifeline, file_system, hold_on
+from supervisor.wire.lifeline import Lifeline, file_system, hold_lock
 from tests.support.waiting import wait_until
 
 PARENT = """
 import os, sys, time
 from pathlib import Path
-from supervisor.wire.lifeline import Lifeline, hold_on
+from supervisor.wire.lifeline import Lifeline, hold_lock
 line = Lifeline(Path(sys.argv[1]), 7)
 worker = os.fork()
 if not worker:
-    os.close(line._own)
-    hold_on(Path(sys.argv[1]), 7)
+    os.close(line._own_fd)
+    hold_lock(Path(sys.argv[1]), 7)
     os.write(1, b"%d\\n" % os.getpid())
 time.sleep(60)
 """
@@ -41,18 +41,18 @@ def test_a_supervisor_is_gone_when_its_last_worker_is(tmp_path: Path) -> None:
         os.kill(worker, signal.SIGKILL)
         wait_until(lambda: other.others_gone() == [7], 10, "the last one is gone")
     with pytest.raises(OSError, match="unavailable"):
-        hold_on(tmp_path, 7)  # a worker that was forked just before: it must open no session now
+        hold_lock(tmp_path, 7)  # a worker that was forked just before: it must open no session now
     assert Lifeline(tmp_path, 9).others_gone() == [], "one supervisor at a time closes its sessions"
     other.forget([7])
     assert not (tmp_path / "lifeline-7").exists()
-    hold_on(tmp_path, 7)  # later there is nothing to hold, and nothing that could be closed by mistake
+    hold_lock(tmp_path, 7)  # later there is nothing to hold, and nothing that could be closed by mistake
 
 
 def left_by(place: Path, parent: int) -> Path:
     """The file of a supervisor that was killed."""
     line = Lifeline(place, parent)
-    assert line._own is not None
-    os.close(line._own)
+    assert line._own_fd is not None
+    os.close(line._own_fd)
     return place / f"lifeline-{parent}"
 
 

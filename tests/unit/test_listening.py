@@ -39,7 +39,7 @@ def said_in(listening: ListenStatus, clock: Clock, hours: float) -> int:
     end = clock.at + hours * HOUR
     with structlog.testing.capture_logs() as lines:
         while clock.at < end:
-            listening._deaf()
+            listening._handle_failed_probe()
             clock.at += 63.0
     return len([line for line in lines if line["event"] == "listener.deaf"])
 
@@ -53,5 +53,5 @@ def test_a_pooler_is_named_once_and_then_ever_more_rarely(listening: ListenStatu
 
 async def test_a_pooler_that_comes_back_is_reported_at_once(listening: ListenStatus, clock: Clock) -> None:
     assert said_in(listening, clock, 24) > 1
-    await listening._hears()
+    await listening._handle_listening()
     assert said_in(listening, clock, 0.15) == 1

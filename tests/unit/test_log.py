@@ -311,10 +311,10 @@ def test_repeats_are_logged_once_a_second_with_their_count() -> None:
         told.append((event, fields))
 
     for _ in range(5):
-        repeats.tell(method, "database.unreachable", reason="refused")
-    repeats.tell(method, "other.event")
+        repeats.emit(method, "database.unreachable", reason="refused")
+    repeats.emit(method, "other.event")
     now = 101.5
-    repeats.tell(method, "database.unreachable", reason="refused")
+    repeats.emit(method, "database.unreachable", reason="refused")
     assert told == [
         ("database.unreachable", {"reason": "refused"}),
         ("other.event", {}),

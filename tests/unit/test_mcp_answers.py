@@ -5,7 +5,7 @@ import json
 import pytest
 
 from supervisor.cli.app import app, run
-from supervisor.cli.mcp_answers import fitted
+from supervisor.cli.mcp_answers import to_limited_json
 from supervisor.cli.mcp_tools import CHANGES, READS, tools
 from supervisor.runtime import exit_codes
 from tests.support.sizes import FULL
@@ -13,11 +13,11 @@ from tests.support.sizes import FULL
 
 def test_a_short_document_stays_as_it_is():
     document = {"jobs": [{"id": 1, "error": "é" * 100}]}
-    assert json.loads(fitted(document, 1000)) == document
+    assert json.loads(to_limited_json(document, 1000)) == document
 
 
 def test_long_texts_keep_both_ends_and_long_lists_their_beginning():
-    made = json.loads(fitted({"error": "begin" + "x" * 9000 + "end", "ids": list(range(500))}, 6000))
+    made = json.loads(to_limited_json({"error": "begin" + "x" * 9000 + "end", "ids": list(range(500))}, 6000))
     assert made["error"].startswith("begin")
     assert made["error"].endswith("end")
     assert made["ids"] == list(range(100))
@@ -33,7 +33,7 @@ def test_long_texts_keep_both_ends_and_long_lists_their_beginning():
     ],
 )
 def test_nothing_makes_an_answer_longer_than_allowed(document):
-    made = fitted(document, 2000)
+    made = to_limited_json(document, 2000)
     assert len(made) <= 2000
     assert {"left_out", "cut_after"} & json.loads(made).keys()
 

@@ -79,7 +79,7 @@ def group(place: Path, *, limit_mb: int, used_mb: int, cached_mb: int = 0, versi
 
 def watch(place: Path, *workers: Worker) -> MemoryWatch:
     living: Any = lambda: workers  # noqa: E731
-    return MemoryWatch(living, places=[place])
+    return MemoryWatch(living, cgroup_dirs=[place])
 
 
 @pytest.mark.parametrize("version", [1, 2])
@@ -92,7 +92,7 @@ def test_page_cache_does_not_count(tmp_path: Path, version: int) -> None:
 def test_an_unlimited_cgroup_has_no_memory_limit(tmp_path: Path, name: str, none: str) -> None:
     (tmp_path / name).write_text(none + "\n")
     assert memory([tmp_path]) is None
-    assert watch(tmp_path).look() >= 1
+    assert watch(tmp_path).check() >= 1
 
 
 def test_the_group_is_found_in_both_versions(tmp_path: Path) -> None:
@@ -118,13 +118,13 @@ def test_the_worker_that_has_grown_most_is_ended_before_the_limit(
     thin, fat = workers(20), workers(120)
     place = group(tmp_path, limit_mb=512, used_mb=400)
     one = watch(place, thin, fat)
-    far = one.look()
+    far = one.check()
     assert (thin.state, fat.state) == (ProcessState.READY, ProcessState.READY)
     group(place, limit_mb=512, used_mb=500)
-    assert one.look() < far
+    assert one.check() < far
     assert (thin.state, fat.state) == (ProcessState.READY, ProcessState.KILLED)
     assert fat.caused == OUT_OF_MEMORY
-    one.look()
+    one.check()
     assert thin.state is ProcessState.READY
 
 
@@ -134,9 +134,9 @@ def test_no_neighbour_is_ended_while_a_killed_worker_gives_its_memory_back(
     """The kernel shows no size for such a process, but the group still counts it. Its neighbour must not be charged."""
     thin, fat = workers(40), workers(120)
     one = watch(group(tmp_path, limit_mb=512, used_mb=482), thin, fat)
-    one.look()
+    one.check()
     wait_until(lambda: Path(f"/proc/{fat.pid}/statm").read_text().split()[1] == "0")
-    one.look()
+    one.check()
     assert (thin.state, fat.state) == (ProcessState.READY, ProcessState.KILLED)
 
 
@@ -149,7 +149,7 @@ def test_no_worker_is_ended_for_memory_that_was_freed_during_the_check(
         group(tmp_path, limit_mb=512, used_mb=100)
         return [thin]
 
-    MemoryWatch(living, places=[group(tmp_path, limit_mb=512, used_mb=482)]).look()
+    MemoryWatch(living, cgroup_dirs=[group(tmp_path, limit_mb=512, used_mb=482)]).check()
     assert thin.state is ProcessState.READY
 
 
@@ -158,7 +158,7 @@ def test_a_subprocess_that_a_handler_started_counts_and_ends_with_its_worker(
 ) -> None:
     thin, parent = workers(40), workers(120, START)
     children = Path(f"/proc/{parent.pid}/task/{parent.pid}/children").read_text().split()
-    watch(group(tmp_path, limit_mb=512, used_mb=500), thin, parent).look()
+    watch(group(tmp_path, limit_mb=512, used_mb=500), thin, parent).check()
     assert (thin.state, parent.state) == (ProcessState.READY, ProcessState.KILLED)
     deadline = time.monotonic() + 10
     for pid in children:
@@ -169,7 +169,7 @@ def test_a_subprocess_that_a_handler_started_counts_and_ends_with_its_worker(
 
 def test_no_worker_is_ended_where_that_would_not_help(tmp_path: Path, workers: Callable[..., Worker]) -> None:
     thin = workers(12)
-    watch(group(tmp_path, limit_mb=1024, used_mb=1020), thin).look()
+    watch(group(tmp_path, limit_mb=1024, used_mb=1020), thin).check()
     assert thin.state is ProcessState.READY
 
 

@@ -21,13 +21,13 @@ class Heard:
         self.now, self.counted = NOW, []
         quiet = lambda: None  # noqa: E731
         self.notifications = Notifications(
-            kinds=cast("Any", SimpleNamespace(foreign=("theirs",), ask=self._note("kinds"))),
+            kinds=cast("Any", SimpleNamespace(foreign=("theirs",), refresh=self._note("kinds"))),
             lanes=cast("Any", SimpleNamespace(announce=self._note("lanes"), of_queue=lambda queue: [Lane(queue, 3)])),
             waker=cast("Any", SimpleNamespace(job=self._note("job"))),
-            poller=cast("Any", SimpleNamespace(look_now=self._note("poll"))),
+            poller=cast("Any", SimpleNamespace(poll_now=self._note("poll"))),
             suspects=cast("Any", SimpleNamespace(due=self._note("suspects"))),
-            cancellations=cast("Any", SimpleNamespace(heard=self._note("cancel"))),
-            throttle=cast("Any", SimpleNamespace(heard=lambda: self.counted.append(self.now))),
+            cancellations=cast("Any", SimpleNamespace(handle_notification=self._note("cancel"))),
+            throttle=cast("Any", SimpleNamespace(handle_notification=lambda: self.counted.append(self.now))),
             clock=cast("Any", SimpleNamespace(now=lambda: self.now, error_s=0.0)),
             idle=cast("Any", SimpleNamespace(work=quiet)),
             heartbeat=cast("Any", SimpleNamespace(beat_now=self._note("slots"))),
@@ -36,14 +36,14 @@ class Heard:
         self.notifications.on_gates.add(self._note("gates"))
         self.notifications.on_waits.add(self._note("waits"))
         self.notifications.on_settings.add(self._note("settings"))
-        self.notifications.on_look.add(self._note("look"))
+        self.notifications.on_watch.add(self._note("look"))
 
     def _note(self, receiver: str) -> Any:
         return lambda *arguments: self.calls.append((receiver, *arguments))
 
     def of(self, **told: Any) -> list[tuple[Any, ...]]:
         self.calls.clear()
-        self.notifications.heard(json.dumps(told))
+        self.notifications.handle_notification(json.dumps(told))
         return [*self.calls]
 
 
@@ -105,6 +105,6 @@ def test_gate_and_viewer_notifications_are_forwarded() -> None:
 def test_malformed_notifications_are_counted_and_ignored() -> None:
     heard, before = Heard(), metrics().notices._value.get()
     for text in ("", "null", "[]", "{", '{"queue": "q"}', '{"queue": "q", "at": "x", "priorities": []}', "[" * 50_000):
-        heard.notifications.heard(text)
+        heard.notifications.handle_notification(text)
     assert metrics().notices._value.get() == before + 7
     assert heard.calls == []

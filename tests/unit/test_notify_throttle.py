@@ -5,11 +5,11 @@ import asyncio
 import pytest
 
 from supervisor.runtime.notify_throttle import (
-    LEAST_PAUSE_S,
-    LOOK_EVERY_S,
-    MOST_PAUSE_S,
+    MAX_PAUSE_S,
+    MIN_PAUSE_S,
     MOST_PER_S,
-    SLOWEST_LOOK_S,
+    POLL_EVERY_S,
+    SLOWEST_POLL_S,
     NotifyThrottle,
 )
 from tests.support.waiting import wait_until_async
@@ -29,7 +29,7 @@ class Flooded:
         self.clock = Clock()
         self.looks = 0
         self.changes: list[bool] = []
-        self.floods = NotifyThrottle(look=self._look, on_change=self._changed, now=self.clock)
+        self.floods = NotifyThrottle(poll=self._look, on_change=self._changed, now=self.clock)
 
     def _look(self) -> None:
         self.looks += 1
@@ -40,7 +40,7 @@ class Flooded:
 
     def hear(self, count: int, seconds: float) -> None:
         for _ in range(count):
-            self.floods.heard()
+            self.floods.handle_notification()
             self.clock.at += seconds / count
 
     async def pass_by(self) -> float:
@@ -65,13 +65,13 @@ async def test_a_flood_switches_to_polling_for_ever_longer_periods() -> None:
         flooded.hear(MOST_PER_S + 1, 0.1)
         assert flooded.floods.paused
         lengths.append(round(await flooded.pass_by(), 1))
-    assert lengths == [2.0, 4.0, 8.0, 16.0, MOST_PAUSE_S]
+    assert lengths == [2.0, 4.0, 8.0, 16.0, MAX_PAUSE_S]
     assert flooded.changes == [True, False] * 5
     assert flooded.looks == sum(lengths) / LOOK_S
     # Another flood, later, begins anew.
     flooded.clock.at += 100
     flooded.hear(MOST_PER_S + 1, 0.1)
-    assert round(await flooded.pass_by(), 1) == LEAST_PAUSE_S
+    assert round(await flooded.pass_by(), 1) == MIN_PAUSE_S
     running.cancel()
 
 
@@ -83,7 +83,7 @@ async def test_empty_polls_back_off_and_a_found_job_resets_the_interval(
     async def sleep(seconds: float) -> None:
         slept.append(seconds)
         if found:
-            flooded.floods.looked(found.pop(0))
+            flooded.floods.note_poll_result(found.pop(0))
         await yielded(0)
 
     yielded = asyncio.sleep
@@ -93,6 +93,6 @@ async def test_empty_polls_back_off_and_a_found_job_resets_the_interval(
         patched.setattr("supervisor.runtime.notify_throttle.asyncio.sleep", sleep)
         while flooded.floods.paused:
             await yielded(0)
-    slowest = SLOWEST_LOOK_S
-    assert slept == [LOOK_EVERY_S, 0.02, 0.04, 0.08, slowest, slowest, slowest, LOOK_EVERY_S]
+    slowest = SLOWEST_POLL_S
+    assert slept == [POLL_EVERY_S, 0.02, 0.04, 0.08, slowest, slowest, slowest, POLL_EVERY_S]
     running.cancel()

@@ -3,16 +3,16 @@
 import pytest
 
 from supervisor.db.queries.database_health import IndexFigures
-from supervisor.db.queries.reindex import Obstacle, Past, Rights
-from supervisor.parent.maintenance.reindex_policy import hinders, next_wait, problem
+from supervisor.db.queries.reindex import LastRebuild, Obstacle, Rights
+from supervisor.parent.maintenance.reindex_policy import blocks_rebuild, next_wait, problem
 
 HOUR = 3600.0
 DAY = 24 * HOUR
 
 
-def past(outcome: str, wait_s: float, ago_s: float) -> Past:
+def past(outcome: str, wait_s: float, ago_s: float) -> LastRebuild:
     """A rebuild after which the index might have been tried for so long."""
-    return Past("job_lane", outcome, -ago_s, wait_s, 100, 10)
+    return LastRebuild("job_lane", outcome, -ago_s, wait_s, 100, 10)
 
 
 @pytest.mark.parametrize(
@@ -33,7 +33,7 @@ def past(outcome: str, wait_s: float, ago_s: float) -> Past:
         (past("failed", DAY, 1), "done", HOUR),
     ],
 )
-def test_rebuilds_that_save_little_back_off(before: Past | None, outcome: str, expected: float) -> None:
+def test_rebuilds_that_save_little_back_off(before: LastRebuild | None, outcome: str, expected: float) -> None:
     assert next_wait(before, outcome) == expected
 
 
@@ -41,12 +41,12 @@ def test_every_obstacle_but_a_young_transaction_postpones_a_rebuild() -> None:
     def transaction(age_s: float | None) -> Obstacle:
         return Obstacle("transaction", "3/17", "app", 1, age_s)
 
-    assert not hinders(transaction(29), 30, set())
-    assert hinders(transaction(30), 30, set())
-    assert hinders(transaction(None), 30, {"3/17"}), "it was there at the first look and still is"
-    assert not hinders(transaction(None), 30, {"3/16"})
+    assert not blocks_rebuild(transaction(29), 30, set())
+    assert blocks_rebuild(transaction(30), 30, set())
+    assert blocks_rebuild(transaction(None), 30, {"3/17"}), "it was there at the first look and still is"
+    assert not blocks_rebuild(transaction(None), 30, {"3/16"})
     for kind in ("lock", "build", "prepared"):
-        assert hinders(Obstacle(kind, "3/17", "app", 1, None), 30, set())
+        assert blocks_rebuild(Obstacle(kind, "3/17", "app", 1, None), 30, set())
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from supervisor.cli.reload import places, sources
+from supervisor.cli.reload import source_files, watched_roots
 
 
 def test_reload_watches_local_sources_and_those_of_the_handlers(
@@ -30,9 +30,9 @@ def test_reload_watches_local_sources_and_those_of_the_handlers(
     monkeypatch.chdir(here)
     monkeypatch.syspath_prepend(str(elsewhere))
 
-    watched = places(("shop.jobs", "mail.jobs", "single", "not.there"))
+    watched = watched_roots(("shop.jobs", "mail.jobs", "single", "not.there"))
 
-    found = {str(Path(path).relative_to(tmp_path)) for path, _ in sources(watched)}
+    found = {str(Path(path).relative_to(tmp_path)) for path, _ in source_files(watched)}
     assert found == {"here/app.py", "here/shop/jobs.py", "elsewhere/mail/__init__.py", "elsewhere/mail/jobs.py",
                      "elsewhere/single.py"}  # fmt: skip
     assert not {"mail", "single"} & sys.modules.keys(), "nothing is imported for this"

@@ -12,16 +12,16 @@ from supervisor.db.queries.database_health import HolderKind, SnapshotHolder, Ta
 from supervisor.db.queries.depths import Depth, Depths
 from supervisor.db.queries.gates import Gate, Gates
 from supervisor.features.forecast.estimate import Load
-from supervisor.features.forecast.parent import of_wanted
+from supervisor.features.forecast.parent import workers_wanted_gauges
 from supervisor.features.forecast.queries import Recent
-from supervisor.features.queue_limits.parent import of_settings
+from supervisor.features.queue_limits.parent import settings_gauges
 from supervisor.features.queue_limits.queries import QueueSettings
 from supervisor.metrics import BatchedCounter, BatchedHistogram, Gauges, metrics, register_labels
 from supervisor.metrics.gauges import FACTS
 from supervisor.model.claims import Settlement
 from supervisor.model.outcome import Outcome
 from supervisor.parent.reporting.database_metrics import of_gates, of_queues, of_tables
-from supervisor.parent.workers.processes.exit_reasons import death_word
+from supervisor.parent.workers.processes.exit_reasons import crash_label
 from supervisor.parent.workers.recovery.crash_policy import uncounted
 from supervisor.wire.scoreboard import Phase, Scoreboard, ScoreboardEntry
 from supervisor.worker.results import run_metrics
@@ -136,7 +136,7 @@ def test_runs_that_were_stored_before_the_death_are_counted_as_far_as_the_worker
     for job_id in (1, 2, 3):
         entry(board, job_id, "done", queue=2)
     told = [settlement(job_id, "done") for job_id in (1, 2, 3)]
-    ended, released = uncounted(board.read(), told, {}, live=True, begun=begun)
+    ended, released = uncounted(board.read(), told, {}, live=True, already_counted=begun)
     assert [(one.queue, outcome) for one, outcome in ended] == [(2, "done")] * counted
     assert released == []
     board.close()
@@ -145,7 +145,7 @@ def test_runs_that_were_stored_before_the_death_are_counted_as_far_as_the_worker
 def test_a_run_whose_lease_was_lost_is_not_counted() -> None:
     board = Scoreboard.create(8)
     entry(board, 1, "done")
-    assert uncounted(board.read(), [settlement(1, "done")], {}, live=False, begun=0) == ([], [])
+    assert uncounted(board.read(), [settlement(1, "done")], {}, live=False, already_counted=0) == ([], [])
     board.close()
 
 
@@ -163,7 +163,7 @@ def test_jobs_that_the_parent_settles_are_counted_by_outcome() -> None:
         settlement(5, "released"), settlement(6, "released"),
     ]  # fmt: skip
     became = {1: "done", 2: "queued", 3: "dead", 4: "queued", 5: "queued", 6: "queued"}
-    ended, released = uncounted(board.read(), told, became, live=True, begun=0)
+    ended, released = uncounted(board.read(), told, became, live=True, already_counted=0)
     assert {one.job_id: outcome for one, outcome in ended} == {1: "done", 2: "failed", 3: "dead", 4: "crashed"}
     assert [one.job_id for one in released] == [5, 6]
     assert next(one for one in board.read().entries if one.index == waiting).phase is Phase.CLAIMED
@@ -171,10 +171,10 @@ def test_jobs_that_the_parent_settles_are_counted_by_outcome() -> None:
 
 
 def test_worker_deaths_have_few_distinct_labels() -> None:
-    words = {death_word(code) for code in (*range(-64, 256), None)}
+    words = {crash_label(code) for code in (*range(-64, 256), None)}
     assert {"SIGKILL", "SIGSEGV", "exit", "exit 70", "unknown"} <= words
     assert len(words) < 80
-    assert (death_word(-9), death_word(7), death_word(0)) == ("SIGKILL", "exit", "exit 0")
+    assert (crash_label(-9), crash_label(7), crash_label(0)) == ("SIGKILL", "exit", "exit 0")
 
 
 # -- the database's figures ------------------------------------------------------------------------
@@ -187,12 +187,14 @@ def test_no_more_workers_are_wanted_than_the_limits_of_a_queue_can_use(
     recent = Recent([Load("mail", 0, "welcome", runs=10, took_s=20.0)], [[2.0]], seen_s=60.0)
     limits = QueueSettings("mail", None, None, max_running, None, True, None, rate_limit, 1.0)
     depths = Depths((Depth("mail", due=5000),), limit=10_000, lanes=1)
-    assert of_wanted(recent, [limits], depths, slots=10, target_s=10.0)["workers_wanted"]["mail",] == workers
+    assert (
+        workers_wanted_gauges(recent, [limits], depths, slots=10, target_s=10.0)["workers_wanted"]["mail",] == workers
+    )
 
 
 def test_workers_are_wanted_for_long_jobs_of_which_none_has_ended_yet() -> None:
     depths = Depths((Depth("mail", running=12),), limit=10_000, lanes=1)
-    wanted = of_wanted(Recent([], [], seen_s=60.0), [], depths, slots=10, target_s=10.0)
+    wanted = workers_wanted_gauges(Recent([], [], seen_s=60.0), [], depths, slots=10, target_s=10.0)
     assert wanted["workers_wanted"]["mail",] == 2
 
 
@@ -229,7 +231,7 @@ def test_a_paused_queue_is_reported_and_a_limit_shown() -> None:
         QueueSettings("x1", None, None, 9, datetime.now(UTC), True, 9),
         QueueSettings("x2", None, None, 9, datetime.now(UTC), False, 0, 5, 1.0, rate_free=2),
     ]
-    found = of_settings(
+    found = settings_gauges(
         settings, Depths((Depth("mail", due=3), Depth("default", due=8), Depth("x1", due=5), Depth("x2", due=7)))
     )
     assert found["queue_paused"] == {("mail",): 1.0, ("default",): 0.0, ("other",): 0.0}

@@ -30,11 +30,11 @@ async def not_recovered(timeout_s):
 async def test_a_silent_database_is_waited_for_once_however_many_statements_remain(recoveries):
     cleanup, began = ShutdownCleanup(30), time.monotonic()
     cleanup.begin(began)
-    assert not await cleanup.put_back(recoveries, Silent().close)
+    assert not await cleanup.requeue_jobs(recoveries, Silent().close)
     cleanup.begin(time.monotonic())
     for _ in range(3):
         await cleanup.send("parent.row_left", Silent().close, "left it")
-    await cleanup.hang_up([Silent(), Silent()])
+    await cleanup.close_connections([Silent(), Silent()])
     assert SETTLE_S <= time.monotonic() - began <= SETTLE_S + HANG_UP_S
 
 
@@ -50,5 +50,5 @@ async def test_a_statement_is_sent_again_if_its_connection_broke_but_not_if_none
 
     cleanup = ShutdownCleanup(30)
     cleanup.begin(time.monotonic())
-    assert await cleanup.put_back(recovered, release) is succeeds
+    assert await cleanup.requeue_jobs(recovered, release) is succeeds
     assert len(calls) == sent

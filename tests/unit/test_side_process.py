@@ -14,7 +14,7 @@ from supervisor.settings import Settings
 async def test_a_side_process_that_never_begins_its_work_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(side_process, "START_S", 0.3)
     # It reads its input to an end that does not come.
-    one = SideProcess(Settings.load(restart_budget=100), "postgresql://nowhere", what="relay", program=("json.tool",))
+    one = SideProcess(Settings.load(restart_budget=100), "postgresql://nowhere", name="relay", program=("json.tool",))
     one.start()
     seen = set()
     try:
@@ -31,10 +31,10 @@ def test_a_working_side_process_is_left_alone(loop: Callable[[], asyncio.Abstrac
     """Under uvloop too, the parent must notice that the process has started. Otherwise it replaces it each minute."""
 
     async def main() -> None:
-        one = SideProcess(Settings.load(), "postgresql://nowhere", what="relay", program=("tests.support.beside",))
+        one = SideProcess(Settings.load(), "postgresql://nowhere", name="relay", program=("tests.support.beside",))
         process = await one._spawn()
         async with asyncio.timeout(30):
-            await one._started(process)
+            await one._wait_until_started(process)
         assert process.returncode is None
         process.terminate()
         await process.wait()

@@ -17,7 +17,7 @@ class Worker:
         self.number, self.load, self.hungry, self.retiring = number, load, False, False
         self.asked = []
 
-    def tell(self, message):
+    def send(self, message):
         self.asked.append(message)
 
 

@@ -5,7 +5,7 @@ from itertools import pairwise
 
 import pytest
 
-from supervisor.control.time_spent import ACTIVITIES, Period, divided, summary
+from supervisor.control.time_spent import ACTIVITIES, Period, divide_time, summary
 from supervisor.story import tell
 from tests.unit.test_story import at, entry, of_handler, row, told
 
@@ -17,7 +17,7 @@ def test_each_moment_has_the_first_of_its_activities():
             Period(chance.choice([*ACTIVITIES]), at(chance.randint(-5, 35)), at(chance.randint(-5, 35)))
             for _ in range(chance.randint(0, 12))
         ]
-        periods = divided(known, at(0), at(30))
+        periods = divide_time(known, at(0), at(30))
         assert (periods[0].began, periods[-1].ended) == (at(0), at(30)), seed
         assert all(a.ended == b.began and a.activity != b.activity for a, b in pairwise(periods)), seed
         for moment in (at(second + 0.5) for second in range(30)):

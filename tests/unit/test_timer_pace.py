@@ -17,14 +17,14 @@ async def test_a_signal_during_a_check_postpones_the_next_one_until_another_time
     async def check(*_):
         checks.append(len(pauses))
         if len(checks) == 2:
-            runner.heard_of_wait(0.0)
+            runner.handle_wait_notification(0.0)
 
     async def pause(event, _):
         pauses.append(len(checks))
         await wait_at_most(event, 3600)
 
     monkeypatch.setattr(timers, "wait_at_most", pause)
-    monkeypatch.setattr(timers, "_EACH_S", 3600)
+    monkeypatch.setattr(timers, "_CHECK_INTERVAL_S", 3600)
     periodic, idle = cast(Any, SimpleNamespace(run=check)), IdleBackoff(listening=lambda: False)
     runner = timers.TimerRunner(cast(Any, None), Settings(), periodic=periodic, clock=DbClock(), idle=idle)
     waits, idle_wait = [], idle.wait
@@ -32,10 +32,10 @@ async def test_a_signal_during_a_check_postpones_the_next_one_until_another_time
     running = asyncio.create_task(runner.run())
     try:
         await wait_until_async(lambda: waits)
-        runner.heard_of_wait(0.0)
+        runner.handle_wait_notification(0.0)
         await wait_until_async(lambda: pauses)
         assert (checks, pauses) == ([0, 0], [2]), "a single signal is checked at once"
-        runner.heard(0.0)
+        runner.handle_notification(0.0)
         await wait_until_async(lambda: len(checks) == 3)
     finally:
         running.cancel()

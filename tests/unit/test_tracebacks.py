@@ -6,12 +6,12 @@ from unittest.mock import Mock
 
 import pytest
 
-from supervisor.cli.mcp_answers import fitted
+from supervisor.cli.mcp_answers import to_limited_json
 from supervisor.durable.calls import gather
 from supervisor.model.outcome import MAX_ERROR_BYTES, Cancel, InDoubt, Outcome, Retry, Unavailable
 from supervisor.runtime import log
 from supervisor.runtime.causes import with_causes
-from supervisor.runtime.tracebacks import shorten_traceback, with_whole_errors
+from supervisor.runtime.tracebacks import shorten_traceback, with_full_errors
 
 HEAD = "KeyError: 'anvil'\nTraceback (most recent call last):\n"
 PACKAGES = "/venv/lib/python3.12/site-packages"
@@ -109,14 +109,14 @@ def test_long_messages_do_not_push_the_line_that_raised_out_of_a_stored_error(le
 def test_an_entry_with_only_the_start_of_its_error_is_completed_or_marked() -> None:
     whole = HEAD + OURS * 30 + APP
     entries = [{"error": whole[:2000]}, {"error": whole[:2000]}, {"event": "retried"}]
-    first, last, command = with_whole_errors(entries, whole)
+    first, last, command = with_full_errors(entries, whole)
     assert first["error"].endswith("[... the rest was not stored ...]")
     assert (last["error"], command) == (whole, {"event": "retried"})
 
 
 def test_an_answer_for_an_assistant_has_folded_errors_and_the_exact_payload() -> None:
     text = HEAD + OURS + APP
-    answer = json.loads(fitted({"errors": [{"error": text}], "payload": {"error": text}}, 10_000))
+    answer = json.loads(to_limited_json({"errors": [{"error": text}], "payload": {"error": text}}, 10_000))
     assert answer == {"errors": [{"error": shorten_traceback(text)}], "payload": {"error": text}}
 
 
@@ -156,7 +156,7 @@ def test_notes_are_stored_without_passwords() -> None:
 
 
 def test_the_errors_of_child_jobs_are_cut_with_a_mark() -> None:
-    short, long = gather._failed([Mock(status="dead", error=text) for text in (HEAD, HEAD + APP * 100_000)])
+    short, long = gather._failed_children([Mock(status="dead", error=text) for text in (HEAD, HEAD + APP * 100_000)])
     assert short.error == HEAD
     assert str(long.error).startswith(HEAD)
     assert str(long.error).endswith("[... cut]")

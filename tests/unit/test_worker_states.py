@@ -2,18 +2,18 @@
 
 import pytest
 
-from supervisor.parent.workers.processes.worker_states import NEXT, Happened, ProcessState, Restart, restart
+from supervisor.parent.workers.processes.worker_states import NEXT, ProcessEvent, ProcessState, Restart, restart
 from supervisor.runtime import exit_codes
 
 
 def test_every_living_state_knows_every_event() -> None:
     living = [state for state in ProcessState if state is not ProcessState.EXITED]
-    assert set(NEXT) == {(state, what) for state in living for what in Happened}
+    assert set(NEXT) == {(state, what) for state in living for what in ProcessEvent}
 
 
 def test_nothing_leaves_exited_and_nothing_undoes_a_kill() -> None:
     assert all(start is not ProcessState.EXITED for start, _ in NEXT)
-    assert {NEXT[ProcessState.KILLED, what] for what in Happened} == {ProcessState.KILLED, ProcessState.EXITED}
+    assert {NEXT[ProcessState.KILLED, what] for what in ProcessEvent} == {ProcessState.KILLED, ProcessState.EXITED}
 
 
 @pytest.mark.parametrize(

@@ -25,10 +25,10 @@ from supervisor.control.commands import JobCommand
 from supervisor.control.paging import Place
 from supervisor.control.selection import CONDITIONS, Selection
 from supervisor.dashboard import actions, parameters
-from supervisor.dashboard.actions import JOB_COMMANDS, Done
+from supervisor.dashboard.actions import JOB_COMMANDS, ActionResult
 from supervisor.dashboard.error_pages import RequestRefused, problem
 from supervisor.dashboard.pages import confirmation
-from supervisor.dashboard.pages.jobs import FILTERS, Asked
+from supervisor.dashboard.pages.jobs import FILTERS, JobListQuery
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.errors import InvalidJob, SupervisorError
@@ -51,7 +51,7 @@ async def confirmation_page(answers: SharedAnswers, params: Mapping[str, str]) -
         )
         matches = await answers.read(count)
     preview = await confirmation.preview(answers, job_command, matches)
-    page = _page(params, selection, Done(command), place, {"matching": matches.total, "at_least": matches.more})
+    page = _page(params, selection, ActionResult(command), place, {"matching": matches.total, "at_least": matches.more})
     return replace(
         page,
         data={**page.data, **preview.document()},
@@ -69,7 +69,7 @@ async def run_next_part(answers: SharedAnswers, params: Mapping[str, str]) -> Pa
     round_ = parameters.number(params, "round", "0 or 1", 1)
     after = parameters.number(params, "after")
     place: Place | None = Place(upto, at, round_ or 0, after or 0)
-    result = Done(command, *(parameters.number(params, name, "a count") or 0 for name in _COUNTS))
+    result = ActionResult(command, *(parameters.number(params, name, "a count") or 0 for name in _COUNTS))
     job_command = actions.job_command(command, _fields(params))
     deadline = time.monotonic() + REQUEST_BUDGET_S
     if not after:
@@ -85,7 +85,7 @@ async def run_next_part(answers: SharedAnswers, params: Mapping[str, str]) -> Pa
                     if ids:
                         result += await actions.carry_out(answers, command, ids, _fields(params))
                         unprocessed.difference_update(ids)
-            result += Done(
+            result += ActionResult(
                 command, len(await answers.read_long(partial(job_command.changed_by_cascade, unprocessed=unprocessed)))
             )
             return _page(params, selection, result, None, {})
@@ -119,7 +119,7 @@ def _command(params: Mapping[str, str]) -> tuple[str, Selection]:
         for parameter, name in FILTERS.items():
             if not CONDITIONS[name].many and len(set(params.getlist(parameter))) > 1:
                 raise RequestRefused(400, f"{parameter} accepts only one value: run the command once per value")
-    return command, Asked.read(params).selection(actions.job_command(command, _fields(params)).select)
+    return command, JobListQuery.read(params).selection(actions.job_command(command, _fields(params)).select)
 
 
 def _options(params: Mapping[str, str]) -> dict[str, str]:
@@ -132,9 +132,13 @@ def _fields(params: Mapping[str, str]) -> dict[str, str]:
 
 
 def _page(
-    params: Mapping[str, str], selection: Selection, result: Done, place: Place | None, extra_data: Mapping[str, Any]
+    params: Mapping[str, str],
+    selection: Selection,
+    result: ActionResult,
+    place: Place | None,
+    extra_data: Mapping[str, Any],
 ) -> Page:
-    filters = {name: value for name, value in Asked.read(params).filters.items() if value}
+    filters = {name: value for name, value in JobListQuery.read(params).filters.items() if value}
     counts = {name: getattr(result, name) for name in _COUNTS}
     next_url = None
     if place is not None:

@@ -6,7 +6,7 @@ Always true: it is one transaction, which locks the queues in the order of their
 from collections.abc import Mapping
 
 from supervisor.dashboard import parameters
-from supervisor.dashboard.actions import Done, log_action
+from supervisor.dashboard.actions import ActionResult, log_action
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.pages.queues import matching, read_queue_overview
 from supervisor.dashboard.render import Page
@@ -31,7 +31,7 @@ async def confirmation_page(answers: SharedAnswers, params: Mapping[str, str]) -
     return Page("all_queues.html", f"{command.capitalize()} all that match", data)
 
 
-async def carry_out(answers: SharedAnswers, params: Mapping[str, str], author: str) -> Done:
+async def carry_out(answers: SharedAnswers, params: Mapping[str, str], author: str) -> ActionResult:
     """Pause or resume the queues that match now."""
     data = (await confirmation_page(answers, params)).data
     command, names = data["order"], data["queues"]
@@ -45,4 +45,4 @@ async def carry_out(answers: SharedAnswers, params: Mapping[str, str], author: s
     answers.invalidate()
     for name in names:
         log_action("dashboard.queue_order", order=command, queue=name)
-    return Done(f"{command}_all", done=changed)
+    return ActionResult(f"{command}_all", done=changed)

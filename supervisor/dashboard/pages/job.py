@@ -9,7 +9,7 @@ from functools import partial
 from itertools import pairwise
 from typing import Any, Final
 
-from supervisor.client.signals import KEPT_S
+from supervisor.client.signals import DEFAULT_KEEP_S
 from supervisor.control.describe import JobDescription, describe
 from supervisor.control.handler_steps import HandlerStep, steps_of
 from supervisor.control.signals import awaited_signals
@@ -34,7 +34,7 @@ from supervisor.features.forecast.estimate import words
 from supervisor.features.job_logs import queries as logs_sql
 from supervisor.features.needs import queries as needs_sql
 from supervisor.features.stacks import queries as stacks_sql
-from supervisor.features.stacks.api import LOOK_EVERY_S, JobStack, described
+from supervisor.features.stacks.api import POLL_EVERY_S, JobStack, as_job_stack
 from supervisor.model.steps import CANCEL_HEADER, SKIPPED_PREFIX
 from supervisor.runtime import id_ranges
 from supervisor.runtime.encryption import key_of
@@ -70,9 +70,9 @@ async def _stack(answers: SharedAnswers, job_id: int) -> JobStack | None:
         while (
             latest is not None and (latest.answered_at or stale_before) <= stale_before and time.monotonic() < deadline
         ):
-            await asyncio.sleep(LOOK_EVERY_S)
+            await asyncio.sleep(POLL_EVERY_S)
             latest = await read()
-    return None if latest is None else described(job_id, latest)
+    return None if latest is None else as_job_stack(job_id, latest)
 
 
 def _describe(conn: Conn, schema: str, job_id: int) -> JobDescription | None:
@@ -234,7 +234,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
         {
             "logs": logs,
             "stack": stack,
-            "max_runs": logs_sql.MOST_RUNS,
+            "max_runs": logs_sql.MAX_LOGGED_RUNS,
             "events": run_events,
             "chart": chart,
             "is_family_cut": any(member.counts is None for member in descendants),
@@ -267,7 +267,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "waits": [step for step in steps if step.waits and (row["waiting"] or row["status"] == "running")],
             "linked_jobs": linked_jobs,
             "has_children": any(step.jobs for step in steps),
-            "signals_kept_s": KEPT_S,
+            "signals_kept_s": DEFAULT_KEEP_S,
             "verdict": end_texts[-1] if end_texts and row["reason"] else None,
             "failure_events": _FAILURE_EVENTS,
             "errors_shown": bool(errors),

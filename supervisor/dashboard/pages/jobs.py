@@ -36,7 +36,7 @@ FILTERS: Final = {condition.address or name: name for name, condition in CONDITI
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
+class JobListQuery:
     """The parameters of the address. `filters` has those that choose the jobs, as texts."""
 
     filters: Mapping[str, str | None]
@@ -44,7 +44,7 @@ class Asked:
     after: int | None
 
     @classmethod
-    def read(cls, params: Mapping[str, str]) -> Asked:
+    def read(cls, params: Mapping[str, str]) -> JobListQuery:
         """Read and check the parameters. Raises RequestRefused for an invalid one."""
         if isinstance(params, QueryParams):  # each value of a repeated parameter counts, as on the command line
             repeatable = (parameter for parameter, name in FILTERS.items() if CONDITIONS[name].many)
@@ -72,7 +72,7 @@ class Asked:
 
 async def page(answers: SharedAnswers, params: Mapping[str, str], *, data_only: bool = False) -> Page:
     """The page with the jobs that match the parameters. With *data_only*, it can be rendered only as JSON."""
-    query = Asked.read(params)
+    query = JobListQuery.read(params)
     selection = query.selection()
     totals = counts = await job_counts.queue_counts(answers, query.filters)
     is_running = selection.statuses == ("running",)
@@ -128,7 +128,7 @@ async def _filter_suggestions(answers: SharedAnswers, job_page: paging.JobPage) 
 
 
 async def _commands(
-    answers: SharedAnswers, query: Asked, job_page: paging.JobPage, totals: Mapping[str, str]
+    answers: SharedAnswers, query: JobListQuery, job_page: paging.JobPage, totals: Mapping[str, str]
 ) -> dict[str, object]:
     """The template's values that say which commands apply to the filter, and which to each job."""
     commands = {}

@@ -6,7 +6,14 @@ from typing import Any, Final
 from urllib.parse import urlencode
 
 from supervisor.dashboard import backlog
-from supervisor.dashboard.pages.queues import MINUTES, MinuteSeries, as_lines, describe_queue, hour, read_queue_overview
+from supervisor.dashboard.pages.queues import (
+    MINUTES,
+    MinuteSeries,
+    as_minute_series,
+    describe_queue,
+    hour_summary,
+    read_queue_overview,
+)
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.db.connections.dashboard_pool import Conn
@@ -71,7 +78,7 @@ async def _load_data(answers: SharedAnswers) -> dict[str, Any]:
             "oldest_due_s": max(
                 (depth.oldest_due_s for depth in depths if depth.oldest_due_s is not None), default=None
             ),
-            **hour(total_lines.get("", {})),
+            **hour_summary(total_lines.get("", {})),
         },
         "queues": [describe_queue(depth, lines, settings.get(depth.queue), history, supervisors) for depth in shown],
         "left_out": len(depths) - len(shown),
@@ -86,8 +93,8 @@ def _read(
 ) -> tuple[MinuteSeries, MinuteSeries, list[needs_sql.Need], list[paused_sql.PausedKind], list[status_sql.DeadJob]]:
     """The last hour of *queues* and of all queues, unavailable dependencies, paused kinds, and the latest dead jobs."""
     return (
-        as_lines(dashboard_sql.lines(conn, schema, minutes=MINUTES, queues=queues)),
-        as_lines(dashboard_sql.lines(conn, schema, minutes=MINUTES)),
+        as_minute_series(dashboard_sql.lines(conn, schema, minutes=MINUTES, queues=queues)),
+        as_minute_series(dashboard_sql.lines(conn, schema, minutes=MINUTES)),
         [need for need in needs_sql.needs(conn, schema) if need.away],
         paused_sql.paused(conn, schema),
         status_sql.recent_dead(conn, schema, limit=_DEAD_SHOWN),

@@ -66,7 +66,7 @@ async def _load_data(answers: SharedAnswers, text: str | None) -> dict[str, Any]
     depths, settings, supervisors, history = await read_queue_overview(answers)
     depths = matching(depths, text)
     shown = depths[:MAX_SHOWN]
-    lines = as_lines(
+    lines = as_minute_series(
         await answers.pool.look(dashboard_sql.lines, minutes=MINUTES, queues=[depth.queue for depth in shown])
     )
     waiting, gates_age_s = await answers.shared("gates", _GATES_TTL_S, lambda: answers.pool.look(_read_waiting))
@@ -140,7 +140,7 @@ def describe_queue(
     supervisors: Sequence[Mapping[str, Any]],
 ) -> dict[str, Any]:
     """A queue with the counts of its last hour and its settings."""
-    hour_counts = hour(lines.get(depth.queue, {}))
+    hour_counts = hour_summary(lines.get(depth.queue, {}))
     cause = bottlenecks.cause_of(
         depth, settings, supervisors, hour_counts["done_line"][-2] + hour_counts["bad_line"][-2]
     )
@@ -159,7 +159,7 @@ def describe_queue(
     }
 
 
-def as_lines(rows: Iterable[MinuteCount]) -> MinuteSeries:
+def as_minute_series(rows: Iterable[MinuteCount]) -> MinuteSeries:
     """The counts by queue and event, one number per minute."""
     by_name: MinuteSeries = {}
     for row in rows:
@@ -168,7 +168,7 @@ def as_lines(rows: Iterable[MinuteCount]) -> MinuteSeries:
     return by_name
 
 
-def hour(events: dict[str, list[int]]) -> dict[str, Any]:
+def hour_summary(events: dict[str, list[int]]) -> dict[str, Any]:
     """The charts of one queue and their sums: jobs that were done, and bad ends (failed, dead, crashed)."""
     done = events.get("done", [0] * MINUTES)
     bad = [sum(minute) for minute in zip(*(events[name] for name in FAILURE_OUTCOMES if name in events), strict=True)]

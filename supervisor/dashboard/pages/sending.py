@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from urllib.parse import unquote
 
-from supervisor.client.signals import KEPT_S
+from supervisor.client.signals import DEFAULT_KEEP_S
 from supervisor.dashboard.actions import json_value
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.render import Page
@@ -17,5 +17,5 @@ def confirmation_page(job_id: int, fields: Mapping[str, str]) -> Page:
     field, noun = ("signal", "signal") if command == "signal" else ("topic", "message")
     text = fields.get("value", "").strip()
     data = {"id": job_id, "order": command, "name": unquote(fields.get(field, "")), "value": json_value(text or "null")}
-    hints = {"field": field, "noun": noun, "text": text, "kept_s": KEPT_S, "document": None}
+    hints = {"field": field, "noun": noun, "text": text, "kept_s": DEFAULT_KEEP_S, "document": None}
     return Page("sending.html", f"Send this {noun}?", data, hints)

@@ -110,7 +110,7 @@ class AsyncPool:
 
     async def _roll_back(self, conn: AsyncLentConnection) -> None:
         try:
-            await conn.undo_beginning(self._response_timeout_s)
+            await conn.roll_back_unused(self._response_timeout_s)
         except (psycopg.Error, DatabaseUnavailable):
             conn.pgconn.finish()  # so it is replaced
         finally:
@@ -143,10 +143,10 @@ class AsyncPool:
                 conn = await self._connect()
             except Exception as error:  # includes errors from resolving the connection string
                 self.limits.note_failure(error, len(self._expires_at))
-                await asyncio.sleep(pool_limits.AGAIN_S)
+                await asyncio.sleep(pool_limits.RECONNECT_DELAY_S)
             else:
                 self.limits.note_connected()
-                self._expires_at[conn] = pool_limits.end_of_life()
+                self._expires_at[conn] = pool_limits.new_expiry_time()
                 conn.waiters = self._requests
                 self._dispatch(conn)
 

@@ -11,7 +11,7 @@ from typing import Final
 
 import psycopg
 
-from supervisor.db.connections.dashboard_pool import stirs
+from supervisor.db.connections.dashboard_pool import has_pending_data
 from supervisor.db.connections.link import connect_sync, first_line, service_conninfo
 from supervisor.errors import DatabaseUnavailable
 
@@ -55,7 +55,7 @@ class ClientPool:
 
     def _take(self) -> psycopg.Connection:
         with suppress(IndexError):  # none is idle
-            while stirs(conn := self._idle.pop()):
+            while has_pending_data(conn := self._idle.pop()):
                 conn.close()
             return conn
         return connect_sync(self._conninfo, statement_timeout_s=_STATEMENT_TIMEOUT_S)

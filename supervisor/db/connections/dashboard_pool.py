@@ -174,7 +174,7 @@ class DashboardPool:
     def _take(self) -> Connection:
         while self._idle:
             _, conn = self._idle.pop()
-            if not stirs(conn):
+            if not has_pending_data(conn):
                 return conn
             conn.close()
         return connect_sync(self._conninfo, statement_timeout_s=self._statement_timeout_s)
@@ -206,7 +206,7 @@ class DashboardPool:
         self._threads.shutdown(wait=False)
 
 
-def stirs(conn: Connection) -> bool:
+def has_pending_data(conn: Connection) -> bool:
     """Whether data has arrived on an idle connection. Usually this means that the server has closed it."""
     try:
         return bool(select.select([conn.fileno()], [], [], 0)[0])

@@ -32,7 +32,7 @@ class Borrower(Protocol):
 
 
 @dataclass(slots=True)
-class LeftByRun:
+class RunSessionState:
     """The session state to restore for a run's next block.
 
     Attributes:
@@ -45,12 +45,12 @@ class LeftByRun:
     attributes: dict[str, Any] = field(default_factory=dict)
 
 
-def lasts_for_run() -> bool:
+def state_persists_in_run() -> bool:
     """Whether session state persists between the blocks of a run."""
     return compatibility.is_kept("session_state")
 
 
-def has_lasted(run: Borrower) -> None:
+def record_state_reuse(run: Borrower) -> None:
     """Record that *run* has relied on state from its previous block."""
     compatibility.keeps("session_state", run.job.kind)
 
@@ -71,7 +71,7 @@ def explain_failure(run: Borrower, error: BaseException) -> None:
         compatibility.warn_of_change(_PREPARE_SWITCH, run.job.kind, reason)
 
 
-def going_on(state_by_run: dict[Borrower, LeftByRun]) -> dict[Borrower, LeftByRun]:
+def without_ended_runs(state_by_run: dict[Borrower, RunSessionState]) -> dict[Borrower, RunSessionState]:
     """Return the entries of *state_by_run* whose runs may still open another block."""
     return {
         run: run_state for run, run_state in state_by_run.items() if not (run.ended or run.finishing or run.finished)

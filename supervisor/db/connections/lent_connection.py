@@ -27,9 +27,9 @@ from psycopg import AsyncConnection, Connection, IsolationLevel, pq
 from psycopg.generators import execute, fetch_many
 
 from supervisor.adapters.exactly_once import may_end_early
-from supervisor.adapters.psycopg import noting, raise_first
+from supervisor.adapters.psycopg import raise_first_error, read_missing_settings
 from supervisor.db.connections import lasting, session_state
-from supervisor.db.connections.lasting import Borrower, LeftByRun
+from supervisor.db.connections.lasting import Borrower, RunSessionState
 from supervisor.db.connections.link import set_up, set_up_sync
 from supervisor.db.connections.server_choice import AsyncServerConnection, ServerConnection
 from supervisor.db.connections.service_connection import Prepared, hang_up, wait_or_close
@@ -38,8 +38,8 @@ from supervisor.patches import connection_twin, statement_hook
 from supervisor.patches.sql_text import custom_settings, ends_transaction, text_of
 from supervisor.runtime.log import LogThrottle, get_logger
 
-_BEGINNING: Final = ("begin isolation level read committed", "show transaction_read_only")
-_BEGIN: Final = "; ".join(_BEGINNING)
+_BEGIN_STATEMENTS: Final = ("begin isolation level read committed", "show transaction_read_only")
+_BEGIN: Final = "; ".join(_BEGIN_STATEMENTS)
 _FACTORIES: Final = ("row_factory", "cursor_factory", "server_cursor_factory")
 _HAS_PIPELINE: Final = psycopg.capabilities.has_pipeline()
 _ACTIVE: Final = pq.TransactionStatus.ACTIVE
@@ -58,7 +58,7 @@ _repeats = LogThrottle(60.0)
 _Results = list[pq.abc.PGresult]
 
 
-class _Loans:
+class _LoanMixin:
     """What the async and the sync connection have in common."""
 
     pgconn: pq.abc.PGconn
@@ -69,64 +69,66 @@ class _Loans:
     server_cursor_factory: Any
     watchers: list[statement_hook.Watcher]
     _on_loan = False
-    _own = 0  # the id of the pool's object, from the first loan on
-    _borrower = 0  # the id of the handler's object, while it may send statements
-    _holds = False  # whether the session may still have state from a handler
+    _owner_id = 0  # the id of the pool's object, from the first loan on
+    _borrower_id = 0  # the id of the handler's object, while it may send statements
+    _is_dirty = False  # whether the session may still have state from a handler
     _is_reset = False  # whether the session has been reset since the last loan
-    _last_for: Borrower | None = None
+    _last_run: Borrower | None = None
     waiters: Sized = ()
     """The handlers that wait for a connection of this one's pool."""
     begun_ahead = False
     """Whether the next loan's transaction is already open. If so, the connection must be lent at once, or roll back."""
 
-    def _noting(self, schema: str) -> Generator[Any, Any, None]:
+    def _snapshot_gen(self, schema: str) -> Generator[Any, Any, None]:
         """Record the initial state of the connection, which each loan restores."""
         self._is_pooled = self.prepare_threshold is None
         self._factories = [getattr(self, name) for name in _FACTORIES]
         self._threshold = self.prepare_threshold
         self._twins = connection_twin.Twins(self) if connection_twin.patch.on else None
-        self._left: dict[Borrower, LeftByRun] = {}
-        self._reads = statement_hook.patch.on
-        self._lasts = lasting.lasts_for_run()
+        self._run_states: dict[Borrower, RunSessionState] = {}
+        self._reads_sql = statement_hook.patch.on
+        self._keeps_state = lasting.state_persists_in_run()
         self._deallocates = not lasting.keeps_prepared()
-        self._let_go = session_state.let_go(deallocate=self._deallocates)
+        self._release_sql = session_state.release_locks(deallocate=self._deallocates)
         self._schema = schema
         self._before_commit: tuple[str, ...] = ()
         self._resets: dict[str, str] = {}  # by schema
-        [sources] = yield from self._asking(session_state.setters(always=self._is_pooled))
+        [sources] = yield from self._query_gen(session_state.setters(always=self._is_pooled))
         self._custom = {name for source in self._column(sources, 0) for name in custom_settings(source)}
         if self._is_pooled:
             self._before_commit = (session_state.before_commit(schema, deallocate=self._deallocates),)
             # Use a separate transaction, because the handler may need SET TRANSACTION as its first statement.
-            self._opening = "; ".join(["begin", session_state.pooled_settings(self._custom, schema), "commit", _BEGIN])
+            self._begin_sql = "; ".join(
+                ["begin", session_state.pooled_settings(self._custom, schema), "commit", _BEGIN]
+            )
         else:
-            self._found = self._settings(*(yield from self._asking(session_state.settings(self._custom))))
-            undoing = [*session_state.reset(self._found, self._custom), *session_state.DISCARD]
+            self._initial_settings = self._settings(*(yield from self._query_gen(session_state.settings(self._custom))))
+            resets = [*session_state.reset(self._initial_settings, self._custom), *session_state.DISCARD]
             # Reset in a separate transaction, so that a handler's rollback cannot bring the old settings back.
-            self._opening = "; ".join(["begin", *undoing, "commit", _BEGIN])
+            self._begin_sql = "; ".join(["begin", *resets, "commit", _BEGIN])
 
     def _settings(self, result: pq.abc.PGresult) -> dict[str, str]:
         return dict(zip(self._column(result, 0), self._column(result, 1), strict=True))
 
     def _lend(self, run: Borrower | None) -> Self:
         """Return the object for the handler of *run*."""
-        if self._last_for in self._left:
-            opened = zip(_FACTORIES, self._factories, strict=True)
-            changed = {name: now for name, first in opened if (now := getattr(self, name)) is not first}
-            self._left[self._last_for].attributes = changed | (self._twins.changes(self) if self._twins else {})
-        lent: Self = self if self._twins is None else self._twins.of(self)
+        if self._last_run in self._run_states:
+            factories = zip(_FACTORIES, self._factories, strict=True)
+            changed = {name: current for name, initial in factories if (current := getattr(self, name)) is not initial}
+            self._run_states[self._last_run].attributes = changed | (self._twins.changes(self) if self._twins else {})
+        handler_conn: Self = self if self._twins is None else self._twins.of(self)
         self.row_factory, self.cursor_factory, self.server_cursor_factory = self._factories
         self.prepare_threshold = self._threshold
-        if run is not None and self._lasts and self._left.setdefault(run, LeftByRun()).attributes:
-            for name, value in self._left[run].attributes.items():
+        if run is not None and self._keeps_state and self._run_states.setdefault(run, RunSessionState()).attributes:
+            for name, value in self._run_states[run].attributes.items():
                 setattr(self, name, value)
-            lasting.has_lasted(run)
-        self._last_for = run
+            lasting.record_state_reuse(run)
+        self._last_run = run
         self.watchers = [self._check]
-        self._on_loan = self._holds = True
+        self._on_loan = self._is_dirty = True
         self._is_reset = self.begun_ahead = False
-        self._own, self._borrower = id(self), id(lent)
-        return lent
+        self._owner_id, self._borrower_id = id(self), id(handler_conn)
+        return handler_conn
 
     def _check(self, statement: Any, parameters: object) -> Generator[Any, Any, None] | None:
         if statement is None:
@@ -137,18 +139,18 @@ class _Loans:
                 f"{_HOW_IT_ENDS}. To continue after an error, wrap the statement that may fail in conn.transaction()"
             )
         if self._is_pooled:
-            return noting(self, custom_settings(text, parameters), self._found)
-        if self._last_for in self._left:
-            self._left[self._last_for].custom |= custom_settings(text, parameters)
+            return read_missing_settings(self, custom_settings(text, parameters), self._initial_settings)
+        if self._last_run in self._run_states:
+            self._run_states[self._last_run].custom |= custom_settings(text, parameters)
         return None
 
     def _may_end_early(self) -> bool:
-        return self._last_for is not None and may_end_early(self._last_for.job.kind)
+        return self._last_run is not None and may_end_early(self._last_run.job.kind)
 
     @property
     def _is_returned(self) -> bool:
         """Whether this is the object of a handler whose loan is over."""
-        return self._own != 0 and id(self) not in (self._own, self._borrower)
+        return self._owner_id != 0 and id(self) not in (self._owner_id, self._borrower_id)
 
     def wait(self, gen: Any, *args: Any, of_cursor: bool = True, **kwargs: Any) -> Any:
         """Guard psycopg's `wait`, through which everything is sent, against use outside the loan's transaction.
@@ -166,150 +168,163 @@ class _Loans:
                 raise psycopg.ProgrammingError(
                     f"COMMIT or ROLLBACK in SQL has ended the transaction of a job early. Remove it: {_HOW_IT_ENDS}"
                 )
-            gen = statement_hook.show(self.watchers, gen, reads=of_cursor and self._reads)
+            gen = statement_hook.show(self.watchers, gen, reads=of_cursor and self._reads_sql)
         return super().wait(gen, *args, **kwargs)  # type: ignore[misc]
 
     def __del__(self, *args: Any, **kwargs: Any) -> None:
-        if self._own in (0, id(self)):  # the driver warns of a connection that is left open
+        if self._owner_id in (0, id(self)):  # the driver warns of a connection that is left open
             super().__del__()  # type: ignore[misc]
 
-    def _sending(self, *statements: str) -> Generator[Any, Any, _Results]:
+    def _send_gen(self, *statements: str) -> Generator[Any, Any, _Results]:
         self.pgconn.send_query("; ".join(statements).encode())
         results: _Results = yield from execute(self.pgconn)
         return results
 
-    def _asking(self, *statements: str) -> Generator[Any, Any, _Results]:
-        results = yield from self._sending(*statements)
-        raise_first(self, results)
+    def _query_gen(self, *statements: str) -> Generator[Any, Any, _Results]:
+        results = yield from self._send_gen(*statements)
+        raise_first_error(self, results)
         return results
 
     def _column(self, result: pq.abc.PGresult, column: int) -> list[str]:
         return [bytes(result.get_value(row, column) or b"").decode() for row in range(result.ntuples)]
 
-    def _beginning(self, run: Borrower | None) -> Generator[Any, Any, None]:
+    def _begin_loan_gen(self, run: Borrower | None) -> Generator[Any, Any, None]:
         if self._is_pooled:
-            results = yield from self._asking(self._opening)
-            self._found = self._settings(results[1])
-        elif self._left:
-            results = yield from self._resuming(run)
+            results = yield from self._query_gen(self._begin_sql)
+            self._initial_settings = self._settings(results[1])
+        elif self._run_states:
+            results = yield from self._resume_gen(run)
         else:
-            results = yield from self._asking(_BEGIN if self._is_reset else self._opening)
+            results = yield from self._query_gen(_BEGIN if self._is_reset else self._begin_sql)
         if not _accepts_writes(results):
             raise DatabaseUnavailable("the server no longer accepts writes", unsure=False)
 
-    def _undoing(self) -> Generator[Any, Any, None]:
-        yield from self._asking("rollback")
+    def _undo_begin_gen(self) -> Generator[Any, Any, None]:
+        yield from self._query_gen("rollback")
 
-    def _resuming(self, run: Borrower | None) -> Generator[Any, Any, _Results]:
+    def _resume_gen(self, run: Borrower | None) -> Generator[Any, Any, _Results]:
         """Begin a loan in a session that still has state from earlier blocks (lasting.py)."""
-        left = self._left = lasting.going_on(self._left)
-        if not left:
-            return (yield from self._asking(*self._let_go, self._opening))
-        last = left[self._last_for] if self._last_for in left else LeftByRun()
-        wanted = left[run].settings if run in left else self._found
-        change = () if run is self._last_for and run in left else session_state.reset(wanted, self._custom)
-        asked = (session_state.settings(self._custom | last.custom), session_state.LEFTOVERS, session_state.UNLOCKS)
-        _, settings, objects, locks, *rest = yield from self._asking("begin", *asked, *change, "commit", _BEGIN)
-        last.settings = {
-            name: value for name, value in self._settings(settings).items() if value or name not in last.custom
+        states = self._run_states = lasting.without_ended_runs(self._run_states)
+        if not states:
+            return (yield from self._query_gen(*self._release_sql, self._begin_sql))
+        previous = states[self._last_run] if self._last_run in states else RunSessionState()
+        target = states[run].settings if run in states else self._initial_settings
+        change = () if run is self._last_run and run in states else session_state.reset(target, self._custom)
+        queries = (
+            session_state.settings(self._custom | previous.custom),
+            session_state.LEFTOVERS,
+            session_state.UNLOCKS,
+        )
+        _, settings, objects, locks, *results = yield from self._query_gen("begin", *queries, *change, "commit", _BEGIN)
+        previous.settings = {
+            name: value for name, value in self._settings(settings).items() if value or name not in previous.custom
         }
-        if run in left and (left[run].settings != self._found or objects.ntuples or locks.ntuples):
-            lasting.has_lasted(run)
-        return rest
+        if run in states and (states[run].settings != self._initial_settings or objects.ntuples or locks.ntuples):
+            lasting.record_state_reuse(run)
+        return results
 
-    def _closing(self) -> list[str]:
+    def _cleanup(self) -> list[str]:
         """Return the cleanup statements. They share the commit's round trip, as a pooler then reassigns the session."""
-        self._left = self._left and lasting.going_on(self._left)
+        self._run_states = self._run_states and lasting.without_ended_runs(self._run_states)
         if self._is_pooled:
-            return session_state.restore_pooled(self._found, self._schema, deallocate=self._deallocates)
-        return [session_state.HAD_TABLES] if self._left else [*self._let_go]
+            return session_state.restore_pooled(self._initial_settings, self._schema, deallocate=self._deallocates)
+        return [session_state.HAD_TABLES] if self._run_states else [*self._release_sql]
 
-    def _closed_by(self, results: _Results) -> None:
-        """Check the results of the `_closing` statements. If one failed, close the connection to clean up instead."""
-        self._holds = False
+    def _verify_cleanup(self, results: _Results) -> None:
+        """Check the results of the `_cleanup` statements. If one failed, close the connection to clean up instead."""
+        self._is_dirty = False
         if not results or _FAILED in [result.status for result in results]:
             _warn_if_not_permitted(results)
             self.pgconn.finish()
         elif not self._is_pooled and results[0].get_value(0, 0) == b"t":
             self._threshold = None  # prepared plans may not fit a later temporary table
 
-    def _committing(self, last: Prepared, parameters: Mapping[str, object], schema: str) -> Generator[Any, Any, None]:
+    def _commit_after_gen(
+        self, last: Prepared, parameters: Mapping[str, object], schema: str
+    ) -> Generator[Any, Any, None]:
         session = self.pgconn
         if session.pipeline_status or connection_twin.open_blocks(self):
             raise psycopg.ProgrammingError("the transaction cannot end: a savepoint or a pipeline in it is still open")
-        self._borrower = 0  # a handler's task that is waiting for the lock must not send in the next loan
-        self._left = self._left and lasting.going_on(self._left)
-        resets = not self._is_pooled and not self._left and session.transaction_status == _IN_TRANSACTION
-        ahead = resets and bool(self.waiters)
+        self._borrower_id = 0  # a handler's task that is waiting for the lock must not send in the next loan
+        self._run_states = self._run_states and lasting.without_ended_runs(self._run_states)
+        resets = not self._is_pooled and not self._run_states and session.transaction_status == _IN_TRANSACTION
+        begins_next = resets and bool(self.waiters)
         if resets:
             if schema not in self._resets:
                 self._resets[schema] = session_state.reset_by_function(
-                    self._found, self._custom, schema, deallocate=self._deallocates
+                    self._initial_settings, self._custom, schema, deallocate=self._deallocates
                 )
             # The reset follows the commit, at which deferred triggers may still read and change the session.
-            then = ("commit and chain", self._resets[schema], "commit", *(_BEGINNING if ahead else ()))
+            following = (
+                "commit and chain",
+                self._resets[schema],
+                "commit",
+                *(_BEGIN_STATEMENTS if begins_next else ()),
+            )
         else:
-            then = (*self._before_commit, "commit", *self._closing())
-        decisive = 3 if self._before_commit else 2  # the statements up to the commit
+            following = (*self._before_commit, "commit", *self._cleanup())
+        critical_count = 3 if self._before_commit else 2  # the statements up to the commit
         if last.parameters:
-            results = yield from self._with_parameters(last, parameters, then, decisive)
+            results = yield from self._pipeline_send_gen(last, parameters, following, critical_count)
         else:
-            session.send_query(b"%s; %s" % (last.text, "; ".join(then).encode()))
+            session.send_query(b"%s; %s" % (last.text, "; ".join(following).encode()))
             results = yield from execute(session)
-        raise_first(self, results[:decisive])
-        self._closed_by(results[decisive:])
+        raise_first_error(self, results[:critical_count])
+        self._verify_cleanup(results[critical_count:])
         self._is_reset = resets
-        if ahead and _accepts_writes(results):
+        if begins_next and _accepts_writes(results):
             self.begun_ahead = True
-        elif ahead:
+        elif begins_next:
             session.finish()
 
-    def _with_parameters(
-        self, last: Prepared, parameters: Mapping[str, object], then: Sequence[str], decisive: int
+    def _pipeline_send_gen(
+        self, last: Prepared, parameters: Mapping[str, object], following: Sequence[str], critical_count: int
     ) -> Generator[Any, Any, _Results]:
-        """Send *last* and, unless it fails, the statements *then*. Return one result for each statement."""
+        """Send *last* and, unless it fails, the statements *following*. Return one result for each statement."""
         session, encoding = self.pgconn, self.info.encoding
-        values = [None if (one := parameters[name]) is None else str(one).encode(encoding) for name in last.parameters]
+        values = [
+            None if (value := parameters[name]) is None else str(value).encode(encoding) for name in last.parameters
+        ]
         results: _Results = []
         if not _HAS_PIPELINE or session.transaction_status != _IN_TRANSACTION:
             session.send_query_params(last.text, values)
             results += yield from execute(session)
-            raise_first(self, results)
-            return results + (yield from self._sending(*then))
+            raise_first_error(self, results)
+            return results + (yield from self._send_gen(*following))
         # Do not prepare the statement: psycopg deallocates all prepared statements after a rollback.
         session.enter_pipeline_mode()
         session.send_query_params(last.text, values)
-        for text in then:
+        for text in following:
             session.send_query_params(text.encode(), None)
         session.pipeline_sync()
         try:
             results += yield from execute(session)
-            for _ in (*then, "sync"):
+            for _ in (*following, "sync"):
                 results += yield from fetch_many(session)
             session.exit_pipeline_mode()
         finally:
-            raise_first(self, results[:decisive])  # it says why the server has closed the connection
+            raise_first_error(self, results[:critical_count])  # it says why the server has closed the connection
         return results[:-1]
 
-    def _ending(self, how: str) -> Generator[Any, Any, None]:
-        commits = how == "commit" and self.pgconn.transaction_status == _IN_TRANSACTION
-        first = self._before_commit if commits else ()
-        results = yield from self._sending(*first, how, *self._closing())
-        decisive = 2 if first else 1
-        raise_first(self, results[:decisive])
-        self._closed_by(results[decisive:])
+    def _end_loan_gen(self, command: str) -> Generator[Any, Any, None]:
+        commits = command == "commit" and self.pgconn.transaction_status == _IN_TRANSACTION
+        before_commit = self._before_commit if commits else ()
+        results = yield from self._send_gen(*before_commit, command, *self._cleanup())
+        critical_count = 2 if before_commit else 1
+        raise_first_error(self, results[:critical_count])
+        self._verify_cleanup(results[critical_count:])
 
-    def _ends(self, *, commit: bool) -> list[Callable[[], Any]]:
+    def _end_steps(self, *, commit: bool) -> list[Callable[[], Any]]:
         """End the loan. Return the functions to call in order, whose results an async connection must await."""
-        self._on_loan, self._borrower = False, 0
+        self._on_loan, self._borrower_id = False, 0
         conn: Any = self
-        if not self._holds or self.pgconn.status != pq.ConnStatus.OK:
+        if not self._is_dirty or self.pgconn.status != pq.ConnStatus.OK:
             return []
-        how = "commit" if commit else "rollback"
+        command = "commit" if commit else "rollback"
         if self._is_pooled and not connection_twin.open_blocks(self):
-            return [partial(conn._run, self._ending(how))]
+            return [partial(conn._run, self._end_loan_gen(command))]
         # Go through psycopg, which must know about a rollback to keep track of its prepared statements.
-        return [getattr(conn, how), partial(conn._run, self._ending("select"))]
+        return [getattr(conn, command), partial(conn._run, self._end_loan_gen("select"))]
 
     def _failed_to_end(self, error: psycopg.Error, *, commit: bool) -> None:
         """Raise the error of a failed commit. Only log a failed rollback, which would mask the original error."""
@@ -317,67 +332,67 @@ class _Loans:
             raise error
         _log.warning("error ignored in rollback on %s: %s", self, error)
 
-    def _check_not_lent(self, what: str) -> None:
+    def _check_not_lent(self, method: str) -> None:
         if self._on_loan and not self._is_returned:
-            raise psycopg.ProgrammingError(f"Explicit {what}() forbidden in the transaction of a job: {_HOW_IT_ENDS}")
+            raise psycopg.ProgrammingError(f"Explicit {method}() forbidden in the transaction of a job: {_HOW_IT_ENDS}")
 
     @property
     def is_reusable(self) -> bool:
         """Whether the connection appears healthy and has no state left from a handler."""
         is_idle = self.pgconn.transaction_status == _IDLE and not self.pgconn.pipeline_status
-        return self.begun_ahead or (is_idle and not self._holds)
+        return self.begun_ahead or (is_idle and not self._is_dirty)
 
 
-class AsyncLentConnection(_Loans, AsyncServerConnection):
+class AsyncLentConnection(_LoanMixin, AsyncServerConnection):
     """The connection class that async handlers receive."""
 
     async def configure(self, schema: str) -> None:
         """Set up a new connection."""
-        self._turn = getattr(self, "lock", None) or asyncio.Lock()  # psycopg does not document its lock
+        self._io_lock = getattr(self, "lock", None) or asyncio.Lock()  # psycopg does not document its lock
         await self.set_autocommit(True)
         await set_up(self, "0")
-        await self._run(self._noting(schema))
+        await self._run(self._snapshot_gen(schema))
         await self.set_autocommit(False)
         await self.set_isolation_level(IsolationLevel.READ_COMMITTED)
 
     async def _run(self, gen: Generator[Any, Any, None]) -> None:
-        async with self._turn:
+        async with self._io_lock:
             await wait_or_close(self, gen)
 
-    async def begin_loan(self, patience_s: float, run: Borrower | None) -> Self:
+    async def begin_loan(self, timeout_s: float, run: Borrower | None) -> Self:
         """Begin a handler's transaction, and return the handler's connection object.
 
-        If this is cancelled, or takes longer than *patience_s*, the connection is closed.
+        If this is cancelled, or takes longer than *timeout_s*, the connection is closed.
 
         Raises:
             psycopg.Error, DatabaseUnavailable: The connection is no longer usable.
         """
         if not self.begun_ahead:
-            limit = asyncio.get_running_loop().call_later(patience_s, hang_up, self)
+            timer = asyncio.get_running_loop().call_later(timeout_s, hang_up, self)
             try:
-                await self._run(self._beginning(run))
+                await self._run(self._begin_loan_gen(run))
             finally:
-                limit.cancel()
+                timer.cancel()
         return self._lend(run)
 
-    async def undo_beginning(self, patience_s: float) -> None:
+    async def roll_back_unused(self, timeout_s: float) -> None:
         """Roll back the transaction that was begun ahead for a loan. Raises like `begin_loan`."""
         self.begun_ahead = False
-        limit = asyncio.get_running_loop().call_later(patience_s, hang_up, self)
+        timer = asyncio.get_running_loop().call_later(timeout_s, hang_up, self)
         try:
-            await self._run(self._undoing())
+            await self._run(self._undo_begin_gen())
         finally:
-            limit.cancel()
+            timer.cancel()
 
     async def commit_after(self, last: Prepared, parameters: Mapping[str, object], schema: str) -> None:
         """Run *last*, and commit unless it fails. Parameters are sent as in `ServiceConnection.fetch`."""
-        async with self._turn:
-            await self.wait(self._committing(last, parameters, schema), of_cursor=False)
+        async with self._io_lock:
+            await self.wait(self._commit_after_gen(last, parameters, schema), of_cursor=False)
 
     async def end_loan(self, *, commit: bool) -> None:
         """End the transaction, unless `commit_after` has."""
         try:
-            for end in self._ends(commit=commit):
+            for end in self._end_steps(commit=commit):
                 await end()
         except psycopg.Error as error:
             self._failed_to_end(error, commit=commit)
@@ -398,31 +413,31 @@ class AsyncLentConnection(_Loans, AsyncServerConnection):
             await super().close()
 
 
-class LentConnection(_Loans, ServerConnection):
+class LentConnection(_LoanMixin, ServerConnection):
     """The sync form of `AsyncLentConnection`."""
 
     def configure(self, schema: str) -> None:
         """Set up a new connection."""
-        self._turn = getattr(self, "lock", None) or threading.Lock()
+        self._io_lock = getattr(self, "lock", None) or threading.Lock()
         self.autocommit = True
         set_up_sync(self, "0")
-        self._run(self._noting(schema))
+        self._run(self._snapshot_gen(schema))
         self.autocommit = False
         self.isolation_level = IsolationLevel.READ_COMMITTED
 
     def _run(self, gen: Generator[Any, Any, None]) -> None:
-        with self._turn:
+        with self._io_lock:
             self.wait(gen)
 
     def begin_loan(self, run: Borrower | None) -> Self:
         """Begin a handler's transaction, and return the handler's object. Another thread may call `hang_up`."""
         if self.pgconn.transaction_status == _ACTIVE:
-            self._run(self._abandoning())
+            self._run(self._await_rollback_gen())
         if not self.begun_ahead:
-            self._run(self._beginning(run))
+            self._run(self._begin_loan_gen(run))
         return self._lend(run)
 
-    def abandon_beginning(self) -> bool:
+    def send_rollback(self) -> bool:
         """Roll back the transaction that was begun ahead, without waiting. Return whether that could be sent."""
         self.begun_ahead = False
         try:
@@ -431,17 +446,17 @@ class LentConnection(_Loans, ServerConnection):
         except psycopg.OperationalError:
             return False
 
-    def _abandoning(self) -> Generator[Any, Any, None]:
-        raise_first(self, (yield from fetch_many(self.pgconn)))
+    def _await_rollback_gen(self) -> Generator[Any, Any, None]:
+        raise_first_error(self, (yield from fetch_many(self.pgconn)))
 
     def commit_after(self, last: Prepared, parameters: Mapping[str, object], schema: str) -> None:
         """Run *last*, and commit unless it fails."""
-        self._run(self._committing(last, parameters, schema))
+        self._run(self._commit_after_gen(last, parameters, schema))
 
     def end_loan(self, *, commit: bool) -> None:
         """End the transaction, unless `commit_after` has."""
         try:
-            for end in self._ends(commit=commit):
+            for end in self._end_steps(commit=commit):
                 end()
         except psycopg.Error as error:
             self._failed_to_end(error, commit=commit)
@@ -466,7 +481,7 @@ def _warn_if_not_permitted(results: _Results) -> None:
     """Explain a failed reset that will repeat, since a new connection for each job is slow."""
     for result in results:
         if result.error_field(pq.DiagnosticField.SQLSTATE) == _NOT_PERMITTED:
-            _repeats.tell(
+            _repeats.emit(
                 get_logger("worker").warning,
                 "pool.reset_failed",
                 reason=(result.error_field(pq.DiagnosticField.MESSAGE_PRIMARY) or b"").decode(errors="replace"),
@@ -475,8 +490,8 @@ def _warn_if_not_permitted(results: _Results) -> None:
             )
 
 
-def _accepts_writes(of_opening: _Results) -> bool:
-    return of_opening[-1].status == pq.ExecStatus.TUPLES_OK and of_opening[-1].get_value(0, 0) == b"off"
+def _accepts_writes(results: _Results) -> bool:
+    return results[-1].status == pq.ExecStatus.TUPLES_OK and results[-1].get_value(0, 0) == b"off"
 
 
 def is_rollback(error: BaseException) -> bool:

@@ -34,7 +34,7 @@ from supervisor.errors import DatabaseUnavailable
 SELF_TEST_S: Final = 3.0
 PING_EVERY_S: Final = 10.0
 PING_TIMEOUT_S: Final = 3.0
-CORRECT_THE_ADDRESS: Final = (
+LISTEN_URL_REMEDY: Final = (
     "set SUPERVISOR_LISTEN_DATABASE_URL, or the entry in SUPERVISOR_LISTEN_DATABASES, to the direct URL of the "
     "queue's database"
 )
@@ -84,7 +84,7 @@ async def describe_wrong_database(conn: AsyncConnection, queue_conn: AsyncConnec
         await answered(connection, identity_async(connection, schema), PING_TIMEOUT_S)
         for connection in (conn, queue_conn)
     ]
-    return actual.instead_of(expected)
+    return actual.describe_difference(expected)
 
 
 async def _execute_pair(conn: AsyncConnection, statements: sql.Composed) -> int:
@@ -106,7 +106,7 @@ class Listener:
         on_deaf: Called when the self-test fails. The cause is `elsewhere`, or a pooler.
         together: Entered while several notifications that have arrived at once are delivered.
         suffix: Added to the name of the schema's channel.
-        queue_at: The queue's connection string, if *conninfo* is a separate one for LISTEN.
+        queue_url: The queue's connection string, if *conninfo* is a separate one for LISTEN.
 
     Attributes:
         elsewhere: A description of where *conninfo* points, if the last self-test found another database there.
@@ -125,11 +125,11 @@ class Listener:
         on_deaf: Callable[[], None],
         together: Callable[[], contextlib.AbstractContextManager[None]] = contextlib.nullcontext,
         suffix: str = "",
-        queue_at: str | None = None,
+        queue_url: str | None = None,
     ) -> None:
         self._conninfo = service_conninfo(conninfo, name, connect_timeout_s)
-        self._queue_conninfo = service_conninfo(queue_at or conninfo, "pg-supervisor self-test", connect_timeout_s)
-        self._has_separate_url = queue_at not in (None, conninfo)
+        self._queue_conninfo = service_conninfo(queue_url or conninfo, "pg-supervisor self-test", connect_timeout_s)
+        self._has_separate_url = queue_url not in (None, conninfo)
         self._schema = schema
         self.elsewhere: str | None = None
         self._connect_timeout_s = connect_timeout_s

@@ -16,7 +16,7 @@ from supervisor.runtime.clock import jitter
 from supervisor.runtime.secrets import mask
 
 NAME: Final = "handlers"
-AGAIN_S: Final = 0.5
+RECONNECT_DELAY_S: Final = 0.5
 """The pause after a failed attempt to connect."""
 LOOK_S: Final = 1.0
 """The interval at which idle connections expire."""
@@ -52,10 +52,10 @@ class PoolLimits:
     def __init__(self, size: int) -> None:
         self.size = size
         """The most connections that may be open now."""
-        self.least = size
+        self.minimum = size
         """The configured size. Connections beyond it are closed sooner."""
         self.closes_soon = False
-        """Whether connections beyond `least` are closed almost as soon as they are idle."""
+        """Whether connections beyond `minimum` are closed almost as soon as they are idle."""
         self.on_full: Callable[[], None] | None = None
         """Called, in any thread, when a handler has to wait and the pool may not open another connection."""
         self.connect_error = ""
@@ -76,7 +76,7 @@ class PoolLimits:
     def has_expired(self, idle_s: float, open_count: int) -> bool:
         """Whether to close a connection that has been idle for *idle_s* seconds, if *open_count* are open."""
         extra_max_idle_s = _SHORT_IDLE_S if self.closes_soon else MAX_EXTRA_IDLE_S
-        return open_count > self.size or idle_s >= (extra_max_idle_s if open_count > self.least else MAX_IDLE_S)
+        return open_count > self.size or idle_s >= (extra_max_idle_s if open_count > self.minimum else MAX_IDLE_S)
 
     def timed_out(self, open_count: int) -> PoolTimeout:
         """The error for a handler that got no connection in time, if *open_count* connections are open."""
@@ -90,7 +90,7 @@ class PoolLimits:
         )
 
 
-def end_of_life() -> float:
+def new_expiry_time() -> float:
     """The monotonic time after which a connection that was just opened is replaced."""
     return time.monotonic() + _MAX_AGE_S * jitter.uniform(0.95, 1.0)
 

@@ -10,7 +10,7 @@ A pooler has a limit of its own. Unless the user has stated a maximum, a pool th
 has just found free beyond a *reserve*, and gives connections up while less than half of the reserve is free. A pooler
 in session mode cannot be told from a plain proxy, so both are probed. The probe of a proxy finds no limit.
 
-Always true: a size is at least the pool's `least`. The size only permits connections: a pool opens one when a handler
+Always true: a size is at least the pool's `minimum`. The size only permits connections: a pool opens one when a handler
 waits, and closes it when it has been idle (pool_limits.py). If the server does not answer, no pool grows.
 
 Elsewhere: the statement (`connection_limits` in db/queries/worker.sql); the probe (pooler_probe.py).
@@ -150,7 +150,7 @@ class PoolSizer:
             except DatabaseUnavailable as error:  # the parent logs the outage
                 log.debug("database.unreachable", reason=error.reason)
             except DatabaseError as error:
-                self._log_throttle.tell(log.warning, "pool.not_resized", reason=first_line(error))
+                self._log_throttle.emit(log.warning, "pool.not_resized", reason=first_line(error))
             await asyncio.sleep(pause_s)
             self._full.clear()
             if pause_s < _EVERY_S and not self._undersized_pools():
@@ -159,7 +159,7 @@ class PoolSizer:
             if not any(_needs_more_than_minimum(pool) for pool in self._pools):
                 break
         for pool in self._pools:
-            pool.limits.size = pool.limits.least
+            pool.limits.size = pool.limits.minimum
 
     async def _step(self) -> float:
         """Resize the pools once. Return the least time until the next step."""
@@ -184,12 +184,12 @@ class PoolSizer:
             self._limit_remedy = _POOLER_REMEDY
         undersized = self._undersized_pools()
         pause_s = _PROBE_PAUSES_S[self._vain_probes if undersized else -1]
-        if self._is_reserve_low and any(pool.limits.size > pool.limits.least for pool in self._pools):
+        if self._is_reserve_low and any(pool.limits.size > pool.limits.minimum for pool in self._pools):
             pause_s = min(pause_s, _EVERY_S)
         if (remaining_s := self._probed_at + pause_s - time.monotonic()) > 0:
             return min(remaining_s, _EVERY_S) if undersized else _EVERY_S / 2
         # The reserve is for applications, for our own statements, and for the pools that are not in use now.
-        reserve = min(_MAX_RESERVE, _MIN_RESERVE + self._pools[0].limits.least * limit.workers)
+        reserve = min(_MAX_RESERVE, _MIN_RESERVE + self._pools[0].limits.minimum * limit.workers)
         # Workers probe in turn, so each may take the shares of all.
         missing = sum(max(_STEP, self._max_size() - pool.limits.size) for pool in undersized)
         step = min(_PROBED_STEP, missing, math.ceil(share * max(1, limit.workers)))
@@ -253,7 +253,7 @@ class PoolSizer:
             change = math.floor(share / max(1, in_use) + jitter.random())
             # A shrink may be under way.
             max_size = self._max_size() if share > 0 else min(self._max_size(), pool.limits.size)
-            pool.limits.size = max(pool.limits.least, min(max_size, pool.stats()[0] + change))
+            pool.limits.size = max(pool.limits.minimum, min(max_size, pool.stats()[0] + change))
             pool.grow()
 
     def close(self) -> None:
@@ -266,4 +266,4 @@ class PoolSizer:
 
 def _needs_more_than_minimum(pool: Resizable) -> bool:
     open_count, _, waiting = pool.stats()
-    return open_count > pool.limits.least or waiting > 0
+    return open_count > pool.limits.minimum or waiting > 0

@@ -58,7 +58,7 @@ where source = 'session' and (context = 'user' or has_parameter_privilege(sessio
 """
 
 
-def let_go(*, deallocate: bool) -> list[str]:
+def release_locks(*, deallocate: bool) -> list[str]:
     """Return the statements that end advisory locks, LISTEN and optionally PREPARE. The first answers as HAD_TABLES."""
     return [f"{HAD_TABLES}, pg_advisory_unlock_all()", "unlisten *", *([_DEALLOCATE] if deallocate else [])]
 
@@ -73,20 +73,20 @@ def pooled_settings(custom: Iterable[str], schema: str) -> str:
     return f"select * from {render('{schema}.session_settings', schema)}({_array(custom)})"
 
 
-def restore_pooled(found: Mapping[str, str], schema: str, *, deallocate: bool) -> list[str]:
-    """Return the statements that clean a pooler's session, and restore what `pooled_settings` has *found*."""
-    return list(_restore_pooled(tuple(found.items()), schema, deallocate))
+def restore_pooled(initial: Mapping[str, str], schema: str, *, deallocate: bool) -> list[str]:
+    """Return the statements that clean a pooler's session, and restore what `pooled_settings` has *initial*."""
+    return list(_restore_pooled(tuple(initial.items()), schema, deallocate))
 
 
 @lru_cache(maxsize=32)
-def _restore_pooled(found: tuple[tuple[str, str], ...], schema: str, deallocate: bool) -> tuple[str, ...]:
-    others = dict(found)
-    user, role = others.pop(_USER), others.pop("role")
+def _restore_pooled(initial: tuple[tuple[str, str], ...], schema: str, deallocate: bool) -> tuple[str, ...]:
+    remaining = dict(initial)
+    user, role = remaining.pop(_USER), remaining.pop("role")
     function = render("{schema}.restore_session", schema)
     return (
         f"set session authorization {quote(user)}",
         f"set role {quote(role)}",  # the handler's role may not be allowed to call the function
-        f"select {function}({_array(others)}, {_array(others.values())}, {deallocate})",
+        f"select {function}({_array(remaining)}, {_array(remaining.values())}, {deallocate})",
     )
 
 
@@ -108,37 +108,37 @@ def settings(custom: Iterable[str]) -> str:
     """
 
 
-def reset(opened: Mapping[str, str], custom: Iterable[str]) -> list[str]:
-    """Return the statements that reset one of our own sessions to the settings *opened*."""
-    calls = [f"set_config({quote(name)}, {quote(value)}, false)" for name, value in _to_set(opened, custom)]
+def reset(initial: Mapping[str, str], custom: Iterable[str]) -> list[str]:
+    """Return the statements that reset one of our own sessions to the settings *initial*."""
+    calls = [f"set_config({quote(name)}, {quote(value)}, false)" for name, value in _settings_to_apply(initial, custom)]
     return ["reset session authorization", "reset role", "reset all", f"select {', '.join(calls)}"]
 
 
-def reset_by_function(opened: Mapping[str, str], custom: Iterable[str], schema: str, *, deallocate: bool) -> str:
-    """Return one statement that does the work of `let_go`, `reset` and DISCARD. It answers as HAD_TABLES does.
+def reset_by_function(initial: Mapping[str, str], custom: Iterable[str], schema: str, *, deallocate: bool) -> str:
+    """Return one statement that does the work of `release_locks`, `reset` and DISCARD. It answers as HAD_TABLES does.
 
     The current role must have the worker's privileges on *schema*.
     """
-    words = [word for setting in _to_set(opened, custom) for word in setting]
-    return f"select {render('{schema}.reset_session', schema)}({quote(words)}, {deallocate})"
+    arguments = [part for setting in _settings_to_apply(initial, custom) for part in setting]
+    return f"select {render('{schema}.reset_session', schema)}({quote(arguments)}, {deallocate})"
 
 
-def _to_set(opened: Mapping[str, str], custom: Iterable[str]) -> list[tuple[str, str]]:
-    unset = {_USER, *(name for name in custom if opened.get(name) == "")}
-    return [(name, value) for name, value in opened.items() if name not in unset]
+def _settings_to_apply(initial: Mapping[str, str], custom: Iterable[str]) -> list[tuple[str, str]]:
+    unset = {_USER, *(name for name in custom if initial.get(name) == "")}
+    return [(name, value) for name, value in initial.items() if name not in unset]
 
 
-def restore(found: Mapping[str, str], *, local: bool = False) -> list[str]:
-    """Return the statements that restore the settings *found* in a caller's session; with *local*, until it commits.
+def restore(initial: Mapping[str, str], *, local: bool = False) -> list[str]:
+    """Return the statements that restore the settings *initial* in a caller's session; with *local*, until it commits.
 
     `reset all` would also remove its custom settings.
     """
     # An extension that has been loaded in the meantime would reject an empty string.
     value = "case when value <> '' or strpos(name, '.') = 0 then value end"
     return [
-        f"select set_config('{_USER}', {quote(found[_USER])}, {local}), set_config('role', 'none', {local})",
-        f"select set_config(name, null, {local}) {_CHANGED} and name <> all ({_array(found)})",
-        f"select set_config(name, {value}, {local}) from unnest({_array(found)}, {_array(found.values())})"
+        f"select set_config('{_USER}', {quote(initial[_USER])}, {local}), set_config('role', 'none', {local})",
+        f"select set_config(name, null, {local}) {_CHANGED} and name <> all ({_array(initial)})",
+        f"select set_config(name, {value}, {local}) from unnest({_array(initial)}, {_array(initial.values())})"
         " as s (name, value) where current_setting(name, true) <> value",
     ]
 

@@ -26,7 +26,7 @@ from supervisor.db.connections.pool_limits import PoolLimits, Waiter
 
 
 @dataclass(slots=True, eq=False)
-class _Taker:
+class _Request:
     waiter: Waiter
     served: threading.Lock = field(default_factory=threading.Lock)  # held until `conn` is set
     conn: LentConnection | None = None
@@ -40,127 +40,127 @@ class ThreadPool:
         self._connect = connect
         self._loop = asyncio.get_running_loop()
         self._lock = threading.Lock()
-        self._ends_at: dict[LentConnection, float] = {}  # when each open connection expires
+        self._expires_at: dict[LentConnection, float] = {}  # when each open connection expires
         self._idle: list[tuple[LentConnection, float]] = []  # (connection, idle since), most recent last
-        self._takers: deque[_Taker] = deque()
-        self._opening = False
-        self._looking = False
+        self._requests: deque[_Request] = deque()
+        self._is_connecting = False
+        self._expiry_scheduled = False
         self._closed = False
 
-    def take(self, until: float, run: Borrower | None = None) -> LentConnection:
+    def take(self, deadline: float, run: Borrower | None = None) -> LentConnection:
         """Return a connection for *run*. It may have broken since its last loan.
 
         Raises:
-            PoolTimeout: None was available by *until* (monotonic time).
+            PoolTimeout: None was available by *deadline* (monotonic time).
         """
         with self._lock:
             if self._idle:
                 return self._idle.pop()[0]
-            taker = _Taker(Waiter(run, time.monotonic()))
-            taker.served.acquire()
-            self._takers.append(taker)
+            request = _Request(Waiter(run, time.monotonic()))
+            request.served.acquire()
+            self._requests.append(request)
         try:
             self.grow()
-            if self.limits.on_full is not None and len(self._ends_at) + len(self._takers) > self.limits.size:
+            if self.limits.on_full is not None and len(self._expires_at) + len(self._requests) > self.limits.size:
                 self.limits.on_full()
-            taker.served.acquire(timeout=max(0.0, until - time.monotonic()))
+            request.served.acquire(timeout=max(0.0, deadline - time.monotonic()))
         except BaseException:  # a signal handler can raise in the main thread
-            if (conn := self._leave_line(taker)) is not None:
+            if (conn := self._withdraw(request)) is not None:
                 self.give_back(conn)
             raise
-        if (conn := taker.conn or self._leave_line(taker)) is None:
-            raise self.limits.timed_out(len(self._ends_at))
+        if (conn := request.conn or self._withdraw(request)) is None:
+            raise self.limits.timed_out(len(self._expires_at))
         return conn
 
-    def _leave_line(self, taker: _Taker) -> LentConnection | None:
+    def _withdraw(self, request: _Request) -> LentConnection | None:
         with self._lock:
-            if taker.conn is None:
-                self._takers.remove(taker)
-            return taker.conn
+            if request.conn is None:
+                self._requests.remove(request)
+            return request.conn
 
     def give_back(self, conn: LentConnection) -> None:
         """Take *conn* back. If it is broken or still in a transaction, it is closed and replaced."""
         now = time.monotonic()
         with self._lock:
-            is_surplus = self._closed or len(self._ends_at) > self.limits.size
-            if is_surplus or not conn.is_reusable or now > self._ends_at[conn]:
+            is_surplus = self._closed or len(self._expires_at) > self.limits.size
+            if is_surplus or not conn.is_reusable or now > self._expires_at[conn]:
                 self._drop(conn)
-            elif self._takers:
-                taker = self._takers.popleft()
-                taker.conn = conn
-                taker.served.release()
-            elif conn.begun_ahead and not conn.abandon_beginning():  # its taker has left, or got another connection
+            elif self._requests:
+                request = self._requests.popleft()
+                request.conn = conn
+                request.served.release()
+            elif conn.begun_ahead and not conn.send_rollback():  # its taker has left, or got another connection
                 self._drop(conn)
             else:
                 self._idle.append((conn, now))
-                if not self._looking:
-                    self._looking = True
+                if not self._expiry_scheduled:
+                    self._expiry_scheduled = True
                     with suppress(RuntimeError):  # the event loop is closed: the process is about to exit
-                        self._loop.call_soon_threadsafe(self._look, context=contextvars.Context())
-        if self._takers:
+                        self._loop.call_soon_threadsafe(self._expire, context=contextvars.Context())
+        if self._requests:
             self.grow()
 
-    def _is_short(self) -> bool:
-        has_room = len(self._ends_at) < self.limits.size and not self._closed
-        return has_room and (bool(self._takers) or self.limits.failures_while_empty > 0)
+    def _needs_connection(self) -> bool:
+        has_room = len(self._expires_at) < self.limits.size and not self._closed
+        return has_room and (bool(self._requests) or self.limits.failures_while_empty > 0)
 
     def grow(self) -> None:
         """Open connections if handlers are waiting and the size allows it."""
         with self._lock:
-            if self._opening or not self._is_short():
+            if self._is_connecting or not self._needs_connection():
                 return
-            self._opening = True
+            self._is_connecting = True
         try:
             # The thread outlives the requesting job, so it must not inherit its context variables.
             contextvars.Context().run(
                 lambda: threading.Thread(target=self._open, name="supervisor-pool", daemon=True).start()
             )
         except (RuntimeError, MemoryError) as error:  # the next loan or return tries again
-            self._opening = False
+            self._is_connecting = False
             pool_limits.warn_of_failure(error)
 
     def _open(self) -> None:
         while True:
             with self._lock:
-                if not self._is_short():
-                    self._opening = False
+                if not self._needs_connection():
+                    self._is_connecting = False
                     return
             try:
                 conn = self._connect()
             except Exception as error:  # includes errors from resolving the connection string
-                self.limits.note_failure(error, len(self._ends_at))
-                time.sleep(pool_limits.AGAIN_S)
+                self.limits.note_failure(error, len(self._expires_at))
+                time.sleep(pool_limits.RECONNECT_DELAY_S)
             else:
                 self.limits.note_connected()
-                conn.waiters = self._takers
+                conn.waiters = self._requests
                 with self._lock:
-                    self._ends_at[conn] = pool_limits.end_of_life()
+                    self._expires_at[conn] = pool_limits.new_expiry_time()
                 self.give_back(conn)
 
     def _drop(self, conn: LentConnection) -> None:
-        del self._ends_at[conn]
+        del self._expires_at[conn]
         conn.pgconn.finish()
 
-    def _look(self) -> None:
+    def _expire(self) -> None:
         """Expire idle connections."""
         now = time.monotonic()
         with self._lock:
-            while self._idle and self.limits.has_expired(now - self._idle[0][1], len(self._ends_at)):
+            while self._idle and self.limits.has_expired(now - self._idle[0][1], len(self._expires_at)):
                 self._drop(self._idle.pop(0)[0])
-            self._looking = bool(self._idle)
-            if self._looking:
-                self._loop.call_later(pool_limits.LOOK_S, self._look)
+            self._expiry_scheduled = bool(self._idle)
+            if self._expiry_scheduled:
+                self._loop.call_later(pool_limits.LOOK_S, self._expire)
 
     def stats(self) -> tuple[int, int, int]:
         """How many connections are open and idle, and how many takers wait."""
-        return len(self._ends_at), len(self._idle), len(self._takers)
+        return len(self._expires_at), len(self._idle), len(self._requests)
 
     def waiters(self) -> list[Waiter]:
         """The handlers that wait for others to return a connection, because the pool may not open one for them."""
-        if not self._takers:
+        if not self._requests:
             return []
         with self._lock:
-            return [taker.waiter for taker in self._takers][max(0, self.limits.size - len(self._ends_at)) :]
+            return [request.waiter for request in self._requests][max(0, self.limits.size - len(self._expires_at)) :]
 
     def close(self) -> None:
         """Close the idle connections now, and the others when they come back."""

@@ -1,6 +1,6 @@
 """Emulates commits for a handler whose transactions are savepoints, as in tests, and guards against real commits.
 
-    before = note()  -->  the handler's block  -->  as_at_commit(before)
+    before = note()  -->  the handler's block  -->  emulate_commit(before)
 
 As at a commit, deferred constraints are checked. The block's settings, cursors, temporary objects and session-level
 advisory locks are removed, as a worker would do. Other locks remain, because PostgreSQL releases them only with the
@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from supervisor.adapters.operation import Block, Statement
 from supervisor.db.connections import session_state
-from supervisor.db.connections.lasting import keeps_prepared, lasts_for_run
+from supervisor.db.connections.lasting import keeps_prepared, state_persists_in_run
 from supervisor.db.connections.session_state import DEALLOCATIONS, LEFTOVERS, UNLOCKS
 
 if TYPE_CHECKING:
@@ -82,13 +82,13 @@ def allow_commit() -> Operation[None]:
 def commit_problem() -> Operation[str | None]:
     """Check deferred constraints and run deferred triggers. Return any error, without aborting the transaction."""
     try:
-        yield Block(_check())
+        yield Block(_check_constraints())
     except Exception as error:  # a trigger may raise any error, and Django wraps it
         return f"{type(error).__name__}: {error}"
     return None
 
 
-def _check() -> Operation[None]:
+def _check_constraints() -> Operation[None]:
     yield Statement(_CHECK)
 
 
@@ -100,16 +100,16 @@ def setters() -> Operation[list[str]]:
 def note(custom: Iterable[str]) -> Operation[BeforeBlock]:
     """Capture the session's state. *custom* names settings such as `app.tenant`, which PostgreSQL does not list."""
     settings = {row[0]: row[1] for row in (yield Statement(session_state.settings(custom)))}
-    [(defers,)] = yield Statement("select exists (select from pg_catalog.pg_trigger where tgdeferrable)")
-    sound = not defers or (yield from commit_problem()) is None
-    leftovers, unlocks = (yield from _listed(LEFTOVERS)), (yield from _listed(UNLOCKS))
-    return BeforeBlock(settings, leftovers, unlocks, sound, (yield from _listed(DEALLOCATIONS)))
+    [(has_deferrable,)] = yield Statement("select exists (select from pg_catalog.pg_trigger where tgdeferrable)")
+    sound = not has_deferrable or (yield from commit_problem()) is None
+    leftovers, unlocks = (yield from _fetch_set(LEFTOVERS)), (yield from _fetch_set(UNLOCKS))
+    return BeforeBlock(settings, leftovers, unlocks, sound, (yield from _fetch_set(DEALLOCATIONS)))
 
 
-def as_at_commit(before: BeforeBlock) -> Operation[None]:
+def emulate_commit(before: BeforeBlock) -> Operation[None]:
     """End a block. Raises what its commit would raise."""
     if before.sound:
-        yield from _check()
+        yield from _check_constraints()
     yield from _reset(before, local=True)
 
 
@@ -122,26 +122,26 @@ def after_commit(before: BeforeBlock, own_session: Statement) -> Operation[None]
 
 def unlock(before: BeforeBlock) -> Operation[None]:
     """Remove the advisory locks and prepared statements that a block has left. These survive a rollback."""
-    if lasts_for_run():
+    if state_persists_in_run():
         return
     if not keeps_prepared():
-        for statement in (yield from _listed(DEALLOCATIONS)) - before.prepared:
+        for statement in (yield from _fetch_set(DEALLOCATIONS)) - before.prepared:
             yield Statement(statement)
-    kept = set(before.unlocks)
-    while left := (yield from _listed(UNLOCKS)) - kept:  # a lock may be held several times
-        for statement in left:
+    ignored = set(before.unlocks)
+    while remaining := (yield from _fetch_set(UNLOCKS)) - ignored:  # a lock may be held several times
+        for statement in remaining:
             [(was_held,)] = yield Statement(statement)
             if not was_held:  # a transaction-level lock, which cannot be released
-                kept.add(statement)
+                ignored.add(statement)
 
 
 def _reset(before: BeforeBlock, *, local: bool) -> Operation[None]:
-    if lasts_for_run():
+    if state_persists_in_run():
         return
-    endings = sorted((yield from _listed(LEFTOVERS)) - before.leftovers)  # a cursor is closed before its table goes
-    for text in (*endings, *session_state.restore(before.settings, local=local)):
+    cleanups = sorted((yield from _fetch_set(LEFTOVERS)) - before.leftovers)  # a cursor is closed before its table goes
+    for text in (*cleanups, *session_state.restore(before.settings, local=local)):
         yield Statement(text)
 
 
-def _listed(question: str) -> Operation[set[str]]:
-    return {row[0] for row in (yield Statement(question))}
+def _fetch_set(query: str) -> Operation[set[str]]:
+    return {row[0] for row in (yield Statement(query))}

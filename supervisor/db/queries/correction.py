@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from supervisor.adapters.operation import refusal, sqlstate
+from supervisor.adapters.operation import database_message, sqlstate
 from supervisor.db.fetch import rows_sync
 from supervisor.db.sending import ask
 from supervisor.errors import InvalidJob
@@ -26,7 +26,7 @@ def command(schema: str, name: str, /, **arguments: object) -> Operation[Row]:
     except Exception as error:
         if sqlstate(error) != _INVALID_PARAMETER:
             raise
-        field, _, reason = refusal(error).partition(": ")
+        field, _, reason = database_message(error).partition(": ")
         raise InvalidJob(field, reason) from None
     return row
 

@@ -63,7 +63,7 @@ def workers(conn: Connection, schema: str) -> list[WorkerRow]:
     return [WorkerRow(*row) for row in rows_sync(conn, schema, "workers", limit=_MAX_WORKERS)]
 
 
-class Named(NamedTuple):
+class JobSummary(NamedTuple):
     """The kind, queue and counts of a queued or running job."""
 
     id: int
@@ -74,9 +74,9 @@ class Named(NamedTuple):
     crashes: int
 
 
-def named(conn: Connection, schema: str, ids: Sequence[int]) -> dict[int, Named]:
+def named(conn: Connection, schema: str, ids: Sequence[int]) -> dict[int, JobSummary]:
     """The jobs of *ids* that are queued or running, by id."""
-    return {row[0]: Named(*row) for row in rows_sync(conn, schema, "named_jobs", ids=list(ids))}
+    return {row[0]: JobSummary(*row) for row in rows_sync(conn, schema, "named_jobs", ids=list(ids))}
 
 
 class JobHolder(NamedTuple):

@@ -19,7 +19,7 @@ _FACTS_QUERY: Final = """
 _ANY_JOB: Final = "select 1 from {schema}.job limit 1"
 
 
-class BehindAddress(NamedTuple):
+class DatabaseFacts(NamedTuple):
     """The result of `identify`.
 
     Attributes:
@@ -33,7 +33,7 @@ class BehindAddress(NamedTuple):
     in_use: bool
 
 
-def identify(url: str, schema: str) -> BehindAddress | None:
+def identify(url: str, schema: str) -> DatabaseFacts | None:
     """Ask the database at *url*. None if it does not answer."""
     try:
         with psycopg.connect(url, autocommit=True, connect_timeout=_CONNECT_TIMEOUT_S) as conn:
@@ -42,6 +42,6 @@ def identify(url: str, schema: str) -> BehindAddress | None:
                 [(in_use,)] = conn.execute(statements.render("select {schema}.was_served()", schema).encode())
                 with suppress(psycopg.errors.InsufficientPrivilege):  # such a role could not show these jobs either
                     in_use = in_use or bool(conn.execute(statements.render(_ANY_JOB, schema).encode()).fetchall())
-            return BehindAddress(naming.identity(conn, schema), schemas, standby, in_use)
+            return DatabaseFacts(naming.identity(conn, schema), schemas, standby, in_use)
     except psycopg.OperationalError:
         return None

@@ -37,7 +37,7 @@ class SchemaTaken(SupervisorError):
 
 
 @dataclass(frozen=True, slots=True)
-class Held:
+class SessionJobs:
     """The jobs that one session holds. `started` are those whose handler was called, `unstarted` the others."""
 
     session: int
@@ -115,7 +115,7 @@ class LabDatabase:
         query: LiteralString = "select count(*) from {schema}.job where id = any (%s) and lease = %s"
         return int(self._rows(query, [list(ids), session])[0][0])
 
-    def holder(self, job_id: int) -> Held | None:
+    def holder(self, job_id: int) -> SessionJobs | None:
         """The session that holds *job_id* while its handler runs, with all its jobs; None before that."""
         query: LiteralString = (
             "select s.id, s.name, j.id, exists (select from {schema}.lab_call c where c.job_id = j.id) "
@@ -126,7 +126,7 @@ class LabDatabase:
         started = [row[2] for row in rows if row[3]]
         if job_id not in started:
             return None
-        return Held(rows[0][0], rows[0][1], started, [row[2] for row in rows if not row[3]])
+        return SessionJobs(rows[0][0], rows[0][1], started, [row[2] for row in rows if not row[3]])
 
     def outcomes(self, ids: Sequence[int]) -> list[DemoJobState]:
         """The state of each of the jobs."""

@@ -27,7 +27,7 @@ from supervisor.db.queries import citus as citus_sql
 from supervisor.db.queries import database_health as health_sql
 from supervisor.db.queries import set_aside as set_aside_sql
 from supervisor.db.queries import stuck as stuck_sql
-from supervisor.db.queries.held import MOST_HELD, HeldCompensations, StrandedWorkflows
+from supervisor.db.queries.held import MAX_HELD, HeldCompensations, StrandedWorkflows
 from supervisor.db.queries.status import ParentRow
 from supervisor.db.schema import expected_release, naming
 from supervisor.db.schema.migrate import Installed
@@ -36,7 +36,7 @@ from supervisor.db.statements import channel, statement
 from supervisor.errors import DatabaseUnavailable
 from supervisor.features.cron.queries import Schedule, read_schedules
 from supervisor.outbox.queries.debezium import DebeziumState
-from supervisor.outbox.queries.operator import MOST_PER_PART, OutboxState
+from supervisor.outbox.queries.operator import MAX_COUNTED_PER_PART, OutboxState
 from supervisor.runtime import direct_hosts
 
 LOCK_WAIT_MS: Final = 1000
@@ -166,7 +166,7 @@ class Skew(NamedTuple):
     bound_s: float
 
 
-class Asker:
+class DoctorQueries:
     """Runs the doctor's queries sequentially on one connection.
 
     Args:
@@ -245,7 +245,7 @@ class Asker:
 
     async def outbox(self) -> OutboxState:
         """The state of the outbox."""
-        [row] = await self._rows("outbox_state", most=MOST_PER_PART)
+        [row] = await self._rows("outbox_state", most=MAX_COUNTED_PER_PART)
         return OutboxState(*row)
 
     async def debezium(self) -> DebeziumState | None:
@@ -367,16 +367,16 @@ class Asker:
     async def stranded_workflows(self) -> list[StrandedWorkflows]:
         """The workflows that need a newer version than the deployed one, by kind."""
         return [
-            StrandedWorkflows(*row) for row in await self._rows("stranded_workflows", pin_plans=True, limit=MOST_HELD)
+            StrandedWorkflows(*row) for row in await self._rows("stranded_workflows", pin_plans=True, limit=MAX_HELD)
         ]
 
     async def held_compensations(self) -> list[HeldCompensations]:
         """Dead workflows whose compensation waits for a decision, by kind."""
         return [
-            HeldCompensations(*row) for row in await self._rows("held_compensations", pin_plans=True, limit=MOST_HELD)
+            HeldCompensations(*row) for row in await self._rows("held_compensations", pin_plans=True, limit=MAX_HELD)
         ]
 
-    async def odd_gates(self, *, limit: int) -> dict[str, list[int]]:
+    async def inconsistent_gates(self, *, limit: int) -> dict[str, list[int]]:
         """Ids in inconsistent rows of `gated`. gone: the job no longer exists. stuck: it is blocked by nothing."""
         ids_by_problem: dict[str, list[int]] = {"gone": [], "stuck": []}
         for problem, job_id in await self._rows("doctor_gated", pin_plans=True, limit=await self._per_lane(limit)):
@@ -419,7 +419,7 @@ class Asker:
         """The kinds that running supervisors have as Celery tasks."""
         return {kind for [kind] in await self._rows("celery_kinds")}
 
-    async def items_set_aside(self) -> list[set_aside_sql.ItemAside]:
+    async def items_set_aside(self) -> list[set_aside_sql.SetAsideItem]:
         """The jobs and keys that maintenance skips."""
         return set_aside_sql.among(await self._rows("items_set_aside"))
 
@@ -465,28 +465,28 @@ async def asking(
         yield conn
 
 
-class Hearing(NamedTuple):
+class ListenTestResult(NamedTuple):
     """Whether a test notification arrived, and a description if the URL points to another database."""
 
     heard: bool
     elsewhere: str | None = None
 
 
-async def hears(conninfo: str, schema: str, *, queue_at: str, connect_timeout_s: float) -> Hearing:
-    """Listen at *conninfo* for a notification that is sent at *queue_at*, the address of the queue.
+async def hears(conninfo: str, schema: str, *, queue_url: str, connect_timeout_s: float) -> ListenTestResult:
+    """Listen at *conninfo* for a notification that is sent at *queue_url*, the address of the queue.
 
     Raises:
         DatabaseUnavailable: One of the connections cannot be opened, or does not answer.
     """
     nonce = self_test_payload()
     listen_url, notify_url = (
-        service_conninfo(address, "pg-supervisor doctor", connect_timeout_s) for address in (conninfo, queue_at)
+        service_conninfo(address, "pg-supervisor doctor", connect_timeout_s) for address in (conninfo, queue_url)
     )
     timeouts = {"statement_timeout_s": NOTIFICATION_TIMEOUT_S, "connect_timeout_s": connect_timeout_s}
     try:
         async with await connect(listen_url, **timeouts) as conn, await connect(notify_url, **timeouts) as sender:
             if listen_url != notify_url and (elsewhere := await describe_wrong_database(conn, sender, schema)):
-                return Hearing(False, elsewhere)
+                return ListenTestResult(False, elsewhere)
             session = await answered(conn, listen(conn, channel(schema)), NOTIFICATION_TIMEOUT_S)
             await answered(
                 sender, sender.execute("select pg_notify(%s, %s)", (channel(schema), nonce)), NOTIFICATION_TIMEOUT_S
@@ -498,7 +498,7 @@ async def hears(conninfo: str, schema: str, *, queue_at: str, connect_timeout_s:
                     received = notice.payload == nonce
             if not received:
                 await answered(conn, unlisten(conn, channel(schema), session), NOTIFICATION_TIMEOUT_S)
-            return Hearing(received)
+            return ListenTestResult(received)
     except (psycopg.Error, TimeoutError) as error:
         raise DatabaseUnavailable(first_line(error) or "no answer in time", unsure=False) from error
 

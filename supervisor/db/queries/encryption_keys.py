@@ -47,12 +47,12 @@ def usage(conn: Connection, schema: str) -> list[Usage]:
         return [Usage(*row) for row in rows_sync(conn, schema, "key_usage")]
 
 
-def of_services(conn: Connection, schema: str) -> list[tuple[str, list[str] | None]]:
+def keys_by_supervisor(conn: Connection, schema: str) -> list[tuple[str, list[str] | None]]:
     """The name of each running supervisor, and its key ids (None if its release does not report them)."""
     return [(name, keys) for name, keys in rows_sync(conn, schema, "keys_of_services")]
 
 
-def encrypt_anew(conn: Connection, schema: str, store: str, keyring: Keyring, old_keys: Collection[str]) -> int:
+def reencrypt_store(conn: Connection, schema: str, store: str, keyring: Keyring, old_keys: Collection[str]) -> int:
     """Re-encrypt the values in *store* that use the keys *old_keys*, in one pass. Return how many rows changed."""
 
     def send(name: str, **parameters: object) -> list[FetchedRow]:

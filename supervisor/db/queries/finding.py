@@ -50,7 +50,7 @@ class JobRow:
     """Whether it is queued and waits: in a step, at a gate, or for a dependency."""
 
 
-class Look(NamedTuple):
+class ScanResult(NamedTuple):
     """The result of one `find`, in scan order.
 
     Attributes:
@@ -74,7 +74,7 @@ def find(
     most: int | None = None,
     among: Sequence[int] | None = None,
     whole: bool = False,
-) -> Operation[Look]:
+) -> Operation[ScanResult]:
     """Scan the next *window* jobs of each table, and return the first *most* that match.
 
     Args:
@@ -94,7 +94,7 @@ def find(
         most=most,
         whole=whole,
     )
-    return Look(list(ids), edge, rows_read, [_row(row) for row in json.loads(rows or "[]")])
+    return ScanResult(list(ids), edge, rows_read, [_row(row) for row in json.loads(rows or "[]")])
 
 
 def _row(values: dict[str, Any]) -> JobRow:

@@ -86,7 +86,7 @@ class StepWait(NamedTuple):
     receives: bool
 
 
-def be_patient() -> Operation[None]:
+def disable_timeouts() -> Operation[None]:
     """Disable this transaction's timeouts, so that it survives a pause at a breakpoint."""
     yield Statement(_DISABLE_TIMEOUTS)
 
@@ -101,12 +101,12 @@ def waits(schema: str, job_id: int) -> Operation[list[StepWait]]:
     return [StepWait(*row) for row in (yield from send(schema, _WAITS, job_id))]
 
 
-def own_members(schema: str, job_id: int) -> Operation[list[int]]:
+def own_child_jobs(schema: str, job_id: int) -> Operation[list[int]]:
     """The jobs that the job has enqueued and waits for."""
     return [row[0] for row in (yield from send(schema, _OWN_CHILD_JOBS, job_id, PARENT_HEADER))]
 
 
-def hand_signal(schema: str, job_id: int, name: str, value: str) -> Operation[bool]:
+def deliver_signal(schema: str, job_id: int, name: str, value: str) -> Operation[bool]:
     """Deliver the signal to this job only. Return False if the job already has it."""
     return bool((yield from send(schema, _DELIVER_SIGNAL, value, job_id, name)))
 

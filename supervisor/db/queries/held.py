@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from supervisor.adapters.operation import Operation
 from supervisor.db.sending import ask
 
-MOST_HELD: Final = 10_000
+MAX_HELD: Final = 10_000
 """The most workflows that a count reads."""
 
 
@@ -34,7 +34,7 @@ class HeldCompensations(NamedTuple):
 
 def held(schema: str) -> Operation[list[HeldCompensations]]:
     """Count the held compensations by kind."""
-    return [HeldCompensations(*row) for row in (yield from ask(schema, "held_compensations", limit=MOST_HELD))]
+    return [HeldCompensations(*row) for row in (yield from ask(schema, "held_compensations", limit=MAX_HELD))]
 
 
 class StrandedWorkflows(NamedTuple):
@@ -54,4 +54,4 @@ class StrandedWorkflows(NamedTuple):
 
 def stranded(schema: str) -> Operation[list[StrandedWorkflows]]:
     """Count the workflows that a rollback has stranded, by kind."""
-    return [StrandedWorkflows(*row) for row in (yield from ask(schema, "stranded_workflows", limit=MOST_HELD))]
+    return [StrandedWorkflows(*row) for row in (yield from ask(schema, "stranded_workflows", limit=MAX_HELD))]

@@ -11,9 +11,9 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Final, LiteralString, NamedTuple, TypeVar
 
-from supervisor.adapters.operation import Block, refusal, sqlstate
+from supervisor.adapters.operation import Block, database_message, sqlstate
 from supervisor.db.arrays import numbers
-from supervisor.db.sending import ask, beside_claims, send
+from supervisor.db.sending import ask, retry_on_deadlock, send
 from supervisor.errors import InvalidJob
 from supervisor.runtime.encryption import seal
 
@@ -41,7 +41,7 @@ def cancel(schema: str, ids: Sequence[int], *, kill_s: float | None = None) -> O
     A held workflow is "recorded". An id is missing if the job had finished. If a handler still runs after *kill_s*
     seconds, its worker is killed. None: it is never killed.
     """
-    rows = yield from beside_claims(lambda: ask(schema, "cancel_job", ids=numbers(ids), kill_after_s=kill_s))
+    rows = yield from retry_on_deadlock(lambda: ask(schema, "cancel_job", ids=numbers(ids), kill_after_s=kill_s))
     return {row[0]: row[1] for row in rows}
 
 
@@ -143,12 +143,12 @@ def _run_step_command(operation: Operation[T]) -> Operation[T]:
     except Exception as error:
         if sqlstate(error) != _NO_STEP:
             raise
-        raise InvalidJob("step", refusal(error)) from None
+        raise InvalidJob("step", database_message(error)) from None
 
 
 def call(schema: str, function: LiteralString, ids: Sequence[int]) -> Operation[Rows]:
     """Call the SQL *function* of a command that takes only *ids*, and return its rows."""
-    return beside_claims(lambda: ask(schema, function, ids=numbers(ids)))
+    return retry_on_deadlock(lambda: ask(schema, function, ids=numbers(ids)))
 
 
 class Moved(NamedTuple):
@@ -158,7 +158,7 @@ class Moved(NamedTuple):
     waited_for: str | None
 
     @property
-    def waits_on(self) -> bool:
+    def may_keep_waiting(self) -> bool:
         """Whether the job may keep waiting after its new time. Only a sleep ends at that time."""
         return self.waited_for not in (None, "sleep")
 
@@ -174,7 +174,7 @@ def reschedule(
         The new time of each job. An id is missing if the job was not queued: it runs, has ended, or never existed.
     """
     at_text = None if at is None else at.isoformat()
-    rows = yield from beside_claims(
+    rows = yield from retry_on_deadlock(
         lambda: ask(schema, "reschedule_job", ids=numbers(ids), at=at_text, delay_s=delay_s)
     )
     return {row[0]: Moved(datetime.fromisoformat(row[1]), row[2]) for row in rows}

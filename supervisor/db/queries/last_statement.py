@@ -33,7 +33,7 @@ class LastStatement(NamedTuple):
     expected: int | None
 
 
-def commits_too(conn: object) -> bool:
+def send_last_commits(conn: object) -> bool:
     """Whether `send_last` also commits, as it does on a lent connection. Others commit when their block exits."""
     return isinstance(conn, AsyncLentConnection | LentConnection)
 

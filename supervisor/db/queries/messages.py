@@ -77,7 +77,7 @@ def hand_on(schema: str, source_id: int, target_id: int) -> Operation[int]:
     return int(moved)
 
 
-class Listed(NamedTuple):
+class ListedMessage(NamedTuple):
     """A message that can be discarded. *state* is received or waiting, and *value* the start of its JSON."""
 
     message: int
@@ -86,10 +86,10 @@ class Listed(NamedTuple):
     value: str
 
 
-def listed(conn: Connection[Any], schema: str, job_id: int) -> list[Listed]:
+def listed(conn: Connection[Any], schema: str, job_id: int) -> list[ListedMessage]:
     """List the latest messages that the job has received, and the first ones that wait."""
     rows = rows_sync(conn, schema, "listed_messages", id=job_id, most=1000) if 0 < job_id < 2**63 else []
-    return [Listed(*row) for row in rows]
+    return [ListedMessage(*row) for row in rows]
 
 
 def discard(conn: Connection[Any], schema: str, job_id: int, message: int) -> tuple[str, str | None]:

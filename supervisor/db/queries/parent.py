@@ -305,7 +305,7 @@ async def version(conn: AsyncConnection, schema: str) -> Installed:
     return Installed(*result[0]) if result else Installed(None)
 
 
-class Passed(NamedTuple):
+class TimerResult(NamedTuple):
     """The result of processing the due timers.
 
     Attributes:
@@ -330,10 +330,10 @@ class Passed(NamedTuple):
     unreceived: list[list[Any]] | None = None
 
 
-async def pass_gates(conn: AsyncConnection, schema: str, *, since: float, most: int) -> Passed:
+async def pass_gates(conn: AsyncConnection, schema: str, *, since: float, most: int) -> TimerResult:
     """Process up to *most* timers, starting at *since* (epoch seconds), and admit the jobs that may run."""
     [row] = await rows(conn, schema, "pass_gates", since=since, most=most)
-    return Passed(*row)
+    return TimerResult(*row)
 
 
 async def set_note_aside(conn: AsyncConnection, schema: str, *, since: float) -> str | None:
@@ -348,7 +348,7 @@ async def now(conn: AsyncConnection, schema: str) -> float:
     return float(await value(conn, schema, "now"))
 
 
-class WornTable(NamedTuple):
+class TableToVacuum(NamedTuple):
     """A table with too many dead rows. `allowed` says whether this role may vacuum it."""
 
     table: str
@@ -357,9 +357,9 @@ class WornTable(NamedTuple):
     allowed: bool
 
 
-async def worn_tables(conn: AsyncConnection, schema: str, *, dead_rows: int, share: float) -> list[WornTable]:
+async def worn_tables(conn: AsyncConnection, schema: str, *, dead_rows: int, share: float) -> list[TableToVacuum]:
     """The tables with more dead rows than *dead_rows* plus *share* of their live rows, and without a running vacuum."""
-    return [WornTable(*row) for row in await rows(conn, schema, "worn_tables", dead_rows=dead_rows, share=share)]
+    return [TableToVacuum(*row) for row in await rows(conn, schema, "worn_tables", dead_rows=dead_rows, share=share)]
 
 
 async def vacuum(conn: AsyncConnection, schema: str, table: str) -> bool:

@@ -54,7 +54,7 @@ select x.name, x.kind, x.payload::text from {{schema}}.schedule x
 """
 
 
-class Wanted(NamedTuple):
+class JobSelection(NamedTuple):
     """Which jobs are checked. Without *queues*, those of all queues. *dead* adds the dead and the cancelled ones."""
 
     queues: list[str]
@@ -63,7 +63,7 @@ class Wanted(NamedTuple):
 
 
 class Share(NamedTuple):
-    """The jobs that one process checks: shard *number* of *of*, up to *last_id*. The rest is as in `Wanted`."""
+    """The jobs that one process checks: shard *number* of *of*, up to *last_id*. The rest is as in `JobSelection`."""
 
     number: int
     of: int
@@ -88,7 +88,7 @@ def _columns(conn: Connection, schema: str, table: str) -> set[str]:
     return {row[0] for row in _rows(conn, schema, _COLUMNS, table=table)}
 
 
-def extent(conn: Connection, schema: str, selection: Wanted) -> tuple[int, int]:
+def extent(conn: Connection, schema: str, selection: JobSelection) -> tuple[int, int]:
     """How many jobs there are to check, and the highest of their ids."""
     [(count, last_id)] = _rows(conn, schema, _EXTENT, **selection._asdict())
     return count, last_id

@@ -28,7 +28,7 @@ _LEFTOVER_NAME: Final = re.compile(r"(.+)_cc(?:new|old)\d*")
 _CORRUPTING_VERSIONS: Final = range(14_00_00, 14_00_04)
 
 
-class Past(NamedTuple):
+class LastRebuild(NamedTuple):
     """The last rebuild of an index.
 
     Attributes:
@@ -149,9 +149,9 @@ async def rights(conn: AsyncConnection, schema: str, table: str) -> Rights | Non
     return Rights(*result[0]) if result else None
 
 
-async def past(conn: AsyncConnection, schema: str) -> dict[str, Past]:
+async def past(conn: AsyncConnection, schema: str) -> dict[str, LastRebuild]:
     """The last rebuild of each index, by its name."""
-    return {row[0]: Past(*row) for row in await rows(conn, schema, "rebuilds")}
+    return {row[0]: LastRebuild(*row) for row in await rows(conn, schema, "rebuilds")}
 
 
 async def obstacles(conn: AsyncConnection, schema: str, table: str) -> list[Obstacle]:

@@ -62,7 +62,7 @@ async def move_session(
 ) -> set[int]:
     """Move the jobs of *held* (id, token) from session *old* to *new*. Return the ids that were moved."""
     held = list(dict(sorted(held)).items())
-    found = await rows(
+    result = await rows(
         conn,
         schema,
         "move_session",
@@ -74,7 +74,7 @@ async def move_session(
         ids=numbers(job_id for job_id, _ in held),
         claims=numbers(token for _, token in held),
     )
-    return {row[0] for row in found}
+    return {row[0] for row in result}
 
 
 async def reclaim(conn: AsyncConnection, schema: str, *, session: int, runs: Sequence[tuple[int, int]]) -> set[int]:
@@ -87,14 +87,14 @@ async def reclaim(conn: AsyncConnection, schema: str, *, session: int, runs: Seq
 
 async def renew(conn: AsyncConnection, schema: str, *, sessions: Sequence[int], lease_s: float) -> set[int]:
     """Renew the leases of *sessions* to *lease_s* seconds from now. Sessions missing in the answer are closed."""
-    found = await rows(conn, schema, "renew", ids=numbers(sessions), lease_s=lease_s)
-    return {row[0] for row in found}
+    result = await rows(conn, schema, "renew", ids=numbers(sessions), lease_s=lease_s)
+    return {row[0] for row in result}
 
 
 async def suspect_at_risk(conn: AsyncConnection, schema: str) -> bool:
     """Whether a suspect was on a lost machine, and would be dead if it were on another."""
-    [(found,)] = await rows(conn, schema, "suspect_at_risk")
-    return bool(found)
+    [(at_risk,)] = await rows(conn, schema, "suspect_at_risk")
+    return bool(at_risk)
 
 
 async def overtaken(conn: AsyncConnection, schema: str, runs: Sequence[tuple[int, int, bool]]) -> set[tuple[int, int]]:
@@ -102,7 +102,7 @@ async def overtaken(conn: AsyncConnection, schema: str, runs: Sequence[tuple[int
 
     Each of *runs* is (id, token, whether its result removes the job from the table). Returns (id, token) pairs.
     """
-    found = await rows(
+    result = await rows(
         conn,
         schema,
         "overtaken",
@@ -110,4 +110,4 @@ async def overtaken(conn: AsyncConnection, schema: str, runs: Sequence[tuple[int
         claims=numbers(run[1] for run in runs),
         gone=[run[2] for run in runs],
     )
-    return {(row[0], row[1]) for row in found}
+    return {(row[0], row[1]) for row in result}

@@ -18,7 +18,7 @@ _TIMER_TYPES: Final = {number: name for name, number in (GATES | OTHER_NOTES).it
 _KEY_COLUMNS: Final = {"order": "ordering_key", "concurrency": "concurrency_key", "rate": "rate_key"}
 
 
-class ItemAside(NamedTuple):
+class SetAsideItem(NamedTuple):
     """A job or key that is set aside.
 
     Attributes:
@@ -47,22 +47,22 @@ def timer_name(gate: int, key: str) -> str:
     return f"job {key.partition(':')[0]}" if name in ("parents", "start", "turn") else f"{name} {key}"
 
 
-def among(item_rows: Iterable[FetchedRow]) -> list[ItemAside]:
+def among(item_rows: Iterable[FetchedRow]) -> list[SetAsideItem]:
     """Turn the rows of the statement items_set_aside into items."""
     items = []
     for chore, item, pause_s, left_s in item_rows:
         gate, _, key = item.partition(" ")
         name = timer_name(int(gate), key) if chore == "gates" else f"job {item}"
-        items.append(ItemAside(name, chore == "gates", pause_s, left_s))
+        items.append(SetAsideItem(name, chore == "gates", pause_s, left_s))
     return items
 
 
-async def items(conn: AsyncConnection, schema: str) -> list[ItemAside]:
+async def items(conn: AsyncConnection, schema: str) -> list[SetAsideItem]:
     """The items that are set aside, those with the longest pause first."""
     return among(await rows(conn, schema, "items_set_aside"))
 
 
-def of_job(conn: Connection, schema: str, job: Mapping[str, Any], signals: Iterable[str]) -> list[ItemAside]:
+def of_job(conn: Connection, schema: str, job: Mapping[str, Any], signals: Iterable[str]) -> list[SetAsideItem]:
     """The items that hold back *job*, a row of the view `jobs`, which waits for *signals*."""
     names = {f"job {job['id']}", f"need {job['need']}", *(f"signal {signal}" for signal in signals)}
     if (gate := job["waits_for"]) in _KEY_COLUMNS:

@@ -30,7 +30,7 @@ from supervisor.db.fetch import rows
 from supervisor.db.sending import array, ask
 from supervisor.db.statements import channel
 from supervisor.errors import CannotWait, InvalidJob, JobUnknown, StreamGone, SupervisorError
-from supervisor.features.results.queries import PATIENCE_S, Listening
+from supervisor.features.results.queries import STATEMENT_TIMEOUT_S, Listening
 from supervisor.model.streams import KEPT_HOURS, Chunk, PartKept, StreamEnd, StreamEvent, TakenBack
 from supervisor.runtime.encryption import open_, seal
 
@@ -203,7 +203,7 @@ def _read(reader: StreamReader, waiter: str | None) -> Operation[bool]:
 
 def fill(adapter: Adapter, reader: StreamReader, seconds: float) -> Operation[None]:
     """Fetch the next events of *reader*, and wait up to *seconds* for them. Raises as `learn` does, and CannotWait."""
-    cannot_listen = "this connection cannot listen" if adapter.listener is None else adapter.deaf
+    cannot_listen = "this connection cannot listen" if adapter.listener is None else adapter.cannot_listen_reason
     if cannot_listen is not None or not seconds:
         if not (yield from _read(reader, None)) and seconds:
             raise CannotWait(
@@ -234,10 +234,14 @@ class StreamHub(Listening):
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._readers[future] = reader
         self._due[future] = 0.0
-        self._news.set()
+        self._wakeup.set()
         try:
             await asyncio.wait([future], timeout=None if seconds == math.inf else seconds)
-            while not future.done() and not self._due[future] and self._trouble in (None, self.NOT_YET):
+            while (
+                not future.done()
+                and not self._due[future]
+                and self._connection_problem in (None, self.NOT_CONNECTED_YET)
+            ):
                 await asyncio.wait([future], timeout=_PAUSE_S[0])
         finally:
             del self._readers[future], self._due[future]
@@ -247,7 +251,7 @@ class StreamHub(Listening):
     async def _serve(self, conn: AsyncConnection) -> None:
         while True:
             now = time.monotonic()
-            notified_ids, self._wanted = self._wanted, set()
+            notified_ids, self._ids_to_query = self._ids_to_query, set()
             due = [
                 waiter
                 for waiter, reader in self._readers.items()
@@ -255,14 +259,16 @@ class StreamHub(Listening):
             ]
             for start in range(0, len(due), _MAX_READERS):
                 await self._read(conn, due[start : start + _MAX_READERS])
-            next_at = min((at for waiter, at in self._due.items() if not waiter.done()), default=now + PATIENCE_S)
-            await self._listen(conn, 0.0 if self._wanted else next_at - time.monotonic())
+            next_at = min(
+                (at for waiter, at in self._due.items() if not waiter.done()), default=now + STATEMENT_TIMEOUT_S
+            )
+            await self._listen(conn, 0.0 if self._ids_to_query else next_at - time.monotonic())
 
     async def _read(self, conn: AsyncConnection, due: list[asyncio.Future[None]]) -> None:
         if not (due := [waiter for waiter in due if waiter in self._readers and not waiter.done()]):
             return
         parameters = _parameters(self._waiter, [self._readers[waiter] for waiter in due])
-        event_rows = await answered(conn, rows(conn, self._schema, "read_streams", **parameters), PATIENCE_S)
+        event_rows = await answered(conn, rows(conn, self._schema, "read_streams", **parameters), STATEMENT_TIMEOUT_S)
         for position, reader_rows in groupby(event_rows, lambda row: row[0]):
             future = due[position - 1]
             if (reader := self._readers.get(future)) is None:

@@ -7,7 +7,7 @@ are imported from their own modules, so that SQL and Python cannot disagree abou
 from typing import Final, NamedTuple
 
 from supervisor import compatibility
-from supervisor.features.follow_ups.model import POINT as FOLLOW_UPS
+from supervisor.features.follow_ups.model import COMPAT_POINT as FOLLOW_UPS
 from supervisor.model import options
 from supervisor.model.backoff import JITTER
 from supervisor.model.claims import CLAIM_BYTES, SUSPECTS

@@ -98,7 +98,7 @@ class DatabaseIdentity(NamedTuple):
         if mismatch := self.mismatch(name, schema):
             raise SettingsInvalid([": ".join(mismatch)])
 
-    def instead_of(self, expected: DatabaseIdentity) -> str | None:
+    def describe_difference(self, expected: DatabaseIdentity) -> str | None:
         """Describe how this database differs from the *expected* one, or return None if they are the same."""
         if self.place == expected.place:
             return None

@@ -3,8 +3,8 @@
 A placeholder names a group and a form, as in `{more_record}`. `{x.more_names}` reads the options from the row `x`.
 
     all        every option                             plain     those of a plain job
-    more       MORE                                     rest      MORE, unique_key and on_conflict
-    optional   those of MORE that are null if not given keys      those that may name arguments
+    more       EXTRA_OPTIONS                                     rest      EXTRA_OPTIONS, unique_key and on_conflict
+    optional   those of EXTRA_OPTIONS that are null if not given keys      those that may name arguments
     declared   unique_key, and DECLARED                 kept      those that are columns of ADDED (job_columns.py)
     apart      those of rest that are not stored in the headers or in the due time
 
@@ -14,16 +14,16 @@ The forms are the cases of `_item`. A duration is an interval in `enqueue`, and 
 from typing import Final
 
 from supervisor.db.schema import job_columns
-from supervisor.model.options import DECLARED, KEYS, MORE, OPTIONS, PLAIN, Option
+from supervisor.model.options import DECLARED, EXTRA_OPTIONS, KEYS, OPTIONS, PLAIN, Option
 
 _CONVERTED: Final = ("progress_timeout", "max_delay", "batch_window")
 _GROUPS: Final = {
     "all": tuple(OPTIONS),
     "plain": PLAIN,
-    "more": MORE,
-    "rest": ("unique_key", "on_conflict", *MORE),
-    "apart": ("unique_key", "on_conflict", *(name for name in MORE if name not in _CONVERTED)),
-    "optional": tuple(name for name in MORE if OPTIONS[name].default == "null"),
+    "more": EXTRA_OPTIONS,
+    "rest": ("unique_key", "on_conflict", *EXTRA_OPTIONS),
+    "apart": ("unique_key", "on_conflict", *(name for name in EXTRA_OPTIONS if name not in _CONVERTED)),
+    "optional": tuple(name for name in EXTRA_OPTIONS if OPTIONS[name].default == "null"),
     "keys": KEYS,
     "declared": ("unique_key", *DECLARED),
     "kept": tuple(name for name in job_columns.ADDED if name in OPTIONS),

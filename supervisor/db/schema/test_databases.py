@@ -106,7 +106,7 @@ def rolled_back(url: str) -> Iterator[psycopg.Connection[Any]]:
         conn.close()
 
 
-def careless(url: str) -> None:
+def disable_durability(url: str) -> None:
     """Turn durability off on a server that is only for tests. Small tests mostly wait for the disk otherwise."""
     with psycopg.connect(url, autocommit=True) as conn:
         for setting in ("fsync", "synchronous_commit", "full_page_writes"):

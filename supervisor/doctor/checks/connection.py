@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from supervisor.db.connections.listener import CORRECT_THE_ADDRESS
+from supervisor.db.connections.listener import LISTEN_URL_REMEDY
 from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, note, ok, problem, warning
 from supervisor.errors import DatabaseUnavailable
@@ -70,7 +70,7 @@ async def listening(context: Context) -> Iterable[Verdict]:
             f"The supervisor polls for jobs instead, so they start up to {context.settings.poll_without_listen_s:g} s "
             "late"
         )
-        return [problem(f"the URL for LISTEN {wrong_target}. {consequence}", CORRECT_THE_ADDRESS)]
+        return [problem(f"the URL for LISTEN {wrong_target}. {consequence}", LISTEN_URL_REMEDY)]
     if has_arrived:
         return [ok(f"a test notification arrived on {setting}")]
     return [

@@ -105,7 +105,7 @@ async def damaged_gates(context: Context) -> Iterable[Verdict]:
     A key whose job was deleted holds back the other jobs of that key for ever. A job that waits at a gate without a
     reason is never admitted.
     """
-    damage = await context.db.odd_gates(limit=context.limits.gates)
+    damage = await context.db.inconsistent_gates(limit=context.limits.gates)
     schema = identifier(context.schema)
     verdicts = []
     if deleted_ids := damage["gone"]:

@@ -25,7 +25,7 @@ from supervisor.durable.branches.tree import Branch, upwards
 from supervisor.durable.journal.call import CANCELLED, Call, Timer
 from supervisor.durable.journal.origin import FORGOTTEN
 from supervisor.errors import InvalidStep
-from supervisor.model.outcome import Cancel, Outcome, decisive
+from supervisor.model.outcome import Cancel, Outcome, decisive_error
 from supervisor.model.steps import ROUND_HEADER, Afresh, is_wait, round_of
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.causes import with_causes
@@ -91,7 +91,9 @@ async def end(steps: WorkerSteps, error: BaseException | None, mistakes: Mistake
         run.diverged = _has_diverged(conductor, final_error)
         await _mark_steps_for_retry(steps, final_error, by_handler=final_error is error)
         final_error = steps.explained(final_error, by_handler=final_error is error)
-    is_decided = final_error is None or (isinstance(decisive(final_error), Cancel) and not _did_new_work(conductor))
+    is_decided = final_error is None or (
+        isinstance(decisive_error(final_error), Cancel) and not _did_new_work(conductor)
+    )
     if mistakes is not None and is_decided and conductor.loaded and (skipped := conductor.journal.skipped()):
         await mistakes.skipped(skipped)
     steps.unawaited.close()
@@ -107,7 +109,7 @@ def _has_diverged(conductor: Conductor, error: BaseException) -> bool:
 
     That is also the case if the code between the steps raises at a point that an earlier run has passed.
     """
-    if isinstance(decisive(error), InvalidStep):
+    if isinstance(decisive_error(error), InvalidStep):
         return True
     if _did_new_work(conductor) or not conductor.journal.skipped(with_retries=True):
         return False

@@ -31,7 +31,7 @@ from supervisor.durable.host import Store
 from supervisor.errors import FailedJob, InvalidJob, InvalidStep, JobsFailed
 from supervisor.model.handler import Handler, registry
 from supervisor.model.new_job import NewJob
-from supervisor.model.return_values import Returned, Unstorable, returns_nothing
+from supervisor.model.return_values import ReturnCodec, Unstorable, returns_nothing
 from supervisor.model.steps import MAX_GATHERED, MAX_GATHERED_BYTES, PARENT_HEADER
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.suggestions import preview_retry
@@ -93,7 +93,7 @@ def outcome(run: HostedRun, name: str, jobs: Sequence[NewJob], children: Sequenc
     # The handler's code may have changed since it enqueued them. So *jobs* only fills in kinds that are not on record.
     requested_kinds = [job.kind for job in jobs] if len(jobs) == len(children) else [""] * len(children)
     children = [_with_kind(child, child.kind or kind) for child, kind in zip(children, requested_kinds, strict=True)]
-    if failed := _failed(children):
+    if failed := _failed_children(children):
         places = [place for place, job in enumerate(children) if _has_result(job)]
         head = to_json({"failed": failed, "total": len(children), "places": places}).decode()
         return "failed", f'{head[:-1]},"results":{_encode_step_value([children[place] for place in places])}}}'
@@ -126,7 +126,7 @@ async def inline_results(store: Store, run: HostedRun, name: str, number: int, t
         return json.dumps(
             stored | {"places": [*succeeded], "results": json.loads(_results_json([*succeeded.values()]))}
         )
-    if failed := _failed(children):
+    if failed := _failed_children(children):
         label = name if number == 1 else f"{name}#{number}"
         raise InvalidStep(
             run.job.kind,
@@ -183,7 +183,7 @@ def _with_kind(job: GatheredJob, kind: str) -> GatheredJob:
     return job._replace(kind=kind)
 
 
-def _failed(children: Sequence[GatheredJob]) -> list[FailedJob]:
+def _failed_children(children: Sequence[GatheredJob]) -> list[FailedJob]:
     failed = [job for job in children if not _has_result(job)]
     max_chars = _MAX_TOTAL_ERROR_CHARS // max(len(failed), 1)
     return [
@@ -221,5 +221,5 @@ def _rerun_advice(run: HostedRun, name: str) -> str:
 
 
 @lru_cache(1024)
-def _result_codec(handler: Handler[...]) -> Returned:
-    return Returned(handler.fn, each=handler.batch is not None)
+def _result_codec(handler: Handler[...]) -> ReturnCodec:
+    return ReturnCodec(handler.fn, each=handler.batch is not None)

@@ -12,7 +12,7 @@ from types import FunctionType
 from typing import Any
 
 from supervisor.durable.host import Host
-from supervisor.model.annotations import inspected
+from supervisor.model.annotations import inspect_signature
 from supervisor.model.hooks import Provided, StartHook
 
 
@@ -23,7 +23,7 @@ def hooks_needed_by(function: Callable[..., Any], positional_count: int) -> dict
         if Provided not in map(type, defaults):
             return {}
     try:
-        parameters = inspected(function).parameters.values()
+        parameters = inspect_signature(function).parameters.values()
     except (TypeError, ValueError):  # a function written in C
         return {}
     return {

@@ -38,13 +38,13 @@ from supervisor.durable.journal.call import UNSTORABLE, Call, Unsure
 from supervisor.durable.values import stored_errors
 from supervisor.durable.values.forms import ANYTHING, misuse_of
 from supervisor.errors import InvalidStep, StepTimeout
-from supervisor.model.annotations import inspected
+from supervisor.model.annotations import inspect_signature
 from supervisor.model.backoff import Backoff, BackoffFunction, evaluate
 from supervisor.model.compensation import Compensation
 from supervisor.model.hooks import Provided
 from supervisor.model.losses import PLAIN_DATA, first_loss, first_type_change, is_same_plain_data
 from supervisor.model.outcome import InDoubt, Outcome, is_failure
-from supervisor.model.return_values import Returned, Unfit, Unstorable
+from supervisor.model.return_values import ReturnCodec, Unfit, Unstorable
 from supervisor.model.steps import Found, Waiting, inside_step
 from supervisor.runtime import encryption
 from supervisor.runtime.causes import with_causes
@@ -62,7 +62,7 @@ class StepFunction:
 
     steps: StepCaller
     call: Call
-    form: Returned
+    form: ReturnCodec
     function: Callable[..., Any]
     args: tuple[Any, ...]
     find: Callable[..., Any] | None
@@ -153,7 +153,9 @@ class StepFunction:
         payload = json.loads(encryption.open_(job.payload))
         value = json.loads(call.stored.value or "null")
         if value is not None and isinstance(self.function, FunctionType):  # it may be meant as the step's argument
-            arguments = zip(list(inspected(self.function).parameters)[call.kind != "step" :], self.args, strict=False)
+            arguments = zip(
+                list(inspect_signature(self.function).parameters)[call.kind != "step" :], self.args, strict=False
+            )
             payload |= {
                 name: value
                 for name, value in arguments
@@ -195,7 +197,7 @@ class StepFunction:
                         value = await attempt.awaited(self.function(*self.args))
                     finally:
                         inside_step.reset(context_token)
-                        self.steps.run.check_whole()
+                        self.steps.run.check_complete()
                 else:
                     invocation = Invocation(self, call.kind, self.function, attempt)
                     value = await invocation.on_loop() if self.on_loop else invocation.in_thread()
@@ -240,7 +242,7 @@ class StepFunction:
     def _can_await_directly(self) -> bool:
         """Whether the function is an `async def` that needs no `Invocation`: no thread, span, guard or time limit."""
         steps, call = self.steps, self.call
-        if self.timeout_s is not None or steps.run.ends_on is not None or steps.is_traced or call.in_series:
+        if self.timeout_s is not None or steps.run.finishing_conn is not None or steps.is_traced or call.in_series:
             return False
         return _is_async_def(self.function) and self.on_loop and call.kind == "step"
 
@@ -284,7 +286,7 @@ class StepFunction:
 
     def _encode_result(self, value: object) -> tuple[str, Any]:
         """Return the JSON text of *value*, and the value decoded from that text. Raises Unstorable."""
-        if (text := self.form.as_it_is(value)) is not None:
+        if (text := self.form.encode_simple(value)) is not None:
             return text, value
         try:
             return self._encode_unconverted(value)
@@ -377,7 +379,7 @@ class Invocation:
                 return value
         finally:
             inside_step.reset(context_token)
-            self.owner.steps.run.check_whole()
+            self.owner.steps.run.check_complete()
 
     async def on_loop(self) -> Any:
         """Call the function in the task of its branch. A synchronous function runs in a thread."""
@@ -396,7 +398,7 @@ class Invocation:
                         )
         finally:
             inside_step.reset(context_token)
-            self.owner.steps.run.check_whole()
+            self.owner.steps.run.check_complete()
 
     def _coroutine(self) -> Any:
         return self.attempt.call_async(self.function, *self.owner.args)
@@ -404,9 +406,9 @@ class Invocation:
     def _write_guard(self, django_connections: Collection[Any]) -> step_writes.StepWrites | nullcontext[None]:
         """Reject writes to a transaction that encloses the step: the job's own, or one on *django_connections*."""
         run = self.owner.steps.run
-        if run.ends_on is None and not django_connections:
+        if run.finishing_conn is None and not django_connections:
             return _NO_BLOCK
-        return step_writes.StepWrites(run.ends_on, django_connections, self._refuse_writes)
+        return step_writes.StepWrites(run.finishing_conn, django_connections, self._refuse_writes)
 
     def _refuse_writes(self) -> None:
         if not compatibility.keeps("step_in_transaction", kind := self.owner.steps.run.job.kind):
@@ -472,7 +474,7 @@ class Invocation:
         if self.owner.call.cancelled_at is not None or self.owner.steps.run.stop_reason is not None:
             raise Waiting
         value = self.attempt.call_sync(self.function, *self.owner.args)
-        self.owner.steps.run.check_whole()
+        self.owner.steps.run.check_complete()
         return value
 
     def _track_outliving(self, work: asyncio.Future[Any]) -> None:

@@ -39,7 +39,7 @@ from supervisor.durable.journal.versions import is_version
 from supervisor.durable.journal.wordings import wording_may_explain
 from supervisor.durable.queries.steps import Identity, StoredStep
 from supervisor.durable.values.stored_errors import ONLY_ERROR_TEXT_RECORDED
-from supervisor.model.items import wholes_of
+from supervisor.model.items import item_prefixes
 from supervisor.model.new_job import NewJob
 from supervisor.runtime.log import get_logger
 
@@ -158,7 +158,7 @@ class Journal:
             self._time = max(self._time, identity.get("at", 0.0))
             if "item" in identity:
                 self._item_numbers.update(
-                    zip(wholes_of(identity["item"]), identity["item_path"].split("."), strict=False)
+                    zip(item_prefixes(identity["item"]), identity["item_path"].split("."), strict=False)
                 )
 
     def keeps(self, point: str) -> bool:
@@ -389,7 +389,7 @@ class Journal:
                 call.use += 1
             self._item_uses.add((call.family, str(call.item), call.use))
             path = "".join(
-                f"{self._item_numbers.setdefault(whole, str(self.count))}." for whole in wholes_of(call.item)
+                f"{self._item_numbers.setdefault(whole, str(self.count))}." for whole in item_prefixes(call.item)
             )
             identity |= {"item": call.item, "use": call.use, "item_path": path}
         if call.compensation is not None:
@@ -453,7 +453,7 @@ class Journal:
     def has_uncalled_steps_for(self, item: int | str) -> bool:
         """Return whether a recorded step for *item* has not been called yet in this run."""
         text = str(item)
-        is_known = wholes_of(item)[-1] in self._item_numbers
+        is_known = item_prefixes(item)[-1] in self._item_numbers
         return is_known and any(entry.item == text and entry.had_effect for entry in self.to_come())
 
     def pass_over(self) -> None:

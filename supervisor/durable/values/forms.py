@@ -5,23 +5,23 @@ from functools import lru_cache, partial
 from types import FunctionType
 from typing import Any, Final
 
-from supervisor.model.annotations import inspected
-from supervisor.model.return_values import Returned
+from supervisor.model.annotations import inspect_signature
+from supervisor.model.return_values import ReturnCodec
 
 
 def _anything() -> Any: ...
 
 
-ANYTHING: Final = Returned(_anything)
+ANYTHING: Final = ReturnCodec(_anything)
 """The codec for plain JSON."""
 
 
 @lru_cache(1024)
-def _cached_form(function: Callable[..., Any]) -> Returned:
-    return Returned(function)
+def _cached_form(function: Callable[..., Any]) -> ReturnCodec:
+    return ReturnCodec(function)
 
 
-def form_of(function: Callable[..., Any]) -> Returned:
+def form_of(function: Callable[..., Any]) -> ReturnCodec:
     """Return the codec for the results of *function*. Raises Unstorable."""
     while type(function) is partial:  # each call has a new one
         function = function.func
@@ -31,15 +31,15 @@ def form_of(function: Callable[..., Any]) -> Returned:
     except AttributeError:
         pass  # an object that can be called, or a function written in C
     except NameError:
-        pass  # Python 3.14 evaluates all annotations here. `Returned` reads only the one that is needed
+        pass  # Python 3.14 evaluates all annotations here. `ReturnCodec` reads only the one that is needed
     try:
         return _cached_form(function)
     except TypeError:  # an object that cannot be hashed
-        return Returned(function)
+        return ReturnCodec(function)
 
 
 def _takes_session(function: Callable[..., Any]) -> bool:
-    return "Session" in str([*inspected(function).parameters.values()][:1])
+    return "Session" in str([*inspect_signature(function).parameters.values()][:1])
 
 
 _cached_takes_session: Final = lru_cache(1024)(_takes_session)

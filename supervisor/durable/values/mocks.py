@@ -17,14 +17,14 @@ from typing import Any, Final
 
 from supervisor.durable.values.forms import ANYTHING
 from supervisor.model.payload import JsonText
-from supervisor.model.return_values import Returned, Unstorable
+from supervisor.model.return_values import ReturnCodec, Unstorable
 from supervisor.model.steps import MAX_STEP_BYTES
 
 _results: Final[dict[tuple[str, str], Any]] = {}
 """The results without a declared type, by step name and JSON text. A replay may run under another mock."""
 
 
-def unmocked(function: Callable[..., Any], step: str, *, in_workflow: bool) -> tuple[Any, Returned] | None:
+def unmocked(function: Callable[..., Any], step: str, *, in_workflow: bool) -> tuple[Any, ReturnCodec] | None:
     """If *function* calls a mock, return an ordinary function for it, and the codec for its results."""
     inner: Any = function
     while isinstance(inner, partial):
@@ -50,7 +50,7 @@ def _is_mock(value: object) -> bool:
     return module is not None and issubclass(type(value), module.NonCallableMock)
 
 
-def _declared(patched: Any) -> Returned | None:
+def _declared(patched: Any) -> ReturnCodec | None:
     """Return the codec of the real function, or None if its annotation is a string that only its module can resolve."""
     signature = getattr(patched, "__signature__", None)
     if not isinstance(signature, inspect.Signature) or signature.return_annotation is signature.empty:
@@ -60,20 +60,20 @@ def _declared(patched: Any) -> Returned | None:
 
     real.__annotations__ = {"return": signature.return_annotation}
     try:
-        return Returned(real)
+        return ReturnCodec(real)
     except Unstorable as error:
         if isinstance(error.__cause__, NameError):
             return None
         raise
 
 
-class _MockResults(Returned):
+class _MockResults(ReturnCodec):
     """The codec for a mock. Plain JSON is accepted whatever type is declared, because a test may not use it."""
 
-    def __init__(self, step: str, declared: Returned | None) -> None:
+    def __init__(self, step: str, declared: ReturnCodec | None) -> None:
         self._step, self._declared = step, declared
 
-    def as_it_is(self, value: object) -> str | None:
+    def encode_simple(self, value: object) -> str | None:
         """Return the JSON text of a result that the workflow gets unchanged, and keep that result for replays."""
         if _is_mock(value):
             _results[self._step, "null"] = value

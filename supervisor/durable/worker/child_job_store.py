@@ -17,9 +17,9 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from supervisor.adapters.operation import Block, Operation, refusal, sqlstate
+from supervisor.adapters.operation import Block, Operation, database_message, sqlstate
 from supervisor.adapters.psycopg import PsycopgAsyncAdapter
-from supervisor.client.enqueueing import adding
+from supervisor.client.enqueueing import enqueue_operation
 from supervisor.db.connections.link import DatabaseError, Link, first_line, in_transaction
 from supervisor.db.connections.refusals import of_the_moment
 from supervisor.durable.calls.gather import same_kind, with_parent_header
@@ -83,7 +83,7 @@ def _enqueue(
     if run.handler is not None and run.handler.pass_on_priority:
         jobs = yield from _with_priority_of(run, schema, jobs)
     # Validate the jobs after storing them, when they have their handlers' keys. A rejection rolls them back.
-    added = yield from adding(adapter, schema, with_parent_header(run, name, jobs))
+    added = yield from enqueue_operation(adapter, schema, with_parent_header(run, name, jobs))
     members = [child.id for child in added]
     existing = [child.id for child in added if not child.created]
     if deadlock := (yield from gathering.begin(schema, run.job.id, name, number, members, existing)):
@@ -138,7 +138,7 @@ def _convert_permanent_errors(run: HostedRun, name: str, operation: Operation[T]
         # Classes 42 and 3F are a missing privilege or object. Waiting for an operator would hold a slot too long.
         if state is None or (of_the_moment(state) and state[:2] not in ("42", "3F")):
             raise
-        reason = f"the database rejected it ({state}: {refusal(error)}). Fix the cause, then retry the job"
+        reason = f"the database rejected it ({state}: {database_message(error)}). Fix the cause, then retry the job"
         raise InvalidStep(run.job.kind, name, reason) from error
 
 
@@ -220,7 +220,7 @@ class WorkerChildren:
                     ) from error
                 lock_timeouts += state == _LOCK_NOT_AVAILABLE
                 if state != _LOCK_NOT_AVAILABLE or lock_timeouts > 2:  # our own statements also hold locks briefly
-                    self._log_throttle.tell(
+                    self._log_throttle.emit(
                         log.warning,
                         "gather.blocked" if state == _LOCK_NOT_AVAILABLE else "steps.delayed",
                         job_id=run.job.id,

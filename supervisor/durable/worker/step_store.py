@@ -330,7 +330,7 @@ class StepStore:
             await asyncio.sleep(_SESSION_MOVE_RETRY_S)
 
     def _log_delay(self, error: Exception) -> None:
-        self._log_throttle.tell(
+        self._log_throttle.emit(
             log.warning,
             "steps.delayed",
             reason=first_line(error),

@@ -41,7 +41,7 @@ from supervisor.features.cron.timetable import Timetable, check_zone, misleading
 from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.cron import check_missed, read_timing
 from supervisor.model.handler import Handler
-from supervisor.model.keys import filled_for_schedule
+from supervisor.model.keys import fill_schedule_keys
 from supervisor.model.new_job import NewJob, job_options
 from supervisor.model.options import ScheduledOptions
 from supervisor.model.payload import EMPTY, check_text
@@ -219,7 +219,7 @@ def add_schedule(
         if encryption.keyring() is not None:  # the database cannot derive keys from an encrypted payload
             declared = (yield from enqueue_sql.declared(schema_name, [job.kind])).get(job.kind, {})
             stored_options = job.filled({"arguments": declared.get("arguments", {})}).chosen("skip")
-            stored_options["filled"] = filled_for_schedule(declared, job.keys, job.payload_json)
+            stored_options["filled"] = fill_schedule_keys(declared, job.keys, job.payload_json)
         stored_options.pop("on_conflict", None)
         if job.headers_json != EMPTY:
             stored_options["headers"] = json.loads(job.headers_json)

@@ -42,7 +42,7 @@ from supervisor.features.cron.timetable import Due, Timetable
 from supervisor.metrics import bounded_label, metrics
 from supervisor.metrics.gauges import Values
 from supervisor.model.cron import MAX_MISSED, CronEntry
-from supervisor.model.keys import filled_for_schedule
+from supervisor.model.keys import fill_schedule_keys
 from supervisor.parent.idle_backoff import IdleBackoff
 from supervisor.parent.periodic import Periodic
 from supervisor.runtime import encryption
@@ -268,7 +268,7 @@ class CronRunner:
 
 def _job_keys(entry: UnfilledSchedule) -> dict[str, Any]:
     """The keys for the jobs of *entry*. Raises InvalidJob, CannotDecrypt."""
-    return filled_for_schedule(entry.declared, (), encryption.open_(entry.payload))
+    return fill_schedule_keys(entry.declared, (), encryption.open_(entry.payload))
 
 
 def _parts(entries: Sequence[Open]) -> Iterator[Sequence[Open]]:

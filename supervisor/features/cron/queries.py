@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from psycopg import AsyncConnection
 
-from supervisor.adapters.operation import refusal, sqlstate
+from supervisor.adapters.operation import database_message, sqlstate
 from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.db.fetch import rows, rows_sync, value
 from supervisor.db.sending import ask, moment
@@ -225,7 +225,7 @@ async def unfilled(
 async def store_keys(
     conn: AsyncConnection, schema: str, new_keys: Sequence[tuple[UnfilledSchedule, Mapping[str, Any]]]
 ) -> None:
-    """Store the result of `filled_for_schedule` for each schedule."""
+    """Store the result of `fill_schedule_keys` for each schedule."""
     documents = [{"name": entry.name, "revision": entry.revision, "filled": filled} for entry, filled in new_keys]
     await rows(conn, schema, "store_schedule_keys", made=json.dumps(documents))
 
@@ -293,6 +293,6 @@ def command(schema: str, name: str, /, **arguments: object) -> Operation[Row]:
         if sqlstate(error) != INVALID_PARAMETER_VALUE:
             raise
         # The message of the SQL function begins with the name of the field.
-        field, _, reason = refusal(error).partition(" ")
+        field, _, reason = database_message(error).partition(" ")
         raise InvalidSchedule(field.rstrip(":"), reason) from None
     return row

@@ -15,14 +15,14 @@ from supervisor import compatibility
 if TYPE_CHECKING:
     from supervisor.model.declared_handler import Handler
 
-POINT: Final = "follow_ups"
+COMPAT_POINT: Final = "follow_ups"
 """The name of this behaviour in compatibility.py."""
 
 
 def keeps_follow_ups(handler: Handler[...]) -> bool:
     """Whether the jobs of *handler* have the rules of release 0.3.0."""
     handlers = [handler] if handler.when_dead is None else [handler, handler.when_dead]
-    return compatibility.is_kept(POINT) and not any(map(uses_later_option, handlers))
+    return compatibility.is_kept(COMPAT_POINT) and not any(map(uses_later_option, handlers))
 
 
 def declaration(handler: Handler[...]) -> dict[str, Any] | None:
@@ -44,7 +44,7 @@ def declaration(handler: Handler[...]) -> dict[str, Any] | None:
         and (handler.compensations or not handler.when_dead._has_priority)
     ):
         row["pass_on_priority"] = True
-    if compatibility.is_kept(POINT) or compatibility.chosen():  # otherwise the database's default is right
+    if compatibility.is_kept(COMPAT_POINT) or compatibility.chosen():  # otherwise the database's default is right
         row["as_0_3"] = keeps_follow_ups(handler)
     return row or None
 

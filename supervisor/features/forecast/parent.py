@@ -17,10 +17,12 @@ async def gauges(link: Caller, settings: Settings, queues: Iterable[QueueSetting
     if settings.target_age_s is None:
         return {}
     recent = await link.call(lambda conn: recent_async(conn, settings.schema_))
-    return of_wanted(recent, queues, depths, settings.concurrency, settings.target_age_s)
+    return workers_wanted_gauges(recent, queues, depths, settings.concurrency, settings.target_age_s)
 
 
-def of_wanted(recent: Recent, settings: Iterable[QueueSettings], depths: Depths, slots: int, target_s: float) -> Values:
+def workers_wanted_gauges(
+    recent: Recent, settings: Iterable[QueueSettings], depths: Depths, slots: int, target_s: float
+) -> Values:
     """Return how many workers each queue needs for its jobs to start within *target_s*.
 
     The workers must clear the due jobs in half that time, so that there is time to scale up. They must also sustain the

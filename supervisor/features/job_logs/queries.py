@@ -14,7 +14,7 @@ from supervisor.db.fetch import rows, rows_sync
 from supervisor.features.job_logs.model import LogLine, read_lines
 from supervisor.runtime.encryption import key_of, open_, seal
 
-MOST_RUNS: Final = 20
+MAX_LOGGED_RUNS: Final = 20
 """The most runs of one job whose logs are kept."""
 
 
@@ -65,7 +65,7 @@ async def store_logs(
         "store_logs",
         worker=worker,
         for_s=for_s,
-        most=MOST_RUNS,
+        most=MAX_LOGGED_RUNS,
         ids=numbers(ids),
         claims=numbers(tokens),
         attempts=numbers(attempts),
@@ -82,7 +82,7 @@ def job_logs(conn: Connection[Any], schema: str, job_id: int, *, decrypt: bool =
     if not 0 < job_id < 2**63:
         return []
     logs = []
-    for token, attempt, worker, logged, stored in rows_sync(conn, schema, "job_logs", id=job_id, most=MOST_RUNS):
+    for token, attempt, worker, logged, stored in rows_sync(conn, schema, "job_logs", id=job_id, most=MAX_LOGGED_RUNS):
         text = open_(stored) if decrypt else stored
         key_id = key_of(json.loads(text))
         logs.append(RunLog(token, attempt, worker, logged, key_id, [] if key_id else read_lines(text)))

@@ -146,7 +146,7 @@ class LogStore:
                 await self._link.call(partial(self._store, notes=list(notes.values())))
             except (DatabaseUnavailable, DatabaseError) as error:
                 self._retry_at = time.monotonic() + _STORE_EVERY_S
-                self._log_throttle.tell(
+                self._log_throttle.emit(
                     log.warning, "job_logs.delayed", reason=first_line(error), runs=len(self._waiting)
                 )
                 return

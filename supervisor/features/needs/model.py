@@ -25,7 +25,7 @@ from supervisor.errors import InvalidJob
 from supervisor.model.outcome import MAX_NEED_BYTES, need_name
 from supervisor.model.payload import check_name
 from supervisor.runtime import encryption
-from supervisor.runtime.causes import kept_in, with_causes
+from supervisor.runtime.causes import cause_in_attribute, with_causes
 
 _MAX_NEEDS: Final = 10
 _MAX_CAUSE_DEPTH: Final = 5
@@ -126,7 +126,7 @@ def says_away(error: BaseException | None) -> bool:
     if error is None:
         return False
     # urllib keeps the cause in `reason`.
-    causes = with_causes(error, kept_in("reason"), depth=_MAX_CAUSE_DEPTH, members=True)
+    causes = with_causes(error, cause_in_attribute("reason"), depth=_MAX_CAUSE_DEPTH, members=True)
     try:
         return any(_is_connection_error(cause) or _is_temporary_failure(cause) for cause in causes)
     except Exception:  # a property of the error raised, so treat it as an ordinary failure

@@ -36,12 +36,12 @@ class NeedBroadcast:
         if states != self._states:
             self._states = dict(states)
             for worker in self._workers():
-                worker.tell(NeedStates(self._states))
+                worker.send(NeedStates(self._states))
 
     def send_to_new(self, worker: WorkerProcess) -> None:
         """Send the current states to a worker that has just become ready."""
         if self._states:
-            worker.tell(NeedStates(self._states))
+            worker.send(NeedStates(self._states))
 
 
 class KnownPauses:

@@ -129,7 +129,7 @@ class KnownNeeds:
             )
         except (DatabaseUnavailable, DatabaseError) as error:
             reason = error.reason if isinstance(error, DatabaseUnavailable) else first_line(error)
-            self._log_throttle.tell(log.warning, "needs.delayed", reason=reason)
+            self._log_throttle.emit(log.warning, "needs.delayed", reason=reason)
             self._not_before = time.monotonic() + _RETRY_S
             needs_to_resend = {observation.need for observation in unsent}
         for observation, began in unsent.items():

@@ -1,6 +1,6 @@
 """The parent's cache of the queues' settings, and its reactions when they change.
 
-    notification --heard---.        paused ---------------------------> workers release the jobs they have not started
+    notification ----------.        paused ---------------------------> workers release the jobs they have not started
     each tick ----refresh--+-->     resumed, limit raised or removed -> one worker looks for jobs
                                     limited for the first time -------> count the running jobs; claims wait for that
 
@@ -78,7 +78,7 @@ class KnownQueues:
         cached = self._cache.get(queue, _NO_SETTINGS)
         return {name: getattr(cached, name) for name in ("max_running", "max_per_worker", "rate_limit")}
 
-    def heard(self, queue: str, settings: dict[str, Any]) -> None:
+    def handle_notification(self, queue: str, settings: dict[str, Any]) -> None:
         """Update the settings of *queue* from a notification."""
         limit = settings.get("max_running")
         counted = limit is None or bool(settings.get("counted"))
@@ -198,7 +198,7 @@ def _allows_more_jobs(previous: _CachedSettings, current: _CachedSettings) -> bo
     return not previous.counted or current.max_running is None or current.max_running > previous.max_running
 
 
-def of_settings(settings: Iterable[QueueSettings], depths: Depths) -> Values:
+def settings_gauges(settings: Iterable[QueueSettings], depths: Depths) -> Values:
     """Return the gauges for the queues' settings and the jobs that they block.
 
     The label "other" counts as paused if any of its queues is.

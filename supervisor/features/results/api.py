@@ -146,7 +146,7 @@ class PoolWait:
     def __init__(self, timeout: float | None) -> None:
         self.seconds = None if timeout is None else min(max(timeout, _MIN_POOL_TIMEOUT_S), threading.TIMEOUT_MAX)
         self.left_s = self._timeout = timeout
-        self.in_vain = False
+        self.timed_out = False
         self._began = time.monotonic()
 
     def __enter__(self) -> Self:
@@ -156,12 +156,12 @@ class PoolWait:
         if self._timeout is not None:
             waited_s = round(time.monotonic() - self._began, 1)
             self.left_s = max(self._timeout - waited_s, min(self._timeout, _MIN_POOL_TIMEOUT_S))
-            self.in_vain = results_sql.is_pool_timeout(error)
-        return self.in_vain
+            self.timed_out = results_sql.is_pool_timeout(error)
+        return self.timed_out
 
     def check(self, job_id: int) -> None:
         """Raise TimeoutError if the pool provided no connection in time."""
-        if self.in_vain:
+        if self.timed_out:
             raise TimeoutError(f"the pool had no free connection for {self._timeout:g} s to wait for job {job_id}")
 
 

@@ -57,7 +57,7 @@ REGISTERED_S: Final = 60.0
 _RECHECK_S: Final = (5.0, 7.5)
 _BUSY_BACKOFF_S: Final = (0.01, 1.0)
 _POLL_S: Final = (0.02, 1.0)
-PATIENCE_S: Final = 5.0
+STATEMENT_TIMEOUT_S: Final = 5.0
 """The timeout for each statement on a listening connection."""
 _MAX_IDS_PER_QUERY: Final = 1000
 _RECONNECT_PAUSES_S: Final = (0.05, 0.2, 0.5, 1.0, 2.0)
@@ -164,8 +164,8 @@ class _RecheckTimer:
 
 def result(listener: Adapter, schema: str, job_id: int, timeout: float | None) -> Operation[Any]:
     """Wait for the result of *job_id* on *listener*. See `result_of` in supervisor/features/results/api.py."""
-    if listener.deaf is not None:
-        raise CannotWait(listener.deaf)
+    if listener.cannot_listen_reason is not None:
+        raise CannotWait(listener.cannot_listen_reason)
     awaited_job = AwaitedJob(job_id)
     waiter = new_waiter(schema)
     timer = _RecheckTimer(timeout)
@@ -208,16 +208,16 @@ class Listening(ABC):
     It must be created, used and closed on one event loop.
     """
 
-    NOT_YET: Final = "not connected yet"
+    NOT_CONNECTED_YET: Final = "not connected yet"
 
     def __init__(self, conninfo: str, schema: str, waiter: str, connect_timeout_s: float) -> None:
         self._conninfo = service_conninfo(conninfo, "pg-supervisor results", connect_timeout_s)
         self._connect_timeout_s = connect_timeout_s
         self._schema = schema
         self._waiter = waiter
-        self._wanted: set[int] = set()  # jobs for the next query
-        self._news = asyncio.Event()
-        self._trouble: str | None = self.NOT_YET
+        self._ids_to_query: set[int] = set()  # jobs for the next query
+        self._wakeup = asyncio.Event()
+        self._connection_problem: str | None = self.NOT_CONNECTED_YET
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
@@ -252,19 +252,22 @@ class Listening(ABC):
         while True:
             try:
                 conn = await connect(
-                    self._conninfo, statement_timeout_s=PATIENCE_S, connect_timeout_s=self._connect_timeout_s
+                    self._conninfo, statement_timeout_s=STATEMENT_TIMEOUT_S, connect_timeout_s=self._connect_timeout_s
                 )
-                async with conn, nullcontext() if is_pooled(conn) else listening(conn, self._waiter, PATIENCE_S):
+                async with (
+                    conn,
+                    nullcontext() if is_pooled(conn) else listening(conn, self._waiter, STATEMENT_TIMEOUT_S),
+                ):
                     conn.add_notify_handler(self._notified)
-                    self._trouble, failures = None, 0
+                    self._connection_problem, failures = None, 0
                     await self._serve(conn)
             except DatabaseUnavailable as error:
-                self._trouble = error.reason
+                self._connection_problem = error.reason
             except (psycopg.errors.UndefinedFunction, psycopg.errors.InvalidSchemaName, psycopg.errors.UndefinedTable):
                 self._fail(SchemaMissing(self._schema))
-                self._trouble = "the schema is missing"
+                self._connection_problem = "the schema is missing"
             except (psycopg.Error, TimeoutError, OSError) as error:
-                self._trouble = first_line(error)
+                self._connection_problem = first_line(error)
             pause = _RECONNECT_PAUSES_S[min(failures, len(_RECONNECT_PAUSES_S) - 1)]
             failures += 1
             await asyncio.sleep(pause * jitter.uniform(0.5, 1.5))
@@ -272,22 +275,22 @@ class Listening(ABC):
     async def _listen(self, conn: AsyncConnection, pause: float) -> None:
         """Wait until a notification arrives or a job is added, but at most *pause* seconds."""
         loop = asyncio.get_running_loop()
-        if not self._news.is_set() and pause > 0:
-            loop.add_reader(conn.fileno(), self._news.set)
+        if not self._wakeup.is_set() and pause > 0:
+            loop.add_reader(conn.fileno(), self._wakeup.set)
             try:
-                await wait_at_most(self._news, pause)
+                await wait_at_most(self._wakeup, pause)
             finally:
                 loop.remove_reader(conn.fileno())
-        self._news.clear()
+        self._wakeup.clear()
         conn.pgconn.consume_input()
         while (notice := conn.pgconn.notifies()) is not None:
-            self._heard(notice.extra.decode("ascii", "replace"))
+            self._handle_payload(notice.extra.decode("ascii", "replace"))
 
     def _notified(self, notice: Notify) -> None:
-        self._heard(notice.payload)
+        self._handle_payload(notice.payload)
 
-    def _heard(self, payload: str) -> None:
-        self._wanted.update(int(job_id) for job_id in payload.split(",") if job_id.isdigit())
+    def _handle_payload(self, payload: str) -> None:
+        self._ids_to_query.update(int(job_id) for job_id in payload.split(",") if job_id.isdigit())
 
 
 class Hub(Listening):
@@ -311,7 +314,7 @@ class Hub(Listening):
             async with asyncio.timeout(timeout):
                 await future
         except TimeoutError:
-            hint = f"; the database cannot be reached: {self._trouble}" if self._trouble else ""
+            hint = f"; the database cannot be reached: {self._connection_problem}" if self._connection_problem else ""
             raise TimeoutError(f"job {job_id} had not finished after {timeout:g} s{hint}") from None
         finally:
             del self._awaited_jobs[future]
@@ -325,24 +328,26 @@ class Hub(Listening):
         return awaited_job.answer()
 
     def _query_soon(self, job_id: int) -> None:
-        self._wanted.add(job_id)
-        self._news.set()
+        self._ids_to_query.add(job_id)
+        self._wakeup.set()
 
     async def _serve(self, conn: AsyncConnection) -> None:
-        self._wanted = set(self._waiting)
+        self._ids_to_query = set(self._waiting)
         recheck_at = time.monotonic() + jitter.uniform(*_RECHECK_S)
         busy_backoff = Pauses(*_BUSY_BACKOFF_S)
         polls: dict[int, float] = {}  # behind a pooler: when each job is queried next
         while True:
             busy: set[int] = set()
-            while self._wanted or self._abandoned_ids:
-                ids = [self._wanted.pop() for _ in range(min(_MAX_IDS_PER_QUERY, len(self._wanted)))]
+            while self._ids_to_query or self._abandoned_ids:
+                ids = [self._ids_to_query.pop() for _ in range(min(_MAX_IDS_PER_QUERY, len(self._ids_to_query)))]
                 ids = [job_id for job_id in ids if job_id in self._waiting]
                 if ids:
                     try:
-                        states = await answered(conn, _query_jobs(conn, self._schema, self._waiter, ids), PATIENCE_S)
+                        states = await answered(
+                            conn, _query_jobs(conn, self._schema, self._waiter, ids), STATEMENT_TIMEOUT_S
+                        )
                     except BaseException:
-                        self._wanted.update(ids)
+                        self._ids_to_query.update(ids)
                         raise
                     busy.update(state.id for state in states if not self._update_waiters(state) and state.busy)
                     for job_id in ids if is_pooled(conn) else ():
@@ -352,7 +357,7 @@ class Hub(Listening):
                 self._abandoned_ids.clear()
                 if abandoned_ids:
                     text, parameters = _forget_statement(self._schema, self._waiter, abandoned_ids)
-                    await answered(conn, conn.execute(text, parameters, prepare=False), PATIENCE_S)
+                    await answered(conn, conn.execute(text, parameters, prepare=False), STATEMENT_TIMEOUT_S)
             pause = min([recheck_at, *polls.values()]) - time.monotonic()
             if busy:
                 pause = min(pause, busy_backoff.next_s())
@@ -361,9 +366,9 @@ class Hub(Listening):
             await self._listen(conn, pause)
             due = {job_id for job_id, at in polls.items() if at < time.monotonic() + _POLL_S[0]}
             polls = {job_id: at for job_id, at in polls.items() if job_id not in due}
-            self._wanted |= busy | due
+            self._ids_to_query |= busy | due
             if time.monotonic() >= recheck_at:
-                self._wanted |= set(self._waiting)
+                self._ids_to_query |= set(self._waiting)
                 recheck_at = time.monotonic() + jitter.uniform(*_RECHECK_S)
 
     def _update_waiters(self, state: JobStateRow) -> bool:

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 TIMEOUT_S: Final = 10.0
 MAX_WAIT_S: Final = 3600
-LOOK_EVERY_S: Final = 0.05
+POLL_EVERY_S: Final = 0.05
 _REQUEST_EVERY_S: Final = 2.0
 _CHANNEL: Final = "supervisor_stack"
 
@@ -100,7 +100,7 @@ def _in_autocommit(adapter: Adapter, operation: Operation[JobStack | None]) -> O
     """Run *operation* so that each statement commits immediately."""
     if not adapter.in_transaction:
         return (yield from operation)
-    if adapter.listener is None or adapter.deaf is not None:
+    if adapter.listener is None or adapter.cannot_listen_reason is not None:
         raise CannotWait(
             "the connection is in a transaction, or opens one, so no supervisor would see the request: call job_stack "
             "after the commit, or use an autocommit connection"
@@ -114,20 +114,20 @@ def _request_stack(schema: str, job_id: int, seconds: float) -> Operation[JobSta
     first_lookup = lookup = yield from stacks_sql.look_up(schema, job_id)
     while first_lookup is not None and lookup is not None:
         if lookup.status != "running" or (lookup.answered_at is not None and lookup.answered_at > first_lookup.now):
-            return described(job_id, lookup)
+            return as_job_stack(job_id, lookup)
         if time.monotonic() >= deadline:
-            return described(job_id, lookup._replace(answered_at=None, answer=None))
+            return as_job_stack(job_id, lookup._replace(answered_at=None, answer=None))
         if time.monotonic() >= next_request_at:
             next_request_at = time.monotonic() + _REQUEST_EVERY_S
             yield from stacks_sql.request(schema, job_id)
-        yield from stacks_sql.pause(schema, LOOK_EVERY_S)
+        yield from stacks_sql.pause(schema, POLL_EVERY_S)
         lookup = yield from stacks_sql.look_up(schema, job_id)
     if first_lookup is None:
         return None
     return JobStack(job_id, "done", None, None, None, (), "The job has finished in the meantime.")
 
 
-def described(job_id: int, lookup: stacks_sql.StackLookup) -> JobStack:
+def as_job_stack(job_id: int, lookup: stacks_sql.StackLookup) -> JobStack:
     """Build a `JobStack` from *lookup*, with an explanatory note if it has no answer."""
     if lookup.answer is not None:
         answer = json.loads(lookup.answer)

@@ -15,7 +15,7 @@ import time
 from typing import Any, Final, Protocol
 
 from supervisor.features.stacks.model import Stack, build_stacks, for_error
-from supervisor.patches.stacks import Census, Thread, of_task, patch, work_awaited_by
+from supervisor.patches.stacks import ProcessSnapshot, Thread, of_task, patch, work_awaited_by
 from supervisor.runtime import log
 
 _SNAPSHOT_TTL_S: Final = 0.05
@@ -37,7 +37,7 @@ class InspectedRun(Protocol):
     def log_fields(self) -> dict[str, Any]: ...
 
 
-_census: Census | None = None
+_census: ProcessSnapshot | None = None
 
 
 def stacks_of(run: InspectedRun, loop: asyncio.AbstractEventLoop | None, *, since: float) -> list[Stack]:
@@ -48,7 +48,7 @@ def stacks_of(run: InspectedRun, loop: asyncio.AbstractEventLoop | None, *, sinc
     run = run if run.together is None else run.together[0]
     census = _census
     if census is None or census.loop is not loop or census.taken_at < max(since, run.started):
-        census = _census = Census(loop)
+        census = _census = ProcessSnapshot(loop)
     tasks = [
         task for reference in census.tasks.get(id(run), ()) if (task := reference()) is not None and not task.done()
     ]

@@ -44,7 +44,7 @@ class StackRequests:
 
     Args:
         workers: Returns the workers whose processes exist.
-        health: Says whether notifications arrive. Call `look_now` when that changes.
+        health: Says whether notifications arrive. Call `poll_now` when that changes.
     """
 
     def __init__(
@@ -75,13 +75,13 @@ class StackRequests:
         """Stop waiting for answers from *worker*."""
         self._readers.pop(worker).close()
 
-    def heard(self, job_id: int) -> None:
+    def handle_notification(self, job_id: int) -> None:
         """Handle a notification that requests a job's stack. The job may be running under another supervisor."""
         if len(self._requested_ids) < _MAX_REQUESTS:
             self._requested_ids.add(job_id)
             self._wake.set()
 
-    def look_now(self) -> None:
+    def poll_now(self) -> None:
         """Wake the task so that it starts polling, because notifications may be lost from now on."""
         self._wake.set()
 

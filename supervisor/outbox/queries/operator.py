@@ -17,7 +17,7 @@ from supervisor.db.arrays import numbers
 from supervisor.db.fetch import rows, rows_sync
 from supervisor.db.statements import statement
 
-MOST_PER_PART: Final = 2000
+MAX_COUNTED_PER_PART: Final = 2000
 """The most pending events that are counted in each of the 64 parts."""
 
 PLACES: Final = {"pending": "outbox_pending", "parked": "outbox_parked", "sent": "outbox_sent"}
@@ -28,7 +28,7 @@ class OutboxState(NamedTuple):
     """The state of the outbox.
 
     Attributes:
-        pending: Events that are not published yet. At most MOST_PER_PART are counted per part.
+        pending: Events that are not published yet. At most MAX_COUNTED_PER_PART are counted per part.
         oldest_s: The age of the oldest pending event in seconds. None if there is none. If Debezium sends the
             events, it is at least the age of the last heartbeat that Debezium has confirmed.
         retrying: Pending events that a broker has refused at least once.
@@ -49,13 +49,13 @@ class OutboxState(NamedTuple):
 
 def state(conn: Connection, schema: str) -> OutboxState:
     """Read the state of the outbox."""
-    [row] = rows_sync(conn, schema, "outbox_state", most=MOST_PER_PART)
+    [row] = rows_sync(conn, schema, "outbox_state", most=MAX_COUNTED_PER_PART)
     return OutboxState(*row)
 
 
 async def state_async(conn: AsyncConnection, schema: str) -> OutboxState:
     """Do what `state` does, on an async connection."""
-    [row] = await rows(conn, schema, "outbox_state", most=MOST_PER_PART)
+    [row] = await rows(conn, schema, "outbox_state", most=MAX_COUNTED_PER_PART)
     return OutboxState(*row)
 
 

@@ -30,14 +30,14 @@ select id, event::text
 _PUBLISH_MANY_SQL: Final = "select id, event::text from {schema}.publish_many(%s::jsonb) order by ord"
 
 
-def one(schema: str, event: NewEvent) -> Operation[PublishAnswer]:
+def add_event(schema: str, event: NewEvent) -> Operation[PublishAnswer]:
     """Add one event. Return (id, event id)."""
     args = event.topic, event.payload_json, event.key, event.headers_json, event.event_id_text
     [row] = yield from send(schema, _PUBLISH_SQL, *args)
     return row[0], row[1]
 
 
-def many(schema: str, documents: Sequence[str]) -> Operation[list[PublishAnswer]]:
+def add_events(schema: str, documents: Sequence[str]) -> Operation[list[PublishAnswer]]:
     """Add the events of the JSON arrays *documents*, all or none. Return (id, event id) of each, in their order."""
 
     def send_documents() -> Operation[list[PublishAnswer]]:

@@ -49,7 +49,7 @@ class Cancellations:
 
     Args:
         workers: Returns the workers whose processes exist.
-        health: Says whether notifications arrive. Call `look_now` when that changes.
+        health: Says whether notifications arrive. Call `poll_now` when that changes.
     """
 
     def __init__(
@@ -70,13 +70,15 @@ class Cancellations:
         self._kill_scheduled = asyncio.Event()
         self._query_requested = asyncio.Event()
 
-    def heard(self, job_id: int, session: int, token: int, kill_s: float | None = None, overdue: bool = False) -> None:
+    def handle_notification(
+        self, job_id: int, session: int, token: int, kill_s: float | None = None, overdue: bool = False
+    ) -> None:
         """Handle the notification that a run was cancelled. Kill its worker after *kill_s* seconds, unless None."""
         for worker in self._workers():
             if session in worker.sessions():
                 self._cancel_run(worker, _CancelledRun(job_id, token, overdue), kill_s)
 
-    def look_now(self) -> None:
+    def poll_now(self) -> None:
         """Query the database soon, because notifications may have been lost or may stop arriving."""
         self._query_requested.set()
 
@@ -132,7 +134,7 @@ class Cancellations:
                 self._cancel_run(runs[job_id, token], _CancelledRun(job_id, token, overdue), kill_s)
 
     def _cancel_run(self, worker: WorkerProcess, target: _CancelledRun, kill_s: float | None) -> None:
-        worker.tell(CancelJob(target.job_id, target.token))
+        worker.send(CancelJob(target.job_id, target.token))
         if kill_s is not None:
             kill_at = time.monotonic() + max(0.0, kill_s)
             scheduled = self._pending_kills.get(target)

@@ -69,7 +69,7 @@ class Dispatch:
         )
         on_throttle_change: Callbacks[[]] = Callbacks()
         self._throttle = NotifyThrottle(
-            look=self._poll_while_throttled, on_change=on_throttle_change, every_s=_THROTTLED_JOB_POLL_S
+            poll=self._poll_while_throttled, on_change=on_throttle_change, every_s=_THROTTLED_JOB_POLL_S
         )
         self.heartbeat = Heartbeat(
             links,
@@ -80,7 +80,7 @@ class Dispatch:
             health=common.health,
             clock=common.clock,
             throttle=self._throttle,
-            on_wanted=self.poller.look_now,
+            on_wanted=self.poller.poll_now,
             slots=workers.slots,
             quarantine=workers.extras.quarantine,
             waits=workers.waits_report,
@@ -106,7 +106,7 @@ class Dispatch:
             common.database_url,
             settings,
             health=common.health,
-            on_notice=self.notifications.heard,
+            on_notice=self.notifications.handle_notification,
             on_listening=self._listening_again,
             on_lost=self._listening_lost,
             together=self.waker.together,
@@ -118,7 +118,7 @@ class Dispatch:
         fleet.on_more.add(self._worker_full)
         fleet.on_due.add(self.waker.due_in)
         workers.on_idle.add(self.heartbeat.worker_idle)
-        workers.on_check.add(lambda: self.poller.look_now() if fleet.recycling.needs_poll else None)
+        workers.on_check.add(lambda: self.poller.poll_now() if fleet.recycling.needs_poll else None)
         self.notifications.on_quarantine.add(workers.quarantines.refresh)
         self.on_listening_again.add(workers.quarantines.refresh)
         workers.line.lanes = lambda: self.lanes.known
@@ -169,7 +169,7 @@ class Dispatch:
         new_lanes = lanes.keys() - self.lanes.known.keys()
         self.lanes.refresh(self._own_marks.for_workers())
         if new_lanes:
-            self.poller.look_now()  # nothing announced these lanes, so no worker was woken for their jobs
+            self.poller.poll_now()  # nothing announced these lanes, so no worker was woken for their jobs
         return bool(new_lanes)
 
     def _wakeable_workers(self) -> list[WorkerProcess]:
@@ -179,7 +179,7 @@ class Dispatch:
     def _send_foreign_kinds(self) -> None:
         # Send the foreign kinds before the lanes, or workers would claim jobs of those kinds.
         for worker in self._workers.fleet.living():
-            worker.tell(Foreign(self._common.kinds.skipped))
+            worker.send(Foreign(self._common.kinds.skipped))
         self._own_marks.forget()
         self.lanes.refresh(self._own_marks.for_workers())
         for worker in self._workers.fleet.ready():
@@ -202,7 +202,7 @@ class Dispatch:
     def release_queue(self, queue: str) -> None:
         """Have the workers release their unstarted jobs of *queue*."""
         for worker in self._workers.fleet.living():
-            worker.tell(HandBack(queue))
+            worker.send(HandBack(queue))
 
     def release_unstarted(self) -> None:
         """Have the workers release all their unstarted jobs, so that the database decides again which may run."""
@@ -221,7 +221,7 @@ class Dispatch:
         self._common.idle.work()
         self.before_first_claim(worker)
         if self._common.kinds.known:
-            worker.tell(Foreign(self._common.kinds.skipped))
+            worker.send(Foreign(self._common.kinds.skipped))
             self._start_claiming(worker)
         self.heartbeat.worker_ready()
 
@@ -231,7 +231,7 @@ class Dispatch:
         worker.wake(Wake())
 
     def _worker_hungry(self, worker: WorkerProcess, message: Hungry) -> None:
-        self._throttle.looked(message.found)
+        self._throttle.note_poll_result(message.found)
         if message.found:
             self._common.idle.work()
         self.heartbeat.worker_idle()
@@ -242,7 +242,7 @@ class Dispatch:
         self._workers.suspects.idle(worker)
 
     def _worker_full(self, worker: WorkerProcess) -> None:
-        self._throttle.looked(True)
+        self._throttle.note_poll_result(True)
         self._common.idle.work()
         self.waker.more(worker)
 
@@ -250,12 +250,12 @@ class Dispatch:
 
     def _listening_lost(self) -> None:
         self._common.idle.work()
-        self._cancellations.look_now()
+        self._cancellations.poll_now()
         self.on_listening_lost()
 
     def _listening_again(self) -> None:
-        self._cancellations.look_now()
+        self._cancellations.poll_now()
         self._common.idle.work()
         self.heartbeat.beat_now()
-        self.poller.look_now()
+        self.poller.poll_now()
         self.on_listening_again()

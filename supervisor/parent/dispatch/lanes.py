@@ -18,7 +18,7 @@ from supervisor.wire import messages
 class Recipient(Protocol):
     """A worker that gets lanes."""
 
-    def tell(self, message: messages.Lanes, /) -> None: ...
+    def send(self, message: messages.Lanes, /) -> None: ...
 
 
 class KnownLanes:
@@ -37,7 +37,7 @@ class KnownLanes:
 
     def send_all(self, worker: Recipient) -> None:
         """Send all lanes to *worker*, which knows none yet."""
-        worker.tell(_message(self.known.items(), ()))
+        worker.send(_message(self.known.items(), ()))
 
     def announce(self, lanes: Iterable[Lane]) -> None:
         """Add the lanes from a notification, and send the new ones to the workers."""
@@ -61,7 +61,7 @@ class KnownLanes:
         if (changed or removed) and self._kinds.known:
             message = _message(changed, removed)
             for worker in self._workers():
-                worker.tell(message)
+                worker.send(message)
 
 
 def _message(lanes: Iterable[tuple[Lane, Mark]], removed: Iterable[Lane]) -> messages.Lanes:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import Final
 
-from supervisor.db.connections.listener import CORRECT_THE_ADDRESS, Listener
+from supervisor.db.connections.listener import LISTEN_URL_REMEDY, Listener
 from supervisor.metrics import metrics
 from supervisor.parent.health import Degraded, HealthState
 from supervisor.runtime.log import LogThrottle, get_logger
@@ -56,11 +56,11 @@ class ListenStatus:
             name="pg-supervisor listen",
             connect_timeout_s=settings.connect_timeout_s,
             on_notice=on_notice,
-            on_listening=self._hears,
+            on_listening=self._handle_listening,
             on_lost=self._handle_lost,
-            on_deaf=self._deaf,
+            on_deaf=self._handle_failed_probe,
             together=together,
-            queue_at=url,
+            queue_url=url,
         )
 
     async def run(self) -> None:
@@ -72,7 +72,7 @@ class ListenStatus:
         metrics().listening.set(int(listening))
         self._health.set_degraded(Degraded.POLLING, not listening)
 
-    async def _hears(self) -> None:
+    async def _handle_listening(self) -> None:
         self._set_listening(True)
         self._warning_interval_s = self._next_warning_at = 0.0
         log.info("listener.listening")
@@ -82,11 +82,11 @@ class ListenStatus:
     def _handle_lost(self, reason: str) -> None:
         self._set_listening(False)
         self._on_lost()
-        self._log_throttle.tell(
+        self._log_throttle.emit(
             log.warning, "listener.lost", reason=reason, did="polling until notifications work again"
         )
 
-    def _deaf(self) -> None:
+    def _handle_failed_probe(self) -> None:
         self._set_listening(False)
         if self._now() < self._next_warning_at:
             return
@@ -99,5 +99,5 @@ class ListenStatus:
             reason=f"a test notification did not arrive: the connection {cause}",
             did=f"polling every {self._settings.poll_without_listen_s:g} s",
             said_again_in_s=self._warning_interval_s,
-            remedy=CORRECT_THE_ADDRESS,
+            remedy=LISTEN_URL_REMEDY,
         )

@@ -1,6 +1,6 @@
 """Parses notifications and routes each one to the component that handles it.
 
-    the LISTEN connection --> heard --job-------> waker, which wakes one worker
+    the LISTEN connection --> route --job-------> waker, which wakes one worker
                                     --cancel----> cancellations
                                     --settings--> parent/features.py
                                     --kinds-----> parent/kinds.py, which reads the kinds of other supervisors
@@ -76,7 +76,7 @@ class Notifications:
         """Called with a timer's time (epoch seconds) when blocked jobs must be checked."""
         self.on_waits: Callbacks[[float]] = Callbacks()
         """Called instead of `on_gates` for a signal, or for a workflow that has begun to wait."""
-        self.on_look: Callbacks[[float]] = Callbacks()
+        self.on_watch: Callbacks[[float]] = Callbacks()
         """Called when someone is viewing the running jobs, with the number of seconds to keep reporting them."""
         self.on_settings: Callbacks[[str, dict[str, Any]]] = Callbacks()
         """Called with a queue and its new settings."""
@@ -85,7 +85,7 @@ class Notifications:
         self.on_stack: Callbacks[[int]] = Callbacks()
         """Called with a job's id when its stack trace is requested."""
 
-    def heard(self, payload: str) -> None:
+    def handle_notification(self, payload: str) -> None:
         """Act on one notification of the schema's channel."""
         self._idle.work()
         previous_at, self._received_at = self._received_at, self._clock.now()
@@ -97,9 +97,9 @@ class Notifications:
             )
         except (ValueError, TypeError, KeyError, RecursionError):
             metrics().errors.labels("notice").inc()
-            self._log_throttle.tell(log.warning, "notice.unreadable", length=len(payload))
+            self._log_throttle.emit(log.warning, "notice.unreadable", length=len(payload))
         if not was_uncontended:
-            self._throttle.heard()
+            self._throttle.handle_notification()
         metrics().notices.inc()  # last, since a job may be waiting
 
     def _route(self, message: dict[str, Any]) -> None:
@@ -107,13 +107,13 @@ class Notifications:
         # as the cancellation of a nonexistent job, and "gate" as a job in an unnamed queue. New types of notification
         # must be just as harmless to them.
         if "look" in message:
-            self.on_look(float(message["look"]))
+            self.on_watch(float(message["look"]))
         elif "stack" in message:
             self.on_stack(int(message["stack"]))
         elif "schedules" in message:
             pass  # every notification already wakes the schedules' task from its idle wait
         elif "kinds" in message:
-            self._kinds.ask()
+            self._kinds.refresh()
         elif "slots" in message:
             self._heartbeat.beat_now()
         elif "quarantine" in message:
@@ -121,7 +121,7 @@ class Notifications:
         elif "cancel" in message:
             kill_s = None if message.get("kill") is None else float(message["kill"])
             run = int(message["cancel"]), int(message["session"]), int(message["claims"])
-            self._cancellations.heard(*run, kill_s, "overdue" in message)
+            self._cancellations.handle_notification(*run, kill_s, "overdue" in message)
         elif "gate" in message:
             (self.on_waits if "wait" in message else self.on_gates)(float(message["at"]))
         elif "settings" in message:
@@ -142,7 +142,7 @@ class Notifications:
             self._suspects.due()
         self._lanes.announce(lanes)
         if not lanes:
-            self._poller.look_now()  # more priorities than fit in a notification
+            self._poller.poll_now()  # more priorities than fit in a notification
             lanes = self._lanes.of_queue(queue)
         if not self.is_paused(queue):
             self._waker.job(queue, lanes, due_at, None if job_id is None else int(job_id))

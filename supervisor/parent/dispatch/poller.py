@@ -65,7 +65,7 @@ class Poller:
         self.polled_at = 0.0
         """When the last successful poll started, in monotonic seconds."""
 
-    def look_now(self) -> None:
+    def poll_now(self) -> None:
         """Poll immediately, or right after the poll that is in progress."""
         self._wakeup.set()
 

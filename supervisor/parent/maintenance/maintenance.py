@@ -64,8 +64,8 @@ class Maintenance:
         self._index_days = partial(history_indexes.run, links, new_index_link, settings, periodic)
         self._reindexer = Reindexer(links, settings, common.database_url, periodic=periodic, idle=idle)
         dispatch.on_listening_again.add(self._sweeper.discover_soon)  # a lost notification may have named a new lane
-        dispatch.notifications.on_gates.add(self.timers.heard)
-        dispatch.notifications.on_waits.add(self.timers.heard_of_wait)
+        dispatch.notifications.on_gates.add(self.timers.handle_notification)
+        dispatch.notifications.on_waits.add(self.timers.handle_wait_notification)
         self.timers.on_admitted.add(dispatch.jobs_admitted)
         common.kinds.on_foreign.add(self._tick_requested.set)
         workers.fleet.on_recovered.add(self._sweep_after_recovery)

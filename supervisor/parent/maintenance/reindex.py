@@ -27,12 +27,12 @@ import time
 from typing import Final
 
 from supervisor.db.connections.link import DatabaseError, first_line
-from supervisor.db.connections.listener import CORRECT_THE_ADDRESS
+from supervisor.db.connections.listener import LISTEN_URL_REMEDY
 from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import reindex as reindex_sql
 from supervisor.db.queries.database_health import IndexFigures
-from supervisor.db.queries.reindex import Past
+from supervisor.db.queries.reindex import LastRebuild
 from supervisor.db.schema.naming import identity_async
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import metrics
@@ -141,8 +141,8 @@ class Reindexer:
                 if conn is None:
                     return
                 expected_identity = await self._link.call(lambda shared: identity_async(shared, self._schema))
-                if mismatch := (await identity_async(conn, self._schema)).instead_of(expected_identity):
-                    self._refuse(f"the URL for LISTEN and index rebuilds {mismatch}", CORRECT_THE_ADDRESS, None)
+                if mismatch := (await identity_async(conn, self._schema)).describe_difference(expected_identity):
+                    self._refuse(f"the URL for LISTEN and index rebuilds {mismatch}", LISTEN_URL_REMEDY, None)
                 else:
                     await self._run_as_leader(ReindexRound(conn, self._link, self._schema, limits))
         except reindex_sql.Pooled:
@@ -172,7 +172,7 @@ class Reindexer:
 
     async def _find_work(
         self, conn: ServiceConnection
-    ) -> tuple[list[tuple[IndexFigures, str]], tuple[IndexFigures, Past | None] | None]:
+    ) -> tuple[list[tuple[IndexFigures, str]], tuple[IndexFigures, LastRebuild | None] | None]:
         """Return the leftovers of earlier rebuilds, and the most bloated index that is eligible for a rebuild."""
         state = await reindex_sql.state(conn, self._schema)
         leftovers = [(index, original) for index, original in state.left if self._may_try(index.table)]
@@ -215,7 +215,7 @@ class Reindexer:
 
     def _log_wait(self, blocked: RebuildBlocked) -> None:
         obstacle = blocked.obstacle
-        self._wait_log_throttle.tell(
+        self._wait_log_throttle.emit(
             log.info,
             "rebuild.waits",
             index=blocked.index,

@@ -12,7 +12,7 @@ Elsewhere: the rebuild itself (reindex.py).
 from typing import Final
 
 from supervisor.db.queries.database_health import IndexFigures
-from supervisor.db.queries.reindex import Obstacle, Past, Rights
+from supervisor.db.queries.reindex import LastRebuild, Obstacle, Rights
 from supervisor.runtime.formatting import size
 
 _HOUR_S: Final = 3600.0
@@ -20,7 +20,7 @@ _FIRST_WAIT_S: Final = {"failed": 600.0, "done": _HOUR_S, "vain": 24 * _HOUR_S}
 _LONGEST_WAIT_S: Final = {"failed": 24 * _HOUR_S, "done": 7 * 24 * _HOUR_S, "vain": 7 * 24 * _HOUR_S}
 
 
-def hinders(obstacle: Obstacle, old_s: float, unknown_age_keys: set[str]) -> bool:
+def blocks_rebuild(obstacle: Obstacle, old_s: float, unknown_age_keys: set[str]) -> bool:
     """Whether a rebuild would wait for *obstacle*.
 
     *unknown_age_keys* holds the transactions of unknown age from the first check.
@@ -57,7 +57,7 @@ def problem(rights: Rights, index: IndexFigures, schema: str, *, drops: bool) ->
     return None
 
 
-def next_wait(last_rebuild: Past | None, outcome: str) -> float:
+def next_wait(last_rebuild: LastRebuild | None, outcome: str) -> float:
     """Return the seconds until an index may be tried again.
 
     Args:

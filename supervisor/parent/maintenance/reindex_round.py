@@ -20,10 +20,10 @@ from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import reindex as reindex_sql
 from supervisor.db.queries.database_health import IndexFigures
-from supervisor.db.queries.reindex import Obstacle, Past
+from supervisor.db.queries.reindex import LastRebuild, Obstacle
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import metrics
-from supervisor.parent.maintenance.reindex_policy import hinders, next_wait, problem
+from supervisor.parent.maintenance.reindex_policy import blocks_rebuild, next_wait, problem
 from supervisor.runtime.log import get_logger
 
 T = TypeVar("T")
@@ -86,7 +86,7 @@ class ReindexRound:
         await self._run_unless_blocking(index, reindex_sql.drop(self.conn, self._schema, index.name))
         log.info("rebuild.cleared", index=index.name, bytes=index.bytes, reason="a failed rebuild had left it behind")
 
-    async def rebuild(self, index: IndexFigures, last_rebuild: Past | None) -> None:
+    async def rebuild(self, index: IndexFigures, last_rebuild: LastRebuild | None) -> None:
         """Rebuild *index*.
 
         Raises:
@@ -134,7 +134,7 @@ class ReindexRound:
                     obstacle.key for obstacle in obstacles if obstacle.kind == "transaction" and obstacle.age_s is None
                 }
             obstacle = next(
-                (obstacle for obstacle in obstacles if hinders(obstacle, limits.old_s, unknown_age_keys)), None
+                (obstacle for obstacle in obstacles if blocks_rebuild(obstacle, limits.old_s, unknown_age_keys)), None
             )
             if obstacle is None:
                 return

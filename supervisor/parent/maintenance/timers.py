@@ -43,7 +43,7 @@ from supervisor.runtime.pauses import wait_at_most
 from supervisor.settings import Settings
 
 _MAX_TIMERS_PER_CHECK: Final = 200
-_EACH_S: Final = 1.0
+_CHECK_INTERVAL_S: Final = 1.0
 _IDLE_INTERVAL_S: Final = 30.0
 _BUSY_INTERVAL_S: Final = 0.05
 _MIN_INTERVAL_S: Final = 0.002
@@ -69,7 +69,7 @@ class TimerRunner:
         self._idle = idle
         self.before_check: list[Callable[[], Awaitable[None]]] = []
         """Awaited before each check, which takes place even if the database refuses their statements."""
-        self.on_checked: Callbacks[[parent_sql.Passed]] = Callbacks()
+        self.on_checked: Callbacks[[parent_sql.TimerResult]] = Callbacks()
         """Called with the result of each check."""
         self.on_admitted: Callbacks[[]] = Callbacks()
         """Called after a check that admitted jobs."""
@@ -77,23 +77,23 @@ class TimerRunner:
         self._urgent_wakeup = asyncio.Event()  # like `_wakeup`, but not set for the timers of waits
         self._scan_from = 0.0
         self._next_full_scan_at = 0.0
-        self._wait_s = _EACH_S
+        self._wait_s = _CHECK_INTERVAL_S
         self._idle_wait_s = 0.0
 
-    def heard(self, at: float) -> None:
+    def handle_notification(self, at: float) -> None:
         """Handle a notification about a timer at *at* (database time), which may be well in the past."""
         self._urgent_wakeup.set()
-        self.heard_of_wait(at)
+        self.handle_wait_notification(at)
 
-    def heard_of_wait(self, at: float) -> None:
-        """Do what `heard` does, for a timer that may be batched with others."""
+    def handle_wait_notification(self, at: float) -> None:
+        """Do what `handle_notification` does, for a timer that may be batched with others."""
         self._scan_from = min(self._scan_from, at)
         self._wakeup.set()
 
     async def run(self) -> None:
         """Check for due timers until cancelled."""
         while True:
-            self._wait_s = _EACH_S * random.uniform(0.9, 1.1)
+            self._wait_s = _CHECK_INTERVAL_S * random.uniform(0.9, 1.1)
             self._idle_wait_s = 0.0
             self._wakeup.clear()
             self._urgent_wakeup.clear()

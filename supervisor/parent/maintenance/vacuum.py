@@ -23,7 +23,7 @@ from typing import Final
 from supervisor.db.connections.link import Link
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import parent as parent_sql
-from supervisor.db.queries.parent import WornTable
+from supervisor.db.queries.parent import TableToVacuum
 from supervisor.metrics import metrics
 from supervisor.parent.idle_backoff import IdleBackoff
 from supervisor.parent.periodic import Periodic
@@ -82,7 +82,7 @@ class Vacuum:
         outcomes: list[bool] = []
         for stats in await self._bloated_tables():
             if not stats.allowed:
-                self._log_throttle.tell(
+                self._log_throttle.emit(
                     log.warning,
                     "vacuum.refused",
                     table=stats.table,
@@ -97,12 +97,12 @@ class Vacuum:
                 outcomes.append(helped)
         self.pause_s = min(LONGEST_S, self.pause_s * 2) if outcomes and not any(outcomes) else LOOK_S
 
-    async def _bloated_tables(self) -> list[WornTable]:
+    async def _bloated_tables(self) -> list[TableToVacuum]:
         return await self._link.call(
             lambda conn: parent_sql.worn_tables(conn, self._schema, dead_rows=self._dead_rows, share=_MIN_DEAD_RATIO)
         )
 
-    async def _vacuum(self, stats: WornTable) -> bool | None:
+    async def _vacuum(self, stats: TableToVacuum) -> bool | None:
         """Vacuum one table. Returns whether most of its dead rows are gone, or None if another session is vacuuming
         it."""
         link, started_at = self._new_link(), time.monotonic()
@@ -120,7 +120,7 @@ class Vacuum:
         if helped:
             log.debug("vacuum.done", table=stats.table, dead_rows=stats.dead, left=dead_rows_left, took_s=took_s)
         else:
-            self._log_throttle.tell(
+            self._log_throttle.emit(
                 log.warning,
                 "vacuum.in_vain",
                 table=stats.table,

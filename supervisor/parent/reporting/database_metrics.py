@@ -17,7 +17,7 @@ from supervisor.db.queries.failures import Failure
 from supervisor.db.queries.gates import Gates
 from supervisor.db.queries.held import HeldCompensations
 from supervisor.db.queries.run_stats import RecentCount
-from supervisor.db.queries.set_aside import ItemAside
+from supervisor.db.queries.set_aside import SetAsideItem
 from supervisor.db.queries.stuck import StuckJob
 from supervisor.metrics import OTHER, bounded_label, known_labels, learned_label
 from supervisor.metrics.gauges import FACTS, Values
@@ -98,7 +98,7 @@ def of_stuck_jobs(stuck: Iterable[StuckJob]) -> Values:
     return {"stuck_jobs": jobs}
 
 
-def of_set_aside(items: Sequence[ItemAside]) -> Values:
+def of_set_aside(items: Sequence[SetAsideItem]) -> Values:
     """Return the gauge of the jobs and keys that maintenance skips. *items* begins with the longest pauses."""
     return {"set_aside_seconds": {(item.name,): item.pause_s for item in reversed(items[:_MAX_SET_ASIDE])}}
 

@@ -31,10 +31,10 @@ from supervisor.db.queries import set_aside as set_aside_sql
 from supervisor.db.queries import stuck as stuck_sql
 from supervisor.db.queries.depths import Depths
 from supervisor.db.queries.figures import DEPTHS, FAILURES, GATES, OUTBOX, SharedFigure
-from supervisor.db.queries.held import MOST_HELD, HeldCompensations
+from supervisor.db.queries.held import MAX_HELD, HeldCompensations
 from supervisor.metrics import Gauges
 from supervisor.metrics.gauges import Values
-from supervisor.outbox.outbox_metrics import of_outbox
+from supervisor.outbox.outbox_metrics import outbox_gauges
 from supervisor.parent.idle_backoff import IdleBackoff
 from supervisor.parent.periodic import Periodic
 from supervisor.parent.reporting.database_metrics import (
@@ -155,7 +155,7 @@ class MetricsRefresh:
     async def _refresh_queues(self) -> None:
         depths, age_s = await self._read_depths()
         outbox, _ = await self._figure(OUTBOX, self._every_s)
-        values = {**of_queues(depths), **of_outbox(outbox)}
+        values = {**of_queues(depths), **outbox_gauges(outbox)}
         values |= of_recent(await self._link.call(lambda conn: run_stats.recent_events(conn, self._schema)))
         if self._feature_gauges is not None:
             values |= await self._feature_gauges(depths)
@@ -166,7 +166,7 @@ class MetricsRefresh:
         gates, age_s = await self._figure(GATES, self._every_s * _TABLES_EVERY)
         failures, _ = await self._figure(FAILURES, self._every_s * _TABLES_EVERY)
         stuck = await self._link.call(lambda conn: stuck_sql.stuck_jobs_async(conn, self._schema))
-        held = await self._link.call(lambda conn: rows(conn, self._schema, "held_compensations", limit=MOST_HELD))
+        held = await self._link.call(lambda conn: rows(conn, self._schema, "held_compensations", limit=MAX_HELD))
         now = datetime.fromtimestamp(health.server_now, UTC)
         values = {**of_tables(health), **of_gates(gates), **of_failures(failures, now), **of_stuck_jobs(stuck)}
         values |= of_set_aside(await self._link.call(lambda conn: set_aside_sql.items(conn, self._schema)))
@@ -175,7 +175,7 @@ class MetricsRefresh:
         self._tables_due = self._now() + self._every_s * (_TABLES_EVERY - 0.5)
         oldest = health.oldest
         if oldest is not None and (oldest.age_s or 0.0) > _OLD_SNAPSHOT_S:
-            self._log_throttle.tell(
+            self._log_throttle.emit(
                 log.warning,
                 "snapshot.old",
                 age_s=round(oldest.age_s or 0.0),

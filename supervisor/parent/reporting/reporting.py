@@ -64,7 +64,7 @@ class Reporting:
         self._running_jobs = RunningJobsReport(
             common.links, settings, periodic=common.periodic, fleet=workers.fleet, clock=common.clock
         )
-        dispatch.notifications.on_look.add(self._running_jobs.watch_for)
+        dispatch.notifications.on_watch.add(self._running_jobs.watch_for)
 
     @property
     def port(self) -> int | None:

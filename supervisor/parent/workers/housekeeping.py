@@ -105,4 +105,4 @@ class Housekeeping:
         if self._settings.wake:
             lateness.observe("listen", self._health.listening)
         for process in self._side_processes:
-            lateness.observe(process.what, process.pid is not None)
+            lateness.observe(process.name, process.pid is not None)

@@ -120,7 +120,7 @@ def flags_of(fd: int) -> int:
     return fcntl.fcntl(fd, fcntl.F_GETFL)
 
 
-def is_of_a_process(path: Path) -> bool:
+def is_proc_path(path: Path) -> bool:
     """Whether a resolved path is under /proc or /dev/fd, as /dev/stderr is, and so is not a real file."""
     return path.is_relative_to("/proc") or path.is_relative_to("/dev/fd")
 

@@ -73,13 +73,13 @@ class ClaimLoop:
         self._link = link
         self._session = session
         self._schema = settings.schema_
-        self._keep = settings.keep_level
+        self._keep_level = settings.keep_level
         self._board = board
         self._counts = counts
         self.taken: TakenCalls | None = None
         """Set in a worker whose jobs use the slots of another worker."""
         self._results = ResultWriter(
-            link=link, session=session, settings=settings, board=board, counts=counts, on_settled=self._settled
+            link=link, session=session, settings=settings, board=board, counts=counts, on_settled=self._on_settled
         )
         self._recovery = SessionRecovery(session, self._results, lambda: self.executor)
         self._claimer = Claimer(
@@ -88,11 +88,11 @@ class ClaimLoop:
         )  # fmt: skip
         self.plan = self._claimer.plan
         self._floods = UnknownFloods(link, marks, settings, known)
-        self._event = asyncio.Event()
+        self._wakeup = asyncio.Event()
         self._closing = False
         self._wants_record = False
         self._suspect_request: asyncio.Future[bool] | None = None
-        self._repeats = LogThrottle()
+        self._log_throttle = LogThrottle()
         self._failures = 0
         self._collecting = False
         self._batch_s = 0.0  # for how long the pending outcomes could be batched when collecting began
@@ -105,18 +105,18 @@ class ClaimLoop:
         """Store the outcomes of *runs*, except those that are already settled or have lost their leases."""
         self._results.add(*runs)
         if not self._sending and (not self._collecting or self._ends_collecting()):
-            self._event.set()
+            self._wakeup.set()
 
     def room_made(self) -> None:
         """Request a claim, because jobs may be due that the last one did not see or could not take."""
         self._claimer.requests += 1
         self._claimer.ahead.again()
-        self._event.set()
+        self._wakeup.set()
 
     def pace_changed(self) -> None:
         """Check again whether a requested claim can be made."""
         if self._claimer.wants_jobs():
-            self._event.set()
+            self._wakeup.set()
         elif self.taken is not None:
             self.taken.publish()
         elif self._claimer.requests != self._claimer.served:
@@ -125,7 +125,7 @@ class ClaimLoop:
     def record_wanted(self) -> None:
         """Record the pending starts in the next round."""
         self._wants_record = True
-        self._event.set()
+        self._wakeup.set()
 
     def offer_changed(self, offer: Offer) -> None:
         """Request a claim if *offer* may let jobs start that the last claim had to leave."""
@@ -143,37 +143,37 @@ class ClaimLoop:
             self.room_made()
         # With all slots busy, no claim may come soon to reveal a lost lease, and our jobs could be running twice.
         self._claimer.checks_session |= bool(self._session.id) and time.monotonic() >= self._session.lease_until()
-        self._event.set()
+        self._wakeup.set()
 
     async def claim_suspect(self) -> bool:
         """Claim one suspect and pass it to the executor, which runs nothing else; False if there was none."""
         if not self._claimer.is_on:
             return False
         self._suspect_request = asyncio.get_running_loop().create_future()
-        self._event.set()
+        self._wakeup.set()
         return await self._suspect_request
 
     def _answer_suspect_request(self, found: bool) -> None:
-        asked, self._suspect_request = self._suspect_request, None
-        if asked is not None and not asked.done():
-            asked.set_result(found)
+        request, self._suspect_request = self._suspect_request, None
+        if request is not None and not request.done():
+            request.set_result(found)
 
     def take_over(self, request: TakeOver) -> None:
         """Take over the jobs of *request* in the next round, and pass them to the executor."""
         assert self.taken is not None
         self.taken.asked.append(request)
-        self._event.set()
+        self._wakeup.set()
 
     def stop_claiming(self) -> None:
         """Claim no more jobs."""
         self._claimer.is_on, self._claimer.named = False, None
         self._answer_suspect_request(False)
-        self._event.set()
+        self._wakeup.set()
 
     def close(self) -> None:
         """Let `run` return once every result is stored."""
         self._closing = True
-        self._event.set()
+        self._wakeup.set()
 
     def tick(self) -> None:
         """Log the counts of suppressed lines, and retry rejected results. Call it a few times a second."""
@@ -181,7 +181,7 @@ class ClaimLoop:
         self._results.count_committed()  # the loop may be waiting for the database
         self._claimer.ahead.again()  # no wake comes for every job that becomes due
         if self._results.retry_set_aside():
-            self._event.set()
+            self._wakeup.set()
 
     @property
     def unstored(self) -> int:
@@ -208,13 +208,13 @@ class ClaimLoop:
         """Store results and claim jobs until `close` was called and every result is stored."""
         while True:
             try:
-                await self._event.wait()
-                self._event.clear()
-                while self._pending():
-                    if (rest := self._collect_for()) > 0:
-                        await self._collect(rest)
+                await self._wakeup.wait()
+                self._wakeup.clear()
+                while self._has_work():
+                    if (remaining_s := self._batch_time_left_s()) > 0:
+                        await self._collect(remaining_s)
                     else:
-                        await self._attempt()
+                        await self._try_round()
                     if self.taken is not None:
                         self.taken.report_ended(self._recovery.held())
                 self._board.note_answer()  # also after a failure: the request may no longer be needed
@@ -225,39 +225,39 @@ class ClaimLoop:
             except asyncio.CancelledError:
                 if self._closing:
                     raise
-                self._interrupted()
+                self._recover_from_cancel()
                 continue
             if self._closing:
                 self._results.log_suppressed(all_=True)
                 return
 
-    def _collect_for(self) -> float:
+    def _batch_time_left_s(self) -> float:
         """Seconds left to batch outcomes before sending them. Zero if anything else has to be sent."""
         if self._claimer.named is not None or self._claimer.limited or not self._claimer.is_on:
             return 0.0
         if not self.executor.jobs.backlog:
             return 0.0
-        rest = self._claimer.sent_at + self._results.batch_s - time.monotonic()
-        return 0.0 if rest <= 0 or self._claimer.wants_jobs() or self._urgent() else rest
+        remaining_s = self._claimer.sent_at + self._results.batch_s - time.monotonic()
+        return 0.0 if remaining_s <= 0 or self._claimer.wants_jobs() or self._has_urgent_work() else remaining_s
 
     def _ends_collecting(self) -> bool:
         """Whether runs that have just returned end `_collect`. The timer and all other reasons wake it themselves."""
         if self._results.batch_s < self._batch_s:
             return True
-        return len(self.executor.jobs.backlog) <= self._refill_at and self._collect_for() <= 0
+        return len(self.executor.jobs.backlog) <= self._refill_at and self._batch_time_left_s() <= 0
 
-    async def _collect(self, rest_s: float) -> None:
+    async def _collect(self, remaining_s: float) -> None:
         self._collecting, self._batch_s = True, self._results.batch_s
         self._refill_at = self.executor.refill_at()
-        timer = asyncio.get_running_loop().call_later(rest_s, self._event.set)
+        timer = asyncio.get_running_loop().call_later(remaining_s, self._wakeup.set)
         try:
-            await self._event.wait()
-            self._event.clear()
+            await self._wakeup.wait()
+            self._wakeup.clear()
         finally:
             self._collecting = False
             timer.cancel()
 
-    async def _attempt(self) -> None:
+    async def _try_round(self) -> None:
         self._claimer.sent_at = time.monotonic()
         self._board.note_request()
         self._sending = True
@@ -281,22 +281,22 @@ class ClaimLoop:
         finally:
             self._sending = False
 
-    def _interrupted(self) -> None:
+    def _recover_from_cancel(self) -> None:
         """Recover after a handler has cancelled every task, including this one.
 
         The statement in flight may or may not have committed.
         """
-        this = asyncio.current_task()
-        if this is not None:
-            this.uncancel()
+        task = asyncio.current_task()
+        if task is not None:
+            task.uncancel()
         self._recovery.must_move = bool(self._session.id)
         self._results.mark_unsure(self._results.all())
         self.room_made()
 
-    def _pending(self) -> bool:
-        return self._results.has_any or self._claimer.wants_jobs() or self._urgent()
+    def _has_work(self) -> bool:
+        return self._results.has_any or self._claimer.wants_jobs() or self._has_urgent_work()
 
-    def _urgent(self) -> bool:
+    def _has_urgent_work(self) -> bool:
         # A claim whose reply was lost may have leased jobs to this worker. Only changing the session frees them.
         return (
             self._recovery.must_move
@@ -318,7 +318,7 @@ class ClaimLoop:
         while self.taken is not None and self.taken.asked:
             await self._take_over(self.taken, self.taken.asked.popleft())
         if self._results.has_special:
-            await self._store_apart()
+            await self._store_separately()
         if self._floods.is_due and self._claimer.is_on:
             await self._floods.put_back()
             self.room_made()
@@ -339,7 +339,7 @@ class ClaimLoop:
         assert recorder is not None
         if len(done) == 1 and done[0].start_recorded:
             try:
-                runs = await recorder.record(done[0].ack(), self._keep)
+                runs = await recorder.record(done[0].ack(), self._keep_level)
             except DatabaseUnavailable as error:
                 self._results.mark_unsure(done if error.unsure else [])
                 raise
@@ -350,12 +350,12 @@ class ClaimLoop:
         if runs is None:
             if done:
                 await self._claimer.work(done, NO_CLAIM, [], [])
-            runs = await recorder.record(None, self._keep)
+            runs = await recorder.record(None, self._keep_level)
         self._wants_record = False
         self._claimer.frees_permit(done)
         self.executor.start_recorded(runs)
 
-    async def _store_apart(self) -> None:
+    async def _store_separately(self) -> None:
         """Store the outcomes that need statements of their own."""
         if self._results.has_doubtful:
             await self._results.resolve_doubts()
@@ -368,7 +368,7 @@ class ClaimLoop:
 
     async def _take_over(self, taken: TakenCalls, request: TakeOver) -> None:
         """Move the leases of a call to this worker. After an error, the worker that has claimed them releases them."""
-        sent, runs = time.monotonic(), request.call.runs
+        sent_at, runs = time.monotonic(), request.call.runs
         jobs: list[ClaimedJob] = []
         try:
             jobs, now = await self._link.call(
@@ -382,11 +382,11 @@ class ClaimLoop:
         finally:
             taken.took(request.call, jobs)
         if jobs:
-            self._counts.answered(now, claimed=None, acked=0, sent=sent)
+            self._counts.answered(now, claimed=None, acked=0, sent=sent_at)
             # The parent has observed its pacing.
-            self.executor.take(jobs, frozenset(), sent, admitted=len(jobs), starts_recorded=True)
+            self.executor.take(jobs, frozenset(), sent_at, admitted=len(jobs), starts_recorded=True)
 
-    def _settled(self, batch: list[Run], settled: list[SettledJob]) -> None:
+    def _on_settled(self, batch: list[Run], settled: list[SettledJob]) -> None:
         # The database sends no notification for a retry or a freed permit, so claim again. The reply to a short claim
         # says when the next job is due.
         released = [run.job for run in batch if run.outcome is not None and run.outcome.reason in ("paced", "stuck")]
@@ -397,11 +397,11 @@ class ClaimLoop:
         self._claimer.frees_permit(batch)
         self._floods.settled(batch)
 
-    async def _pause(self, method: Callable[..., None], event: str, reason: str) -> None:
+    async def _pause(self, log_method: Callable[..., None], event: str, reason: str) -> None:
         self._failures += 1
         self.room_made()
-        least, most = _PAUSE_S
-        pause = min(most, least * 2 ** min(self._failures, 10)) * (0.5 + jitter.random())
+        min_pause_s, max_pause_s = _PAUSE_S
+        pause = min(max_pause_s, min_pause_s * 2 ** min(self._failures, 10)) * (0.5 + jitter.random())
         metrics().errors.labels("exchange").inc()
-        self._repeats.tell(method, event, reason=reason, unstored=self.unstored, retry_in_s=round(pause, 2))
+        self._log_throttle.emit(log_method, event, reason=reason, unstored=self.unstored, retry_in_s=round(pause, 2))
         await asyncio.sleep(pause)

@@ -195,7 +195,7 @@ class LaneMarks:
 
         Any known lane may have suspects, even before the parent has discovered their lane.
         """
-        possible_lanes = {lane.of_suspects for lanes in self._by_queue.values() for lane in lanes}
+        possible_lanes = {lane.suspect_lane for lanes in self._by_queue.values() for lane in lanes}
         lanes = sorted(self._suspects | possible_lanes, key=lambda lane: lane.priority)
         return lanes, [self._published.get(lane, Mark()) for lane in lanes], LOOKBACK_S
 

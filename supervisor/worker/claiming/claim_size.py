@@ -29,7 +29,7 @@ _STREAM_ENDED_AFTER_S: Final = 0.12
 _STREAM_ENDED_AFTER_RUNS: Final = 10
 _MIN_RECORDED_PREFETCH: Final = 6
 """A claim of one job records its start for free. To prefetch fewer jobs than this would only add round trips."""
-_ANY_NUMBER: Final = 1 << 16
+_UNLIMITED: Final = 1 << 16
 _MEAN_WEIGHT: Final = 0.1
 
 
@@ -61,16 +61,16 @@ class Capacity:
         self._prefetch = PREFETCH if prefetch is None else prefetch
         self._prefetch_short = PREFETCH_SHORT if prefetch is None else 0
         self._mean_s = 0.0  # exponential moving average of run times
-        self._least_mean_s = 0.0  # its lowest value since the last tick
+        self._min_mean_s = 0.0  # its lowest value since the last tick
         self._ticked_at = 0.0
-        self._fitting = _ANY_NUMBER  # how many jobs a claim may take, by the size of recent payloads
+        self._max_by_size = _UNLIMITED  # how many jobs a claim may take, by the size of recent payloads
 
     def ended(self, took_s: float, at: float) -> None:
         """Note that a job has ended."""
         self.moved_at = at
         self._mean_s += _MEAN_WEIGHT * (took_s - self._mean_s)
-        if self._mean_s < self._least_mean_s:
-            self._least_mean_s = self._mean_s
+        if self._mean_s < self._min_mean_s:
+            self._min_mean_s = self._mean_s
 
     # ---- how many to claim
 
@@ -85,25 +85,25 @@ class Capacity:
         if self.per_slot > 1:  # no prefetching: a later claim may yield a fuller batch
             return 0 if waiting else max(0, min((self.slots - used) * self.per_slot, self.room_for_batches(running)))
         prefetch = self._prefetch_now()
-        if waiting and (waiting > self._low(prefetch) or 2 * waiting > self._fitting):
+        if waiting and (waiting > self._refill_threshold(prefetch) or 2 * waiting > self._max_by_size):
             return 0
         room = self.slots + prefetch - used - waiting
-        return 0 if room <= 0 else room if room < self._fitting else self._fitting
+        return 0 if room <= 0 else room if room < self._max_by_size else self._max_by_size
 
     def room_for_batches(self, held: int) -> int:
         """How many more jobs fit on the scoreboard and into one reply, if the worker has *held* so many."""
-        return min(self.slots + max(self._prefetch, self._prefetch_short) + MAX_BATCH - held, self._fitting)
+        return min(self.slots + max(self._prefetch, self._prefetch_short) + MAX_BATCH - held, self._max_by_size)
 
     def refill_at(self) -> int:
         """The backlog size above which `room` is 0, at the current run times."""
-        return self._low(self._prefetch_now())
+        return self._refill_threshold(self._prefetch_now())
 
     def learn_sizes(self, claimed: int, size: int) -> None:
         """Adapt the claim size to *claimed* jobs whose large payloads total *size* bytes. It at most doubles."""
-        if not size and self._fitting == _ANY_NUMBER:
+        if not size and self._max_by_size == _UNLIMITED:
             return
-        fitting = claimed * CLAIM_BYTES // (2 * size) if size else _ANY_NUMBER
-        self._fitting = max(1, min(2 * self._fitting, fitting))
+        fitting = claimed * CLAIM_BYTES // (2 * size) if size else _UNLIMITED
+        self._max_by_size = max(1, min(2 * self._max_by_size, fitting))
 
     def _prefetch_now(self) -> int:
         """The current prefetch limit: as many jobs as the slots are expected to start within _PREFETCH_FOR_S."""
@@ -111,11 +111,11 @@ class Capacity:
             return self._prefetch
         if self.records_starts and self.slots * _PREFETCH_FOR_S < _MIN_RECORDED_PREFETCH * self._mean_s:
             return 0
-        if self._prefetch_short and (short := self._start_within(_PREFETCH_FOR_S)) > self._prefetch:
-            return min(self._prefetch_short, short)
+        if self._prefetch_short and (short_job_prefetch := self._start_within(_PREFETCH_FOR_S)) > self._prefetch:
+            return min(self._prefetch_short, short_job_prefetch)
         return min(self._prefetch, int(self.slots * _PREFETCH_FOR_S / self._mean_s))
 
-    def _low(self, prefetch: int) -> int:
+    def _refill_threshold(self, prefetch: int) -> int:
         """The backlog size at which to claim again. A claim costs as much as several jobs, so it should be large."""
         if self.records_starts:  # records wait for a claim on the same connection, so claiming early saves no time
             return 0
@@ -125,7 +125,7 @@ class Capacity:
 
     def _start_within(self, seconds: float) -> int:
         # Use the lowest recent mean, so that waiting for a CPU does not make jobs look long.
-        return int(self.slots * seconds / (self._least_mean_s or self._mean_s))
+        return int(self.slots * seconds / (self._min_mean_s or self._mean_s))
 
     def limited_room(self, used: int, waiting: int) -> int:
         """How many jobs to claim now from queues with a limit, if *waiting* such jobs are already in the backlog.
@@ -134,27 +134,27 @@ class Capacity:
         claims only as many as it has free slots for, now or within _LIMITED_FOR_S. If jobs are short enough to
         prefetch, it allows for at least one. Otherwise a worker that always has a backlog would never claim any.
         """
-        soon = 0
+        starting_soon = 0
         if self._mean_s > 0:
-            soon = min(self._prefetch_now(), max(1, int(self.slots * _LIMITED_FOR_S / self._mean_s)))
-        return max(0, max((self.slots - used) * self.per_slot, soon) - waiting)
+            starting_soon = min(self._prefetch_now(), max(1, int(self.slots * _LIMITED_FOR_S / self._mean_s)))
+        return max(0, max((self.slots - used) * self.per_slot, starting_soon) - waiting)
 
     def free(self, used: int, waiting: int) -> int:
         """How many newly claimed jobs could start immediately."""
         free = (self.slots - used) * self.per_slot - waiting
         return free if free > 0 else 0
 
-    def learn_batches(self, most: int, claimed: int, used: int) -> None:
+    def learn_batches(self, max_batch: int, claimed: int, used: int) -> None:
         """Estimate the batch size for the next claim from the last one.
 
         The estimate doubles while all claimed jobs can be batched. So batches grow quickly, but a few batch jobs do not
         make the worker claim many ordinary jobs.
 
         Args:
-            most: The largest batch that these jobs allow.
+            max_batch: The largest batch that these jobs allow.
             claimed: The number of jobs in the last claim.
         """
-        self.per_slot = max(1, min(most, 2 * claimed // max(1, self.slots - used)))
+        self.per_slot = max(1, min(max_batch, 2 * claimed // max(1, self.slots - used)))
 
     # ---- how many to keep
 
@@ -170,18 +170,18 @@ class Capacity:
         if stuck_s >= _STUCK_AFTER_S and self.moved_at < self._ticked_at - _STUCK_AFTER_S / 4:
             self._mean_s = max(self._mean_s, stuck_s)
             return 0
-        in_time = int(self.slots * _KEPT_FOR_S / self._least_mean_s) if self._least_mean_s > 0 else waiting
+        in_time = int(self.slots * _KEPT_FOR_S / self._min_mean_s) if self._min_mean_s > 0 else waiting
         return max(2 * self._prefetch, in_time) if self.keeps_spares else in_time
 
     def stream_has_stopped(self) -> bool:
         """Whether no job has started or finished for a moment, and for far longer than recent jobs took."""
-        usual_s, still_s = self._least_mean_s or self._mean_s, time.monotonic() - self.moved_at
-        return usual_s > 0 and still_s >= max(_STREAM_ENDED_AFTER_S, _STREAM_ENDED_AFTER_RUNS * usual_s)
+        typical_s, stalled_s = self._min_mean_s or self._mean_s, time.monotonic() - self.moved_at
+        return typical_s > 0 and stalled_s >= max(_STREAM_ENDED_AFTER_S, _STREAM_ENDED_AFTER_RUNS * typical_s)
 
     def expect_long_jobs(self) -> None:
         """Prefetch nothing until short jobs finish again."""
-        self._mean_s = self._least_mean_s = (self.slots + 1) * _PREFETCH_FOR_S
+        self._mean_s = self._min_mean_s = (self.slots + 1) * _PREFETCH_FOR_S
 
     def tick(self) -> None:
         """Begin a new period of measuring how long jobs run."""
-        self._least_mean_s, self._ticked_at = self._mean_s, time.monotonic()
+        self._min_mean_s, self._ticked_at = self._mean_s, time.monotonic()

@@ -61,7 +61,7 @@ class SlotLending:
         self._capacity.moved_at = time.monotonic()
         if call.main_thread:
             self._jobs.in_main_thread = call.key
-        self._jobs.one_by_one = self._jobs.in_main_thread is not None
+        self._jobs.main_thread_mode = self._jobs.in_main_thread is not None
 
     def handed_over(self, key: CallKey, taken_ids: Container[int]) -> None:
         """Forget the jobs of a call that an extra worker has taken (*taken_ids*), and release the others."""

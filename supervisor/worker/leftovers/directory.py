@@ -93,7 +93,7 @@ class Directory:
 
     def _note_change(self, runs: list[Any], directory: str) -> None:
         self.dependent_runs.update(runs)
-        self._log_throttle.tell(
+        self._log_throttle.emit(
             log.warning,
             "job.changed_directory",
             **(runs[0].log_fields() if len(runs) == 1 else {"job_ids": [run.job.id for run in runs]}),

@@ -89,7 +89,7 @@ class _Marks(program_patch.Marks):
         if outlives == "worker":
             return self.none
         run = calling_run()
-        if outlives or run is None or self.in_fork or program_patch.for_all_jobs():
+        if outlives or run is None or self.in_fork or program_patch.is_starting_shared_process():
             self.shared = True
             return self.own
         with self._lock:

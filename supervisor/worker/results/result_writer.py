@@ -46,13 +46,13 @@ from supervisor.worker.results.outcome_log import OutcomeLog
 from supervisor.worker.results.run_metrics import RunMetrics
 from supervisor.worker.run import Run
 
-_MOST: Final = 500
-_MOST_TURNS: Final = 30
-_MOST_RESULT_CHARS: Final = 1_000_000
+_MAX_BATCH_SIZE: Final = 500
+_MAX_LOOP_TURNS: Final = 30
+_MAX_RESULT_CHARS: Final = 1_000_000
 _BATCH_S: Final = 0.025  # successes and suspended workflows
 _BATCH_RESULTS_S: Final = 0.005  # short, because a job runs again if its worker dies before its result is stored
 _BATCH_COUNTS_S: Final = 0.1  # runs that need only be counted
-_AGAIN_S: Final = 10.0
+_RETRY_S: Final = 10.0
 _NOT_IN_ENCODING: Final = "22P05"
 _SUCCESS: Final = Outcome.done()
 
@@ -80,23 +80,23 @@ class ResultWriter:
         self._session = session
         self._schema = settings.schema_
         self._keep_level = settings.keep_level
-        self._default = Backoff(settings.retry_base_s, settings.retry_cap_s)
+        self._default_backoff = Backoff(settings.retry_base_s, settings.retry_cap_s)
         self._unknown_limit_s = settings.unknown_kind_limit_s
         self._board = board
         self._counts = counts
         self._on_settled = on_settled
-        self._spent: list[Run] = []
+        self._with_cost: list[Run] = []
         self._done: list[Run] = []
         self._committed: list[Run] = []
         self._with_result: list[Run] = []
-        self._other: list[Run] = []
-        self._pressing = False  # whether `_other` has more than suspended workflows
-        self._aside: list[Run] = []
-        self._again_at = 0.0
+        self._unsettled: list[Run] = []
+        self._is_urgent = False  # whether `_unsettled` has more than suspended workflows
+        self._set_aside_runs: list[Run] = []
+        self._retry_at = 0.0
         self._doubtful: list[Run] = []
-        self._ack_batch = _MOST
-        self._batch = _MOST
-        self._repeats = LogThrottle()
+        self._ack_batch_size = _MAX_BATCH_SIZE
+        self._batch_size = _MAX_BATCH_SIZE
+        self._log_throttle = LogThrottle()
         self._job_log = OutcomeLog()
         self.jobs_done = 0
         self.released = 0
@@ -104,17 +104,19 @@ class ResultWriter:
     @property
     def waiting(self) -> int:
         """The number of pending results, excluding those set aside."""
-        return sum(map(len, (self._spent, self._done, self._committed, self._with_result, self._other)))
+        return sum(map(len, (self._with_cost, self._done, self._committed, self._with_result, self._unsettled)))
 
     @property
     def has_any(self) -> bool:
         """Whether there is anything to store or to count."""
-        return bool(self._done or self._committed or self._other or self._with_result or self._spent or self._doubtful)
+        return bool(
+            self._done or self._committed or self._unsettled or self._with_result or self._with_cost or self._doubtful
+        )
 
     @property
     def has_special(self) -> bool:
         """Whether anything is pending that a claim cannot store on its way."""
-        return bool(self._other or self._with_result or self._spent or self._doubtful)
+        return bool(self._unsettled or self._with_result or self._with_cost or self._doubtful)
 
     @property
     def has_doubtful(self) -> bool:
@@ -124,25 +126,25 @@ class ResultWriter:
     @property
     def has_spent(self) -> bool:
         """Whether any reported cost has yet to be stored."""
-        return bool(self._spent)
+        return bool(self._with_cost)
 
     @property
     def has_unsettled(self) -> bool:
         """Whether any outcome other than a success is pending."""
-        return bool(self._other)
+        return bool(self._unsettled)
 
     @property
     def batch_s(self) -> float:
         """The least time between two round trips for what is pending, while more jobs are waiting to start."""
-        if self._spent or (self._other and self._pressing):
+        if self._with_cost or (self._unsettled and self._is_urgent):
             return 0.0
         if self._with_result:
             return _BATCH_RESULTS_S
-        return _BATCH_S if self._done or self._other or self._doubtful else _BATCH_COUNTS_S
+        return _BATCH_S if self._done or self._unsettled or self._doubtful else _BATCH_COUNTS_S
 
     def all(self) -> list[Run]:
         """All runs with a pending result, including those set aside."""
-        return [*self._spent, *self._done, *self._with_result, *self._other, *self._aside]
+        return [*self._with_cost, *self._done, *self._with_result, *self._unsettled, *self._set_aside_runs]
 
     def add(self, *runs: Run) -> None:
         """Queue the outcomes of *runs* for storing, except those that are already settled or have lost their leases."""
@@ -155,11 +157,11 @@ class ResultWriter:
             if run.lost or run.finished:
                 self._add_ended(run, outcome)
             elif run.spent is not None:
-                self._spent.append(run)
+                self._with_cost.append(run)
             elif outcome is _SUCCESS and run.result is None:  # fast path for an ordinary success
                 self._done.append(run)
             else:
-                self._line_up(run, outcome)
+                self._queue_outcome(run, outcome)
 
     def _add_ended(self, run: Run, outcome: Outcome) -> None:
         """Handle a run that has lost its lease, or has finished its job in its own transaction."""
@@ -168,11 +170,11 @@ class ResultWriter:
             return
         if run.finished and outcome.event != JobEvent.DONE:
             log.warning("job.raised_after_commit", job_id=run.job.id, kind=run.job.kind, error=outcome.error)
-        if run.still_owes:
+        if run.has_unstored_result:
             self._with_result.append(run)
             return
         if run.too_late:
-            self._repeats.tell(
+            self._log_throttle.emit(
                 log.warning,
                 "result.too_late",
                 job_id=run.job.id,
@@ -197,40 +199,40 @@ class ResultWriter:
             self._count_done(runs)
             self._forget(runs)
 
-    def _line_up(self, run: Run, outcome: Outcome) -> None:
+    def _queue_outcome(self, run: Run, outcome: Outcome) -> None:
         if outcome.event == JobEvent.DONE:
-            is_plain = run.result is None and self._keep(run) == self._keep_level
+            is_plain = run.result is None and self._keep_level_of(run) == self._keep_level
             (self._done if is_plain else self._with_result).append(run)
         else:
-            self._pressing = outcome.event != JobEvent.WAITING or (self._pressing and bool(self._other))
-            self._other.append(run)
+            self._is_urgent = outcome.event != JobEvent.WAITING or (self._is_urgent and bool(self._unsettled))
+            self._unsettled.append(run)
 
-    def _keep(self, run: Run) -> int:
+    def _keep_level_of(self, run: Run) -> int:
         """How much the history keeps of the job: 0 nothing, 1 its row, 2 also its payload and step results."""
-        chosen = None if run.handler is None else run.handler.keep_payload
-        return self._keep_level if chosen is None or not self._keep_level else 1 + chosen
+        keep_payload = None if run.handler is None else run.handler.keep_payload
+        return self._keep_level if keep_payload is None or not self._keep_level else 1 + keep_payload
 
     def _set_aside(self, run: Run, reason: str) -> None:
         """Keep *run* for a later retry, because the database rejects its outcome in every form."""
-        self._aside.append(run)
-        self._again_at = max(self._again_at, time.monotonic() + _AGAIN_S)
-        self._repeats.tell(
+        self._set_aside_runs.append(run)
+        self._retry_at = max(self._retry_at, time.monotonic() + _RETRY_S)
+        self._log_throttle.emit(
             log.error,
             "result.set_aside",
             **run.log_fields(),
             reason=reason,
-            did=f"kept the result, and retrying every {_AGAIN_S:g} s; the job is shown as running until it is stored",
+            did=f"kept the result, and retrying every {_RETRY_S:g} s; the job is shown as running until it is stored",
             remedy=remedy_for(fault_of(reason))
             or "check for a trigger or constraint that you have added, or for missing privileges",
         )
 
     def retry_set_aside(self) -> bool:
         """Requeue the results that were set aside, if their retry is due. Return whether any were requeued."""
-        if not self._aside or time.monotonic() < self._again_at:
+        if not self._set_aside_runs or time.monotonic() < self._retry_at:
             return False
-        again, self._aside = self._aside, []
-        for run in again:
-            self._line_up(run, run.outcome or Outcome(JobEvent.RELEASED))
+        runs, self._set_aside_runs = self._set_aside_runs, []
+        for run in runs:
+            self._queue_outcome(run, run.outcome or Outcome(JobEvent.RELEASED))
         return True
 
     def log_suppressed(self, *, all_: bool = False) -> None:
@@ -245,7 +247,7 @@ class ResultWriter:
         Raises:
             DatabaseUnavailable: The costs may not have been stored. Retrying is safe.
         """
-        batch = self._spent[:_MOST]
+        batch = self._with_cost[:_MAX_BATCH_SIZE]
         costs = [(*run.key, run.spent) for run in batch if run.spent is not None]
         if costs:
             try:
@@ -253,11 +255,11 @@ class ResultWriter:
             except DatabaseError as error:
                 if of_the_moment(error.sqlstate):
                     raise
-                self._repeats.tell(log.warning, "spent.refused", reason=first_line(error), runs=len(batch))
-        gone = set(map(id, batch))
-        self._spent = [run for run in self._spent if id(run) not in gone]
+                self._log_throttle.emit(log.warning, "spent.refused", reason=first_line(error), runs=len(batch))
+        batch_ids = set(map(id, batch))
+        self._with_cost = [run for run in self._with_cost if id(run) not in batch_ids]
         for run in batch:
-            self._line_up(run, run.outcome or Outcome(JobEvent.RELEASED))
+            self._queue_outcome(run, run.outcome or Outcome(JobEvent.RELEASED))
 
     # ---- successes without a result, acknowledged with the next claim
 
@@ -266,20 +268,20 @@ class ResultWriter:
 
         Yields to the event loop while more jobs keep finishing, which is cheaper than another round trip.
         """
-        for _ in range(_MOST_TURNS if self._done else 0):
-            before = len(self._done)
+        for _ in range(_MAX_LOOP_TURNS if self._done else 0):
+            count = len(self._done)
             await asyncio.sleep(0)
-            if len(self._done) == before:
+            if len(self._done) == count:
                 break
-        return self._done[: self._ack_batch]
+        return self._done[: self._ack_batch_size]
 
     def acknowledged(self, runs: list[Run], answer: WorkAnswer) -> None:
         """Process the database's reply for *runs*, the batch that `gather` returned."""
-        self._ack_batch = min(_MOST, self._ack_batch * 2)
+        self._ack_batch_size = min(_MAX_BATCH_SIZE, self._ack_batch_size * 2)
         del self._done[: len(runs)]
         stored = runs
         if answer.acked != len(runs):
-            stored, lost = _answered(runs, {run.job.id for run in runs}.difference(answer.lost))
+            stored, lost = _split_by_reply(runs, {run.job.id for run in runs}.difference(answer.lost))
             self._report_lost(lost)
         self._count_done(stored)
         if self._job_log.each:
@@ -294,7 +296,7 @@ class ResultWriter:
         """
         if count == 1:
             self._set_aside(self._done.pop(0), reason)
-        self._ack_batch = max(1, count // 2)
+        self._ack_batch_size = max(1, count // 2)
 
     # ---- successes with a result
 
@@ -313,12 +315,12 @@ class ResultWriter:
             await self._bury(first, refusal)
             return [first]
         batch: list[Run] = []
-        size, keep = 0, self._keep(first)
-        for run in self._with_result[: self._batch]:
-            if self._keep(run) != keep or run.revoked_success is not None:
+        size, keep = 0, self._keep_level_of(first)
+        for run in self._with_result[: self._batch_size]:
+            if self._keep_level_of(run) != keep or run.revoked_success is not None:
                 continue
             size += len(run.result or "")
-            if batch and size > _MOST_RESULT_CHARS:
+            if batch and size > _MAX_RESULT_CHARS:
                 break
             batch.append(run)
         await self._store_with_results(batch)
@@ -326,9 +328,9 @@ class ResultWriter:
 
     async def _bury(self, run: Run, refusal: Outcome) -> None:
         """Make the job of *run* dead, although its transaction has stored it as done."""
-        given = run_ends_sql.burial(run.job, refusal.error, self._keep_level)
+        parameters = run_ends_sql.burial(run.job, refusal.error, self._keep_level)
         try:
-            await self._link.call(lambda conn: rows(conn, self._schema, "bury_finished", **given))
+            await self._link.call(lambda conn: rows(conn, self._schema, "bury_finished", **parameters))
         except DatabaseError as error:
             if of_the_moment(error.sqlstate):
                 raise
@@ -340,11 +342,11 @@ class ResultWriter:
         self._forget([run])
 
     async def _store_with_results(self, batch: list[Run]) -> None:
-        kept = [(run.ack(), *run.kept()) for run in batch]
+        results = [(run.ack(), *run.kept()) for run in batch]
         try:
             acked = await self._link.call(
                 lambda conn: run_ends_sql.finish_with_results(
-                    conn, self._schema, session=self._session.id, kept=kept, keep=self._keep(batch[0])
+                    conn, self._schema, session=self._session.id, kept=results, keep=self._keep_level_of(batch[0])
                 )
             )
         except DatabaseUnavailable as error:
@@ -353,14 +355,14 @@ class ResultWriter:
             raise
         except DatabaseError as error:
             if of_the_moment(error.sqlstate):
-                self._batch = max(1, len(batch) // 2)  # a smaller batch needs fewer locks and less memory
+                self._batch_size = max(1, len(batch) // 2)  # a smaller batch needs fewer locks and less memory
                 raise
             await self._find_refused_result(batch, error)
             return
-        gone = set(map(id, batch))
-        self._with_result = [run for run in self._with_result if id(run) not in gone]
-        self._batch = min(_MOST, self._batch * 2)
-        stored, lost = _answered(batch, acked)
+        batch_ids = set(map(id, batch))
+        self._with_result = [run for run in self._with_result if id(run) not in batch_ids]
+        self._batch_size = min(_MAX_BATCH_SIZE, self._batch_size * 2)
+        stored, lost = _split_by_reply(batch, acked)
         self._report_lost(lost)
         self._count_done(stored)
         for run in stored:
@@ -379,7 +381,7 @@ class ResultWriter:
         text = f"the database could not store the handler's result ({error.sqlstate})"
         run.outcome, run.result = Outcome(JobEvent.DEAD, text, reason="result"), None
         self._with_result.remove(run)
-        self._line_up(run, run.outcome)
+        self._queue_outcome(run, run.outcome)
 
     # ---- all other outcomes
 
@@ -389,7 +391,7 @@ class ResultWriter:
         Raises:
             DatabaseUnavailable, DatabaseError: They may not have been stored, and remain pending.
         """
-        await self._settle(self._other[: self._batch])
+        await self._settle(self._unsettled[: self._batch_size])
 
     async def _settle(self, batch: list[Run]) -> None:
         try:
@@ -398,7 +400,7 @@ class ResultWriter:
                     conn,
                     self._schema,
                     session=self._session.id,
-                    settlements=[settlement_of(run, self._default) for run in batch],
+                    settlements=[settlement_of(run, self._default_backoff) for run in batch],
                     keep=self._keep_level,
                     unknown_limit_s=self._unknown_limit_s,
                 )
@@ -409,18 +411,18 @@ class ResultWriter:
             raise
         except DatabaseError as error:
             if of_the_moment(error.sqlstate):
-                self._batch = max(1, len(batch) // 2)  # a smaller batch needs fewer locks and less memory
+                self._batch_size = max(1, len(batch) // 2)  # a smaller batch needs fewer locks and less memory
                 raise
             await self._settle_refused(batch, error)
             return
         self._on_settled(batch, settled)
-        self._batch = min(_MOST, self._batch * 2)
+        self._batch_size = min(_MAX_BATCH_SIZE, self._batch_size * 2)
         answers = {item.id: item for item in settled}
-        stored, lost = _answered(batch, answers)
+        stored, lost = _split_by_reply(batch, answers)
         # A run that never started has no result to lose: its job was already released by another process.
         self._report_lost([run for run in lost if run.started or run.unsure])
-        gone = set(map(id, batch))
-        self._other = [run for run in self._other if id(run) not in gone]
+        batch_ids = set(map(id, batch))
+        self._unsettled = [run for run in self._unsettled if id(run) not in batch_ids]
         for run in stored:
             self._job_log.stored(run, answers[run.job.id])
         self._count([(run, answers[run.job.id].status) for run in stored])
@@ -436,11 +438,11 @@ class ResultWriter:
             return
         run = batch[0]
         if run.outcome is None or run.outcome.reason == "unstorable":
-            self._other.remove(run)
+            self._unsettled.remove(run)
             self._set_aside(run, f"{error.sqlstate}: {first_line(error)}")
             return
-        if error.sqlstate == _NOT_IN_ENCODING and not (whole := run.outcome.error or "").isascii():
-            escaped = cut_middle(whole.encode("ascii", "backslashreplace").decode(), MAX_ERROR_BYTES)
+        if error.sqlstate == _NOT_IN_ENCODING and not (error_text := run.outcome.error or "").isascii():
+            escaped = cut_middle(error_text.encode("ascii", "backslashreplace").decode(), MAX_ERROR_BYTES)
             run.outcome = replace(run.outcome, error=escaped)
             await self._settle(batch)
             return
@@ -456,24 +458,24 @@ class ResultWriter:
         for run in runs:
             run.unsure = True
 
-    def drop(self, gone: list[Run]) -> set[int]:
-        """Forget the results of *gone*, whose leases are lost.
+    def drop(self, lost_runs: list[Run]) -> set[int]:
+        """Forget the results of *lost_runs*, whose leases are lost.
 
         Returns:
             The id() of every run whose result waited here before this call.
         """
-        ids = set(map(id, gone))
-        self._report_lost(gone)
+        ids = set(map(id, lost_runs))
+        self._report_lost(lost_runs)
         waiting = set()
         for run in self.all():
             waiting.add(id(run))
             if id(run) in ids:
                 self._board.free(run.entry)
-        self._spent = [run for run in self._spent if id(run) not in ids]
+        self._with_cost = [run for run in self._with_cost if id(run) not in ids]
         self._done = [run for run in self._done if id(run) not in ids]
         self._with_result = [run for run in self._with_result if id(run) not in ids]
-        self._other = [run for run in self._other if id(run) not in ids]
-        self._aside = [run for run in self._aside if id(run) not in ids]
+        self._unsettled = [run for run in self._unsettled if id(run) not in ids]
+        self._set_aside_runs = [run for run in self._set_aside_runs if id(run) not in ids]
         return waiting
 
     async def resolve_doubts(self) -> None:
@@ -500,7 +502,7 @@ class ResultWriter:
     def _log_lost(self, runs: list[Run]) -> None:
         if runs:
             metrics().leases_lost.inc(len(runs))
-            self._repeats.tell(
+            self._log_throttle.emit(
                 log.warning,
                 "lease.lost",
                 job_ids=[run.job.id for run in runs[:20]],
@@ -525,17 +527,17 @@ class ResultWriter:
         self._counts.settled()
 
 
-def _answered(runs: list[Run], ids: Container[int]) -> tuple[list[Run], list[Run]]:
+def _split_by_reply(runs: list[Run], ids: Container[int]) -> tuple[list[Run], list[Run]]:
     """Split *runs* into those confirmed by a reply that lists the jobs *ids*, and those whose leases were lost.
 
     A job is claimed again only after its lease has ended, so the reply refers to the latest run of each job.
     """
     latest = {run.job.id: run for run in sorted(runs, key=lambda run: run.job.token)}
-    named = [run for run in runs if run.job.id in ids and latest[run.job.id] is run]
-    if len(named) == len(runs):
-        return named, []
-    found = set(map(id, named))
-    return named, [run for run in runs if id(run) not in found]
+    confirmed = [run for run in runs if run.job.id in ids and latest[run.job.id] is run]
+    if len(confirmed) == len(runs):
+        return confirmed, []
+    confirmed_ids = set(map(id, confirmed))
+    return confirmed, [run for run in runs if id(run) not in confirmed_ids]
 
 
 def acks_of(runs: list[Run]) -> list[AckRow]:
@@ -554,8 +556,8 @@ def settlement_of(run: Run, default: Backoff) -> Settlement:
         if problem is not None:
             log.warning("backoff.ignored", kind=run.job.kind, job_id=run.job.id, reason=problem)
         outcome = replace(outcome, delay=delay)
-    chosen = backoff if isinstance(backoff, Backoff) else default
+    chosen_backoff = backoff if isinstance(backoff, Backoff) else default
     if outcome.event == JobEvent.UNAVAILABLE and callable(backoff):  # the database may count it as a failure
         delay, _ = evaluate(backoff, run.job.attempt)
-        chosen = default if delay is None else Backoff(delay, delay)
-    return Settlement(run.job.id, run.job.token, outcome, chosen.base, chosen.cap)
+        chosen_backoff = default if delay is None else Backoff(delay, delay)
+    return Settlement(run.job.id, run.job.token, outcome, chosen_backoff.base, chosen_backoff.cap)

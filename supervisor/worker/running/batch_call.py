@@ -20,7 +20,7 @@ from typing import Any, cast
 from supervisor.client.inheriting import parent_headers
 from supervisor.model.batch import Batch, BatchSignature, outcomes
 from supervisor.model.handler import Handler
-from supervisor.model.inherited import handed_on_by_all
+from supervisor.model.inherited import shared_batch_headers
 from supervisor.runtime.log import bind
 from supervisor.worker.hooks import HandlerThread, Layers
 from supervisor.worker.run import Run
@@ -76,7 +76,7 @@ async def call_batch(
     signature = cast(BatchSignature, handler.signature)
     ids = [run.job.id for run in runs[:_MAX_LOGGED_IDS]]
     bind(lambda: {"job_ids": ids, "kind": runs[0].job.kind, "queue": runs[0].job.queue}, runs[0])
-    parent_headers.set(handed_on_by_all([run.job.headers for run in runs], handler.batch_by))
+    parent_headers.set(shared_batch_headers([run.job.headers for run in runs], handler.batch_by))
     members, hook_error = [], None
     if invoker.hooks.lazy.pending:
         try:

@@ -125,7 +125,7 @@ class CallEnds:
             self._board.return_(run.entry, outcome.event, outcome.error, outcome.delay, outcome.sent_reason)
         except MemoryError as error:
             metrics().errors.labels("board").inc()
-            self._log_throttle.tell(
+            self._log_throttle.emit(
                 log.error,
                 "job.end_not_noted",
                 reason=repr(error),

@@ -79,7 +79,7 @@ class Sink(Protocol):
         """Called when a claim that had to wait may have become possible."""
 
 
-def _found(kind: str) -> Handler[...]:
+def _find_handler(kind: str) -> Handler[...]:
     """The handler of a *kind* that is not registered yet. Raises UnknownKind."""
     handler = find(kind)
     if handler is None:
@@ -139,15 +139,15 @@ class Executor:
         self._prefetch_is_set = bool(prefetch)
         self._capacity = Capacity(slots, prefetch)
         self._capacity.keeps_spares = main_thread is None
-        self._limited: Set[str] = frozenset()  # queues with a limit, as of the last claim
+        self._limited_queues: Set[str] = frozenset()  # queues with a limit, as of the last claim
         self.batch_kinds = frozenset(kind for kind, handler in handlers.items() if handler.batch is not None)
         self._slot_freed = asyncio.Event()
-        self._recheck: asyncio.TimerHandle | None = None
+        self._lease_timer: asyncio.TimerHandle | None = None
         self._loop = asyncio.get_running_loop()
-        self._repeats = LogThrottle(5.0)
+        self._log_throttle = LogThrottle(5.0)
         self.paced_at = 0.0
         """When pacing last released the backlog."""
-        self.jobs = jobs = WorkerJobs(slots, hand_overs or HandOvers(), one_by_one=main_thread is not None)
+        self.jobs = jobs = WorkerJobs(slots, hand_overs or HandOvers(), main_thread_mode=main_thread is not None)
         self.running = jobs.running
         if self._recorded_kinds:  # they are prefetched only once they are known to be short
             self._capacity.slots = jobs.slots
@@ -216,8 +216,8 @@ class Executor:
             return None
         pacing = self.pacer.allowance(free := capacity.free(used, waiting))
         limited = free  # the reply names any limited queue, even if the claim takes none of its jobs
-        if self._limited:
-            limited = capacity.limited_room(used, sum(run.job.queue in self._limited for run in jobs.backlog))
+        if self._limited_queues:
+            limited = capacity.limited_room(used, sum(run.job.queue in self._limited_queues for run in jobs.backlog))
         starts_left = sys.maxsize if self._limits is None else self._limits.starts_left - waiting
         return WorkerRoom(
             count, free, limited, starts_left, pacing, keeps_order=self._keeps_order, per_slot=capacity.per_slot
@@ -257,11 +257,11 @@ class Executor:
             starts_recorded: Whether the claim has told the database that the jobs start.
         """
         self._capacity.learn_sizes(len(jobs), size)
-        self._limited = limited
+        self._limited_queues = limited
         if self.batch_kinds and jobs and not fills_batch:
-            found = [self._handlers.get(kind) for kind in {job.kind for job in jobs}]
-            together = min(1 if handler is None else handler.batch or 1 for handler in found)
-            self._capacity.learn_batches(together, len(jobs), self.jobs.slots_used)
+            handlers = [self._handlers.get(kind) for kind in {job.kind for job in jobs}]
+            max_batch = min(1 if handler is None else handler.batch or 1 for handler in handlers)
+            self._capacity.learn_batches(max_batch, len(jobs), self.jobs.slots_used)
         runs = list(map(Run, jobs, self._board.claim_all(jobs, self._counts.queue_numbers)))
         if claim_sent < self._board.void_until:
             self.release(runs, "withdrawn")
@@ -272,8 +272,8 @@ class Executor:
             if run.job.kind in self._recorded_kinds:
                 run.start_recorded, run.recording_s = True, time.monotonic() - claim_sent
         if admitted > 1 and self.pacer.interpreter.is_busy:
-            known = filter(None, (self._handlers.get(job.kind) for job in jobs[:admitted]))
-            self.calls.threads.prepare(sum(not (handler.is_async or handler.batch) for handler in known))
+            admitted_handlers = filter(None, (self._handlers.get(job.kind) for job in jobs[:admitted]))
+            self.calls.threads.prepare(sum(not (handler.is_async or handler.batch) for handler in admitted_handlers))
         if limited:
             self.jobs.backlog.extendleft(reversed([run for run in runs if run.job.queue in limited]))
             runs = [run for run in runs if run.job.queue not in limited]
@@ -286,8 +286,8 @@ class Executor:
 
     def take_alone(self, job: ClaimedJob, claim_sent: float = math.inf) -> None:
         """Start a newly claimed suspect in the reserved slot, or hand it over."""
-        number = self._counts.queue_number(job.queue)
-        run = Run(job, self._board.claim(job.id, job.token, job.kind, suspect=True, queue=number))
+        queue_number = self._counts.queue_number(job.queue)
+        run = Run(job, self._board.claim(job.id, job.token, job.kind, suspect=True, queue=queue_number))
         if claim_sent < self._board.void_until:
             self.release([run], "withdrawn")
         elif self.jobs.pauses not in ({"reserving"}, {"emptying"}) or time.monotonic() >= self._lease_until():
@@ -310,8 +310,8 @@ class Executor:
             now = time.monotonic()
             if now >= lease_until:
                 # The lease may have expired, so start nothing until the parent has renewed it.
-                if self._recheck is None:
-                    self._recheck = self._loop.call_later(_LEASE_RECHECK_S, self._check_lease)
+                if self._lease_timer is None:
+                    self._lease_timer = self._loop.call_later(_LEASE_RECHECK_S, self._check_lease)
                 break
             run = jobs.backlog[0]
             if run.job.kind in self._recorded_kinds and self._needs_record(run):
@@ -357,7 +357,7 @@ class Executor:
             self.release(self.jobs.take_waiting(confirmed.__contains__), "stuck")
 
     def _check_lease(self) -> None:
-        self._recheck = None
+        self._lease_timer = None
         self.fill()
 
     def _start(self, run: Run, now: float) -> bool:
@@ -367,12 +367,15 @@ class Executor:
             if job.kind in self._handlers:
                 handler = self._handlers[job.kind]
             else:
-                handler, now = _found(job.kind), time.monotonic()  # this may take long, because it imports modules
+                handler, now = (
+                    _find_handler(job.kind),
+                    time.monotonic(),
+                )  # this may take long, because it imports modules
             if (job.timeout_s == 0 or self._needs.known) and self._is_prevented(run, handler):
                 return True
             in_main_thread = self._needs_main is not None and self._needs_main(handler)
-            may_leave = handler.isolated or job.suspect or jobs.hand_overs.quarantined
-            if may_leave and self.lending.hand_over(run, handler, in_main_thread=in_main_thread):
+            may_hand_over = handler.isolated or job.suspect or jobs.hand_overs.quarantined
+            if may_hand_over and self.lending.hand_over(run, handler, in_main_thread=in_main_thread):
                 return True
             if not handler.is_async:
                 self.calls.threads.reserve()
@@ -382,11 +385,11 @@ class Executor:
             timeout = handler.timeout if job.timeout_s is None else job.timeout_s
             run.started = self._capacity.moved_at = now
             self.calls.begin(run, handler, timeout, run)
-            jobs.one_by_one, jobs.in_main_thread = in_main_thread, run.key if in_main_thread else None
+            jobs.main_thread_mode, jobs.in_main_thread = in_main_thread, run.key if in_main_thread else None
             if self._limits is not None:
                 self._limits.started(handler)
             if handler.batch is not None:
-                self._gather(run, handler, timeout)
+                self._fill_batch(run, handler, timeout)
             self.calls.call(run, handler)
         except Exception as error:  # only this job fails
             self._not_started(run, error)
@@ -400,30 +403,30 @@ class Executor:
             self._end(run, Outcome.held(name))
         return run.outcome is not None
 
-    def _gather(self, run: Run, handler: Handler[...], timeout: float | None) -> None:
+    def _fill_batch(self, run: Run, handler: Handler[...], timeout: float | None) -> None:
         """Add waiting jobs with the same kind, timeout and batch key to the batch that *run* begins."""
-        run.together = together = [run]
-        kept: list[Run] = []
-        most = 1 if run.job.suspect else handler.batch or 1
-        while self.jobs.backlog and len(together) < most and "starved" not in self.jobs.pauses:
-            one = self.jobs.backlog.popleft()
-            if not one.fits_batch_of(run, handler):
-                kept.append(one)
+        run.together = batch = [run]
+        skipped: list[Run] = []
+        max_batch = 1 if run.job.suspect else handler.batch or 1
+        while self.jobs.backlog and len(batch) < max_batch and "starved" not in self.jobs.pauses:
+            member = self.jobs.backlog.popleft()
+            if not member.fits_batch_of(run, handler):
+                skipped.append(member)
                 continue
             try:
-                if self._needs.known and self._is_prevented(one, handler):
+                if self._needs.known and self._is_prevented(member, handler):
                     continue
-                one.started, one.together = time.monotonic(), together
-                self.calls.begin(one, handler, timeout, run)
+                member.started, member.together = time.monotonic(), batch
+                self.calls.begin(member, handler, timeout, run)
             except Exception as error:
-                self.calls.leave_slot(one)
-                one.together = None
-                self._not_started(one, error)
+                self.calls.leave_slot(member)
+                member.together = None
+                self._not_started(member, error)
             else:
-                together.append(one)
+                batch.append(member)
                 if self._limits is not None:
                     self._limits.started(handler)
-        self.jobs.backlog.extendleft(reversed(kept))
+        self.jobs.backlog.extendleft(reversed(skipped))
 
     def _not_started(self, run: Run, error: Exception) -> None:
         """Set the outcome of a run that *error* prevented from starting."""
@@ -438,9 +441,9 @@ class Executor:
 
     def _undo_start(self, run: Run) -> list[Run]:
         self.pacer.interpreter.recent.pop(run.key, None)
-        for member in (together := run.together or [run]):
+        for member in (batch := run.together or [run]):
             self.calls.leave_slot(member)
-        return together
+        return batch
 
     def _starved(self, run: Run, error: BaseException) -> None:
         """Release *run* and the backlog without a charge for lack of threads or memory, and briefly pause starts.
@@ -454,7 +457,7 @@ class Executor:
             self.jobs.pauses.add("starved")
         self.release([*self._undo_start(run), *self.jobs.take_waiting()], "starved")
         metrics().errors.labels("start").inc()
-        self._repeats.tell(
+        self._log_throttle.emit(
             log.error,
             "job.not_started",
             reason=repr(error),
@@ -544,23 +547,25 @@ class Executor:
     def _release_stuck(self) -> None:
         """Release jobs that would wait too long for a slot, because other workers may have free ones."""
         backlog, meter = self.jobs.backlog, self.pacer.meter
-        keeps = self._capacity.keeps(len(backlog))
+        keep_count = self._capacity.keeps(len(backlog))
         has_stopped = self.pacer.is_on and not self._keeps_order and self._capacity.stream_has_stopped()
         if has_stopped and not meter.is_wanted_by([*self.running.values()]):  # or else the machine may only be busy
             self._capacity.expect_long_jobs()
             self._board.note_no_slot()  # the parent may not have seen these jobs wait
-            keeps = 0
+            keep_count = 0
         kinds = [run.job.kind for run in backlog] if self.batch_kinds else []
-        if self.batch_kinds.intersection(kinds[:keeps], kinds[keeps:]):  # the rest would start as a partial batch
-            keeps = 0
-        self.release([backlog.pop() for _ in range(len(backlog) - keeps)], "stuck")
+        if self.batch_kinds.intersection(
+            kinds[:keep_count], kinds[keep_count:]
+        ):  # the rest would start as a partial batch
+            keep_count = 0
+        self.release([backlog.pop() for _ in range(len(backlog) - keep_count)], "stuck")
 
     def release_queue(self, queue: str) -> None:
         """Release the waiting jobs of *queue*, which was paused."""
         self.release(self._withdraw(lambda run: run.job.queue == queue), "paused")
 
-    def _withdraw(self, which: Callable[[Run], bool]) -> list[Run]:
-        return [*self.jobs.hand_overs.withdraw(which), *self.jobs.take_waiting(which)]
+    def _withdraw(self, predicate: Callable[[Run], bool]) -> list[Run]:
+        return [*self.jobs.hand_overs.withdraw(predicate), *self.jobs.take_waiting(predicate)]
 
     def cancel(self, job_id: int, token: int) -> Run | None:
         """Ask a run to stop, or release it if it has not started.

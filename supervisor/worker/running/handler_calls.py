@@ -20,7 +20,7 @@ from supervisor.patches.stacks import MarkedCopies
 from supervisor.runtime.clock import to_ns
 from supervisor.runtime.log import enabled, get_logger
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.frameworks import IDLE_S, give_back_connections, release_pooled_connections
+from supervisor.worker.frameworks import IDLE_S, release_connections, release_pooled_connections
 from supervisor.worker.hooks import HandlerThread, in_thread
 from supervisor.worker.isolation.freezes import FreezeWatch
 from supervisor.worker.leftovers import context
@@ -79,7 +79,7 @@ class HandlerCalls:
         self.directory = Directory()
         self.invoker = Invoker(board, shared)
         self.ends = CallEnds(board, self.invoker, jobs.running, finish=finish, starved=starved)
-        self.threads = Threads(self._loop, give_back_connections, IDLE_S)
+        self.threads = Threads(self._loop, release_connections, IDLE_S)
         self._main_thread = main_thread or self.threads
         self.threads.after_ends = self._main_thread.after_ends = finish
         self._free_marks = list(reversed(range(board.entries)))

@@ -166,7 +166,7 @@ class Invoker:
         value = run.call(handler, arguments)
         if value is None:  # the usual case, which needs none of the slow checks below
             return None
-        check_begun(handler, value)
+        reject_generator(handler, value)
         return self._await_on_loop(run, value) if inspect.isawaitable(value) else value
 
     def _await_on_loop(self, run: Run, value: Awaitable[Any]) -> Any:
@@ -263,7 +263,7 @@ async def _lost_program(run: Run, error: BaseException, thread: HandlerThread | 
     return run.lost_program(error)
 
 
-def check_begun(handler: Handler[...], value: object) -> None:
+def reject_generator(handler: Handler[...], value: object) -> None:
     """Raise TypeError if *value* is the handler's own generator, which means that none of its code has run."""
     if inspect.isgenerator(value) or inspect.isasyncgen(value):
         code = value.gi_code if inspect.isgenerator(value) else value.ag_code

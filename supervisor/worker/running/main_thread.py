@@ -16,7 +16,7 @@ from typing import Any, NoReturn
 
 from supervisor.model.handler import Handler
 from supervisor.settings import Settings
-from supervisor.worker.frameworks import IDLE_S, give_back_connections
+from supervisor.worker.frameworks import IDLE_S, release_connections
 from supervisor.worker.leftovers import subprocesses
 from supervisor.worker.running.threads import Threads
 
@@ -30,7 +30,7 @@ class MainThread(Threads):
     """Executes calls from the event loop in the main thread."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        super().__init__(loop, give_back_connections, IDLE_S)
+        super().__init__(loop, release_connections, IDLE_S)
         self.on_sigterm: Callable[[], None] = lambda: None
         """Called on the loop."""
 
@@ -40,14 +40,14 @@ class MainThread(Threads):
     def serve(self, run_loop: Callable[[], None], leave: Callable[[], NoReturn]) -> NoReturn:
         """Serve calls while another thread runs *run_loop*. Then call *leave*, in the main thread if it is free."""
 
-        def beside() -> None:
+        def loop_thread() -> None:
             run_loop()
             if self.busy:
                 leave()
             self.submit(lambda _: None, leave)
 
-        self._heed_sigterm()
-        threading.Thread(target=beside, name="loop", daemon=True).start()
+        self._install_sigterm_handler()
+        threading.Thread(target=loop_thread, name="loop", daemon=True).start()
         while True:
             try:
                 self._serve()
@@ -63,14 +63,14 @@ class MainThread(Threads):
     async def result_of(self, call: Callable[[], Any]) -> Any:
         """Run the hook *call*, and restore the handler of SIGTERM, which it may have replaced."""
 
-        def there() -> Any:
+        def call_in_main_thread() -> Any:
             value = call()
-            self._heed_sigterm()
+            self._install_sigterm_handler()
             return value
 
-        return await super().result_of(there)
+        return await super().result_of(call_in_main_thread)
 
-    def _heed_sigterm(self) -> None:
+    def _install_sigterm_handler(self) -> None:
         signal.signal(signal.SIGTERM, lambda *_: self._loop.call_soon_threadsafe(lambda: self.on_sigterm()))  # noqa: PLW0108
         subprocesses.note_sigterm()
         signal.siginterrupt(signal.SIGTERM, True)  # only this thread can notify the loop, so it must wake up

@@ -42,14 +42,14 @@ class StartRecorder:
 
     async def record(self, finished: Ack | None, keep: int) -> list[Run]:
         """Record the pending starts, acknowledge a *finished* job, and return the runs. Raises what Link.call does."""
-        runs, began = self.pending, time.monotonic()
+        runs, sent_at = self.pending, time.monotonic()
         keys = [run.key for run in runs]
         recorded = await self._link.call(
             lambda conn: sessions_sql.record_starts(
                 conn, self._schema, session=self._session.id, runs=keys, finished=finished, keep=keep
             )
         )
-        self.pending, took_s = [], time.monotonic() - began
+        self.pending, took_s = [], time.monotonic() - sent_at
         for run in runs:
             run.start_recorded, run.recording_s = run.key in recorded, took_s
         return runs

@@ -22,7 +22,7 @@ class WorkerJobs:
 
     concurrency: int
     hand_overs: HandOvers
-    one_by_one: bool = False
+    main_thread_mode: bool = False
     """Whether the last job needed the main thread."""
     in_main_thread: RunKey | None = None
     backlog: deque[Run] = field(default_factory=deque)
@@ -35,12 +35,16 @@ class WorkerJobs:
     @property
     def slots(self) -> int:
         """The slots for which the worker claims."""
-        return 1 if self.one_by_one and self.concurrency else self.concurrency
+        return 1 if self.main_thread_mode and self.concurrency else self.concurrency
 
     @property
     def slots_used(self) -> int:
         """How many of `slots` are taken."""
-        return int(self.in_main_thread is not None or self.calls >= self.concurrency) if self.one_by_one else self.calls
+        return (
+            int(self.in_main_thread is not None or self.calls >= self.concurrency)
+            if self.main_thread_mode
+            else self.calls
+        )
 
     def all(self) -> list[Run]:
         """All runs whose handlers have not returned, started or not."""

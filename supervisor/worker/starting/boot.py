@@ -30,7 +30,7 @@ from supervisor.runtime.log import get_logger
 from supervisor.runtime.platform.this_process import handles, has_children, resident_bytes
 from supervisor.wire import program_marks
 from supervisor.wire.channel import send_blocking
-from supervisor.wire.lifeline import hold_on
+from supervisor.wire.lifeline import hold_lock
 from supervisor.wire.messages import (
     BootFailed,
 )
@@ -65,9 +65,9 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, sta
         if faulthandler.is_enabled() or not handles(signal.SIGSEGV):  # some runtimes use it in their normal work
             faulthandler.enable(board.fault_fd())
         board.set_header(pid=os.getpid(), rss=resident_bytes(), state=WorkerState.STARTING)
-        forks.keep_from_forks([sock.fileno(), stack_socket.fileno(), *hold_on(settings.run_dir, config.parent)])
+        forks.keep_from_forks([sock.fileno(), stack_socket.fileno(), *hold_lock(settings.run_dir, config.parent)])
         forks.prepare(board)
-        program_marks.share_through(config.metrics_dir)
+        program_marks.set_directory(config.metrics_dir)
         if marks := program_marks.of_worker(config.parent, config.identity):  # only the first 1024 workers have marks
             subprocesses.follow(marks)
         preload = sys.modules.get("supervisor.worker.starting.preload")

@@ -146,7 +146,7 @@ def _import_and_check() -> None:
     started_at = time.monotonic()
     rss_before = resident_bytes()
     sharing = Sharing(before)
-    with seeds.noting_unseeded(), exit_functions.noting_registered():
+    with seeds.recording_unseeded_generators(), exit_functions.recording_exit_functions():
         _import_here(sharing.imported)
         if failure is None and this_worker.integration is not None and sharing.decide_early():
             _prepare_integration()

@@ -35,7 +35,7 @@ class StartHooks:
 
     def __init__(self, running: RunningHooks, install_sigterm_handler: Callable[[], None] | None) -> None:
         self._running = running
-        self._heed_sigterm = install_sigterm_handler
+        self._install_sigterm_handler = install_sigterm_handler
         self._timeout: asyncio.Timeout | None = None
         self._is_draining = False
 
@@ -58,7 +58,7 @@ class StartHooks:
                     await self._running.start(
                         declared_hooks,
                         on_begin=announce,
-                        call=self._call_sync if self._heed_sigterm else None,
+                        call=self._call_sync if self._install_sigterm_handler else None,
                     )
                     if handler_hooks is not None:
                         with suppress(Exception):  # it is logged, and the job asks for the value again
@@ -93,9 +93,9 @@ class StartHooks:
         def interrupt(*_: object) -> None:
             raise _HookInterrupted
 
-        assert self._heed_sigterm is not None
+        assert self._install_sigterm_handler is not None
         signal.signal(signal.SIGTERM, interrupt)
         try:
             return call()
         finally:
-            self._heed_sigterm()
+            self._install_sigterm_handler()

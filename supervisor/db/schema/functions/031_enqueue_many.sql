@@ -210,8 +210,8 @@ declare
     v_has           record;                  -- how many jobs there are, and which features they use
     v_after         bigint[];                -- the ids of all prerequisites
     v_ids           bigint[];                -- an id for each job
-    v_answers       bigint[];                -- the same, with the holder's id where a job's unique_key was taken
-    v_singly        boolean;                 -- the jobs with a unique_key are added one by one
+    v_result_ids       bigint[];                -- the same, with the holder's id where a job's unique_key was taken
+    v_one_by_one        boolean;                 -- the jobs with a unique_key are added one by one
     v_places        timestamptz[];           -- by fair_key; -infinity: the job has none yet
     v_queues        text[];                  -- the queues to wake at the end, with their priorities and times
     v_priorities    smallint[];
@@ -327,7 +327,7 @@ begin
     elsif cardinality(v_ids) is distinct from v_has.jobs then
         raise exception 'ids must have one id for each job' using errcode = '22023';
     end if;
-    v_answers := v_ids;
+    v_result_ids := v_ids;
     if v_has.keyed < v_has.jobs then
         {seam.before_insert_many()}
         insert into {schema}.job (id, run_at, gated, {new_columns}, {kept_names})
@@ -341,11 +341,11 @@ begin
                      where n.unique_key is null and not n.gated group by 1, 2) l;
         end if;
     end if;
-    v_singly := v_has.keyed > 0;
+    v_one_by_one := v_has.keyed > 0;
     if v_has.keyed >= c_min_set_size and v_has.keys_in_rows and current_setting('transaction_isolation') = 'read committed' then
         v_added := {schema}.add_all_keyed(enqueue_many.jobs, v_each, v_now, v_ids, v_has.keyed::integer);
-        v_singly := v_added.ids is null;
-        v_answers := coalesce(v_added.ids, v_ids);
+        v_one_by_one := v_added.ids is null;
+        v_result_ids := coalesce(v_added.ids, v_ids);
         v_queues := v_queues || v_added.queues;
         v_priorities := v_priorities || v_added.priorities;
         v_run_ats := v_run_ats || v_added.ats;
@@ -353,14 +353,14 @@ begin
 
     {seam.inserted_many()}
 
-    if v_singly then
+    if v_one_by_one then
         for r in
             select n.* from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
              where n.unique_key is not null
              order by n.unique_key collate "C", n.ord
         loop
             v_added := {schema}.add_job(v_ids[r.ord], r);
-            v_answers[r.ord] := v_added.id;
+            v_result_ids[r.ord] := v_added.id;
             if v_added.claimable then
                 v_queues := v_queues || r.queue;
                 v_priorities := v_priorities || r.priority::smallint;
@@ -374,6 +374,6 @@ begin
        from unnest(v_queues, v_priorities, v_run_ats) as b (queue, priority, at)
       where b.at is not null
       group by b.queue;
-    return query select a.ord, a.id, a.id = v_ids[a.ord] from (select generate_subscripts(v_answers, 1), unnest(v_answers)) as a (ord, id);
+    return query select a.ord, a.id, a.id = v_ids[a.ord] from (select generate_subscripts(v_result_ids, 1), unnest(v_result_ids)) as a (ord, id);
 end
 $fn$;

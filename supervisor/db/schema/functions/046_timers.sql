@@ -56,7 +56,7 @@ declare
     v_aside       text[] := '{}';  -- the timers that are set aside
     v_gates       smallint[];
     v_timer_keys  text[];  -- parallel to v_gates
-    v_in          bigint[] := '{}';  -- the admitted jobs
+    v_admitted          bigint[] := '{}';  -- the admitted jobs
 begin
     if current_setting('transaction_isolation') <> 'read committed' then
         raise exception 'admitting jobs needs READ COMMITTED, not %', current_setting('transaction_isolation') using errcode = 'QS002';
@@ -91,7 +91,7 @@ begin
         select array_agg(g.gate), array_agg(g.key) into v_gates, v_timer_keys from consumed g where not g.aside;
     end if;
     {seam.timer_due()}
-    let_in := cardinality(v_in);
+    let_in := cardinality(v_admitted);
     -- Timers that this call added are later than v_now. Timers that it left because of p_most may be earlier.
     select extract(epoch from n.at - clock_timestamp()) into next_s from {schema}.gate_note n
      where n.at >= case when looked < p_most then v_now else p_from end

@@ -141,13 +141,13 @@ declare
     -- set by the seams; all are null unless the acknowledged jobs had keys, or a queue has settings
     v_admitted    bigint[];            -- jobs that the acknowledgements have unblocked
     v_rows        tid[];               -- those of them that the claim takes while they are parked,
-    v_of          integer[];           -- and their lanes
-    v_set         text[];              -- the queues in this call that have settings
+    v_row_lanes          integer[];           -- and their lanes
+    v_configured         text[];              -- the queues in this call that have settings
     v_queue       text;                -- the queue of the present lanes, if it has a limit
     v_ids         bigint[];            -- claimed jobs: of v_queue, or any if jobs were unblocked
     v_tokens      bigint[];
-    v_again       timestamptz;         -- when a rate limit allows more starts
-    v_capped      text[];              -- these four are returned as "limited", "unread", "blocked" and "left"
+    v_next_start       timestamptz;         -- when a rate limit allows more starts
+    v_limited_queues      text[];              -- these four are returned as "limited", "unread", "blocked" and "left"
     v_unread      integer[];
     v_blocked     boolean;
     v_left        boolean;
@@ -259,7 +259,7 @@ begin
                      union all
                     -- A parked job advances the mark only to the look-back time, as in an empty lane.
                     select a.lane, greatest(p_mark_at[a.lane], nullif(v_floor, v_now), 'epoch'), p_mark_id[a.lane], a.tid
-                      from (select unnest(v_of), unnest(v_rows)) as a (lane, tid)) x
+                      from (select unnest(v_row_lanes), unnest(v_rows)) as a (lane, tid)) x
                      limit v_room)
                 update {schema}.job j
                    set lease = p_session, claims = j.claims + 1, attempts = j.attempts + 1, started_at = v_now,
@@ -296,7 +296,7 @@ begin
                 id := {schema}.store_cursor(p_queues[lane], id);  -- an assignment costs less than a statement
             end if;
         end if;
-        exit when v_set is null;  -- without settings, one statement has read all lanes
+        exit when v_configured is null;  -- without settings, one statement has read all lanes
         {seam.claimed_limited()}
         v_first := v_last + 1;
         exit when v_first > cardinality(v_queues);
@@ -323,10 +323,10 @@ begin
         'lost', v_lost,
         'bytes', v_bytes,
         'short', v_claimed < p_limit,
-        'next', case when isfinite(least(v_next_due, v_again)) then extract(epoch from least(v_next_due, v_again) - clock_timestamp()) end,
+        'next', case when isfinite(least(v_next_due, v_next_start)) then extract(epoch from least(v_next_due, v_next_start) - clock_timestamp()) end,
         'now', extract(epoch from v_now),
         'unread', coalesce(v_unread, '{}'),
-        'limited', v_capped,
+        'limited', v_limited_queues,
         'blocked', coalesce(v_blocked, false),
         'left', coalesce(v_left, false),
         'marks', json_build_object('lanes', coalesce(v_mark_lanes, '{}'), 'at', coalesce(v_mark_ats, '{}'), 'ids', coalesce(v_mark_ids, '{}')))::text;

@@ -395,7 +395,7 @@ perform {schema}.recall_needs();
 -- timer_due(): timers were taken, and each feature handles its own.
 --
 -- Uses     the variables of pass_notes. v_gates and v_timer_keys have the type and the key of each timer. Features add
---          the jobs that they unblock to v_in.
+--          the jobs that they unblock to v_admitted.
 if v_gates && array[{gates}]::smallint[] then
     {keys.check_gates()}
 end if;
@@ -403,7 +403,7 @@ end if;
 {needs.timers_due()}
 {keys.place_due_jobs()}
 {deadlines.timers_due()}
-perform {schema}.announce_admitted(v_in);
+perform {schema}.announce_admitted(v_admitted);
 
 
 -- dependency_states(): what supervisors pass on to their workers after each check of the timers.

@@ -24,8 +24,8 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from supervisor.adapters.django import address
 from supervisor.cli import env_files
 from supervisor.cli.app import main, run
-from supervisor.cli.common import before_leaving
-from supervisor.cli.error_report import report, say
+from supervisor.cli.common import before_exit
+from supervisor.cli.error_report import print_notice, report
 from supervisor.django import launcher
 from supervisor.django.aliases import SHARING_REMEDY, find_sharing_problem, queues
 from supervisor.django.checks import check_address
@@ -83,7 +83,7 @@ class Command(BaseCommand):
                     self.stderr.write(str(problem))
         choose_all_databases(cli_args)
         prepare()
-        before_leaving.add(SERVER.stop)  # if settings.py has started it
+        before_exit.add(SERVER.stop)  # if settings.py has started it
         main(cli_args, f"{os.path.basename(argv[0])} {argv[1]}")
 
     def add_arguments(self, parser: argparse.ArgumentParser) -> None:
@@ -170,7 +170,9 @@ def choose_all_databases(cli_args: list[str]) -> None:
         or f"{_LISTEN_VARIABLE}_FILE" in os.environ
     ):
         if not any(f"SUPERVISOR_DATABASES{suffix}" in os.environ for suffix in ("", "_FILE")):
-            say(f"this command skips the queues in {', '.join(other_aliases)}: choose one with --database ALIAS")
+            print_notice(
+                f"this command skips the queues in {', '.join(other_aliases)}: choose one with --database ALIAS"
+            )
         return
     os.environ["SUPERVISOR_DATABASES"] = json.dumps(
         {database_name(alias): address(connections[alias]) for alias in aliases}

@@ -8,7 +8,7 @@ if v_has.limits then
     perform {schema}.limit_finish(v_ids);  -- ids without a row are skipped
     perform {schema}.limit_start(array_agg(v_ids[n.ord]), array_agg(n.start_within))
        from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
-      where n.start_within is not null and (n.unique_key is null or not v_singly and v_answers[n.ord] = v_ids[n.ord])
+      where n.start_within is not null and (n.unique_key is null or not v_one_by_one and v_result_ids[n.ord] = v_ids[n.ord])
      having count(*) > 0;
 end if;
 

@@ -46,14 +46,14 @@ if v_has.gates then
                          order by n.ord)
           into v_gates
           from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
-         where n.gated and (n.unique_key is null or not v_singly and v_answers[n.ord] = v_ids[n.ord]);
+         where n.gated and (n.unique_key is null or not v_one_by_one and v_result_ids[n.ord] = v_ids[n.ord]);
         if v_gates is not null then
             select coalesce(array_agg(l.child), '{}'), coalesce(array_agg(l.parent), '{}'), coalesce(array_agg(l.failed), '{}')
               into v_children, v_parents, v_failed
               from (select distinct v_ids[n.ord] as child, a.id as parent, coalesce(n.after_failed, 'hold') as failed
                       from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
                      cross join lateral unnest(n.after) as a (id)
-                     where v_after is not null and (n.unique_key is null or not v_singly and v_answers[n.ord] = v_ids[n.ord])) l;
+                     where v_after is not null and (n.unique_key is null or not v_one_by_one and v_result_ids[n.ord] = v_ids[n.ord])) l;
             perform {schema}.add_gated_many(v_gates, v_children, v_parents, v_failed);
         end if;
     end;
@@ -68,29 +68,29 @@ if v_places is not null then
 end if;
 if v_has.turns and (v_places is null or '-infinity' = any (v_places)) then
     -- add_job placed its due jobs in unique key order, so place them again by id. Later jobs already have timers.
-    perform {schema}.take_turns(array_agg(v_answers[n.ord]))
+    perform {schema}.take_turns(array_agg(v_result_ids[n.ord]))
        from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
       where n.fair_key is not null and not n.gated and coalesce(v_places[n.ord], '-infinity') = '-infinity'
-        and (v_answers[n.ord] = v_ids[n.ord] or n.on_conflict = 'replace' and not n.headers ? {due_by_header})
-        and (n.unique_key is null or not v_singly or n.run_at <= v_now)
+        and (v_result_ids[n.ord] = v_ids[n.ord] or n.on_conflict = 'replace' and not n.headers ? {due_by_header})
+        and (n.unique_key is null or not v_one_by_one or n.run_at <= v_now)
      having count(*) > 0;
 end if;
 
 
 -- offer_admitted(): let the claim take the admitted jobs while they are parked, or else unpark them.
 --
--- Uses     the variables of work. Sets v_rows, v_of and v_last, or reads the clock again.
+-- Uses     the variables of work. Sets v_rows, v_row_lanes and v_last, or reads the clock again.
 if v_admitted <> '{}' then
-    if v_set is null then
+    if v_configured is null then
         v_parked := {schema}.claimable_parked(v_admitted, p_queues, p_priorities, p_mark_at, p_mark_id, p_foreign, v_floor, v_now);
         v_rows := v_parked.tids;
-        v_of := v_parked.lanes;
+        v_row_lanes := v_parked.lanes;
     end if;
     if v_rows is null then
         perform {schema}.unpark(v_admitted, null);
         v_now := clock_timestamp();
     else
-        v_last := v_of[1];
+        v_last := v_row_lanes[1];
     end if;
 end if;
 
@@ -147,20 +147,20 @@ begin
         end if;
         continue when v_locked_keys = '{}';
         case v_gate
-            when {order_gate} then v_in := v_in || {schema}.pass_order(v_locked_keys, v_locked_keys);
-            when {concurrency_gate} then v_in := v_in || {schema}.pass_concurrency(v_locked_keys);
-            when {rate_gate} then v_in := v_in || {schema}.pass_rate(v_locked_keys);
+            when {order_gate} then v_admitted := v_admitted || {schema}.pass_order(v_locked_keys, v_locked_keys);
+            when {concurrency_gate} then v_admitted := v_admitted || {schema}.pass_concurrency(v_locked_keys);
+            when {rate_gate} then v_admitted := v_admitted || {schema}.pass_rate(v_locked_keys);
             when {parents_gate} then
                 foreach v_key in array v_locked_keys loop
-                    v_in := v_in || {schema}.pass_child(v_key::bigint, (
+                    v_admitted := v_admitted || {schema}.pass_child(v_key::bigint, (
                         select case when bool_and(n.key like '%:%') then array_agg(nullif(split_part(n.key, ':', 2), '')::bigint) end
                           from unnest(v_gates, v_timer_keys) as n (gate, key)
                          where n.gate = {parents_gate} and split_part(n.key, ':', 1) = v_key));
                 end loop;
         end case;
     end loop;
-    if v_in <> '{}' then
-        perform {schema}.unpark(v_in, null);
+    if v_admitted <> '{}' then
+        perform {schema}.unpark(v_admitted, null);
     end if;
 end;
 

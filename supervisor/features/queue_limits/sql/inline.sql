@@ -23,18 +23,18 @@ v_next_start_at     timestamptz;  -- when the rate of v_queue allows more starts
 
 -- read_settings(): find the queues of this claim that are paused or limited.
 --
--- Uses     the variables of work. Leaves v_set null if there are none. Removes paused queues from v_queues.
+-- Uses     the variables of work. Leaves v_configured null if there are none. Removes paused queues from v_queues.
 select array_agg(q.name), array_agg(q.name) filter (where q.paused_at is null),
        array_agg(q.name) filter (where q.rate_limit is not null),
        array_agg(q.name) filter (where q.max_per_worker is not null),
        array_agg(q.name) filter (where q.max_running is not null or q.rate_limit is not null)
-  into v_set, v_capped, v_rate_queues, v_per_worker_queues, v_serial_queues
+  into v_configured, v_limited_queues, v_rate_queues, v_per_worker_queues, v_serial_queues
   from {schema}.queue q
  where q.name = any (p_queues)
    and (q.paused_at is not null or num_nonnulls(q.max_running, q.rate_limit, q.max_per_worker) > 0);
-if v_set is not null then
-    select array_agg(case when l.queue <> all (v_set) or l.queue = any (v_capped) then l.queue end order by l.ord),
-           array_agg(case when l.queue = any (v_capped) then l.queue end order by l.ord)
+if v_configured is not null then
+    select array_agg(case when l.queue <> all (v_configured) or l.queue = any (v_limited_queues) then l.queue end order by l.ord),
+           array_agg(case when l.queue = any (v_limited_queues) then l.queue end order by l.ord)
       into v_queues, v_limited
       from unnest(p_queues) with ordinality as l (queue, ord);
     v_unread := array(select i from generate_subscripts(v_queues, 1) i where v_queues[i] is null);
@@ -49,7 +49,7 @@ end if;
 -- The lanes are the next run of consecutive lanes that belong to one limited queue, or to queues without limits.
 -- Uses     the variables of work. Sets v_queue and v_last, and lowers v_room.
 -- Locks    the queue's row, if it has a due job and max_running or a rate limit (lock_permits).
-if v_set is not null then
+if v_configured is not null then
     v_queue := v_limited[v_first];
     v_last := v_first;
     while v_last < cardinality(v_queues) and v_limited[v_last + 1] is not distinct from v_queue loop
@@ -80,7 +80,7 @@ if v_queue is not null then
     elsif v_can_start <= 0 then
         v_left := v_left or coalesce({schema}.free_places(v_queue), 1) > 0;
         if v_queue = any (v_rate_queues) then
-            v_again := least(v_again, {schema}.starts_again(v_queue, v_now));
+            v_next_start := least(v_next_start, {schema}.starts_again(v_queue, v_now));
         end if;
         v_room := 0;
         v_unread := v_unread || array(select generate_series(v_first, v_last));
@@ -111,7 +111,7 @@ end if;
 
 -- record_claim(): store the permits and starts that the claimed jobs use, and why jobs were left.
 --
--- Uses     the variables of work. Reads v_ids and v_tokens. Sets v_again, v_unread, v_blocked and v_left.
+-- Uses     the variables of work. Reads v_ids and v_tokens. Sets v_next_start, v_unread, v_blocked and v_left.
 if v_queue is not null and v_free_permits is not null then
     if v_ids <> '{}' then
         if v_permit_turn is not null then
@@ -127,7 +127,7 @@ if v_queue is not null and v_free_permits is not null then
             if v_free_starts is distinct from 0 then
                 v_next_start_at := case when v_free_starts is not null then {schema}.starts_again(v_queue, v_now) end;
             end if;
-            v_again := least(v_again, v_next_start_at);
+            v_next_start := least(v_next_start, v_next_start_at);
             v_blocked := v_blocked or v_next_start_at is null;
         elsif cardinality(v_ids) >= least(v_can_start, v_worker_room) then
             v_left := true;

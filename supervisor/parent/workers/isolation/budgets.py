@@ -18,7 +18,7 @@ from supervisor.parent.workers.isolation.extra_policy import (
     Loading,
     PoolProcess,
     RunNeed,
-    most_quarantine_workers,
+    max_quarantine_workers,
 )
 from supervisor.parent.workers.isolation.extra_processes import SMALL_BOARD, Extra, ExtraProcesses, pool_of
 from supervisor.parent.workers.isolation.extra_room import ExtraRoom
@@ -72,7 +72,7 @@ class Budgets:
         pool, room = pool_of(role, needs), self._room
         limits = {
             Role.ISOLATED: needs.max_processes,
-            Role.QUARANTINE: most_quarantine_workers(self._settings.processes),
+            Role.QUARANTINE: max_quarantine_workers(self._settings.processes),
         }
         need = RunNeed(
             pool,

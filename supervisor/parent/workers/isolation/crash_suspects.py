@@ -144,7 +144,7 @@ class SuspectTurns:
             return
         worker = min(candidates, key=lambda worker: worker.load + extras.loans.lent_by(worker.number))
         if in_regular_worker and slots > 1:
-            self._log_throttle.tell(
+            self._log_throttle.emit(
                 log.warning,
                 "suspects.no_room",
                 slot=worker.number,
@@ -152,7 +152,7 @@ class SuspectTurns:
                 did="letting this worker finish its jobs, and running them there one at a time",
             )
         self._pending_requests[worker] = Isolate(in_regular_worker), now
-        worker.tell(Isolate(in_regular_worker))
+        worker.send(Isolate(in_regular_worker))
 
     def _handle_answer(self, worker: WorkerProcess, answer: Isolated) -> None:
         request, sent_at = self._pending_requests.pop(worker, (Isolate(True), 0.0))

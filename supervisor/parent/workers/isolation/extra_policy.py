@@ -124,7 +124,7 @@ class PoolProcess(NamedTuple):
     """
 
     pool: str
-    use: Activity
+    activity: Activity
     for_s: float = 0.0
     role: Role = Role.ISOLATED
     is_warm: bool = False
@@ -200,7 +200,7 @@ class Budget:
         if obstacle is None and own_index is not None:
             self.free_bytes -= need.run_bytes
             self.promised |= {own_index}
-            if self.processes[own_index].use is Activity.IDLE:
+            if self.processes[own_index].activity is Activity.IDLE:
                 return Decision.RUN, own_index
             is_slow = self.processes[own_index].loading in _SLOW_LOADING
             return Decision.AWAIT_HOOK if is_slow else Decision.AWAIT_PROCESS, own_index
@@ -237,11 +237,11 @@ class Budget:
         """
         trial = replace(self)
         pool = [self.processes[index] for index in self._pool(need)]
-        is_starting = any(process.use is Activity.STARTING for process in pool)
+        is_starting = any(process.activity is Activity.STARTING for process in pool)
         if need.role is Role.QUARANTINE:
             calls = sum(process.room_for(need) for process in pool)
             decision = trial.assign(need)[0]
-            is_paced = any(process.entries > 0 and process.use is not Activity.STARTING for process in pool)
+            is_paced = any(process.entries > 0 and process.activity is not Activity.STARTING for process in pool)
             coming = slots if is_paced or is_starting or decision in _PROCESS_COMES_SOON else 0
         else:
             calls, is_paced = 0, False
@@ -254,7 +254,7 @@ class Budget:
             return KindRoom(1, max(0, coming - 1), decision, is_paced)
         return KindRoom(calls, coming, decision, is_paced)
 
-    def giving_way(self, role: Role) -> int | None:
+    def eviction_candidate(self, role: Role) -> int | None:
         """The process with *role* to evict for an automatic purpose that has none. None if one is leaving anyway."""
         indexes = self._with_role(role)
         if any(self.processes[index].is_closed and self.processes[index].for_s < _LONG_CALL_S for index in indexes):
@@ -262,7 +262,7 @@ class Budget:
 
         def cost(index: int) -> tuple[bool, bool, bool, int]:
             process = self.processes[index]
-            is_busy = process.use is not Activity.IDLE
+            is_busy = process.activity is not Activity.IDLE
             return (
                 is_busy and process.for_s >= _LONG_CALL_S,
                 self._is_last_warm(process),
@@ -301,7 +301,9 @@ class Budget:
             if process.loading is not Loading.NOTHING and (process.loading is not Loading.SLOW_WAITING or index in pool)
         ]
         one_at_a_time = need.role is Role.QUARANTINE or not need.is_measured
-        awaits_previous_start = one_at_a_time and any(self.processes[index].use is Activity.STARTING for index in pool)
+        awaits_previous_start = one_at_a_time and any(
+            self.processes[index].activity is Activity.STARTING for index in pool
+        )
         if awaits_previous_start or len(loading) >= self.cores:
             return Decision.AWAIT_HOOK if any(state in _SLOW_LOADING for state in loading) else Decision.AWAIT_PROCESS
         return Decision.START if self.starts > 0 else Decision.AWAIT_PROCESS
@@ -323,12 +325,12 @@ class Budget:
         else:
             self.free_bytes -= need.run_bytes
         self.promised |= {victim} if own_index is None else {victim, own_index}
-        leaving = self.processes[victim]._replace(use=Activity.EXITING, is_closed=True)
+        leaving = self.processes[victim]._replace(activity=Activity.EXITING, is_closed=True)
         self.processes = (*self.processes[:victim], leaving, *self.processes[victim + 1 :])
         return Decision.AWAIT_EXIT if exiting else Decision.EVICT, victim
 
     def _victim(self, need: RunNeed, pool: list[int], others: list[int]) -> int | None:
-        is_served = any(self.processes[index].use is Activity.BUSY or index in self.promised for index in pool)
+        is_served = any(self.processes[index].activity is Activity.BUSY or index in self.promised for index in pool)
         idle = self._unpromised(others, Activity.IDLE)[::-1]
         for index in idle:
             process = self.processes[index]
@@ -350,8 +352,8 @@ class Budget:
         taken = {
             index
             for index in self._with_role(Role.ISOLATED)
-            if self.processes[index].use is Activity.BUSY
-            or (index in self.promised and self.processes[index].use is not Activity.EXITING)
+            if self.processes[index].activity is Activity.BUSY
+            or (index in self.promised and self.processes[index].activity is not Activity.EXITING)
         }
         runs = min(self.limit - len(taken), (need.max_processes or self.limit) - len(taken.intersection(pool)))
         if self.free_bytes < math.inf:
@@ -381,18 +383,20 @@ class Budget:
         return sum(
             (other.role, other.pool) == (process.role, process.pool)
             for other in self.processes
-            if not other.is_closed and (other is process or other.use is not Activity.STARTING)
+            if not other.is_closed and (other is process or other.activity is not Activity.STARTING)
         )
 
     def _is_last_warm(self, process: PoolProcess) -> bool:
         return process.is_warm and not process.is_closed and self._pool_size(process) == 1
 
-    def _unpromised(self, among: Iterable[int], use: Activity) -> list[int]:
-        indexes = [index for index in among if self.processes[index].use is use and index not in self.promised]
+    def _unpromised(self, among: Iterable[int], activity: Activity) -> list[int]:
+        indexes = [
+            index for index in among if self.processes[index].activity is activity and index not in self.promised
+        ]
         return sorted(indexes, key=lambda index: self.processes[index].for_s)
 
 
-def most_quarantine_workers(regular: int) -> int:
+def max_quarantine_workers(regular: int) -> int:
     """For one kind: enough to use every core, and at least two, so that a hung job need not interrupt the next."""
     return max(2, regular)
 

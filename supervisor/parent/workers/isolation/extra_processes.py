@@ -144,7 +144,7 @@ class ExtraProcesses:
         if extra.worker is not None and not extra.is_starting:
             if extra.role is Role.ISOLATED:
                 extra.worker.memory.begin_run(hand_over.needs.max_memory_mb)
-            extra.worker.tell(TakeOver(hand_over.call, hand_over.session))
+            extra.worker.send(TakeOver(hand_over.call, hand_over.session))
 
     def call_ended(self, extra: Extra, worker: WorkerProcess, key: CallKey) -> None:
         """Note the end of a call, and close *extra* unless it is fit for another."""
@@ -207,7 +207,7 @@ class ExtraProcesses:
                 self.last_start_s = extra.start_s
             self.hook_failures.started(extra.handler)
             for request in extra.unanswered.values():
-                worker.tell(TakeOver(request.hand_over.call, request.hand_over.session))
+                worker.send(TakeOver(request.hand_over.call, request.hand_over.session))
             if extra.closed:
                 self.close(extra)
             self.on_ready(extra, worker)

@@ -141,7 +141,7 @@ class ExtraWorkers:
         extras = self.processes.of(Role.ISOLATED)
         idle = [extra.handler for extra in extras if extra.reuses and extra.jobs and extra.is_open and not extra.calls]
         if kinds and 2 * len(idle) >= len(extras) > 0:
-            self._log_throttle.tell(
+            self._log_throttle.emit(
                 log.warning,
                 "isolated.processes_kept",
                 kinds=kinds[:20],
@@ -227,7 +227,7 @@ class ExtraWorkers:
         reason = self.shortage(is_first=True)
         if reason is None or (reason == LACKS_MEMORY and self._memory_will_be_freed()):
             return quarantined
-        self._log_throttle.tell(
+        self._log_throttle.emit(
             log.warning,
             "quarantine.no_room",
             kinds=quarantined[:20],
@@ -240,7 +240,7 @@ class ExtraWorkers:
         return self._fleet.starting > 0 or self._room.isolated_would_free_enough()
 
     def _send_back(self, request: Request) -> None:
-        request.origin.tell(HandedOver(request.hand_over.call.key, ()))
+        request.origin.send(HandedOver(request.hand_over.call.key, ()))
         self.loans.end(request.hand_over.call.key)
 
     # ---- what the fleet reports
@@ -267,7 +267,7 @@ class ExtraWorkers:
                 if message.suspect:
                     self._update()  # before the next suspect is asked for
             case TookOver() if extra is not None and message.call in extra.unanswered:
-                extra.unanswered.pop(message.call).origin.tell(HandedOver(message.call, message.jobs))
+                extra.unanswered.pop(message.call).origin.send(HandedOver(message.call, message.jobs))
                 return
             case CallEnded():
                 self.loans.end(message.call)

@@ -50,7 +50,7 @@ class Loans:
         ended, self._ended = self._ended, []
         for loan in ended:
             if (worker := self._fleet.regular(loan.number)) is not None:
-                worker.tell(CallEnded(loan.call.key))
+                worker.send(CallEnded(loan.call.key))
 
     @property
     def suspects(self) -> int:
@@ -68,7 +68,7 @@ class Loans:
     def _send_loans(self, worker: WorkerProcess) -> None:
         for loan in self._loans.values():
             if loan.number == worker.number:
-                worker.tell(Lent(loan.call))
+                worker.send(Lent(loan.call))
 
     def _on_worker_exit(self, worker: WorkerProcess) -> None:
         for key in [key for key, loan in self._loans.items() if loan.retiring is worker]:

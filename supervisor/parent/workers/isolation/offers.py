@@ -67,7 +67,7 @@ class Offers:
             )
             if offer != self._sent_offers.get(worker, Offer()):
                 self._sent_offers[worker] = offer
-                worker.tell(offer)
+                worker.send(offer)
 
     def _timed_out(self) -> None:
         self._timer = None

@@ -116,7 +116,7 @@ class CallPlacement:
         )
 
     def _evict_with_role(self, role: Role, purpose: str) -> bool:
-        if (index := self._budgets.current({}, automatic=False).giving_way(role)) is not None:
+        if (index := self._budgets.current({}, automatic=False).eviction_candidate(role)) is not None:
             self._evict(self._processes.all[index], purpose)
         self._yielding.update(self._processes.of(role) if role is Role.ISOLATED else ())
         return bool(self._processes.of(role))

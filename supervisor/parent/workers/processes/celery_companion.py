@@ -105,7 +105,7 @@ class CompanionProcess:
                 spawned = await self._spawner.spawn(config, self._entries)
             except SpawnFailed as error:
                 if not self._stopping:
-                    log_throttle.tell(log.error, "companion.spawn_failed", reason=str(error))
+                    log_throttle.emit(log.error, "companion.spawn_failed", reason=str(error))
                     self._set_beat_problem("its process cannot be started")
                 await asyncio.sleep(_RETRY_S)
                 continue

@@ -33,8 +33,8 @@ class WorkerSlots:
         log.info("slots.set", slots=new_count, before=self.count, asked=count)
         self.count = new_count
         for worker in self._fleet.ready():
-            worker.tell(Slots(new_count))
+            worker.send(Slots(new_count))
 
     def _send_slots(self, worker: WorkerProcess) -> None:
         if self.count != self._settings.concurrency:
-            worker.tell(Slots(self.count))
+            worker.send(Slots(self.count))

@@ -19,7 +19,7 @@ _EXIT_DESCRIPTIONS = {
 }
 
 
-def death_word(code: int | None) -> str:
+def crash_label(code: int | None) -> str:
     """Return the signal's name, "exit" with one of our own exit codes, or just "exit".
 
     This is the label of a metric, so it must have few values.
@@ -34,7 +34,7 @@ def death_word(code: int | None) -> str:
     return f"exit {code}" if code in _EXIT_DESCRIPTIONS else "exit"
 
 
-def say_death(
+def describe_exit(
     number: int, pid: int, code: int | None, *, oom: bool, preempted_oom: bool = False, orderly: bool = False
 ) -> str:
     """Return one line that says which worker ended, by which signal or exit code, and whether memory was the reason.

@@ -38,7 +38,7 @@ from supervisor.parent.workers.processes.fleet_events import FleetEvents
 from supervisor.parent.workers.processes.restart_backoff import RestartBudget
 from supervisor.parent.workers.processes.spawning import Spawner, SpawnFailed
 from supervisor.parent.workers.processes.worker_process import WorkerProcess
-from supervisor.parent.workers.processes.worker_states import Happened, ProcessState, Restart, restart
+from supervisor.parent.workers.processes.worker_states import ProcessEvent, ProcessState, Restart, restart
 from supervisor.parent.workers.recovery.crash_policy import Death, crashing_kind
 from supervisor.parent.workers.recovery.crash_recovery import CrashRecovery
 from supervisor.parent.workers.recovery.deaths import ExitAnalyzer, log_exit, routine_level
@@ -289,7 +289,7 @@ class Fleet(FleetEvents):
         self._predecessors[worker.number] = self._workers.pop(worker.number)
         self._extras.append(worker)
         worker.role = Role.RETIRED
-        worker.tell(Slots(0))
+        worker.send(Slots(0))
         log.info("worker.retired", slot=worker.number, pid=worker.pid, running=worker.load)
         metrics().restarts.labels(worker.caused or "recycle").inc()
         self._start_task(self._spawn(worker.number, 0.0))
@@ -309,7 +309,7 @@ class Fleet(FleetEvents):
     async def _spawn_failed(self, number: int, error: SpawnFailed) -> None:
         if not self.stopping:  # else the fleet has ended the fork server itself
             delay_s = max(_SPAWN_RETRY_S, self._failed_starts.note_failure())
-            self._log_throttle.tell(
+            self._log_throttle.emit(
                 log.error, "worker.spawn_failed", slot=number, reason=str(error), again_in_s=round(delay_s, 2)
             )
             reason = f"{error}; before that, {self._last_exit}" if self._last_exit else str(error)
@@ -340,7 +340,7 @@ class Fleet(FleetEvents):
                 worker.celery_tasks = frozenset(message.tasks)
                 self.on_companion_wanted()
             case Ready():
-                worker.apply_event(Happened.READY)
+                worker.apply_event(ProcessEvent.READY)
                 worker.session = message.session
                 worker.birth_rss = message.rss
                 worker.queues = message.queues

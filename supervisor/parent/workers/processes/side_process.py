@@ -42,7 +42,7 @@ class SideProcess:
     """One such process.
 
     Args:
-        what: Its name in the log.
+        name: Its name in the log.
         program: The module to run, and its arguments.
         stop_s: How long it may take to stop after SIGTERM.
         metrics_dir: Where it writes its metrics, if it has any.
@@ -53,12 +53,12 @@ class SideProcess:
         settings: Settings,
         database_url: str,
         *,
-        what: str = "dashboard",
+        name: str = "dashboard",
         program: tuple[str, ...] = ("pg_supervisor.dashboard",),
         stop_s: float = _STOP_S,
         metrics_dir: str | None = None,
     ) -> None:
-        self.what = what
+        self.name = name
         self._program = program
         self._stop_s = stop_s
         self._metrics_dir = metrics_dir
@@ -91,7 +91,7 @@ class SideProcess:
                 await process.wait()
         except TimeoutError:
             reason = f"it was still running {self._stop_s:g} s after SIGTERM"
-            log.warning(f"{self.what}.killed", pid=process.pid, reason=reason)
+            log.warning(f"{self.name}.killed", pid=process.pid, reason=reason)
             with contextlib.suppress(ProcessLookupError):
                 process.kill()
             await process.wait()
@@ -101,19 +101,19 @@ class SideProcess:
             try:
                 self._process = await self._spawn()
             except OSError as error:
-                log.error(f"{self.what}.spawn_failed", reason=str(error))
+                log.error(f"{self.name}.spawn_failed", reason=str(error))
                 await asyncio.sleep(_SPAWN_RETRY_S)
                 continue
             started_at = time.monotonic()
-            await self._started(self._process)
+            await self._wait_until_started(self._process)
             code = await self._process.wait()
             self._process = None
             if self._metrics_dir is not None:
-                clear_gauges(self._metrics_dir, self.what)
+                clear_gauges(self._metrics_dir, self.name)
             action = restart(code, None)
             if action is Restart.STOP_SERVICE:
                 log.error(
-                    f"{self.what}.given_up",
+                    f"{self.name}.given_up",
                     code=code,
                     reason="it cannot start with these settings; its own log line above says why",
                     did="not restarting it; the workers keep running",
@@ -121,14 +121,14 @@ class SideProcess:
                 return
             delay = self._budget.delay() if action is Restart.WITHIN_BUDGET else _SPAWN_RETRY_S
             log.warning(
-                f"{self.what}.exited",
+                f"{self.name}.exited",
                 code=code,
                 lived_s=round(time.monotonic() - started_at, 1),
                 restart_in_s=round(delay, 2),
             )
             await asyncio.sleep(delay)
 
-    async def _started(self, process: asyncio.subprocess.Process) -> None:
+    async def _wait_until_started(self, process: asyncio.subprocess.Process) -> None:
         """Wait until the process reports that it has started, or exits. Kill it on timeout."""
         assert process.stdout is not None
         try:
@@ -137,7 +137,7 @@ class SideProcess:
                     pass
         except TimeoutError:
             log.error(
-                f"{self.what}.overdue",
+                f"{self.name}.overdue",
                 pid=process.pid,
                 limit_s=START_S,
                 reason="it has not finished starting: the process is stopped, or is waiting for a file or an import",
@@ -162,7 +162,7 @@ class SideProcess:
         process.stdin.write(self._handover_bytes)
         with contextlib.suppress(ConnectionError):
             await process.stdin.drain()
-        log.info(f"{self.what}.started", pid=process.pid)
+        log.info(f"{self.name}.started", pid=process.pid)
         return process
 
 
@@ -176,7 +176,7 @@ def side_processes(
         SideProcess(
             settings,
             database_url,
-            what=role,
+            name=role,
             program=("pg_supervisor.outbox", role),
             metrics_dir=metrics_dir,
             stop_s=max(_MIN_STOP_S, settings.drain_timeout_s),

@@ -154,7 +154,7 @@ class Spawner(abc.ABC):
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="spawn")
         self._warm_server_pid: int | None = None  # the pid of a fork server that has forked a worker
         this_process.allow_usual_open_files()
-        program_marks.share_through(metrics_dir)
+        program_marks.set_directory(metrics_dir)
 
     async def spawn(self, config: WorkerConfig, entries: int) -> Spawned:
         """Start a worker.

@@ -11,7 +11,7 @@ from typing import Final
 
 from supervisor.metrics import OTHER
 from supervisor.parent.workers.processes.spawning import Spawned
-from supervisor.parent.workers.processes.worker_states import NEXT, Happened, ProcessState
+from supervisor.parent.workers.processes.worker_states import NEXT, ProcessEvent, ProcessState
 from supervisor.parent.workers.watchdogs.memory_meter import MemoryMeter
 from supervisor.runtime.clock import to_ns
 from supervisor.runtime.log import get_logger
@@ -115,7 +115,7 @@ class WorkerProcess:
         self.channel = Channel(spawned.sock, on_message=lambda message: on_message(self, message))
         spawned.watch(lambda code: on_exit(self, code))
 
-    def apply_event(self, event: Happened) -> None:
+    def apply_event(self, event: ProcessEvent) -> None:
         """Apply the state transition for *event*."""
         self.state = NEXT[self.state, event]
 
@@ -202,7 +202,7 @@ class WorkerProcess:
         """Tell it to claim jobs."""
         self.channel.send(message)
 
-    def tell(self, message: ToWorker | HandOverMessage) -> None:
+    def send(self, message: ToWorker | HandOverMessage) -> None:
         """Send a message that needs no answer."""
         self.channel.send(message)
 
@@ -228,13 +228,13 @@ class WorkerProcess:
         """Ask it to stop claiming and to exit by *deadline*. A later call can move the deadline earlier."""
         if self.state is ProcessState.STARTING:
             self.spawned.signal(signal.SIGTERM)  # it reads no messages while it imports handlers
-        self.apply_event(Happened.DRAIN)
+        self.apply_event(ProcessEvent.DRAIN)
         self.caused = self.caused or reason
         self.channel.send(Drain(deadline, reason))
 
     def stop_now(self, reason: str) -> None:
         """Ask it to interrupt its jobs and exit."""
-        self.apply_event(Happened.DRAIN)
+        self.apply_event(ProcessEvent.DRAIN)
         self.caused = self.caused or reason
         self.channel.send(Stop(now=True, fenced=reason == "fence"))
 
@@ -247,20 +247,20 @@ class WorkerProcess:
 
     def kill(self, reason: str) -> None:
         """Kill it, whatever it is doing."""
-        self.apply_event(Happened.KILL)
+        self.apply_event(ProcessEvent.KILL)
         self.caused = self.caused or reason
         self.spawned.signal(signal.SIGKILL)
 
     def abort(self, reason: str) -> None:
         """Send SIGABRT, so that its interpreter dumps the stacks of all threads. If it survives, use `kill`."""
-        self.apply_event(Happened.KILL)
+        self.apply_event(ProcessEvent.KILL)
         self.caused = self.caused or reason
         self.spawned.signal(signal.SIGABRT)
 
     def gone(self) -> None:
         """Note that it has exited. Its scoreboard stays readable until `close`."""
         self.channel.finish()
-        self.apply_event(Happened.GONE)
+        self.apply_event(ProcessEvent.GONE)
         self.hungry = False
 
     def close(self) -> None:

@@ -24,7 +24,7 @@ class ProcessState(StrEnum):
     EXITED = "exited"
 
 
-class Happened(StrEnum):
+class ProcessEvent(StrEnum):
     """What can happen to a worker process."""
 
     READY = "ready"
@@ -33,23 +33,23 @@ class Happened(StrEnum):
     GONE = "gone"
 
 
-NEXT: Final[Mapping[tuple[ProcessState, Happened], ProcessState]] = {
-    (ProcessState.STARTING, Happened.READY): ProcessState.READY,
-    (ProcessState.STARTING, Happened.DRAIN): ProcessState.DRAINING,
-    (ProcessState.STARTING, Happened.KILL): ProcessState.KILLED,
-    (ProcessState.STARTING, Happened.GONE): ProcessState.EXITED,
-    (ProcessState.READY, Happened.READY): ProcessState.READY,
-    (ProcessState.READY, Happened.DRAIN): ProcessState.DRAINING,
-    (ProcessState.READY, Happened.KILL): ProcessState.KILLED,
-    (ProcessState.READY, Happened.GONE): ProcessState.EXITED,
-    (ProcessState.DRAINING, Happened.READY): ProcessState.DRAINING,  # sent before it read the request to drain
-    (ProcessState.DRAINING, Happened.DRAIN): ProcessState.DRAINING,
-    (ProcessState.DRAINING, Happened.KILL): ProcessState.KILLED,
-    (ProcessState.DRAINING, Happened.GONE): ProcessState.EXITED,
-    (ProcessState.KILLED, Happened.READY): ProcessState.KILLED,
-    (ProcessState.KILLED, Happened.DRAIN): ProcessState.KILLED,
-    (ProcessState.KILLED, Happened.KILL): ProcessState.KILLED,
-    (ProcessState.KILLED, Happened.GONE): ProcessState.EXITED,
+NEXT: Final[Mapping[tuple[ProcessState, ProcessEvent], ProcessState]] = {
+    (ProcessState.STARTING, ProcessEvent.READY): ProcessState.READY,
+    (ProcessState.STARTING, ProcessEvent.DRAIN): ProcessState.DRAINING,
+    (ProcessState.STARTING, ProcessEvent.KILL): ProcessState.KILLED,
+    (ProcessState.STARTING, ProcessEvent.GONE): ProcessState.EXITED,
+    (ProcessState.READY, ProcessEvent.READY): ProcessState.READY,
+    (ProcessState.READY, ProcessEvent.DRAIN): ProcessState.DRAINING,
+    (ProcessState.READY, ProcessEvent.KILL): ProcessState.KILLED,
+    (ProcessState.READY, ProcessEvent.GONE): ProcessState.EXITED,
+    (ProcessState.DRAINING, ProcessEvent.READY): ProcessState.DRAINING,  # sent before it read the request to drain
+    (ProcessState.DRAINING, ProcessEvent.DRAIN): ProcessState.DRAINING,
+    (ProcessState.DRAINING, ProcessEvent.KILL): ProcessState.KILLED,
+    (ProcessState.DRAINING, ProcessEvent.GONE): ProcessState.EXITED,
+    (ProcessState.KILLED, ProcessEvent.READY): ProcessState.KILLED,
+    (ProcessState.KILLED, ProcessEvent.DRAIN): ProcessState.KILLED,
+    (ProcessState.KILLED, ProcessEvent.KILL): ProcessState.KILLED,
+    (ProcessState.KILLED, ProcessEvent.GONE): ProcessState.EXITED,
 }
 
 

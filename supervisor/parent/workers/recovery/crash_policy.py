@@ -140,7 +140,7 @@ def uncounted(
     new_statuses: Mapping[int, str],
     *,
     live: bool,
-    begun: int,
+    already_counted: int,
 ) -> tuple[list[tuple[ScoreboardEntry, str]], list[ScoreboardEntry]]:
     """Return the runs missing from the dead worker's metrics: finished runs with their outcomes, and released jobs.
 
@@ -154,7 +154,7 @@ def uncounted(
     Args:
         new_statuses: The new status of the jobs that were just settled, by id. A missing job was stored or lost before.
         live: Whether the worker's session still held its leases.
-        begun: How many runs the worker's metrics files have beyond the number on its scoreboard.
+        already_counted: How many runs the worker's metrics files have beyond the number on its scoreboard.
     """
     # Results are per job. If a job had several runs, only the latest held the lease, so the result applies to it.
     oldest_first = sorted(settlements, key=lambda settlement: settlement.token)
@@ -176,7 +176,7 @@ def uncounted(
             ended.append((entry, events[entry.job_id]))
         else:
             released.append(entry)
-    return ended + stored[max(0, begun) :], released
+    return ended + stored[max(0, already_counted) :], released
 
 
 def crashing_kind(board: ScoreboardSnapshot, death: Death) -> str | None:

@@ -107,7 +107,7 @@ class CrashRecovery:
         started_at = time.monotonic()
         # Read this first: the replacement worker writes to the same metrics files, and may start before the database
         # replies.
-        begun = round(self.counted_by(worker.identity) - worker.counted_before - board.counted)
+        already_counted = round(self.counted_by(worker.identity) - worker.counted_before - board.counted)
         settings = self._settings
         settlements = judge(board, death, base_s=settings.retry_base_s, cap_s=settings.retry_cap_s)
         try:
@@ -121,7 +121,7 @@ class CrashRecovery:
             ]
             applied = [settlement for settlement in settlements if settlement.id in {job.id for job in moved}]
             self._on_recovered()
-            self._count_runs(worker, board, settlements, moved, live=live, begun=begun)
+            self._count_runs(worker, board, settlements, moved, live=live, already_counted=already_counted)
             self._announce_due_times(board, settlements, moved)
             # With max_crashes=0 the crash counts at once, and the job never runs alone to show if it was the cause.
             dead_ids = {job.id for job in moved if job.status == "dead"} if death.caused is None else ()
@@ -193,7 +193,7 @@ class CrashRecovery:
             try:
                 return await self._link.call(lambda conn: in_transaction(conn, apply))
             except (DatabaseUnavailable, DatabaseError) as error:
-                self._log_throttle.tell(log.warning, "recovery.delayed", slot=number, reason=first_line(error))
+                self._log_throttle.emit(log.warning, "recovery.delayed", slot=number, reason=first_line(error))
                 await asyncio.sleep(pauses.next_s() * random.uniform(0.5, 1.5))
 
     def _count_runs(
@@ -204,12 +204,12 @@ class CrashRecovery:
         moved: list[SettledJob],
         *,
         live: bool,
-        begun: int,
+        already_counted: int,
     ) -> None:
         """Count the runs that are stored and that the dead worker has not counted itself."""
         counters = metrics()
         new_statuses = {job.id: job.status for job in moved}
-        ended, released = uncounted(board, settlements, new_statuses, live=live, begun=begun)
+        ended, released = uncounted(board, settlements, new_statuses, live=live, already_counted=already_counted)
         for entry, outcome in ended:
             kind = bounded_label("kind", entry.kind)
             counters.jobs.labels(worker.queue_label(entry.queue), kind, outcome).inc()

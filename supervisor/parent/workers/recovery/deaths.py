@@ -7,7 +7,7 @@ import logging
 from typing import Final
 
 from supervisor.metrics import metrics
-from supervisor.parent.workers.processes.exit_reasons import OUT_OF_MEMORY, death_word, say_death
+from supervisor.parent.workers.processes.exit_reasons import OUT_OF_MEMORY, crash_label, describe_exit
 from supervisor.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.parent.workers.processes.worker_states import ProcessState
 from supervisor.parent.workers.recovery.crash_policy import Death
@@ -46,7 +46,7 @@ class ExitAnalyzer:
             caused = None  # treated like the kernel's kill that it prevented
         worker.gone()  # reads its last messages
         previous_oom_kills, self._oom_kills = self._oom_kills, oom_kills()
-        description = say_death(
+        description = describe_exit(
             worker.number,
             worker.pid,
             code,
@@ -61,7 +61,7 @@ class ExitAnalyzer:
                 description = f"worker {worker.number} (pid {worker.pid})"
             description += f": {worker.boot_failure.reason}"
         if caused in (None, "fault") and (worker.session or worker.role is Role.REGULAR):
-            metrics().crashes.labels(death_word(code)).inc()
+            metrics().crashes.labels(crash_label(code)).inc()
         return Death(description, caused, worker.board.fault(), worker.last_stacks, worker.is_frozen), orderly
 
 

@@ -149,7 +149,7 @@ class Leases:
             except (DatabaseUnavailable, DatabaseError) as error:
                 self._detect_suspension()
                 metrics().errors.labels("renew").inc()
-                self._log_throttle.tell(
+                self._log_throttle.emit(
                     log.warning,
                     "lease.renewal_failed",
                     reason=first_line(error),

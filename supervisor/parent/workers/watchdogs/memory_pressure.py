@@ -50,19 +50,21 @@ class MemoryWatch:
         places: Directories with the control group's files. None means those of this process.
     """
 
-    def __init__(self, workers: Callable[[], Iterable[WorkerProcess]], *, places: Sequence[Path] | None = None) -> None:
+    def __init__(
+        self, workers: Callable[[], Iterable[WorkerProcess]], *, cgroup_dirs: Sequence[Path] | None = None
+    ) -> None:
         self._workers = workers
-        self._cgroup_dirs = places
+        self._cgroup_dirs = cgroup_dirs
         self._log_throttle = LogThrottle()
         self._killed_subprocesses: list[int] = []
 
     async def run(self) -> None:
         """Watch until cancelled."""
         while True:
-            pause = self.look()
+            pause = self.check()
             await asyncio.sleep(pause)
 
-    def look(self) -> float:
+    def check(self) -> float:
         """Kill a worker if memory is running out. Returns the seconds until the next check."""
         usage = memory(self._cgroup_dirs)
         if usage is None:
@@ -96,7 +98,7 @@ class MemoryWatch:
             return
         candidates.sort(key=lambda candidate: candidate[0])
         if not candidates or candidates[-1][0] < missing_bytes:
-            self._log_throttle.tell(
+            self._log_throttle.emit(
                 log.warning,
                 "memory.short",
                 used_mb=usage.used // _MIB,

@@ -177,7 +177,7 @@ class Recycling:
             if max_rss_mb is not None and worker.grown_mb > max_rss_mb and worker not in self._oversized:
                 self._log(worker, "max_rss")
                 self._oversized[worker] = _Oversize(time.monotonic() + self._settings.drain_timeout_s, worker.grown_mb)
-                worker.tell(Retire("max_rss"))
+                worker.send(Retire("max_rss"))
                 return
             if time.monotonic() - worker.started_at > self._max_age_s[worker]:
                 self._recycle(worker, "max_age")
