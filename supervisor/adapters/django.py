@@ -141,7 +141,7 @@ def own_transaction(alias: str, job: Job, read_committed: bool) -> Iterator[Any]
         yield conn.driver
 
 
-def connected_like(conn: Any) -> Any:
+def connection_to_same_database(conn: Any) -> Any:
     """Return the Django connection to the same database as the psycopg connection *conn*, or None.
 
     The project's apps are loaded only if its backend needs them, as that of django-tenants does.
@@ -255,7 +255,7 @@ def guarded_atomic(alias: str) -> Iterator[OtherThreads]:
 
 
 @contextmanager
-def undone(alias: str) -> Iterator[None]:
+def rolled_back_atomic(alias: str) -> Iterator[None]:
     """Like `guarded_atomic`, but always roll back."""
     with guarded_atomic(alias):
         yield

@@ -42,13 +42,13 @@ class Statement(NamedTuple):
         text: The SQL, with a `%s` for each argument. An argument that is not a text or a number needs a cast:
             `%s::jsonb`.
         args: Texts, numbers, booleans and None.
-        often: Whether programs send this statement again and again. Then it is prepared if the connection prepares
+        is_frequent: Whether programs send this statement repeatedly. Then it is prepared if the connection prepares
             statements.
     """
 
     text: str
     args: tuple[Any, ...] = ()
-    often: bool = False
+    is_frequent: bool = False
 
     @property
     def text_cast_sql(self) -> str:

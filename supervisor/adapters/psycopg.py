@@ -45,7 +45,7 @@ def adapt(conn: object) -> PsycopgAdapter | PsycopgAsyncAdapter | None:
 
 
 @contextmanager
-def lent(conn: Any, *, is_async: bool) -> Iterator[Any]:
+def as_sync_or_async(conn: Any, *, is_async: bool) -> Iterator[Any]:
     """Yield *conn* as an AsyncConnection if *is_async*, otherwise as a Connection. *conn* may be of either class.
 
     An object of the other class shares the session and its transaction. Meanwhile *conn* itself must not be used.

@@ -109,7 +109,7 @@ def _read_limit(setting: str) -> int:
 
 def _queue_of(task: Any) -> str:
     try:
-        return internals.usual_queue(task)
+        return internals.default_queue_of(task)
     except Exception:  # the route depends on the arguments, so each job brings its own
         return str(task.app.conf.task_default_queue)
 

@@ -26,7 +26,7 @@ from supervisor.errors import CannotDecrypt
 from supervisor.runtime.advice import warn
 from supervisor.runtime.encryption import open_
 
-MOST_TASKS: Final = 10_000  # the maximum number of tasks that one command lists
+MAX_LISTED_TASKS: Final = 10_000  # the maximum number of tasks that one command lists
 _MAX_REVOKED: Final = 50_000  # as many as a Celery worker remembers
 _TASK_INFO: Final = ("exchange", "routing_key", "rate_limit")
 _TIMER_PRIORITY: Final = 6  # Celery reports this for each scheduled task, whatever its own priority
@@ -175,9 +175,9 @@ class _Request(NamedTuple):
 
 def _requests(query: InspectQuery, selection: str, ids: Sequence[str] = ()) -> dict[str, list[_Request]]:
     """The tasks of each node. No supervisor holds a scheduled task, so the first node that could run it lists it."""
-    rows = store.execute("celery_requests", which=selection, keys=array(map(label_of, ids)), most=MOST_TASKS)
-    if len(rows) == MOST_TASKS:
-        warn(f"inspect lists only {MOST_TASKS} tasks: use `supervisor jobs`")
+    rows = store.execute("celery_requests", which=selection, keys=array(map(label_of, ids)), most=MAX_LISTED_TASKS)
+    if len(rows) == MAX_LISTED_TASKS:
+        warn(f"inspect lists only {MAX_LISTED_TASKS} tasks: use `supervisor jobs`")
     requests_by_node: dict[str, list[_Request]] = defaultdict(list)
     claims_by_worker: Counter[int] = Counter()
     for row in sorted((json.loads(text) for [text] in rows), key=lambda row: not _is_reported_started(row)):

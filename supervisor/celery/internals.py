@@ -154,7 +154,7 @@ def static_routes(app: Any) -> list[tuple[str, dict[str, Any]]]:
     ]
 
 
-def usual_queue(task: Any) -> str:
+def default_queue_of(task: Any) -> str:
     """The queue of *task* if the caller names none. Raises what a router raises that needs the arguments."""
     return str(task.app.amqp.router.route(dict(task._get_exec_options()), task.name, (), {}, task)["queue"].name)
 

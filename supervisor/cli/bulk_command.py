@@ -121,7 +121,7 @@ def _run_command(form: CommandForm, jobs: Selection | list[int], run_options: Ru
         if isinstance(jobs, list):
             jobs, unplanned_ids = sorted(planned_ids.intersection(jobs)), set(jobs) - planned_ids
         else:
-            jobs = replace(jobs, among=tuple(sorted(planned_ids)))
+            jobs = replace(jobs, only_ids=tuple(sorted(planned_ids)))
     settings = load(database_url=run_options.database_url, schema=run_options.schema)
     form.check(settings, jobs)
     form.prepare(settings, jobs)
@@ -154,10 +154,10 @@ def _run_command(form: CommandForm, jobs: Selection | list[int], run_options: Ru
             print_notice("nothing was changed; a real run would report:")
         form.print_result(output.console(), answer)
         if answer.left:
-            print_notice(f"skipped: {_format_ids(answer.left)}: {job_command.why_left}")
+            print_notice(f"skipped: {_format_ids(answer.left)}: {job_command.skip_reason}")
         if ineligible_ids := sorted(set(missing).difference(form.refused_ids)):
             print_notice(
-                f"{job_command.unfit}{', or not in the plan' if unplanned_ids else ''}: "
+                f"{job_command.ineligible_phrase}{', or not in the plan' if unplanned_ids else ''}: "
                 f"{_format_ids(ineligible_ids)}{form.wrong_status_hint}"
             )
         if run_options.dry_run and answer.done + answer.asked:

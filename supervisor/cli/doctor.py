@@ -167,7 +167,7 @@ async def _connect_and_examine(
         async with asking(
             url,
             name="pg-supervisor doctor",
-            patience_s=thresholds.patience_s,
+            patience_s=thresholds.statement_timeout_s,
             connect_timeout_s=settings.connect_timeout_s,
         ) as conn:
             queues = frozenset((handlers or {}).values())

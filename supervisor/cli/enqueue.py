@@ -57,8 +57,8 @@ _PARAMETERS: Final = {
 def _parameter(name: str, option: Option) -> inspect.Parameter:
     """The parameter of the command for an option of a job."""
     python_type, metavar, _ = _CLI_TYPES[option.type.sql]
-    if option.type.words:
-        python_type = Literal[option.type.words]
+    if option.type.choices:
+        python_type = Literal[option.type.choices]
     elif option.name in KEYS or option.type.sql == "text[]":
         metavar = option.cli_flag.rpartition("-")[2].upper()
     option_info = typer.Option(option.cli_flag, metavar=metavar, help=option.help)

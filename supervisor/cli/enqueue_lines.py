@@ -30,7 +30,7 @@ from supervisor.db.queries import enqueue as enqueue_sql
 from supervisor.db.queries.kinds import declared
 from supervisor.db.queries.operator import StatementRefused, refusals
 from supervisor.errors import DatabaseUnavailable, InvalidJob
-from supervisor.model.keys import filled, key_templates, unfilled
+from supervisor.model.keys import fill_keys, key_templates, unfilled
 from supervisor.model.new_job import NewJob, SimilarJobs
 
 if TYPE_CHECKING:
@@ -116,7 +116,7 @@ class _Jobs:
         for position, line_number in enumerate(self._payloads.lines if templates else ()):
             payload = self._payloads[position]
             try:
-                keys = filled(templates, payload, arguments)
+                keys = fill_keys(templates, payload, arguments)
             except InvalidJob as error:
                 raise bad_line(line_number, error.field, error.reason) from None
             if "unique_key" in keys:

@@ -94,7 +94,7 @@ def report(error: SupervisorError) -> int:
 
 def report_fault() -> int:
     """Print the unexpected exception that is being handled, with its traceback, and return the exit code."""
-    if unsupported := driver_support.of_import(sys.exception()):
+    if unsupported := driver_support.from_import_error(sys.exception()):
         return report(unsupported)
     sys.stderr.write(mask(traceback.format_exc()))
     print_notice("this is a bug in the program: please report it with the lines above")

@@ -35,7 +35,7 @@ def failures(
         failure_groups = failures_sql.failures(conn, db.schema, limit=limit)
     if as_json:
         output.print_json(
-            {"failures": [failure.document() for failure in failure_groups], "counted": failures_sql.MOST_COUNTED}
+            {"failures": [failure.document() for failure in failure_groups], "counted": failures_sql.MAX_COUNTED}
         )
         return
     out = output.console()

@@ -74,11 +74,11 @@ class CommandForm:
 
     def document(self, answer: Answer) -> dict[str, Any]:
         """The answer for programs, as JSON."""
-        return {self.command.past.lower(): answer.done, **({"left": answer.left} if self.command.why_left else {})}
+        return {self.command.past.lower(): answer.done, **({"left": answer.left} if self.command.skip_reason else {})}
 
     def summary(self, answer: Answer) -> str:
         """The answer for people, as one line."""
-        return f"{count(answer.done)} {self.command.did}"
+        return f"{count(answer.done)} {self.command.result_phrase}"
 
     def print_result(self, out: Console, answer: Answer) -> None:
         """Print the answer for people."""

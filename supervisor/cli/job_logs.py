@@ -44,7 +44,7 @@ def logs(
 
     with db.connect() as conn:
         run_logs = job_logs(conn, db.schema, job_id, decrypt=decrypt)[-(runs or MAX_LOGGED_RUNS) :]
-        if not run_logs and operator_sql.show_job(conn, db.schema, job_id, most=0) is None:
+        if not run_logs and operator_sql.show_job(conn, db.schema, job_id, max_bytes=0) is None:
             raise no_such_job(job_id, db)
     if as_json:
         documents = [run._asdict() | {"lines": [line._asdict() for line in run.lines]} for run in run_logs]

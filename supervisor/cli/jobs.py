@@ -46,7 +46,7 @@ def list_(
     from supervisor.cli import output
     from supervisor.control import paging
     from supervisor.control.selection import select
-    from supervisor.control.story import status_word
+    from supervisor.control.story import display_status
 
     selection = selection_from_options(filters, select)
     with db.connect() as conn:
@@ -72,7 +72,7 @@ def list_(
             kind.append(f"\n{name.replace('_', ' ')}: {output.clean(', '.join(texts))}", "dim")
         table.add_row(
             str(row.id),
-            output.status_cell(status_word(row.status, row.waiting)),
+            output.status_cell(display_status(row.status, row.waiting)),
             output.cell(row.queue),
             kind,
             str(row.priority),
@@ -247,15 +247,15 @@ def _show(
     from rich.text import Text
 
     from supervisor.cli import output
-    from supervisor.control.story import status_word, time_of
-    from supervisor.features.forecast.estimate import words
+    from supervisor.control.story import display_status, time_of
+    from supervisor.features.forecast.estimate import format_forecast
     from supervisor.runtime.tracebacks import shorten_traceback, with_full_errors
 
     grid = Table.grid(padding=(0, 2))
     grid.add_column(style="dim", no_wrap=True)
     grid.add_column(overflow="fold")
     reason = f" ({output.clean(row['reason'])})" if row["reason"] else ""
-    status = output.status_cell(status_word(row["status"], row["waiting"]))
+    status = output.status_cell(display_status(row["status"], row["waiting"]))
     grid.add_row("job", Text.assemble((str(row["id"]), "bold"), "  ", status, reason))
     for relation, label in (
         ("parent", "parent"),
@@ -310,7 +310,7 @@ def _show(
                 f"{_format_local_time(row[name])}  ({output.ago(row[name])})",
             )
     if forecast is not None:
-        grid.add_row("forecast", output.cell(words(forecast, datetime.now(UTC))))
+        grid.add_row("forecast", output.cell(format_forecast(forecast, datetime.now(UTC))))
     if row["progress"] is not None:
         note = f"  {output.clean(row['progress_note'])}" if row["progress_note"] else ""
         grid.add_row("progress", Text(f"{row['progress']:.0%}{note}  ({output.ago(row['progress_at'])})"))

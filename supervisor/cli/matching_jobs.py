@@ -62,7 +62,7 @@ def print_consequences(
         schema = settings.schema_
         has_more = False
         if not isinstance(jobs, list):
-            _, jobs, has_more = run(paging.count(schema, jobs, most=MAX_COUNTED, kept=MAX_COUNTED))
+            _, jobs, has_more = run(paging.count(schema, jobs, max_count=MAX_COUNTED, kept=MAX_COUNTED))
         try:
             preview = run(consequences.preview(schema, command, jobs, more=has_more))
         except Exception as error:
@@ -117,7 +117,7 @@ def count_for_dry_run(
             selection = replace(
                 selection, statuses=tuple(status for status in selection.statuses if status != "running")
             )
-        matches = adapter.run(paging.count(schema, selection, most=count_limit, kept=max_ids))
+        matches = adapter.run(paging.count(schema, selection, max_count=count_limit, kept=max_ids))
         _print_skipped(adapter, schema, selection, matches)
     if plan_file is not None:
         plan.write(plan_file, sorted({*matches.ids, *running_ids}))
@@ -150,7 +150,7 @@ def carry_out(
             total: int | None = len(jobs)
         else:
             start = adapter.run(paging.begin(schema))
-            matches = adapter.run(paging.count(schema, jobs, start, most=MAX_COUNTED, kept=_MAX_IDS_SHOWN))
+            matches = adapter.run(paging.count(schema, jobs, start, max_count=MAX_COUNTED, kept=_MAX_IDS_SHOWN))
             _print_skipped(adapter, schema, jobs, matches, start)
             total = _confirm(command, matches, yes)
         show_progress = console.is_terminal and (total is None or total > paging.BATCH)
@@ -180,7 +180,7 @@ def _print_skipped(
         return (
             0
             if matches.more
-            else adapter.run(paging.count(schema, wider_selection, start, most=MAX_COUNTED)).total - matches.total
+            else adapter.run(paging.count(schema, wider_selection, start, max_count=MAX_COUNTED)).total - matches.total
         )
 
     if selection.no_follow_ups and (skipped := extra_matches(replace(selection, no_follow_ups=False))) > 0:

@@ -185,7 +185,9 @@ class ToolRunner:
 
         confirm_code = arguments.get("confirm") if tool.changes else None
         try:
-            args = tool.words({key: value for key, value in arguments.items() if key != "confirm" or not tool.changes})
+            args = tool.command_line(
+                {key: value for key, value in arguments.items() if key != "confirm" or not tool.changes}
+            )
         except ValidationError as error:
             return ToolAnswer(
                 "; ".join(f"{_format_location(detail['loc'])}: {detail['msg']}" for detail in error.errors())[:2000],

@@ -75,7 +75,7 @@ class CommandTool:
         """Whether the command changes something."""
         return self.command in CHANGES
 
-    def words(self, arguments: Mapping[str, Any]) -> list[str]:
+    def command_line(self, arguments: Mapping[str, Any]) -> list[str]:
         """The words of the command line for a call. Raises ValueError for arguments that do not fit."""
         validated = self.arguments.model_validate(
             {name: value for name, value in arguments.items() if value is not None}

@@ -173,13 +173,13 @@ def unset(
     as_json: Json = False,
 ) -> None:
     """Remove a queue's limits. A paused queue stays paused."""
-    from supervisor.features.queue_limits.api import What, check_settings, unset_queue
+    from supervisor.features.queue_limits.api import LimitName, check_settings, unset_queue
 
     check_settings(queue, what=what)
     limit_name = "limit" if what is None else what
     _run_and_report(
         db, queue, dry_run, as_json,
-        lambda conn, schema: unset_queue(conn, queue, what=cast("What | None", what), schema=schema),
+        lambda conn, schema: unset_queue(conn, queue, what=cast("LimitName | None", what), schema=schema),
         f"has no {limit_name} any more", f"had no {limit_name}",
     )  # fmt: skip
 

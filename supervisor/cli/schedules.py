@@ -63,7 +63,7 @@ def list_(
     from supervisor.features.cron import queries as schedules_sql
 
     with db.connect() as conn:
-        schedules = schedules_sql.listed(conn, db.schema, prefix=prefix)
+        schedules = schedules_sql.list_schedules(conn, db.schema, prefix=prefix)
     if as_json:
         output.print_json({"schedules": [_document(schedule, runs) for schedule in schedules]})
         return
@@ -322,7 +322,11 @@ def _read_schedule(conn: SyncConn, schema: str, name: str) -> Schedule | None:
     try:
         with refusals(schema), conn.transaction():
             return next(
-                (schedule for schedule in schedules_sql.listed(conn, schema, prefix=name) if schedule.name == name),
+                (
+                    schedule
+                    for schedule in schedules_sql.list_schedules(conn, schema, prefix=name)
+                    if schedule.name == name
+                ),
                 None,
             )
     except StatementRefused as error:
@@ -332,10 +336,10 @@ def _read_schedule(conn: SyncConn, schema: str, name: str) -> Schedule | None:
 
 
 def _document(schedule: Schedule, runs: int) -> dict[str, Any]:
-    from supervisor.features.cron.api import missed_word, next_runs
+    from supervisor.features.cron.api import format_missed, next_runs
 
     fields = {key: value for key, value in schedule._asdict().items() if key != "now"}
-    policies = {"missed": missed_word(schedule.missed), "defined_missed": missed_word(schedule.defined_missed)}
+    policies = {"missed": format_missed(schedule.missed), "defined_missed": format_missed(schedule.defined_missed)}
     return {
         **fields,
         **policies,
@@ -369,6 +373,6 @@ def _format_state(schedule: Schedule) -> str:
 
 
 def _format_missed(missed: int) -> str:
-    from supervisor.features.cron.api import missed_word
+    from supervisor.features.cron.api import format_missed
 
-    return missed_word(missed)
+    return format_missed(missed)

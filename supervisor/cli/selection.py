@@ -15,7 +15,7 @@ from typing import Annotated, Any
 import typer
 
 from supervisor.cli.error_report import print_notice, read_option, usage_error
-from supervisor.control.selection import CONDITIONS, STATUSES, Selection, from_texts, status_words
+from supervisor.control.selection import CONDITIONS, STATUSES, Selection, from_texts, status_choices
 from supervisor.errors import InvalidJob
 from supervisor.model.options import OPTIONS
 
@@ -32,7 +32,7 @@ def filter_options(statuses: tuple[str, ...]) -> Iterator[Parameter]:
         text = condition.help + (" Repeatable." if condition.many else "")
         if name == "status":
             flags = [*flags, "-s"]
-            text = f"{', '.join(status_words(statuses))}; repeatable."
+            text = f"{', '.join(status_choices(statuses))}; repeatable."
         option = typer.Option(*flags, metavar=condition.metavar, help=text, show_default=False)
         # Always a list, so that a repeated option is noticed.
         annotation = Annotated[list[str] | None, option, condition]

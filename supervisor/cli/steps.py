@@ -135,7 +135,7 @@ def discard(
 
     if message is None:
         with db.connect() as conn:
-            rows = messages_sql.listed(conn, db.schema, job_id)
+            rows = messages_sql.list_messages(conn, db.schema, job_id)
         if as_json:
             output.print_json({"id": job_id, "messages": [row._asdict() for row in rows]})
             return

@@ -26,7 +26,7 @@ def story(db: DatabaseOptions, job_id: JobId, as_json: Json = False) -> None:
     from supervisor.cli import output
     from supervisor.cli.jobs import no_such_job
     from supervisor.control.describe import describe
-    from supervisor.control.story import status_word
+    from supervisor.control.story import display_status
     from supervisor.db.queries import operator as operator_sql
 
     with db.connect() as conn:
@@ -38,7 +38,7 @@ def story(db: DatabaseOptions, job_id: JobId, as_json: Json = False) -> None:
     if as_json:
         output.print_json(history.document())
     else:
-        _show(output.console(), history, status_word(job.row["status"], job.row["waiting"]))
+        _show(output.console(), history, display_status(job.row["status"], job.row["waiting"]))
 
 
 def _show(out: Console, story: Story, status: str) -> None:

@@ -93,7 +93,7 @@ def canary(settings: Settings, jobs: Selection | list[int], share: float, *, as_
         last_printed = ""
         try:
             while True:
-                adapter.run(rollout.go_on(schema))
+                adapter.run(rollout.advance(schema))
                 if rollout.state != "running":
                     break
                 if rollout.text != last_printed:

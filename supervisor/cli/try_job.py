@@ -253,7 +253,7 @@ def _transaction(conn: Any) -> Iterator[tuple[Any, OtherThreads | None]]:
     if conf is not None and conf.settings.configured:
         from supervisor.adapters import django
 
-        if (wrapper := django.connected_like(conn)) is not None:
+        if (wrapper := django.connection_to_same_database(conn)) is not None:
             with django.guarded_atomic(wrapper.alias) as threads:
                 yield wrapper, threads
             return

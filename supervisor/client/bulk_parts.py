@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.db.queries import enqueue as enqueue_sql
 from supervisor.errors import InvalidJob
-from supervisor.model.keys import filled
+from supervisor.model.keys import fill_keys
 from supervisor.model.new_job import NewJob, SimilarJobs
 from supervisor.model.payload_bulk import Columns
 from supervisor.runtime import encryption
@@ -94,7 +94,7 @@ def unique_key(job: NewJob, handler_options: Mapping[str, Any]) -> str:
         return job.unique_key or ""
     key: str = job.unique_key or handler_options.get("unique_key") or ""
     if "{" in key and encryption.keyring() is None:  # with encryption, `readable_keys` has filled it
-        key = filled({"unique_key": key}, job.payload_json, handler_options.get("arguments", {}))["unique_key"]
+        key = fill_keys({"unique_key": key}, job.payload_json, handler_options.get("arguments", {}))["unique_key"]
     return key
 
 

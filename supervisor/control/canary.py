@@ -51,7 +51,7 @@ class Canary:
         self._last_progress_at = time.monotonic()
         self._earlier_counts = (0, 0)  # good and failed of the earlier rounds
 
-    def go_on(self, schema: str) -> Operation[None]:
+    def advance(self, schema: str) -> Operation[None]:
         """Check the retried jobs, and retry the next ones if it is time."""
         if self._round_ids:
             snoozes_count = yield from as_0_2.is_expected(schema)

@@ -67,12 +67,12 @@ class JobCommand(ABC):
         name: Its name on the command line. Pages use the first word of it.
         verb: As in "retry 41 jobs?".
         past: As in "Retried: 41". In lower case, it is the name of that count in JSON.
-        did: As in "41 jobs requeued".
+        result_phrase: As in "41 jobs requeued".
         effect: What it does to the jobs, for an operator who is asked to confirm.
         statuses: The statuses of the jobs that it can change.
         default_statuses: The default statuses for a filter without one. None means all of `statuses`.
-        unfit: Describes the jobs that it cannot change, as in "not queued".
-        why_left: Why it skips jobs that it has found.
+        ineligible_phrase: Describes the jobs that it cannot change, as in "not queued".
+        skip_reason: Why it skips jobs that it has found.
         final: It cannot be undone, so pages ask for confirmation even for one job.
         permission: The action in the name of Django's permission for it.
         cascade_status: The status that it sets, if the change cascades to related jobs such as child jobs.
@@ -84,12 +84,12 @@ class JobCommand(ABC):
     name: ClassVar[str]
     verb: ClassVar[str]
     past: ClassVar[str]
-    did: ClassVar[str]
+    result_phrase: ClassVar[str]
     effect: ClassVar[str]
     statuses: ClassVar[tuple[str, ...]]
     default_statuses: ClassVar[tuple[str, ...] | None] = None
-    unfit: ClassVar[str]
-    why_left: ClassVar[str] = ""
+    ineligible_phrase: ClassVar[str]
+    skip_reason: ClassVar[str] = ""
     final: ClassVar[bool] = False
     permission: ClassVar[str] = "change"
     cascade_status: ClassVar[str | None] = None
@@ -119,7 +119,7 @@ class JobCommand(ABC):
         statuses = dict.fromkeys(
             "queued" if status in ("scheduled", "waiting") else status for status in selection.statuses
         )
-        return Selection(tuple(statuses), among=tuple(sorted(set(ids))), with_held=selection.with_held)
+        return Selection(tuple(statuses), only_ids=tuple(sorted(set(ids))), with_held=selection.with_held)
 
     def narrowed(self, schema: str, selection: Selection) -> Operation[Selection]:
         """Return *selection* without the jobs that the options leave out, for callers that do not `apply` it."""
@@ -144,7 +144,7 @@ class JobCommand(ABC):
         if isinstance(jobs, Selection):
             yield from self.check(schema, jobs)
             parts = yield from self.parts(schema, jobs, start, always_list=self.cascade_status is not None)
-            unprocessed.update(job_id for part in parts for job_id in part.among or ())
+            unprocessed.update(job_id for part in parts for job_id in part.only_ids or ())
             parts = parts or [jobs]
         else:
             parts = [(yield from self.dependents_first(schema, jobs))]
@@ -192,14 +192,16 @@ class JobCommand(ABC):
         """Order *ids* so that waiting jobs are processed before the jobs that they wait for."""
         if not self.ends_jobs or len(ids) <= paging.BATCH:
             return ids
-        blocked_ids = yield from _waiting_for_jobs(schema, Selection(("queued",), among=tuple(sorted(set(ids)))), None)
+        blocked_ids = yield from _waiting_for_jobs(
+            schema, Selection(("queued",), only_ids=tuple(sorted(set(ids)))), None
+        )
         return list(dict.fromkeys((*blocked_ids, *ids)))
 
     def changed_by_cascade(self, schema: str, unprocessed: Collection[int]) -> Operation[list[int]]:
         """Return those of the jobs *unprocessed* that a cascade changed before their own batch was reached."""
         if not (self.cascade_status and unprocessed):
             return []
-        cascaded = Selection((self.cascade_status,), among=tuple(sorted(unprocessed)))
+        cascaded = Selection((self.cascade_status,), only_ids=tuple(sorted(unprocessed)))
         return (yield from paging.count(schema, cascaded, kept=None)).ids
 
 

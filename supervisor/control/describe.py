@@ -64,10 +64,10 @@ def describe(
         max_steps: The most steps to read.
         max_chars: The values of steps and messages are truncated to this length.
     """
-    row = operator_sql.show_job(conn, schema, job_id, most=max_bytes)
+    row = operator_sql.show_job(conn, schema, job_id, max_bytes=max_bytes)
     if row is None:
         return None
-    steps = operator_sql.job_steps(conn, schema, job_id, most=max_steps, chars=max_chars)
+    steps = operator_sql.job_steps(conn, schema, job_id, limit=max_steps, chars=max_chars)
     follow_ups = {} if row["follow_up"] is None else operator_sql.job_names(conn, schema, [row["follow_up"]])
     kind = next((related["kind"] for related in follow_ups.values()), None)
     return JobDescription(row, steps, messages_sql.waiting(conn, schema, job_id, chars=max_chars), kind)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from supervisor.control.selection import WAIT_REASONS, status_words
+from supervisor.control.selection import WAIT_REASONS, status_choices
 from supervisor.db.queries import finding
 from supervisor.db.queries.run_stats import SIX_HOURS_S
 from supervisor.metrics.labels import OTHER
@@ -21,9 +21,9 @@ MAX_NAMES: Final = 1_000
 
 def choices(schema: str) -> Operation[dict[str, list[str]]]:
     """The values to offer, by the name of their condition."""
-    kinds, queues = yield from finding.names_in_use(schema, most=MAX_NAMES, period_s=SIX_HOURS_S, other=OTHER)
+    kinds, queues = yield from finding.names_in_use(schema, limit=MAX_NAMES, period_s=SIX_HOURS_S, other=OTHER)
     return {
-        "status": list(status_words()),
+        "status": list(status_choices()),
         "kind": kinds,
         "queue": queues,
         "waits_for": list(WAIT_REASONS),

@@ -36,12 +36,12 @@ class RetryJobs(JobCommand):
 
     name = verb = "retry"
     past = "Retried"
-    did = "requeued"
+    result_phrase = "requeued"
     effect = "The jobs are requeued, and their attempt counts are reset."
     statuses = ("dead", "cancelled")
     default_statuses = ("dead",)
-    unfit = "neither dead nor cancelled"
-    why_left = "a queued or running job holds the same unique key; cancel that job first"
+    ineligible_phrase = "neither dead nor cancelled"
+    skip_reason = "a queued or running job holds the same unique key; cancel that job first"
     affects_steps = True
 
     from_step: str | None = None
@@ -77,7 +77,7 @@ class RetryJobs(JobCommand):
             return selection
         ids = (yield from paging.count(schema, selection, kept=None)).ids
         orphans = yield from self.orphans_among(schema, ids)
-        return replace(selection, among=tuple(sorted(set(ids) - orphans))) if orphans else selection
+        return replace(selection, only_ids=tuple(sorted(set(ids) - orphans))) if orphans else selection
 
     def orphans_among(self, schema: str, ids: list[int]) -> Operation[set[int]]:
         """Return the jobs that `skip_orphans` leaves out of a retry of *ids*."""
@@ -113,10 +113,10 @@ class CancelJobs(JobCommand):
 
     name = verb = "cancel"
     past = "Cancelled"
-    did = "cancelled"
+    result_phrase = "cancelled"
     effect = "Queued jobs are cancelled at once, and running ones are asked to stop. You can retry a cancelled job."
     statuses = ("queued", "running")
-    unfit = "neither queued nor running"
+    ineligible_phrase = "neither queued nor running"
     cascade_status = "cancelled"
     ends_jobs = affects_steps = True
 
@@ -146,10 +146,10 @@ class CompensateJobs(JobCommand):
 
     name = verb = "compensate"
     past = "Compensated"
-    did = "handed over for compensation"
+    result_phrase = "handed over for compensation"
     effect = "The finished steps of the workflows are reversed, and their child jobs are cancelled."
     statuses = ("dead",)
-    unfit = "not dead, or without a held compensation"
+    ineligible_phrase = "not dead, or without a held compensation"
     final = affects_steps = True
 
     @classmethod
@@ -166,10 +166,10 @@ class RescheduleJobs(JobCommand):
 
     name = verb = "reschedule"
     past = "Rescheduled"
-    did = "rescheduled"
+    result_phrase = "rescheduled"
     effect = "The jobs become due now, or at the time that you give. Sleeping workflows wake up at that time."
     statuses = ("queued",)
-    unfit = "not queued"
+    ineligible_phrase = "not queued"
     affects_steps = True
 
     at: datetime | None = None
@@ -190,10 +190,10 @@ class ReleaseOrder(JobCommand):
     name = "release-order"
     verb = "release the keys of"
     past = "Released"
-    did = "released: the next job with the same ordering key can run"
+    result_phrase = "released: the next job with the same ordering key can run"
     effect = "The next job with each ordering key will run, even though the job before it is dead."
     statuses = ("dead",)
-    unfit = "not dead, or not holding an ordering key"
+    ineligible_phrase = "not dead, or not holding an ordering key"
     final = True
 
     @classmethod
@@ -213,20 +213,20 @@ class DeleteJobs(JobCommand):
 
     name = verb = permission = "delete"
     past = "Deleted"
-    did = "deleted"
+    result_phrase = "deleted"
     effect = (
         "The jobs are erased with their payloads, steps, logs, results and errors. Running jobs are skipped. If a "
         "deleted job had not succeeded, the jobs that wait for it are cancelled."
     )
     statuses = STATUSES
-    unfit = "not in the queue or its history"
-    why_left = "still running; cancel first, and delete again after the run has stopped"
+    ineligible_phrase = "not in the queue or its history"
+    skip_reason = "still running; cancel first, and delete again after the run has stopped"
     final = ends_jobs = spares_running = affects_steps = True
 
     def check(self, schema: str, selection: Selection) -> Operation[None]:
         if "payload_contains" not in selection.conditions:
             return
-        if encrypted_ids := (yield from paging.count(schema, selection.unreadable(), most=0, kept=1)).ids:
+        if encrypted_ids := (yield from paging.count(schema, selection.unreadable(), max_count=0, kept=1)).ids:
             raise InvalidJob(
                 "payload_contains",
                 f"cannot search encrypted payloads, such as that of job {encrypted_ids[0]}, so jobs would be missed: "
@@ -252,7 +252,7 @@ class DeleteJobs(JobCommand):
         if (
             isinstance(jobs, list)
             or "tags" not in jobs.conditions
-            or jobs.among is not None
+            or jobs.only_ids is not None
             or self.changes_matches(jobs)
         ):
             return (yield from super().carry_out(schema, jobs, start, on_batch))

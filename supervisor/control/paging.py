@@ -71,20 +71,20 @@ def page(
     before: int | None = None,
     after: int | None = None,
     limit: int,
-    patience_s: float | None = None,
+    budget_s: float | None = None,
 ) -> Operation[JobPage]:
     """List the jobs with ids just below *before* (None: the latest jobs), or those just above *after*.
 
     Args:
         limit: How many jobs fit on the page.
-        patience_s: After this time no further statement is sent. None: read until the page is full or all is read.
+        budget_s: After this time no further statement is sent. None: read until the page is full or all is read.
     """
     if after is not None:
-        rows, edge, rows_read = yield from _fill_page(schema, selection, after, limit, patience_s, ascending=True)
+        rows, edge, rows_read = yield from _fill_page(schema, selection, after, limit, budget_s, ascending=True)
         if edge is not None or len(rows) == limit:
             return JobPage(rows[::-1], rows[0].id if rows else after + 1, edge, rows_read, len(rows) < limit)
         before = None  # no newer jobs, so this is the first page: reread it from the top to fill it
-    rows, edge, rows_read = yield from _fill_page(schema, selection, before, limit, patience_s, ascending=False)
+    rows, edge, rows_read = yield from _fill_page(schema, selection, before, limit, budget_s, ascending=False)
     newer = None
     if before is not None:
         newer = rows[0].id if rows else before - 1
@@ -92,7 +92,7 @@ def page(
 
 
 def _fill_page(
-    schema: str, selection: Selection, edge: int | None, limit: int, patience_s: float | None, *, ascending: bool
+    schema: str, selection: Selection, edge: int | None, limit: int, budget_s: float | None, *, ascending: bool
 ) -> Operation[tuple[list[JobRow], int | None, int]]:
     """Read from *edge* on until the page is full. Return its rows, the new edge, and how many jobs were read."""
     started_at = time.monotonic()
@@ -102,14 +102,14 @@ def _fill_page(
     while True:
         after, upto = (edge, None) if ascending or edge is None else (None, edge - 1)
         scan = yield from finding.find(
-            schema, selection.document(), after=after, upto=upto, window=window, most=limit + 1 - len(rows), whole=True
+            schema, selection.document(), after=after, upto=upto, window=window, limit=limit + 1 - len(rows), whole=True
         )
         rows = rows + scan.rows
         edge = scan.edge
         rows_read += scan.looked
         if len(rows) > limit:
             return rows[:limit], rows[limit - 1].id, rows_read
-        if edge is None or (patience_s is not None and time.monotonic() - started_at >= patience_s):
+        if edge is None or (budget_s is not None and time.monotonic() - started_at >= budget_s):
             return rows, edge, rows_read
         window = min(_max_window(selection), max(_FIRST_WINDOW, window * _WINDOW_GROWTH))
 
@@ -120,7 +120,7 @@ def latest(schema: str, selection: Selection, limit: int) -> Operation[list[int]
     upto = None
     while True:
         scan = yield from finding.find(
-            schema, selection.document(), after=None, upto=upto, window=_max_window(selection), most=limit - len(ids)
+            schema, selection.document(), after=None, upto=upto, window=_max_window(selection), limit=limit - len(ids)
         )
         ids += scan.ids
         if scan.edge is None or len(ids) == limit:
@@ -141,7 +141,7 @@ def running(schema: str, selection: Selection, *, limit: int) -> Operation[JobPa
     """
     ids, rows_read = yield from finding.claimed_ids(schema, selection.conditions.get("queue"))
     scan = yield from finding.find(
-        schema, selection.document(), after=None, upto=None, among=ids, window=len(ids) + 1, whole=True
+        schema, selection.document(), after=None, upto=None, only_ids=ids, window=len(ids) + 1, whole=True
     )
     rows = sorted(scan.rows, key=lambda row: (row.started_at or row.created_at, row.id), reverse=True)
     return JobPage(rows[:limit], None, None, rows_read, len(rows) > limit)
@@ -171,24 +171,24 @@ def begin(schema: str, *, timed: bool = False) -> Operation[Place]:
 
 
 def next_batch(
-    schema: str, selection: Selection, place: Place, *, window: int | None = None, most: int | None = BATCH
+    schema: str, selection: Selection, place: Place, *, window: int | None = None, limit: int | None = BATCH
 ) -> Operation[tuple[list[int], Place | None]]:
     """Return the next matching ids (possibly none) and the cursor after them, which is None at the end.
 
-    One call reads up to *window* rows of each table, and returns up to *most* ids.
+    One call reads up to *window* rows of each table, and returns up to *limit* ids.
     """
     # Take the queued jobs first. Otherwise each running job that stops would make room for one of them to start. The
     # second round also finds jobs that have gone back to the queue meanwhile.
     queued_first = place.round == 0 and {"queued", "running"} == set(selection.statuses)
     document = (replace(selection, statuses=("queued",)) if queued_first else selection).document(place.at)
     window = window or _max_window(selection)
-    among = selection.among
-    if among is not None:
+    only_ids = selection.only_ids
+    if only_ids is not None:
         window = BATCH
-        start = bisect_right(among, place.after)
-        among = tuple(job_id for job_id in among[start : start + window] if job_id <= place.upto)
+        start = bisect_right(only_ids, place.after)
+        only_ids = tuple(job_id for job_id in only_ids[start : start + window] if job_id <= place.upto)
     scan = yield from finding.find(
-        schema, document, after=place.after, upto=place.upto, among=among, window=window, most=most
+        schema, document, after=place.after, upto=place.upto, only_ids=only_ids, window=window, limit=limit
     )
     if scan.edge is not None and scan.edge < place.upto:
         return scan.ids, place._replace(after=scan.edge)
@@ -226,48 +226,48 @@ def count(
     selection: Selection,
     start: Place | None = None,
     *,
-    most: int | None = None,
-    patience_s: float | None = None,
+    max_count: int | None = None,
+    budget_s: float | None = None,
     kept: int | None = 0,
 ) -> Operation[Counted]:
-    """Count the jobs that match. Counting stops above *most*, or after *patience_s*. Keep *kept* ids; None: all."""
+    """Count the jobs that match. Stop above *max_count*, or after *budget_s*. Keep *kept* ids; None: all."""
     started_at = time.monotonic()
     total, kept_ids = 0, list[int]()
     place: Place | None = (start or (yield from begin(schema)))._replace(round=1)
     while place is not None:
-        ids, place = yield from next_batch(schema, selection, place, most=None)
+        ids, place = yield from next_batch(schema, selection, place, limit=None)
         total += len(ids)
         kept_ids += ids if kept is None else ids[: kept - len(kept_ids)]
-        if most is not None and total > most:
-            return Counted(most, kept_ids, True)
-        if patience_s is not None and time.monotonic() - started_at >= patience_s:
+        if max_count is not None and total > max_count:
+            return Counted(max_count, kept_ids, True)
+        if budget_s is not None and time.monotonic() - started_at >= budget_s:
             break
     return Counted(total, kept_ids, place is not None)
 
 
 def count_statuses(
-    schema: str, selection: Selection, statuses: Iterable[str], *, most: int, patience_s: float
+    schema: str, selection: Selection, statuses: Iterable[str], *, max_count: int, budget_s: float
 ) -> Operation[tuple[dict[str, Counted], int]]:
     """Count the jobs that *selection* would list with each of *statuses*. Also return how many jobs were read.
 
     The statuses take turns, newest jobs first, so that a large one leaves time for the others. Each gets one turn
-    however long that takes. A count stops above *most*, or after *patience_s*.
+    however long that takes. A count stops above *max_count*, or after *budget_s*.
     """
-    deadline = time.monotonic() + patience_s
+    deadline = time.monotonic() + budget_s
     counts: dict[str, Counted] = {}
     turns = deque[tuple[str, int | None, int]]((status, None, _FIRST_WINDOW) for status in statuses)
     rows_read = 0
     while turns and (turns[0][0] not in counts or time.monotonic() < deadline):
         status, upto, window = turns.popleft()
-        among = None
+        only_ids = None
         if status == "running":
-            among, _ = yield from finding.claimed_ids(schema, selection.conditions.get("queue"))
-            window = len(among) + 1
+            only_ids, _ = yield from finding.claimed_ids(schema, selection.conditions.get("queue"))
+            window = len(only_ids) + 1
         document = replace(selection, statuses=(status,)).document()
-        scan = yield from finding.find(schema, document, after=None, upto=upto, among=among, window=window)
+        scan = yield from finding.find(schema, document, after=None, upto=upto, only_ids=only_ids, window=window)
         rows_read += scan.looked
         total = len(scan.ids) + (counts[status].total if status in counts else 0)
-        counts[status] = Counted(min(total, most), [], total > most or scan.edge is not None)
-        if scan.edge is not None and total <= most:
+        counts[status] = Counted(min(total, max_count), [], total > max_count or scan.edge is not None)
+        if scan.edge is not None and total <= max_count:
             turns.append((status, scan.edge - 1, min(_max_window(selection), window * _WINDOW_GROWTH)))
     return counts, rows_read

@@ -50,7 +50,7 @@ def committed(schema: str, ids: list[int]) -> Operation[list[int]]:
 
 def is_compensating(conn: SyncConn, schema: str, job_id: int) -> bool:
     """Whether the job has a failure handler that is queued or running."""
-    row = operator_sql.show_job(conn, schema, job_id, most=0)
+    row = operator_sql.show_job(conn, schema, job_id, max_bytes=0)
     if row is None or row["follow_up"] is None:
         return False
     return any(
@@ -72,7 +72,7 @@ class Obstacles(NamedTuple):
 
 def obstacles(conn: SyncConn, schema: str, job_id: int) -> Obstacles:
     """Read the obstacles to a retry of the job. Call this before the retry."""
-    row = operator_sql.show_job(conn, schema, job_id, most=0)
+    row = operator_sql.show_job(conn, schema, job_id, max_bytes=0)
     if row is None or row["status"] not in ("dead", "cancelled"):
         return Obstacles()
     follow_up_id = row["follow_up"]

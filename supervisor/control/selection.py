@@ -209,7 +209,7 @@ class Selection:
 
     Attributes:
         conditions: All conditions but the status, as the SQL takes them. Commands may add some of their own.
-        among: Only jobs with one of these ids, which are sorted. This is for commands, not for lists.
+        only_ids: Only jobs with one of these ids, which are sorted. This is for commands, not for lists.
         no_follow_ups: Exclude failure handlers and their child jobs.
         no_rejected: Exclude jobs whose handler has raised `Reject`.
         no_replaced: Exclude child jobs that their workflow has replaced with new ones.
@@ -218,7 +218,7 @@ class Selection:
 
     statuses: tuple[str, ...]
     conditions: Mapping[str, Any] = field(default_factory=dict)
-    among: tuple[int, ...] | None = None
+    only_ids: tuple[int, ...] | None = None
     no_follow_ups: bool = False
     no_rejected: bool = False
     no_replaced: bool = False
@@ -255,7 +255,7 @@ class Selection:
         }
 
 
-def status_words(statuses: tuple[str, ...] = STATUSES) -> tuple[str, ...]:
+def status_choices(statuses: tuple[str, ...] = STATUSES) -> tuple[str, ...]:
     """The values of `status` that select among jobs with these *statuses*."""
     allowed = (*statuses, "scheduled", "waiting") if "queued" in statuses else statuses
     return tuple(word for word in get_args(StatusWord) if word in allowed)
@@ -285,8 +285,8 @@ def select(values: Mapping[str, Any], statuses: tuple[str, ...] = STATUSES, *, a
             name, value
         )
     chosen_statuses = tuple(dict.fromkeys(conditions.pop("status", statuses)))
-    if not set(chosen_statuses) <= set(status_words(statuses)):
-        raise InvalidJob("status", f"must be one of {', '.join(status_words(statuses))}")
+    if not set(chosen_statuses) <= set(status_choices(statuses)):
+        raise InvalidJob("status", f"must be one of {', '.join(status_choices(statuses))}")
     return Selection(chosen_statuses, conditions)
 
 

@@ -135,7 +135,7 @@ class Story:
         return asdict(self)
 
 
-def status_word(status: str, waiting: bool) -> str:
+def display_status(status: str, waiting: bool) -> str:
     """The status to display. In SQL and JSON, a waiting job has the status queued."""
     return "waiting" if waiting else status
 

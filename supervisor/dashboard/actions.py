@@ -164,7 +164,7 @@ class ActionResult:
         parts = []
         if self.done:
             suffix = ", with your answer" if self.command == "answer" else ""
-            parts.append(f"{_jobs_text(self.done)} {command_class.did}{suffix}.")
+            parts.append(f"{_jobs_text(self.done)} {command_class.result_phrase}{suffix}.")
         if self.waiting:
             parts.append(
                 f"{_jobs_text(self.waiting)} still waiting for a signal, other jobs or an unavailable dependency."
@@ -177,10 +177,10 @@ class ActionResult:
             limit = f" within {FORCE_GRACE_S:g} s" if self.command == "force" else ""
             parts.append(f"{_jobs_text(self.asked - self.recorded)} running and asked to stop{limit}.")
         if self.taken:
-            parts.append(f"{_jobs_text(self.taken)} skipped: {command_class.why_left}.")
+            parts.append(f"{_jobs_text(self.taken)} skipped: {command_class.skip_reason}.")
         if self.missing:
             reason = {"release": "not holding an ordering key", "answer": "not dead"}.get(
-                self.command, command_class.unfit
+                self.command, command_class.ineligible_phrase
             )
             parts.append(f"{_jobs_text(self.missing)} skipped: {reason}.")
             if self.command == "retry":
@@ -384,7 +384,7 @@ async def carry_out_on_kind(answers: SharedAnswers, fields: Mapping[str, str], a
         match command:
             case "pause_kind":
                 await answers.pool.command(lambda conn, schema: pause_kind(conn, kind, by=author, schema=schema))
-                unknown = await answers.pool.look(has_handler, kind) is False
+                unknown = await answers.pool.run_read_only(has_handler, kind) is False
             case "resume_kind":
                 await answers.pool.command(lambda conn, schema: resume_kind(conn, kind, schema=schema))
             case _:

@@ -23,7 +23,7 @@ class _Trend(NamedTuple):
     over_s: float
 
 
-def size_words(size: BacklogSize | Mapping[str, Any]) -> str:
+def format_backlog_size(size: BacklogSize | Mapping[str, Any]) -> str:
     """A backlog as 2,580, as about 50,000, or as 10,000+. A mapping is what `described` returns."""
     jobs, margin, at_least = size if isinstance(size, BacklogSize) else map(size.__getitem__, BacklogSize._fields)
     if at_least or not margin:

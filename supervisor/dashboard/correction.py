@@ -71,7 +71,7 @@ async def _edits(answers: SharedAnswers, job_id: int, fields: Mapping[str, str])
     after = parse_json(fields.get("payload", ""), "arguments")
     if not isinstance(after, dict):
         raise InvalidJob("arguments", 'must be a JSON object, such as {"to": "ann@example.com"}')
-    row = await answers.pool.look(operator_sql.show_job, job_id, most=_MAX_BYTES)
+    row = await answers.pool.run_read_only(operator_sql.show_job, job_id, max_bytes=_MAX_BYTES)
     current_form = editable(row and row["payload"])
     if row is None or current_form is None or current_form["opened"] != fields["opened"]:
         raise InvalidJob("job", "its arguments have changed since you opened the form. Open the job again")

@@ -14,7 +14,7 @@ from supervisor.dashboard.pages.queues import read_queue_overview
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.db.queries import status as status_sql
 from supervisor.db.queries.backlog import BacklogSize
-from supervisor.db.queries.depths import MOST_COUNTED
+from supervisor.db.queries.depths import MAX_COUNTED
 from supervisor.db.queries.operator import StatementRefused
 from supervisor.errors import DatabaseUnavailable
 from supervisor.runtime.formatting import count
@@ -34,7 +34,7 @@ def are_zero(counts: Mapping[str, str], statuses: Collection[str]) -> bool:
 
 
 async def count_matches(
-    answers: SharedAnswers, selection: Selection, statuses: Sequence[str], page: paging.JobPage, patience_s: float
+    answers: SharedAnswers, selection: Selection, statuses: Sequence[str], page: paging.JobPage, budget_s: float
 ) -> dict[str, str]:
     """The number of jobs with each of *statuses* that meet the conditions of *selection*, whose page is *page*."""
     counts: dict[str, paging.Counted] = {}
@@ -43,22 +43,22 @@ async def count_matches(
         [status for status in statuses if status != "done"],
         [status for status in statuses if status == "done"],
     ):
-        counts |= await _count_statuses(answers, selection, group, patience_s / 2)
+        counts |= await _count_statuses(answers, selection, group, budget_s / 2)
     return {status: _format_count(status, counted, selection, page) for status, counted in counts.items()}
 
 
 async def may_match(answers: SharedAnswers, selection: Selection) -> bool:
     """False if one short search per status is enough to tell that no job matches *selection*."""
-    counts = await _count_statuses(answers, selection, list(selection.statuses), patience_s=0)
+    counts = await _count_statuses(answers, selection, list(selection.statuses), budget_s=0)
     return any(count.total or count.more for count in counts.values())
 
 
 async def _count_statuses(
-    answers: SharedAnswers, selection: Selection, statuses: list[str], patience_s: float
+    answers: SharedAnswers, selection: Selection, statuses: list[str], budget_s: float
 ) -> dict[str, paging.Counted]:
     name = f"matches {statuses} {selection.conditions}"
     counting = partial(
-        paging.count_statuses, selection=selection, statuses=statuses, most=MOST_COUNTED, patience_s=patience_s
+        paging.count_statuses, selection=selection, statuses=statuses, max_count=MAX_COUNTED, budget_s=budget_s
     )
     try:
         answer = await answers.shared_if_ready(name, _COSTLY_TTL_S, partial(answers.read, counting), _WAIT_S)
@@ -92,7 +92,7 @@ async def queue_counts(answers: SharedAnswers, filters: Mapping[str, str | None]
     await answers.report_viewer()
     queues = await answers.shared("counts", _COUNTS_TTL_S, lambda: read_queue_overview(answers))
     depths = [depth for depth in queues.depths if queue in (None, depth.queue)]
-    counts = {"queued": f"{backlog.size_words(BacklogSize.of(*depths))} due"}
+    counts = {"queued": f"{backlog.format_backlog_size(BacklogSize.of(*depths))} due"}
     for status in ("scheduled", "waiting", "running", "dead"):
         at_least = any(status in depth.at_least or getattr(depth, status) is None for depth in depths)
         counts[status] = count(sum(getattr(depth, status) or 0 for depth in depths), at_least)
@@ -101,7 +101,7 @@ async def queue_counts(answers: SharedAnswers, filters: Mapping[str, str | None]
             sum(worker["running"] for supervisor in queues.supervisors for worker in supervisor["workers"])
         )
         if ended := await answers.shared_if_ready(
-            "ended", _ENDED_TTL_S, partial(answers.pool.look, status_sql.ended), _WAIT_S
+            "ended", _ENDED_TTL_S, partial(answers.pool.run_read_only, status_sql.ended), _WAIT_S
         ):
             counts |= {name: count(getattr(ended, name), name in ended.at_least) for name in ("done", "cancelled")}
     return counts

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from math import ceil, floor, inf, log10
 from typing import Final, NamedTuple
 
-from supervisor.dashboard.backlog import size_words
+from supervisor.dashboard.backlog import format_backlog_size
 from supervisor.db.queries.backlog import BacklogSize
 from supervisor.db.queries.run_stats import Stats, Times
 from supervisor.runtime.formatting import length
@@ -57,16 +57,16 @@ def ticks(start_s: int, seconds: int) -> list[tuple[float, int, str]]:
     return [(x, at, f"{datetime.fromtimestamp(at, UTC):{time_format}}") for at, x in positions.items() if x < 96]
 
 
-def of_ends(periods: Sequence[Stats], ends: Sequence[str]) -> Plot:
+def run_ends_plot(periods: Sequence[Stats], ends: Sequence[str]) -> Plot:
     """Stacked bars: how many runs of each period had each of *ends*."""
     counts = [{end: period.ends.get(end, 0) for end in ends} for period in periods]
     readings = [", ".join(f"{n:,} {end}" for end, n in by_outcome.items() if n) or "none" for by_outcome in counts]
     return _bars(counts, ends, readings)
 
 
-def of_backlog(sizes: Sequence[BacklogSize | None]) -> Plot:
+def backlog_plot(sizes: Sequence[BacklogSize | None]) -> Plot:
     """Bars: how many jobs were due in each period."""
-    readings = [f"{size_words(size)} due" if size else "none recorded" for size in sizes]
+    readings = [f"{format_backlog_size(size)} due" if size else "none recorded" for size in sizes]
     return _bars([{"due": size.jobs if size else 0} for size in sizes], ("due",), readings)
 
 
@@ -89,7 +89,7 @@ def _abbreviate(count: int) -> str:
     return next((f"{count / size:g}{unit}" for size, unit in ((10**6, "M"), (10**3, "k")) if count >= size), str(count))
 
 
-def of_times(periods: Sequence[Times]) -> Plot:
+def times_plot(periods: Sequence[Times]) -> Plot:
     """The mean as a line, in front of an area up to the 95th percentile. The scale is logarithmic."""
     values = {
         x: (mean, _last_bound(period) if bound == inf else bound)

@@ -6,9 +6,9 @@ from supervisor.db.queries.run_stats import MINUTE_S, QUARTER_S, SIX_HOURS_S
 
 
 class ChartRange(NamedTuple):
-    """A time up to now, labelled `words`. Charts show it as `points` periods, and sparklines as `bars` counts."""
+    """A time up to now, labelled `label`. Charts show it as `points` periods, and sparklines as `bars` counts."""
 
-    words: str
+    label: str
     period_s: int
     points: int
     bars: int

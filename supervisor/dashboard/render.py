@@ -143,7 +143,7 @@ def environment() -> Environment:
         size=formatting.size,
         first_line=formatting.first_line,
         traceback=shorten_traceback,
-        backlog=backlog.size_words,
+        backlog=backlog.format_backlog_size,
         duration=plots.duration,
         within=plots.within,
         ident=ident,

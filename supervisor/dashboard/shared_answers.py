@@ -28,7 +28,7 @@ from supervisor.runtime.log import LogThrottle, get_logger
 T = TypeVar("T")
 
 STATEMENT_TIMEOUT_S: Final = 3.0
-PATIENCE_S: Final = 0.3  # the time that a page may spend on a search
+SEARCH_BUDGET_S: Final = 0.3  # the time that a page may spend on a search
 _WAIT_AND_SEARCH_S: Final = 0.6
 _MIN_SEARCH_S: Final = 0.03
 _VIEWER_REPORT_INTERVAL_S: Final = 2.0
@@ -92,13 +92,13 @@ class SharedAnswers:
         try:
             async with self._search_lock:
                 remaining_s = arrived_at + _WAIT_AND_SEARCH_S - time.monotonic()
-                yield max(_MIN_SEARCH_S, min(PATIENCE_S, remaining_s / self._searchers))
+                yield max(_MIN_SEARCH_S, min(SEARCH_BUDGET_S, remaining_s / self._searchers))
         finally:
             self._searchers -= 1
 
     async def read(self, make_operation: Callable[[str], Operation[T]]) -> T:
         """Run the operation that *make_operation* returns for the schema. It cannot change anything."""
-        return await self.pool.look(lambda conn, schema: PsycopgAdapter(conn).run(make_operation(schema)))
+        return await self.pool.run_read_only(lambda conn, schema: PsycopgAdapter(conn).run(make_operation(schema)))
 
     async def read_long(self, make_operation: Callable[[str], Operation[T]]) -> T:
         """Like `read`, for an operation of any length. Each statement has its own turn and its own time limit."""
@@ -130,7 +130,7 @@ class SharedAnswers:
 
     async def stuck_jobs(self) -> list[stuck_sql.StuckJob]:
         """The running jobs that seem to be stuck, as of some seconds ago."""
-        return await self.shared("stuck", _STUCK_TTL_S, lambda: self.pool.look(stuck_sql.stuck_jobs))
+        return await self.shared("stuck", _STUCK_TTL_S, lambda: self.pool.run_read_only(stuck_sql.stuck_jobs))
 
     def invalidate(self, *names: str) -> None:
         """Drop the results of these *names*, or all, so that the next page shows what a command has changed."""
@@ -146,7 +146,7 @@ class SharedAnswers:
         if now - self._reported_at >= _VIEWER_REPORT_INTERVAL_S:
             self._reported_at = now
             try:
-                await self.pool.look(dashboard_sql.look, seconds=_VIEWER_REPORT_TTL_S)
+                await self.pool.run_read_only(dashboard_sql.announce_viewer, seconds=_VIEWER_REPORT_TTL_S)
             except SupervisorError as error:
                 self._log_throttle.emit(log.info, "dashboard.look_untold", reason=str(error))
 

@@ -104,7 +104,7 @@ class Trials:
     async def _rehearse(self, failure: str, trial: Trial) -> None:
         ids = await self._ids(failure)
         schema = self._answers.pool.schema
-        jobs = await self._answers.pool.look(dead_kinds, rehearsal.sample(ids, REHEARSAL_SAMPLE_SIZE))
+        jobs = await self._answers.pool.run_read_only(dead_kinds, rehearsal.sample(ids, REHEARSAL_SAMPLE_SIZE))
         trial.text = f"Dry run of {len(jobs)} {'job' if len(jobs) == 1 else 'jobs'} in progress"
         results = await asyncio.to_thread(
             rehearsal.rehearse,
@@ -121,7 +121,7 @@ class Trials:
     async def _retry(self, failure: str, trial: Trial) -> None:
         canary = Canary(await self._ids(failure), _CANARY_SHARE)
         while True:
-            await self._answers.send(canary.go_on)
+            await self._answers.send(canary.advance)
             trial.text, trial.is_ok = canary.text, canary.state != "stopped"
             if canary.state != "running":
                 return

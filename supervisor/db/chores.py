@@ -43,8 +43,8 @@ class Chore:
         self.name = name
         self.size = max_size
         """The size of the next piece."""
-        self.goes_on = False
-        """Whether the next piece should follow after `rest_s`."""
+        self.has_more = False
+        """Whether the next piece should follow after `pause_s`."""
         self._link = link
         self._max_size = max_size
         self._last_duration_s = 0.0
@@ -52,7 +52,7 @@ class Chore:
         self._lag_gauge = metrics().upkeep_late.labels(name)
 
     @property
-    def rest_s(self) -> float:
+    def pause_s(self) -> float:
         """The pause after the last piece."""
         return max(_MIN_PAUSE_S, min(self._last_duration_s, _TOO_SLOW_S) / 4)
 
@@ -61,13 +61,13 @@ class Chore:
         work: Callable[[AsyncConnection, int], Awaitable[T]],
         set_aside: Callable[[AsyncConnection], Awaitable[str | None]] | None = None,
     ) -> T:
-        """Call *work* with the size of a piece. The caller then reports the result to `did`. Raises like Link.call.
+        """Call *work* with the size of a piece. The caller then calls `record_piece`. Raises like Link.call.
 
         Args:
             set_aside: Sets the first item aside and returns its name, or returns None if it cannot.
         """
         started_at = time.monotonic()
-        self.goes_on = False
+        self.has_more = False
         try:
             return await self._link.call(lambda conn: work(conn, self.size))
         except (DatabaseError, DatabaseUnavailable) as error:
@@ -76,9 +76,9 @@ class Chore:
                 raise
             if self.size > 1:
                 self.size = max(1, self.size // 4)
-                self.goes_on = True
+                self.has_more = True
             elif set_aside is not None and (item := await self._link.call(set_aside)) is not None:
-                self.goes_on = True
+                self.has_more = True
                 metrics().set_aside.inc()
                 log.error(
                     "upkeep.set_aside",
@@ -91,9 +91,9 @@ class Chore:
         finally:
             self._last_duration_s = time.monotonic() - started_at
 
-    def did(self, items: int, *, more: bool) -> None:
+    def record_piece(self, items: int, *, more: bool) -> None:
         """Record that the last piece had this many *items* and whether *more* are due, and adjust the size."""
-        self.goes_on = more
+        self.has_more = more
         self._update_lag(behind=more)
         if items > 0:
             # If small pieces are slow too, the cause is probably latency or load rather than their size.

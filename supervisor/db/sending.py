@@ -41,12 +41,12 @@ def ask(schema: str, name: str, /, **arguments: Any) -> Operation[Rows]:
 def ask_prepared(schema: str, name: str, /, **arguments: Any) -> Operation[Rows]:
     """Do what `ask` does, with a statement that is worth preparing."""
     text, names = positional(name, schema)
-    return _execute(schema, Statement(text, tuple([arguments[parameter] for parameter in names]), often=True))
+    return _execute(schema, Statement(text, tuple([arguments[parameter] for parameter in names]), is_frequent=True))
 
 
-def send(schema: str, text: str, /, *args: Any, often: bool = False) -> Operation[Rows]:
+def send(schema: str, text: str, /, *args: Any, is_frequent: bool = False) -> Operation[Rows]:
     """Send *text*, with its placeholders replaced for *schema*, and return its rows."""
-    return _execute(schema, Statement(render(text, schema), args, often))
+    return _execute(schema, Statement(render(text, schema), args, is_frequent))
 
 
 def retry_on_deadlock(statement: Callable[[], Operation[Rows]]) -> Operation[Rows]:

@@ -109,7 +109,7 @@ class CrashStage:
             "abandoned_kept_s",
             "time they stayed claimed (the lease is 400 ms)",
             requeued_at - started_at,
-            least=LEASE_S,
+            min_s=LEASE_S,
         )
         report.took(4, "abandoned_back_s", "time until they were queued again", requeued_at - claimed_at)
         outcomes = self._db.outcomes(ids)

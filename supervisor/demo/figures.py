@@ -57,11 +57,11 @@ class DemoReport:
         """Add a count that must not be below *minimum*."""
         self.figures.append(Figure(stage, key, label, f"{minimum} or more", measured, measured >= minimum))
 
-    def took(self, stage: int, key: str, label: str, measured: float | None, *, least: float = 0.0) -> None:
-        """Add a time in seconds. It is wrong below *least*, but never for being long: the machine may be busy."""
+    def took(self, stage: int, key: str, label: str, measured: float | None, *, min_s: float = 0.0) -> None:
+        """Add a time in seconds. It is wrong below *min_s*, but never for being long: the machine may be busy."""
         rounded_s = None if measured is None else round(measured, 4)
-        is_ok = measured is not None and measured >= least
-        self.figures.append(Figure(stage, key, label, {"min": least, "max": None}, rounded_s, is_ok))
+        is_ok = measured is not None and measured >= min_s
+        self.figures.append(Figure(stage, key, label, {"min": min_s, "max": None}, rounded_s, is_ok))
 
     def document(self) -> dict[str, Any]:
         """The report as JSON data."""

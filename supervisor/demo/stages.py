@@ -80,7 +80,7 @@ class Stages:
             label = f"shortest wait before attempt {attempt + 1} of the broken jobs"
             minimum = RETRY_BASE_S * 2**attempt * 0.5
             shortest_s = db.shortest_retry_s("broken", attempt)
-            report.took(3, f"retry_{attempt}_least_s", label, shortest_s, least=minimum)
+            report.took(3, f"retry_{attempt}_least_s", label, shortest_s, min_s=minimum)
 
     def crash(self) -> None:
         """Stage 4: kill a worker, and abandon a session."""
@@ -103,7 +103,7 @@ class Stages:
         outcomes = self._db.outcomes(ids)
         report.took(
             5, "exit_s", f"time from SIGTERM to exit (the slow jobs needed {remaining_s * 1000:.0f} ms more)",
-            duration_s, least=max(0.0, remaining_s - 0.1),
+            duration_s, min_s=max(0.0, remaining_s - 0.1),
         )  # fmt: skip
         report.equal(5, "exit_code", "exit code", 0, self._service.exit_code)
         report.equal(

@@ -39,7 +39,7 @@ from supervisor.control.commands import JobCommand
 from supervisor.control.describe import describe
 from supervisor.control.job_commands import CHOICES, COMMANDS, RetryJobs
 from supervisor.control.selection import CONDITIONS, from_texts, select
-from supervisor.control.story import status_word, tell
+from supervisor.control.story import display_status, tell
 from supervisor.db.queries import operator, status
 from supervisor.db.schema import job_columns
 from supervisor.db.statements import queue_schema, render
@@ -220,7 +220,7 @@ class JobAdmin(QueueAdminBase):
     @admin.display(description="status")
     def status_(self, job: Any) -> str:
         """The status as people read it."""
-        return status_word(job.status, job.waiting).capitalize()
+        return display_status(job.status, job.waiting).capitalize()
 
     @admin.display(description="more")
     def more(self, job: Job) -> str:
@@ -310,7 +310,7 @@ class JobAdmin(QueueAdminBase):
             )
             return None
         unchanged_ids = {*answer.left, *answer.missing}
-        reasons = ", or ".join(filter(None, (command_class.unfit, command_class.why_left)))
+        reasons = ", or ".join(filter(None, (command_class.ineligible_phrase, command_class.skip_reason)))
         skipped_label = _SKIPPED_LABELS.get(command_class.name, f"Skipped ({reasons})")
         self.command(request, selected_jobs, lambda job: job.pk not in unchanged_ids, command_class.past, skipped_label)
         return None
@@ -408,7 +408,7 @@ def _label(command_class: type[JobCommand], jobs: str) -> str:
 
 
 def _is_compensation_held(job: Any) -> bool:
-    row = operator.show_job(adapters.of(queue_connection()).driver, queue_schema(None), job.pk, most=0)
+    row = operator.show_job(adapters.of(queue_connection()).driver, queue_schema(None), job.pk, max_bytes=0)
     return row is not None and bool(row["compensation_held"])
 
 
@@ -546,7 +546,7 @@ class QueueAdmin(QueueAdminBase):
         if request.method == "POST":
             return self._pause_or_resume(request)
         conn = adapters.of(queue_connection()).driver
-        depths = status.depths(conn, queue_schema(None), most=MOST_COUNTED)
+        depths = status.depths(conn, queue_schema(None), max_per_lane=MOST_COUNTED)
         ages = [depth.counted_s_ago for depth in depths if depth.counted_s_ago is not None]
         return TemplateResponse(
             request,

@@ -43,7 +43,7 @@ from supervisor.django.one_database import refuse_task_in
 from supervisor.django.results import jobs_of, new_result, read, result_id, task_of
 from supervisor.django.surrounding import enqueue_alias
 from supervisor.errors import InvalidJob
-from supervisor.model.keys import arguments_of_call, filled, key_templates
+from supervisor.model.keys import arguments_of_call, fill_keys, key_templates
 from supervisor.model.new_job import NewJob, job_options
 from supervisor.model.options import combined
 from supervisor.model.payload import encode
@@ -120,7 +120,7 @@ class Backend(BaseTaskBackend):
         options = self._job_options(task)
         try:
             if keys := key_templates(options):
-                options |= filled(keys, encode(payload), arguments_of_call(task.func, task.takes_context))
+                options |= fill_keys(keys, encode(payload), arguments_of_call(task.func, task.takes_context))
         except InvalidJob as error:
             raise backport.error(InvalidTask, f"{task.module_path}: {error.field}: {error.reason}") from None
         return payload, options

@@ -28,7 +28,7 @@ class ImmediateServices:
     rehearsal = False
     in_test = True
     stands_in = True
-    undone = False
+    will_roll_back = False
 
     def __init__(self, kind: str) -> None:
         self._kind = kind

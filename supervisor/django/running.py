@@ -28,7 +28,7 @@ from supervisor.errors import InvalidResult
 from supervisor.model.handler import Handler, Job, handler, registry
 from supervisor.model.keys import arguments_of_call, forward
 from supervisor.model.outcome import Outcome, errors_in
-from supervisor.model.retry_on import judged
+from supervisor.model.retry_on import apply_retry_rules
 from supervisor.model.transitions import JobEvent
 from supervisor.patches import django_internals
 
@@ -113,7 +113,7 @@ def _is_final_failure(job: Job, error: BaseException) -> bool:
     if not errors_in(error):
         return False
     handler = registry()[job.kind]
-    outcome = judged(Outcome.from_exception(error), error, handler.retry_on, job.attempt)
+    outcome = apply_retry_rules(Outcome.from_exception(error), error, handler.retry_on, job.attempt)
     if (outcome.event, outcome.reason) == (JobEvent.FAILED, "error") and handler.needs.lacked("{}", error):
         return False
     return outcome.event == JobEvent.DEAD or (outcome.event == JobEvent.FAILED and job.attempt >= job.max_attempts)

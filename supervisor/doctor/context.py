@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, TypeVar, cast
 
 from supervisor.db.queries.database_health import TableHealth
-from supervisor.db.queries.doctor import DoctorQueries, ListenTestResult, ServerFacts, hears
+from supervisor.db.queries.doctor import DoctorQueries, ListenTestResult, ServerFacts, probe_listening
 from supervisor.runtime.platform.cgroup import ROOT
 from supervisor.settings import Settings
 
@@ -21,7 +21,7 @@ class Thresholds:
     """The thresholds at which the checks report something. Times are in seconds, shares between 0 and 1.
 
     Attributes:
-        patience_s: Timeout of one statement.
+        statement_timeout_s: Timeout of one statement.
         check_s: Timeout of one check. A server that does not answer for longer is not asked again.
         long_s, very_long_s: A transaction that holds back vacuum for this long is a warning, or a problem.
         late_s: Supervisors clean up expired leases and the like. What is this late is reported.
@@ -39,7 +39,7 @@ class Thresholds:
         strays: The most jobs counted in the history's default partition.
     """
 
-    patience_s: float = 5.0
+    statement_timeout_s: float = 5.0
     check_s: float = 15.0
     long_s: float = 300.0
     very_long_s: float = 3600.0
@@ -101,14 +101,14 @@ class Context:
         """Whether the address leads through a connection pooler."""
         return await self._cached("pooled", self.db.pooled)
 
-    async def hears(self) -> ListenTestResult:
+    async def probe_listening(self) -> ListenTestResult:
         """Whether a test notification arrives at `address`, which must be set. Raises DatabaseUnavailable."""
         address, timeout_s = self.address, self.settings.connect_timeout_s
         assert address is not None
         main_url = self.settings.database_url if self.settings.listen_database_url else None
         queue_url = main_url.get_secret_value() if main_url else address
         return await self._cached(
-            "hears", lambda: hears(address, self.schema, queue_url=queue_url, connect_timeout_s=timeout_s)
+            "hears", lambda: probe_listening(address, self.schema, queue_url=queue_url, connect_timeout_s=timeout_s)
         )
 
     async def health(self) -> TableHealth:

@@ -12,7 +12,7 @@ from enum import Enum
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from supervisor.db.connections.link import TIMEOUTS, DatabaseError, answered, first_line
+from supervisor.db.connections.link import TIMEOUTS, DatabaseError, await_or_close, first_line
 from supervisor.db.queries.doctor import DoctorQueries
 from supervisor.db.queries.worker import Connection
 from supervisor.doctor.checks import (
@@ -129,7 +129,9 @@ async def examine(
         queues: The queues that the configured handlers declare.
     """
     limits = limits or Thresholds()
-    queries = None if conn is None else DoctorQueries(conn, settings.schema_, patience_s=limits.patience_s)
+    queries = (
+        None if conn is None else DoctorQueries(conn, settings.schema_, statement_timeout_s=limits.statement_timeout_s)
+    )
     context = Context(settings, queries, address, kinds, purpose, limits, cgroup or ROOT, queues)
     findings: list[Finding] = []
     skipped: list[str] = []
@@ -152,7 +154,7 @@ async def examine(
             if check.needs is Prerequisite.NOTHING or conn is None:
                 verdicts = list(await check.run(context))
             else:
-                verdicts = list(await answered(conn, _as_coroutine(check, context), limits.check_s))
+                verdicts = list(await await_or_close(conn, _as_coroutine(check, context), limits.check_s))
         except TimeoutError:
             add("database", [_unreachable_verdict(f"no answer within {limits.check_s:g} s to check {check.name}")])
             conn = None

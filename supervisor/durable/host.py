@@ -45,7 +45,7 @@ class HostedRun(Protocol):
     finishing_conn: Any
 
     # It sets these:
-    leaves: Outcome | None
+    suspend_outcome: Outcome | None
     handled: str | None
     diverged: bool
     ended_in_step: bool

@@ -22,7 +22,7 @@ from supervisor import adapters, compatibility
 from supervisor.adapters.base import AsyncAdapter, SyncAdapter
 from supervisor.adapters.operation import drive, drive_async
 from supervisor.db.queries import testing as testing_sql
-from supervisor.db.queries.run_ends import burial
+from supervisor.db.queries.run_ends import bury_parameters
 from supervisor.db.sending import ask
 from supervisor.db.statements import queue_schema
 from supervisor.features.follow_ups import model as follow_up_rules
@@ -259,7 +259,7 @@ class Runs:
         settled: SettledJob | None = None
         if writes_kept and (refusal := run.revoked_success) is not None:
             outcome, settled = refusal, SettledJob(job.id, "dead", None)
-            yield ask(schema, "bury_finished", **burial(job, refusal.error, testing_sql.KEEP_ALL))
+            yield ask(schema, "bury_finished", **bury_parameters(job, refusal.error, testing_sql.KEEP_ALL))
         elif done and writes_kept:
             outcome = Outcome.done()
             stored = run.finished and not run.has_unstored_result

@@ -142,7 +142,7 @@ class Foreground(Runs):
 
     def shared_services(self, job: ClaimedJob) -> SharedServices:
         """The surroundings of the next run of *job*."""
-        return replace(super().shared_services(job), undone=not self._commit)
+        return replace(super().shared_services(job), will_roll_back=not self._commit)
 
     def inline_run(self, job: ClaimedJob) -> InlineRun:
         """The next run of *job*. What its handler logs names the job."""

@@ -162,7 +162,7 @@ class InMemoryStore(InlineStore):
         """Fail: there is none."""
         raise RuntimeError(_NO_DATABASE)
 
-    def sync_connection(self, deadline: float, lent: Callable[[Any], None]) -> NoReturn:
+    def sync_connection(self, deadline: float, on_lent: Callable[[Any], None]) -> NoReturn:
         """Fail: there is none."""
         raise RuntimeError(_NO_DATABASE)
 
@@ -233,7 +233,7 @@ class OnConnection(InlineStore):
         """Lend the caller's connection to an `async def` handler, whose transaction is a savepoint there."""
         nested = _has_turn.get()
         async with self._turn():
-            with psycopg.lent(await self._driver(), is_async=True) as conn, _cancelled_once(conn):
+            with psycopg.as_sync_or_async(await self._driver(), is_async=True) as conn, _cancelled_once(conn):
                 async with nullcontext() if nested else self.savepoints.async_block(conn):
                     with (
                         self.savepoints.for_handler(conn, is_async=True) as handler_conn,
@@ -244,12 +244,12 @@ class OnConnection(InlineStore):
             await self._run_and_keep(_noop())
 
     @contextmanager
-    def sync_connection(self, deadline: float, lent: Callable[[Any], None]) -> Iterator[Any]:
+    def sync_connection(self, deadline: float, on_lent: Callable[[Any], None]) -> Iterator[Any]:
         """Lend the caller's connection to a plain handler."""
         nested = _has_turn.get()
         with self._holding_turn(nested=nested or self.finish(self._take_turn())):
             with (
-                psycopg.lent(self.finish(self._driver()), is_async=False) as conn,
+                psycopg.as_sync_or_async(self.finish(self._driver()), is_async=False) as conn,
                 nullcontext() if nested else self.savepoints.block(conn),
                 self.savepoints.for_handler(conn, is_async=False) as handler_conn,
             ):

@@ -32,7 +32,7 @@ from supervisor.model.progress_timeout import progress_timeout_of
 from supervisor.worker.hooks import RunningHooks, SyncCaller, directly, in_one_context
 from supervisor.worker.job_services import WorkerRunServices
 from supervisor.worker.run import Run
-from supervisor.worker.running.invoke import failure_of, job_of, judge, reject_generator
+from supervisor.worker.running.invoke import failure_of, job_of, outcome_of_error, reject_generator
 
 if TYPE_CHECKING:
     from supervisor.inline.job_services import InlineStore
@@ -89,7 +89,7 @@ class InlineRun:
         self._cancel = cancel
         self._drained = drained
         self._shared = shared
-        shared.hooks.made.update(provided)
+        shared.hooks.start_values.update(provided)
 
     def perform(self) -> None:
         """Run the handler now. An `async def` handler runs in an event loop of its own."""
@@ -155,12 +155,12 @@ class InlineRun:
         run.started = time.monotonic()
         if handler is None:
             error = UnknownKind(job.kind)
-            self._record_outcome(judge(run, error), error)
+            self._record_outcome(outcome_of_error(run, error), error)
             return None
         if not self._shared.rehearsal and (mistakes := mistakes_in(handler)):
             raise InvalidHandler(handler.kind, "\n".join(mistakes))
         run.handler = handler
-        run.together = None if handler.batch is None else [run]
+        run.batch_runs = None if handler.batch is None else [run]
         if job.timeout_s == 0:
             self._record_outcome(Outcome.expired())
             return None
@@ -189,7 +189,7 @@ class InlineRun:
 
     def _call_sync_handler(self, handler: Handler[...]) -> Any:
         """Call a plain handler, and return what it returns."""
-        arguments = handler.bind(self.run.job.payload, self.run.context, self._shared.hooks.made)
+        arguments = handler.bind(self.run.job.payload, self.run.context, self._shared.hooks.start_values)
         if self._cancel:
             self.run.stop("cancel")
         try:
@@ -205,7 +205,7 @@ class InlineRun:
     def _record_error(self, error: BaseException) -> Outcome:
         if self.run.context is not None and self.run.handler is not None and not self.run.handler.is_async:
             _ = self.run.context.cancelled  # the timeout may have passed
-        outcome = judge(self.run, error)
+        outcome = outcome_of_error(self.run, error)
         self._record_outcome(outcome, error)
         return outcome
 
@@ -254,7 +254,7 @@ class InlineRun:
         run = self.run
 
         async def call() -> Any:
-            arguments = handler.bind(run.job.payload, run.context, self._shared.hooks.made)
+            arguments = handler.bind(run.job.payload, run.context, self._shared.hooks.start_values)
             return _single_result(handler, await run.call(handler, arguments))
 
         async def timed(hooks: RunningHooks) -> None:
@@ -284,7 +284,7 @@ class InlineRun:
         self.run.ended = time.monotonic()
         cast("InlineStore", self._shared.steps).run_ended()
         self.run.outcome = outcome
-        self.exception = None if outcome is self.run.leaves else error
+        self.exception = None if outcome is self.run.suspend_outcome else error
 
 
 @contextmanager

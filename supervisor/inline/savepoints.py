@@ -20,10 +20,10 @@ from supervisor.adapters.psycopg import (
     PsycopgAdapter,
     PsycopgAsyncAdapter,
     accepts_statements,
+    as_sync_or_async,
     async_transaction,
     is_direct_query_for,
     is_idle,
-    lent,
     read_missing_settings,
 )
 from supervisor.db.connections.lasting import state_persists_in_run
@@ -103,8 +103,10 @@ class Savepoints:
             return
         notify_handler = session.notify_handler
         with (
-            lent(conn, is_async=not is_async) as intermediate,  # only a change of the class makes a new object
-            lent(intermediate, is_async=is_async) as handler_conn,
+            as_sync_or_async(
+                conn, is_async=not is_async
+            ) as intermediate,  # only a change of the class makes a new object
+            as_sync_or_async(intermediate, is_async=is_async) as handler_conn,
             nullcontext() if self._settings is None else refusing_transaction_end(handler_conn, self._settings),
         ):
             session.notify_handler = notify_handler  # the caller may be listening

@@ -288,7 +288,7 @@ class Gauges(Collector):
         """Replace the values of *group* with *values*. The page shows them for *good_for_s* seconds at most."""
         self._groups = {**self._groups, group: (self._now() + good_for_s, values)}
 
-    def ask(self, callback: Callable[[], Values]) -> None:
+    def add_collector(self, callback: Callable[[], Values]) -> None:
         """Call *callback* each time the page is made. It must be fast, and safe to call from another thread."""
         self._callbacks.append(callback)
 

@@ -24,7 +24,7 @@ from typing import (
 
 from supervisor.errors import InvalidJob
 from supervisor.model.job_options import Enqueued
-from supervisor.model.keys import fill_keys_many, filled, key_templates
+from supervisor.model.keys import fill_keys, fill_keys_many, key_templates
 from supervisor.model.new_job import UNDECLARED_PRIORITY, NewJob, SimilarJobs, explain_unknown_option, job_options
 from supervisor.model.options import EnqueueOptions, combined
 from supervisor.model.payload import EMPTY, JsonText
@@ -188,7 +188,9 @@ class BoundHandler(Generic[P]):
         """Return a job with the already validated *payload*, and with its key templates filled in."""
         job = (self._template_job or self._build_template_job()).with_payload(payload)
         return (
-            job.with_keys(filled(self._key_templates, payload, self._owner.arguments)) if self._key_templates else job
+            job.with_keys(fill_keys(self._key_templates, payload, self._owner.arguments))
+            if self._key_templates
+            else job
         )
 
     def _build_template_job(self) -> NewJob:

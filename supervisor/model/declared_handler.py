@@ -34,11 +34,25 @@ from supervisor.model.hooks import StartHook
 from supervisor.model.isolation import check_isolation
 from supervisor.model.job import Job
 from supervisor.model.job_options import check_int, check_seconds
-from supervisor.model.keys import Arguments, arguments_of, filled, key_templates, template_arguments, warn_if_template
-from supervisor.model.options import OPTIONS, USUAL, EnqueueOptions, check_extra_options, check_option_values, combined
+from supervisor.model.keys import (
+    Arguments,
+    arguments_of,
+    fill_keys,
+    key_templates,
+    template_arguments,
+    warn_if_template,
+)
+from supervisor.model.options import (
+    OPTION_DEFAULTS,
+    OPTIONS,
+    EnqueueOptions,
+    check_extra_options,
+    check_option_values,
+    combined,
+)
 from supervisor.model.parameters import parameters_of
 from supervisor.model.payload import JsonText, check_key, check_name, check_text
-from supervisor.model.replay import REPLAYS, Replay, usual
+from supervisor.model.replay import REPLAYS, Replay, default_replay
 from supervisor.model.retry_on import RetryOn, check_retry_on
 from supervisor.model.return_values import DEFAULT_MAX_BYTES, MAX_KEPT_S, MAX_RESULT_BYTES, Returns
 from supervisor.model.signature import Signature
@@ -196,10 +210,10 @@ class Handler(BoundHandler[P]):
         try:
             self.kind = check_name("kind", kind)
             self.aliases = tuple(dict.fromkeys(check_name("aliases", alias) for alias in aliases if alias != kind))
-            # Strip the marker types of USUAL: a handler's options count as explicitly set, even the defaults.
+            # Strip the marker types of OPTION_DEFAULTS: a handler's options count as explicitly set, even the defaults.
             self.queue = str(_check_option("queue", queue))
             self.priority = int(_check_option("priority", priority))
-            self._has_priority = priority is not USUAL["priority"]
+            self._has_priority = priority is not OPTION_DEFAULTS["priority"]
             self.max_attempts = int(_check_option("max_attempts", max_attempts))
             self.max_crashes = int(_check_option("max_crashes", max_crashes))
             self.timeout = None if timeout is None else _check_option("timeout", timeout)
@@ -290,7 +304,7 @@ class Handler(BoundHandler[P]):
                     raise InvalidSchedule("name", f"two schedules are named {schedule.name!r}")
                 payload = self.signature.encode(schedule.payload or {})
                 check_text("payload", payload, max_bytes=_MAX_ENTRY_BYTES)
-                keys = filled(self._key_templates, payload, self.arguments)
+                keys = fill_keys(self._key_templates, payload, self.arguments)
             except InvalidSchedule as error:
                 raise InvalidHandler(self.kind, f"{error.field}: {error.reason}") from None
             except InvalidJob as error:
@@ -313,19 +327,21 @@ class Handler(BoundHandler[P]):
     @property
     def is_strict(self) -> bool:
         """Whether it uses strict replay, because of its own `replay` option or the supervisor's setting."""
-        return (self.replay or usual()) == "strict"
+        return (self.replay or default_replay()) == "strict"
 
     @property
     def settled(self) -> dict[str, str | int]:
-        """The handler's value for each option in USUAL."""
-        return {name: getattr(self, name) for name in USUAL}
+        """The handler's value for each option in OPTION_DEFAULTS."""
+        return {name: getattr(self, name) for name in OPTION_DEFAULTS}
 
     @property
     def declared(self) -> dict[str, Any]:
         """The options that apply to jobs enqueued by kind name, in the format of `enqueue_many`, without defaults.
         `arguments` describes the arguments that the key templates use.
         """
-        options: dict[str, Any] = {name: value for name, value in self.settled.items() if value != USUAL[name]}
+        options: dict[str, Any] = {
+            name: value for name, value in self.settled.items() if value != OPTION_DEFAULTS[name]
+        }
         options |= {"arguments": self._template_arguments} if self._template_arguments else {}
         return options | ({} if self.unique_key is None else {"unique_key": self.unique_key}) | dict(self.more)
 
@@ -362,12 +378,15 @@ class Handler(BoundHandler[P]):
         return self.signature.encode(self.signature.given(args, kwargs))
 
     def bind(
-        self, payload_text: str | bytes, job: Job | None = None, made: Mapping[StartHook[Any], Any] | None = None
+        self,
+        payload_text: str | bytes,
+        job: Job | None = None,
+        start_values: Mapping[StartHook[Any], Any] | None = None,
     ) -> dict[str, Any]:
-        """Decode a payload into keyword arguments for `fn`. *made* has the values of start hooks. Raises
+        """Decode a payload into keyword arguments for `fn`. *start_values* has the values of start hooks. Raises
         PayloadInvalid, whose message never quotes a value.
         """
-        return self.signature.bind(payload_text, job, made)
+        return self.signature.bind(payload_text, job, start_values)
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
         """Call the function directly, without enqueuing a job.

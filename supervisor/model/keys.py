@@ -49,7 +49,7 @@ def key_templates(options: Mapping[str, Any]) -> dict[str, Any]:
     return templates
 
 
-def filled(keys: Mapping[str, Any], payload: str, arguments: Arguments) -> dict[str, Any]:
+def fill_keys(keys: Mapping[str, Any], payload: str, arguments: Arguments) -> dict[str, Any]:
     """Fill in *keys* from the JSON text *payload*. Every name in the payload counts as an argument.
 
     Raises:
@@ -65,21 +65,21 @@ def filled(keys: Mapping[str, Any], payload: str, arguments: Arguments) -> dict[
 
 
 def unfilled(keys: Mapping[str, str], payload: str, arguments: Arguments) -> list[tuple[str, str]]:
-    """Return (option, name) for each placeholder in *keys* that matches no argument, so that `filled` keeps it."""
+    """Return (option, name) for each placeholder in *keys* that matches no argument, so that `fill_keys` keeps it."""
     placeholders = [(option, name) for option, key in keys.items() for name, _ in _PLACEHOLDER.findall(key)]
     values = json.loads(payload, parse_float=Decimal) if placeholders else {}
     return [(option, name) for option, name in placeholders if name not in arguments and name not in values]
 
 
 def fill_keys_many(keys: Mapping[str, str], payloads: Sequence[str], arguments: Arguments) -> dict[str, list[str]]:
-    """Like `filled`, for many *payloads*. Return one list per key, in the order of the payloads."""
+    """Like `fill_keys`, for many *payloads*. Return one list per key, in the order of the payloads."""
     if isinstance(payloads, Columns):
         columns = {
             option: column for option, key in keys.items() if (column := _fill_by_column(key, payloads, arguments))
         }
         if len(columns) == len(keys):
             return columns
-    keys_per_job = [filled(keys, payload, arguments) for payload in payloads] if keys else []
+    keys_per_job = [fill_keys(keys, payload, arguments) for payload in payloads] if keys else []
     return {option: [options[option] for options in keys_per_job] for option in keys}
 
 
@@ -103,7 +103,7 @@ def fill_schedule_keys(declared: Mapping[str, Any], schedule_keys: Container[str
     """
     keys = {name: key for name, key in key_templates(declared).items() if name not in schedule_keys}
     arguments = declared.get("arguments", {})
-    return {"from": {**keys, "arguments": arguments}, "keys": filled(keys, payload, arguments)}
+    return {"from": {**keys, "arguments": arguments}, "keys": fill_keys(keys, payload, arguments)}
 
 
 def template_arguments(keys: Mapping[str, Any], arguments: Arguments) -> dict[str, Mapping[str, Any]]:

@@ -25,14 +25,14 @@ from supervisor.errors import InvalidJob
 from supervisor.model.branches import Result_co
 from supervisor.model.inherited import inherited_names
 from supervisor.model.job_options import MAX_DELAY_S, check_int, check_seconds
-from supervisor.model.keys import Arguments, filled, key_templates
+from supervisor.model.keys import Arguments, fill_keys, key_templates
 from supervisor.model.options import (
     EXTRA_OPTIONS,
     KEYS,
     MAX_PRIORITY,
     MAX_TIMEOUT_S,
     MIN_PRIORITY,
-    USUAL,
+    OPTION_DEFAULTS,
     JobFields,
     UsualNumber,
     UsualText,
@@ -127,8 +127,8 @@ class NewJob(JobFields, Generic[Result_co]):
 
     @property
     def decided(self) -> dict[str, object]:
-        """The options in USUAL that were set explicitly. The database takes the rest from the handler's declaration."""
-        return {name: value for name in USUAL if type(value := getattr(self, name)) not in _DEFAULT_TYPES}
+        """The options in OPTION_DEFAULTS that were set. The database takes the rest from the handler's declaration."""
+        return {name: value for name in OPTION_DEFAULTS if type(value := getattr(self, name)) not in _DEFAULT_TYPES}
 
     def _copy(self) -> NewJob:
         job = copy(self)
@@ -198,7 +198,7 @@ class NewJob(JobFields, Generic[Result_co]):
         object.__setattr__(job, "more", {**self.more, **{name: keys[name] for name in keys if name in EXTRA_OPTIONS}})
         return job
 
-    def filled(self, declared: Mapping[str, Any]) -> NewJob:
+    def with_filled_keys(self, declared: Mapping[str, Any]) -> NewJob:
         """Return this job with the templates in its keys and tags filled in, including those that its handler declares.
 
         Args:
@@ -210,7 +210,7 @@ class NewJob(JobFields, Generic[Result_co]):
         tags = (*declared.get("tags", ()), *self.more.get("tags", ()))
         keys = {} if self.as_given else key_templates({**declared, **self.keys, "tags": tags})
         arguments: Arguments = declared.get("arguments", {})
-        return self.with_keys(filled(keys, self.payload_json, arguments)) if keys else self
+        return self.with_keys(fill_keys(keys, self.payload_json, arguments)) if keys else self
 
     def sealed(self) -> NewJob:
         """Return this job as it is stored: with an encrypted payload if this process has keys."""
@@ -298,7 +298,9 @@ def similar(jobs: Sequence[NewJob]) -> SimilarJobs | None:
     first_keys = {name: first.more[name] for name in keys if name in first.more}
     if (
         len(set(map(_shared_fields_of, jobs))) > 1
-        or any(len(set(map(type, map(attrgetter(name), jobs)))) > 1 for name in USUAL)  # only some set the option
+        or any(
+            len(set(map(type, map(attrgetter(name), jobs)))) > 1 for name in OPTION_DEFAULTS
+        )  # only some set the option
         or any(None in column for column in keys.values())
         or any(
             (job.unique_key is None) != (first.unique_key is None) or {**job.more, **first_keys} != first.more
@@ -336,7 +338,9 @@ def elements(jobs: Sequence[NewJob], on_conflict: str) -> Iterable[str]:
     return [f"{head}{payload}}}" for payload in jobs.texts()]
 
 
-_shared_fields_of: Final = attrgetter("kind", "run_at_text", "delay_s", "timeout_s", "headers_json", "as_given", *USUAL)
+_shared_fields_of: Final = attrgetter(
+    "kind", "run_at_text", "delay_s", "timeout_s", "headers_json", "as_given", *OPTION_DEFAULTS
+)
 _extra_options_of: Final = attrgetter(*EXTRA_OPTIONS)
 _NO_EXTRA_OPTIONS: Final = (None,) * len(EXTRA_OPTIONS)
 

@@ -74,13 +74,13 @@ class OptionType(NamedTuple):
         check: Takes the name and a value, and returns the value's JSON form. Raises InvalidJob. The default accepts
             anything, and is for options that NewJob validates itself.
         limits: The minimum and maximum of a number, or of a duration in seconds.
-        words: The allowed strings.
+        choices: The allowed strings.
     """
 
     sql: str
     check: Callable[[str, Any], Any] = lambda _, value: value
     limits: tuple[float, float] | None = None
-    words: tuple[str, ...] = ()
+    choices: tuple[str, ...] = ()
 
 
 class Option(NamedTuple):
@@ -130,7 +130,7 @@ def _one_of(literal: object) -> OptionType:
             raise InvalidJob(name, f"must be {', '.join(map(repr, others))} or {last!r}")
         return value
 
-    return OptionType("text", check, words=choices)
+    return OptionType("text", check, choices=choices)
 
 
 def _check_states(name: str, value: object) -> list[str]:
@@ -217,7 +217,7 @@ _TABLE: Final = (
 
 OPTIONS: Final[Mapping[str, Option]] = {option.name: option for option in _TABLE}
 #: The defaults of options that a handler may declare for all its jobs. A job's own value takes precedence.
-USUAL: Final[Mapping[str, UsualText | UsualNumber]] = {
+OPTION_DEFAULTS: Final[Mapping[str, UsualText | UsualNumber]] = {
     "queue": DEFAULT_QUEUE,
     "priority": DEFAULT_PRIORITY,
     "max_attempts": DEFAULT_MAX_ATTEMPTS,

@@ -57,7 +57,7 @@ from supervisor.errors import (
 from supervisor.model.backoff import Backoff, BackoffFunction
 from supervisor.model.steps import Waiting
 from supervisor.model.transitions import JobEvent
-from supervisor.runtime.causes import is_debugger_quit, leaves, shown_before, with_causes
+from supervisor.runtime.causes import is_debugger_quit, leaf_errors, shown_before, with_causes
 from supervisor.runtime.secrets import mask
 from supervisor.runtime.suggestions import preview_retry
 from supervisor.runtime.tracebacks import cut_middle, is_application_file, shorten_traceback
@@ -277,7 +277,7 @@ def decisive_error(error: BaseException) -> BaseException:
 
 def errors_in(error: BaseException) -> list[BaseException]:
     """Flatten *error* into a list, omitting the exceptions of cancelled and suspended tasks."""
-    return [leaf for leaf in leaves(error) if not isinstance(leaf, CancelledError | Waiting)]
+    return [leaf for leaf in leaf_errors(error) if not isinstance(leaf, CancelledError | Waiting)]
 
 
 def _requested_delay_s(error: BaseException) -> float:

@@ -21,7 +21,7 @@ def use(replay: Replay) -> None:
     _process_default = replay
 
 
-def usual() -> str:
+def default_replay() -> str:
     """Return the mode for handlers that declare none. Tests have no settings, so they use the environment."""
     replay = _process_default or os.environ.get(VARIABLE, "").strip() or "inferred"
     if replay not in REPLAYS:

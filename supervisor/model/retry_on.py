@@ -21,7 +21,7 @@ from typing import TypeAlias
 from supervisor.model.backoff import Backoff, BackoffFunction, evaluate
 from supervisor.model.outcome import Cancel, InDoubt, Outcome, Retry, Snooze, Unavailable
 from supervisor.model.transitions import JobEvent
-from supervisor.runtime.causes import leaves
+from supervisor.runtime.causes import leaf_errors
 from supervisor.runtime.formatting import with_article
 
 RetryOn: TypeAlias = "Mapping[type[BaseException], Backoff | BackoffFunction | None]"
@@ -52,7 +52,7 @@ def check_retry_on(rules: object) -> RetryOn:
     return MappingProxyType(dict(rules))
 
 
-def judged(outcome: Outcome, error: BaseException, rules: RetryOn, attempt: int) -> Outcome:
+def apply_retry_rules(outcome: Outcome, error: BaseException, rules: RetryOn, attempt: int) -> Outcome:
     """Apply *rules* to the *outcome* that *error* caused. Errors with a fixed outcome keep it."""
     if outcome.event not in (JobEvent.FAILED, JobEvent.UNAVAILABLE):
         return outcome
@@ -74,7 +74,9 @@ def _matching_backoffs(error: BaseException, rules: RetryOn) -> Iterator[Backoff
             rule_class is None or not issubclass(rule_class, BaseExceptionGroup)
         ):
             pending += current.exceptions
-        elif rule_class is not None and not all(isinstance(leaf, _FIXED_OUTCOME_ERRORS) for leaf in leaves(current)):
+        elif rule_class is not None and not all(
+            isinstance(leaf, _FIXED_OUTCOME_ERRORS) for leaf in leaf_errors(current)
+        ):
             yield rules[rule_class]
 
 

@@ -140,7 +140,7 @@ class RunServices(Protocol):
         ...
 
     @property
-    def undone(self) -> bool:
+    def will_roll_back(self) -> bool:
         """Whether the run's transactions will be rolled back in any case, as in a dry run."""
         ...
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
-from supervisor.runtime.causes import leaves
+from supervisor.runtime.causes import leaf_errors
 
 T = TypeVar("T")
 
@@ -152,7 +152,7 @@ class Afresh(Waiting):
 
 def is_wait(error: BaseException) -> bool:
     """Whether *error* is `Waiting`, or an exception group that contains nothing else."""
-    return all(isinstance(leaf, Waiting) for leaf in leaves(error))
+    return all(isinstance(leaf, Waiting) for leaf in leaf_errors(error))
 
 
 class StepName(NamedTuple):

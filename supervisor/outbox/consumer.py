@@ -24,7 +24,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from supervisor.db.connections.link import DatabaseError, Link, first_line, in_transaction
-from supervisor.db.connections.refusals import of_the_moment
+from supervisor.db.connections.refusals import is_transient_sqlstate
 from supervisor.db.queries import kinds as kinds_sql
 from supervisor.errors import DatabaseUnavailable, InvalidJob
 from supervisor.metrics import metrics
@@ -85,7 +85,7 @@ class Consumer:
         self.counts: Counter[str] = Counter()
         """received, duplicate, parked: events since the start."""
 
-    def troubles(self) -> Iterator[str]:
+    def unready_reasons(self) -> Iterator[str]:
         """The reasons why no event is consumed now, without names or addresses; empty while all is well."""
         if self._link.down_since is not None:
             yield with_cause("the database cannot be reached", self._link.fault)
@@ -257,7 +257,7 @@ class Consumer:
             except DatabaseUnavailable as error:
                 reason = first_line(error)
             except DatabaseError as error:
-                if not of_the_moment(error.sqlstate):
+                if not is_transient_sqlstate(error.sqlstate):
                     raise
                 reason = first_line(error)
             # If the answer was lost, the events may be committed. Then the inbox has them, and drops them now.

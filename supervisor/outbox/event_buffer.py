@@ -31,7 +31,7 @@ from typing import Final, TypeAlias
 
 from supervisor.outbox.event import Event
 
-MOST_OF_A_KEY: Final = 50
+MAX_EVENTS_PER_KEY: Final = 50
 """The maximum number of buffered events with the same key."""
 MAX_WAITING_EVENTS: Final = 100_000
 
@@ -92,7 +92,7 @@ class EventBuffer:
         self._retry_heap: list[tuple[float, int, int]] = []  # when, part, id
         self._removed_since_read: set[int] = set()
         self._led_at_read: dict[int, OutboxPart] = {}
-        self.in_hand = 0
+        self.event_count = 0
         """The number of buffered events."""
 
     # ---- parts
@@ -107,7 +107,7 @@ class EventBuffer:
         """Stop leading a part. Answers for its events in flight change nothing here any more."""
         part = self.parts.pop(number, None)
         if part is not None:
-            self.in_hand -= len(part.events)
+            self.event_count -= len(part.events)
             part.events.clear()  # `take` skips events of the ready queue that are no longer in hand
 
     def token(self, event: Event) -> int | None:
@@ -117,7 +117,7 @@ class EventBuffer:
 
     # ---- events in
 
-    def begin_look(self) -> None:
+    def begin_read(self) -> None:
         """Call this before the outbox is read.
 
         An event may leave the outbox while the answer is on its way. `add` then ignores that event.
@@ -126,7 +126,7 @@ class EventBuffer:
         self._led_at_read = dict(self.parts)
 
     def part_at_read(self, number: int) -> OutboxPart | None:
-        """The part with this number; None if it was lost after `begin_look`, even if this relay leads it again."""
+        """The part with this number; None if it was lost after `begin_read`, even if this relay leads it again."""
         part = self.parts.get(number)
         return part if part is not None and self._led_at_read.get(number) is part else None
 
@@ -167,14 +167,14 @@ class EventBuffer:
             if event.id >= part.skipped.get(key, event.id + 1):
                 return  # a lower id of this key was skipped, and must be sent first
             key_queue = part.lines.get(key)
-            if key_queue is not None and len(key_queue) >= MOST_OF_A_KEY and event.id > key_queue[-1].id:
+            if key_queue is not None and len(key_queue) >= MAX_EVENTS_PER_KEY and event.id > key_queue[-1].id:
                 part.skipped[key] = event.id
                 return
         if wait_s > 0:
             self._wait(part, event, wait_s)
             return
         part.events[event.id] = event
-        self.in_hand += 1
+        self.event_count += 1
         if key is None:
             self._ready.append((part, event))
             return
@@ -308,7 +308,7 @@ class EventBuffer:
 
     def _drop(self, part: OutboxPart, event: Event) -> None:
         if part.events.pop(event.id, None) is not None:
-            self.in_hand -= 1
+            self.event_count -= 1
 
     def _advance(self, part: OutboxPart, event: Event) -> None:
         assert event.key is not None

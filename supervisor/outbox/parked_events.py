@@ -17,7 +17,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from supervisor.db.connections.link import DatabaseError, Link, first_line
-from supervisor.db.connections.refusals import of_the_moment
+from supervisor.db.connections.refusals import is_transient_sqlstate
 from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.queries import kinds as kinds_sql
 from supervisor.errors import DatabaseUnavailable, InvalidJob
@@ -89,7 +89,7 @@ class ParkedEvents:
         except InvalidJob as refused:
             return EventReplay(f"{refused.field}: {refused.reason}")
         except DatabaseError as error:
-            if of_the_moment(error.sqlstate):
+            if is_transient_sqlstate(error.sqlstate):
                 raise
             return EventReplay(first_line(error))
         return EventReplay(is_out_of_order=is_late) if is_done else None

@@ -31,7 +31,7 @@ from supervisor.outbox.event_buffer import EventBuffer, OutboxPart
 from supervisor.outbox.queries import relay as relay_sql
 from supervisor.settings import Settings
 
-_MOST_LATE: Final = 2000
+_MAX_LATE_ROWS: Final = 2000
 """The maximum number of late rows per read: those that were committed below a position that was already read."""
 _SWEEP_ALL_S: Final = 60.0
 _SWEEP_PAUSE_FACTOR: Final = 50
@@ -80,7 +80,7 @@ class Reader:
             part.pos = -1
             part.more = True
 
-    async def look(self, limit: int) -> int:
+    async def read_new_events(self, limit: int) -> int:
         """Read new events, about *limit* at most. Returns the number of rows; raises the errors of Link.call."""
         buffer = self._buffer
         began = time.monotonic()
@@ -95,7 +95,7 @@ class Reader:
         since = self._last_snapshot
         if since is not None and self._xids_to_reread:
             since = relay_sql.TransactionSnapshot(since.next, since.open | self._xids_to_reread)
-        buffer.begin_look()
+        buffer.begin_read()
         positions = [(part.number, part.pos) for part in parts]
         try:
             snapshot, rows = await self._link.call(
@@ -106,7 +106,7 @@ class Reader:
                     each=limit_per_part,
                     limit=limit,
                     since=since,
-                    most_late=_MOST_LATE,
+                    most_late=_MAX_LATE_ROWS,
                 )
             )
         except DatabaseUnavailable:
@@ -119,7 +119,7 @@ class Reader:
             self._sweep_cost = time.monotonic() - began
         late_rows = [row for row in rows if row.late]
         # If the answer lacks some late rows, the next look asks for the same transactions again.
-        has_all_late_rows = len(late_rows) < _MOST_LATE
+        has_all_late_rows = len(late_rows) < _MAX_LATE_ROWS
         self._xids_to_reread = frozenset() if has_all_late_rows or since is None else since.open
         self._last_snapshot = (
             snapshot

@@ -123,7 +123,7 @@ class Relay:
             on_notice=self._on_notification,
             on_listening=self._listening_again,
             on_lost=self._listen_lost,
-            on_deaf=lambda: self._listen_lost(
+            on_self_test_failed=lambda: self._listen_lost(
                 f"the URL for LISTEN {self._listener.elsewhere}"
                 if self._listener.elsewhere
                 else "a transaction-mode pooler is in between"
@@ -147,13 +147,13 @@ class Relay:
         """Figures about this relay, for operators."""
         return {
             **self._counts(),
-            "in_hand": self._buffer.in_hand,
+            "in_hand": self._buffer.event_count,
             "in_flight": self._sender.in_flight,
             "broker_error": self._sender.error or self._sender.silence or self._sender.closed.reason(),
             "cut_off": self._sender.is_cut_off,
         }
 
-    def troubles(self) -> Iterator[str]:
+    def unready_reasons(self) -> Iterator[str]:
         """The reasons why no event is published now, without names or addresses; empty while all is well."""
         if not self.lead.holds:
             yield with_cause("the database cannot be reached", self.lead.fault)
@@ -256,7 +256,7 @@ class Relay:
             self._buffer.due()
             self._sender.send()
             await self._refresh_held()
-            room = _BUFFERED_BATCHES * batch - self._buffer.in_hand
+            room = _BUFFERED_BATCHES * batch - self._buffer.event_count
             if room < batch and (self._sender.in_flight or self._writer.waiting):
                 await self._sleep(1.0)  # until an event in flight is answered
                 continue
@@ -267,7 +267,7 @@ class Relay:
             self._read_now = False
             try:
                 with self.lateness.round("look"):
-                    row_count = await self._reader.look(max(1, room))
+                    row_count = await self._reader.read_new_events(max(1, room))
             except (DatabaseUnavailable, DatabaseError) as error:
                 self._log_throttle.emit(
                     log.warning, "relay.database_away", reason=first_line(error), did="trying again"

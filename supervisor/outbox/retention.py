@@ -40,9 +40,9 @@ async def tidy(link: Link, settings: Settings, role: Literal["relay", "consumer"
                     ddl=settings.runtime_ddl,
                 )
             )
-            chore.did(deleted, more=deleted >= chore.size)
+            chore.record_piece(deleted, more=deleted >= chore.size)
         except (DatabaseUnavailable, DatabaseError) as error:
             log_throttle.emit(log.warning, f"{role}.not_tidied", reason=first_line(error), did="trying again")
             if isinstance(error, DatabaseUnavailable):
                 pause = _SHORT_PAUSE_S  # an idle consumer is not ready until a call on this link succeeds
-        await asyncio.sleep(chore.rest_s if chore.goes_on else pause)
+        await asyncio.sleep(chore.pause_s if chore.has_more else pause)

@@ -108,7 +108,7 @@ class Sender:
     @property
     def silence(self) -> str | None:
         """Why events wait although the broker accepts connections, as in a memory alarm of RabbitMQ."""
-        return self._silence_reason if self._buffer.in_hand else None
+        return self._silence_reason if self._buffer.event_count else None
 
     @property
     def in_flight(self) -> int:

@@ -59,7 +59,7 @@ class RelayOrConsumer(Protocol):
     lateness: Lateness
     """When each of its parts last succeeded."""
 
-    def troubles(self) -> Iterable[str]:
+    def unready_reasons(self) -> Iterable[str]:
         """The reasons why no event is sent or received now, without text from outside; empty while all is well."""
 
 
@@ -116,7 +116,7 @@ class RoleHealth:
         if component is None or self._stopped:
             reasons.append(f"the {self._role} is {state}")
         else:
-            reasons += component.troubles()
+            reasons += component.unready_reasons()
         if not self.database_up and NO_DATABASE not in reasons:
             reasons.append(NO_DATABASE)
         return not reasons, {
@@ -217,7 +217,7 @@ async def _watch(role: Role, settings: Settings, database_url: str, health: Role
             **health.parts(),
         }
 
-    gauges.ask(process_gauges)
+    gauges.add_collector(process_gauges)
     try:
         while True:
             try:

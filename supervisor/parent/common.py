@@ -17,7 +17,7 @@ from supervisor.runtime.clock import DbClock
 from supervisor.settings import Settings
 from supervisor.wire.lifeline import Lifeline
 
-MOST_LINKS: Final = 4  # the maximum number of shared connections
+MAX_SHARED_LINKS: Final = 4
 _MIN_RENEWAL_TIMEOUT_S: Final = 0.5
 
 
@@ -35,17 +35,17 @@ class Common:
         self.lifeline = Lifeline(settings.run_dir, self.id)
         self.health = HealthState()
         self.clock = DbClock()
-        self.links = SharedLinks(lambda: self.new_link("pg-supervisor parent"), most=MOST_LINKS)
+        self.links = SharedLinks(lambda: self.new_link("pg-supervisor parent"), max_links=MAX_SHARED_LINKS)
         # A renewal that hangs must be retried on a new connection, well before the lease expires.
-        patience_s = max(_MIN_RENEWAL_TIMEOUT_S, settings.lease_s / 10)
+        max_wait_s = max(_MIN_RENEWAL_TIMEOUT_S, settings.lease_s / 10)
         self.lease_link = PriorityLink(
-            self.new_link("pg-supervisor leases", patience_s=patience_s), self.links, patience_s=patience_s
+            self.new_link("pg-supervisor leases", max_wait_s=max_wait_s), self.links, max_wait_s=max_wait_s
         )
         self.direct_link = None
         """For renewals that the pooler does not serve."""
         if settings.listen_database_url is not None:
             direct_url = settings.listen_database_url.get_secret_value()
-            self.direct_link = self.new_link("pg-supervisor leases", patience_s=patience_s, url=direct_url)
+            self.direct_link = self.new_link("pg-supervisor leases", max_wait_s=max_wait_s, url=direct_url)
         self.periodic = Periodic(self.health)
         self.idle = IdleBackoff(listening=lambda: self.health.listening)
         self.kinds = Kinds(self.links, settings, periodic=self.periodic)
@@ -56,13 +56,13 @@ class Common:
         return self.links.opened + 2
 
     def new_link(
-        self, name: str, patience_s: float = float("inf"), statement_timeout_s: float | None = None, url: str = ""
+        self, name: str, max_wait_s: float = float("inf"), statement_timeout_s: float | None = None, url: str = ""
     ) -> Link:
-        """Return a Link with a connection of its own, which opens at its first use. *patience_s* caps its timeouts."""
+        """Return a Link with a connection of its own, which opens at its first use. *max_wait_s* caps its timeouts."""
         settings = self.settings
         return Link(
             url or self.database_url,
             name=name,
-            statement_timeout_s=min(patience_s, statement_timeout_s or settings.statement_timeout_s),
-            connect_timeout_s=min(patience_s, settings.connect_timeout_s),
+            statement_timeout_s=min(max_wait_s, statement_timeout_s or settings.statement_timeout_s),
+            connect_timeout_s=min(max_wait_s, settings.connect_timeout_s),
         )

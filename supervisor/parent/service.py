@@ -31,7 +31,7 @@ from supervisor.parent.features import ParentFeatures
 from supervisor.parent.health import Degraded, ServiceState
 from supervisor.parent.maintenance.maintenance import Maintenance
 from supervisor.parent.reporting.reporting import Reporting
-from supervisor.parent.reporting.startup_banner import greet
+from supervisor.parent.reporting.startup_banner import log_banner
 from supervisor.parent.schema_check import extra_workers_allowed, release_to_expect, schema_ready
 from supervisor.parent.shutdown_cleanup import ShutdownCleanup
 from supervisor.parent.shutdown_signals import ShutdownSignals
@@ -102,7 +102,7 @@ class Parent:
         self._reporting.publish_state(ServiceState.STARTING)
         log.info("supervisor.starting", pid=os.getpid(), version=VERSION, **self._settings.chosen())
         if is_short():
-            greet(self._settings, self._workers.fleet, self._reporting.port)
+            log_banner(self._settings, self._workers.fleet, self._reporting.port)
         grace_problem = stop_budget.shortage(self._settings.drain_timeout_s, self._settings.termination_grace_s)
         if grace_problem is not None:
             log.warning("grace.short", reason=grace_problem)

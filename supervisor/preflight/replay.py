@@ -81,7 +81,7 @@ class _StoredSteps(InMemoryStore):
         """End the run at `job.transaction()`."""
         raise Waiting
 
-    def sync_connection(self, deadline: float, lent: Callable[[Any], None]) -> NoReturn:
+    def sync_connection(self, deadline: float, on_lent: Callable[[Any], None]) -> NoReturn:
         """End the run at `job.transaction()`."""
         raise Waiting
 
@@ -93,7 +93,7 @@ class Replay(InlineRun):
         self.store = _StoredSteps(steps, self._check_new_calls)
         self._steps = steps
         self._order_misfit: Misfit | None = None
-        super().__init__(job, replace(without_database(self.store), rehearsal=True, undone=True))
+        super().__init__(job, replace(without_database(self.store), rehearsal=True, will_roll_back=True))
 
     def timeouts_of(self, handler: Handler[...]) -> tuple[float, None]:
         """The same for all."""

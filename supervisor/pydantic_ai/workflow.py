@@ -37,7 +37,7 @@ from supervisor.model.outcome import Retry
 from supervisor.model.steps import StepName, current_step
 from supervisor.pydantic_ai.internals import with_clock
 from supervisor.pydantic_ai.recording import AgentRun, Ask, Body, Operation, Recorder, agent_run, recorder
-from supervisor.runtime.causes import leaves
+from supervisor.runtime.causes import leaf_errors
 
 T = TypeVar("T")
 
@@ -131,10 +131,10 @@ class WorkflowRecorder(Recorder["_Run"]):
             with replay_scope(), with_clock(self._now):
                 return await run
         except Exception as error:
-            retry_delays = [model_error_retry_after(leaf, maximum=_MAX_RETRY_AFTER_S) for leaf in leaves(error)]
+            retry_delays = [model_error_retry_after(leaf, maximum=_MAX_RETRY_AFTER_S) for leaf in leaf_errors(error)]
             if seconds := min(filter(None, retry_delays), default=None):
                 self.steps.verdicts += ((error, Retry(seconds, f"{type(error).__name__}: {error}")),)
-            elif any(cause in self.unanswerable for cause in leaves(error)):
+            elif any(cause in self.unanswerable for cause in leaf_errors(error)):
                 self.steps.final_verdicts += ((error, InvalidStep(self.job.kind, _NAME, _APPROVAL_INSIDE_STEP)),)
             elif isinstance(error, UserError):
                 is_partial = self.has_asked and str(error).startswith(_DEFERRED)

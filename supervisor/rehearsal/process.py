@@ -64,7 +64,7 @@ class _Rehearsals(Runs):
 
     def shared_services(self, job: ClaimedJob) -> SharedServices:
         """The surroundings of the next run of *job*, which knows that it is a rehearsal."""
-        return replace(super().shared_services(job), rehearsal=True, undone=True)
+        return replace(super().shared_services(job), rehearsal=True, will_roll_back=True)
 
     def rehearse(self, job_id: int, watch: Watch, *, may_call: bool) -> Actions[dict[str, Any]]:
         """Retry the job and run it. Return what became of it; the caller undoes it all."""
@@ -191,8 +191,8 @@ def read_only(conn: Any, *, with_django: bool = True) -> tuple[Any, Callable[[],
     if with_django and os.environ.get("DJANGO_SETTINGS_MODULE"):
         from supervisor.adapters import django
 
-        if (wrapper := django.connected_like(conn)) is not None:
-            conn, begin = wrapper, partial(django.undone, wrapper.alias)
+        if (wrapper := django.connection_to_same_database(conn)) is not None:
+            conn, begin = wrapper, partial(django.rolled_back_atomic, wrapper.alias)
             wrapper.execute_wrappers.append(django.execute_in_transaction)
     refuse_writes(adapters.of(conn).driver)
     return conn, begin

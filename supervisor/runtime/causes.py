@@ -63,7 +63,7 @@ def with_causes(
             pending.append((next_error, depth_left - 1))
 
 
-def leaves(error: BaseException) -> list[BaseException]:
+def leaf_errors(error: BaseException) -> list[BaseException]:
     """The errors in the group *error* and in its groups, or *error* itself if it is no group."""
     if not isinstance(error, BaseExceptionGroup):
         return [error]

@@ -24,7 +24,7 @@ class DriverUnsupported(SupervisorError):
         )
 
 
-def of_import(error: BaseException | None) -> DriverUnsupported | None:
+def from_import_error(error: BaseException | None) -> DriverUnsupported | None:
     """Return the error to report, if *error* shows that the installed psycopg lacks a module or a name."""
     if isinstance(error, ImportError) and (error.name or "").partition(".")[0] == "psycopg":
         return DriverUnsupported(str(error))

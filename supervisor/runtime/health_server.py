@@ -10,8 +10,8 @@ loop last recorded, and how old that is.
     /readyz   200 while the process does its work; else 503 with the reasons
     /metrics  the metrics of all processes
 
-Always true: the server has at most `MAX_CONNECTIONS` clients. It drops a slow client after `PATIENCE_S`, or earlier to
-make room for a new one. No response contains a name, an address or any external text.
+Always true: the server has at most `MAX_CONNECTIONS` clients. It drops a slow client after `CLIENT_TIMEOUT_S`, or
+earlier to make room for a new one. No response contains a name, an address or any external text.
 
 Elsewhere: the metrics (metrics/); what counts as healthy (parent/health.py, outbox/standalone.py).
 """
@@ -31,7 +31,7 @@ from typing import Any, Final, Protocol
 from supervisor.errors import SettingsInvalid
 
 STALE_S: Final = 10.0  # a main loop that has not run for so long is stuck
-PATIENCE_S: Final = 10.0
+CLIENT_TIMEOUT_S: Final = 10.0
 MAX_CONNECTIONS: Final = 64
 MAX_REQUEST: Final = 8192
 JSON_TYPE: Final = "application/json"
@@ -155,7 +155,7 @@ class HealthServer:
             oldest.cancel()
         self._clients[task] = writer
         try:
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(CLIENT_TIMEOUT_S):
                 head = await reader.readuntil(b"\r\n\r\n")
                 writer.write(await self._respond(head))
                 await writer.drain()

@@ -1,6 +1,6 @@
 """Switches from notifications to fast polling while there are too many notifications (a *flood*).
 
-    listening --more than MOST_PER_S in a second--> paused: poll --pause is over--> listening
+    listening --more than MAX_PER_S in a second--> paused: poll --pause is over--> listening
 
 A transaction that sends NOTIFY holds a server-wide lock until its commit is on disk, so such transactions commit one at
 a time. A supervisor or relay that receives too many notifications therefore opts out of them for a while. If no process
@@ -22,7 +22,7 @@ from typing import Final
 
 from supervisor.runtime.log import LogThrottle, get_logger
 
-MOST_PER_S: Final = 100  # the maximum rate of notifications
+MAX_PER_S: Final = 100  # the maximum rate of notifications
 POLL_EVERY_S: Final = 0.01
 SLOWEST_POLL_S: Final = 0.1
 MIN_PAUSE_S: Final = 2.0
@@ -76,7 +76,7 @@ class NotifyThrottle:
         if now - self._window_start >= 1.0:
             self._window_start, self._window_count = now, 0
         self._window_count += 1
-        if self._window_count > MOST_PER_S and not self.paused:
+        if self._window_count > MAX_PER_S and not self.paused:
             self._pause(now)
 
     def note_poll_result(self, found: bool) -> None:
@@ -92,7 +92,7 @@ class NotifyThrottle:
         self._log_throttle.emit(
             self._log.info,
             "notifications.paused",
-            reason=f"more than {MOST_PER_S} notifications in a second: they delay the commits of other transactions",
+            reason=f"more than {MAX_PER_S} notifications in a second: they delay the commits of other transactions",
             did=f"polling for {self._subject} every {self._every_s * 1000:g} ms instead, less often while there are "
             "none",
             for_s=self._pause_s,

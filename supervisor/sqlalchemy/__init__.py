@@ -103,7 +103,7 @@ class JobSession:
         self._job = job
         self._sessions = sessions
         self._read_committed = read_committed
-        self._will_roll_back = job.services is not None and job.services.undone
+        self._will_roll_back = job.services is not None and job.services.will_roll_back
         self._block: Any = None
 
     def __enter__(self) -> Session:
@@ -130,7 +130,7 @@ class JobSession:
             block = self._job.transaction()
             conn = transaction.enter_context(block)
             binding = stack.enter_context(self._binding(session, conn, scoped_session))
-            commits = stack.enter_context(Commits(session, undone=self._will_roll_back))
+            commits = stack.enter_context(Commits(session, will_roll_back=self._will_roll_back))
             # A scoped session is used after the block too.
             stack.callback(session.rollback if isinstance(self._sessions, scoped_session) else session.close)
             binding.begin()
@@ -152,7 +152,7 @@ class JobSession:
             conn = await transaction.enter_async_context(block)
             binding = self._binding(session, conn, async_scoped_session)
             stack.push_async_callback(session.run_sync, lambda _: binding.close())
-            commits = stack.enter_context(Commits(session.sync_session, undone=self._will_roll_back))
+            commits = stack.enter_context(Commits(session.sync_session, will_roll_back=self._will_roll_back))
             stack.push_async_callback(
                 session.rollback if isinstance(self._sessions, async_scoped_session) else session.close
             )

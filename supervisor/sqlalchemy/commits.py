@@ -7,7 +7,7 @@ The job's transaction ends inside of the session's last commit. So listeners fin
 its objects have not expired yet, and `after_transaction_end` follows.
 
 Always true: the listeners are called once if the job is done, and otherwise not at all. Nor are they called in a run
-that is *undone*, such as a rehearsal.
+that is *will_roll_back*, such as a rehearsal.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ _END_EVENTS: Final = ("after_transaction_end", "after_soft_rollback")
 class Commits(AbstractContextManager["Commits"]):
     """Takes the place of the session's list of listeners, to which new ones can still be added."""
 
-    def __init__(self, session: Session, *, undone: bool) -> None:
+    def __init__(self, session: Session, *, will_roll_back: bool) -> None:
         self._session = session
-        self._will_roll_back = undone
+        self._will_roll_back = will_roll_back
         self._exit_stack = ExitStack()
         self._listeners = self._exit_stack.enter_context(replacing_commit_listeners(session, self))
         self._defer: Callable[[Callable[[], None]], None] | None = None

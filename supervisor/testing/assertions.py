@@ -108,7 +108,7 @@ def assert_enqueued(
 
     def operation() -> Operation[list[EnqueuedJob]]:
         __tracebackhide__ = True
-        return expectation.check((yield from testing_sql.listed(schema_name)))
+        return expectation.check((yield from testing_sql.list_unfinished_jobs(schema_name)))
 
     return adapters.of(conn).run(operation())
 

@@ -186,9 +186,9 @@ class _CrashingStore(OnConnection):
         self._committed()
 
     @contextmanager
-    def sync_connection(self, deadline: float, lent: Callable[[Any], None]) -> Iterator[Any]:
+    def sync_connection(self, deadline: float, on_lent: Callable[[Any], None]) -> Iterator[Any]:
         self._process.check_alive()
-        with super().sync_connection(deadline, lent) as conn:
+        with super().sync_connection(deadline, on_lent) as conn:
             yield conn
         self._committed()
 

@@ -229,7 +229,9 @@ class _Trials:
                 if ran.id != awaited_id or ran.status == "queued":
                     continue
             unfinished_ids = [
-                row[0] for row in (yield testing_sql.listed(self.schema)) if runs.may_crash(row[0], row[5])
+                row[0]
+                for row in (yield testing_sql.list_unfinished_jobs(self.schema))
+                if runs.may_crash(row[0], row[5])
             ]
             if not unfinished_ids:
                 break
@@ -246,7 +248,7 @@ class _Trials:
         else:
             raise AssertionError(f"{self.job.kind} has not ended after {_MAX_RUNS} runs")
         yield from runs.end()
-        kinds |= {row[0]: row[1] for row in (yield testing_sql.listed(self.schema))}
+        kinds |= {row[0]: row[1] for row in (yield testing_sql.list_unfinished_jobs(self.schema))}
         job_end, last_end = yield testing_sql.gathered(self.schema, [job_id, awaited_id])
         state = copy.deepcopy((yield CallbackAction(self.state)))  # it may be an object that the next run changes
         jobs = dict(Counter(kind for id_, kind in kinds.items() if id_ > job_id))

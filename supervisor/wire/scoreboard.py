@@ -463,11 +463,11 @@ class Scoreboard:
         newest_ns = max((self._words[(HEADER + index * ENTRY + 40) >> 3] for index in started), default=0)
         return Glance(bool(phases), phases.count(Phase.CLAIMED), started, newest_ns)
 
-    def overdue(self, now_ns: int, among: Sequence[int] | None = None) -> list[ScoreboardEntry]:
-        """The started jobs whose deadline has passed, *among* these entries or all."""
+    def overdue(self, now_ns: int, indexes: Sequence[int] | None = None) -> list[ScoreboardEntry]:
+        """The started jobs whose deadline has passed, in the entries at *indexes*, or in all."""
         words = self._words
         entries = []
-        for index in self.glance().started if among is None else among:
+        for index in self.glance().started if indexes is None else indexes:
             deadline = words[(HEADER + index * ENTRY + 48) >> 3]
             if 0 < deadline <= now_ns:
                 entry = self._entry(index)

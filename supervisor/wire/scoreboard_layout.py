@@ -2,7 +2,7 @@
 
 Layout, little endian, offsets in bytes:
 
-    0     <4sIQQ  magic "BRD1", entries; lease_until (monotonic ns); flags;   written by the parent
+    0     <4sIQQQ magic "BRD1", entries; lease_until (monotonic ns); flags;   written by the parent
                   claims sent before this are void (monotonic ns)
     64    <QqQQQQqQQQQQQ pid, session, tick (monotonic ns), state, owed       written by the worker
                   (since when the database owes an answer, monotonic ns; 0: it

@@ -71,7 +71,7 @@ class RunningHooks:
         call: Calls a synchronous hook from the event loop.
 
     Attributes:
-        made: The values that the start hooks returned or yielded.
+        start_values: The values that the start hooks returned or yielded.
         around: The middleware.
         errors: The error hooks.
         in_handler_thread: Calls a function in the handler's thread, if there is only one. Synchronous lazy hooks then
@@ -81,8 +81,8 @@ class RunningHooks:
     def __init__(self, call: SyncCaller = directly, call_lifecycle_hook: SyncCaller | None = None) -> None:
         self.call = call
         self._call_lifecycle_hook = call_lifecycle_hook or call  # calls synchronous start and stop hooks
-        self.made: dict[StartHook[Any], Any] = _HookValues()
-        self.around: tuple[Hook, ...] = ()
+        self.start_values: dict[StartHook[Any], Any] = _HookValues()
+        self.middleware: tuple[Hook, ...] = ()
         self.errors: tuple[Hook, ...] = ()
         self._teardowns: list[tuple[Hook, Callable[[], Awaitable[object]]]] = []
         self._order: dict[Hook, int] = {}
@@ -100,7 +100,7 @@ class RunningHooks:
         call: SyncCaller | None = None,
         one_run: bool = False,
     ) -> None:
-        """Call the start hooks in order, skipping those already in `made`. Call `stop` later, even if this fails.
+        """Call the start hooks in order, except those in `start_values`. Call `stop` later, even if this fails.
 
         Args:
             on_begin: Called with each start hook before it runs.
@@ -114,7 +114,7 @@ class RunningHooks:
         for hook in hooks.life:  # the list may grow: hooks may import modules that declare others
             self._order[hook] = len(self._order)
             if isinstance(hook, StartHook):
-                if hook in self.made:
+                if hook in self.start_values:
                     continue
                 if hook.lazy:
                     self.lazy.pending[hook] = contextvars.copy_context()
@@ -124,19 +124,19 @@ class RunningHooks:
                 try:
                     await self.load(hook.takes.values(), on_begin)
                     on_begin(hook)
-                    self.made[hook] = await self._begin(
+                    self.start_values[hook] = await self._begin(
                         hook, call or self._call_lifecycle_hook, self._call_lifecycle_hook
                     )
                 except (Exception, SystemExit) as error:
                     raise StartFailed(hook, error) from error
             else:
                 self._teardowns.append((hook, lambda hook=hook: self._call(hook)))  # type: ignore[misc]
-        self.around = (*(() if one_run else flask_middleware()), *hooks.around)
+        self.middleware = (*(() if one_run else flask_middleware()), *hooks.around)
         self.errors = tuple(hooks.errors)
 
     def missing(self, handler_hooks: Iterable[StartHook[Any]]) -> list[StartHook[Any]]:
         """The lazy hooks that have yet to run for a job whose handler takes the values of *handler_hooks*."""
-        needed_by_every_job = [start for hook in (*self.around, *self.errors) for start in hook.takes.values()]
+        needed_by_every_job = [start for hook in (*self.middleware, *self.errors) for start in hook.takes.values()]
         return [hook for hook in (*needed_by_every_job, *handler_hooks) if hook in self.lazy.pending]
 
     async def load(self, hooks: Iterable[StartHook[Any]], on_begin: Callable[[StartHook[Any]], object]) -> None:
@@ -160,7 +160,7 @@ class RunningHooks:
 
     async def _begin_lazy(self, hook: StartHook[Any]) -> None:
         call = directly if hook.is_async else in_one_context(self.in_handler_thread or in_new_thread)
-        self.made[hook] = await self._begin(hook, call, call)
+        self.start_values[hook] = await self._begin(hook, call, call)
 
     async def _begin(self, hook: StartHook[Any], call: SyncCaller, at_stop: SyncCaller) -> Any:
         result = await call(lambda: hook.fn(**self.given(hook)))
@@ -209,7 +209,7 @@ class RunningHooks:
 
     def given(self, hook: Hook) -> dict[str, Any]:
         """The values from start hooks that *hook* takes, by parameter name."""
-        return {name: self.made[start] for name, start in hook.takes.items()}
+        return {name: self.start_values[start] for name, start in hook.takes.items()}
 
     # ---- each run
 
@@ -298,7 +298,7 @@ class Layers:
     async def enter(self) -> BaseException | None:
         """Run each middleware up to its `yield`. If one raises, return the exception: the handler must not run."""
         try:
-            for hook in self._hooks.around:
+            for hook in self._hooks.middleware:
                 generator = hook.fn(self._job, **self._hooks.given(hook))
                 if not hook.is_async:
                     await self._hooks.call(partial(_enter_sync, hook, generator))

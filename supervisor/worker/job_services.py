@@ -47,9 +47,9 @@ class WorkerRunServices:
         return self._shared.rehearsal
 
     @property
-    def undone(self) -> bool:
+    def will_roll_back(self) -> bool:
         """Whether the run's transactions will be rolled back in any case."""
-        return self._shared.undone
+        return self._shared.will_roll_back
 
     def transaction(self, lend: Lend | None = None) -> JobTransaction:
         """A transaction that commits together with the current step or, outside a step, with the job's completion."""
@@ -61,7 +61,7 @@ class WorkerRunServices:
 
     def batch_transaction(self) -> FinishingTransaction:
         """A transaction that commits together with the completion of all jobs in the batch."""
-        runs = [run for run in self._run.together or [self._run] if run.outcome is None]
+        runs = [run for run in self._run.batch_runs or [self._run] if run.outcome is None]
         return FinishingTransaction(runs, self._shared.transactions)
 
     def progress(self, share: float, note: str | None) -> None:
@@ -83,7 +83,7 @@ class WorkerRunServices:
     @property
     def steps(self) -> WorkerSteps:
         """The steps of this run."""
-        if self._run.together is not None:
+        if self._run.batch_runs is not None:
             raise RuntimeError(
                 "a batch handler cannot use steps: its jobs run together, so they cannot wait individually"
             )

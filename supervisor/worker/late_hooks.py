@@ -19,7 +19,7 @@ class LateHooks:
         if self.running is None:
             self.running = RunningHooks(asyncio.to_thread)
             self._lock = asyncio.Lock()
-            self.running.made = values
+            self.running.start_values = values
         for hook in hooks:
             if hook not in values:
                 await self.load(hook.takes.values(), values)

@@ -69,7 +69,7 @@ class Progress:
         rows = [(run.job.id, run.job.token, share, note) for run, share, note in batch]
         try:
             await self._link.call(
-                lambda conn: run_ends_sql.say_progress(conn, self._schema, session=self._session(), words=rows)
+                lambda conn: run_ends_sql.store_progress(conn, self._schema, session=self._session(), reports=rows)
             )
         except DatabaseUnavailable as error:
             self._stored = {}

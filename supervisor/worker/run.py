@@ -76,6 +76,7 @@ class Run:
     __slots__ = (
         "_batch_key",
         "admitted",
+        "batch_runs",
         "calls",
         "conn",
         "context",
@@ -96,11 +97,10 @@ class Run:
         "is_timeout_paused",
         "job",
         "key",
-        "leaves",
         "lost",
         "mark",
+        "must_store_result",
         "outcome",
-        "owes",
         "programs",
         "recording_s",
         "renewal",
@@ -111,12 +111,12 @@ class Run:
         "start_recorded",
         "started",
         "stop_reason",
+        "suspend_outcome",
         "task",
         "thread",
         "thread_s",
         "timeout_extension_s",
         "timer",
-        "together",
         "too_late",
         "unsure",
         "used_s",
@@ -139,7 +139,7 @@ class Run:
         self.inner: asyncio.Task[Any] | None = None
         """The task on the event loop that a synchronous handler's thread is waiting for."""
         self.timer: asyncio.TimerHandle | None = None
-        self.together: list[Run] | None = None
+        self.batch_runs: list[Run] | None = None
         """All runs in the same batch, including this one. None unless the handler is a batch handler."""
         self._batch_key: str | None = None
         self.conn: Any = None
@@ -177,7 +177,7 @@ class Run:
         """The same for the workflow that gathers the job, if `result` may lose something."""
         self.spent: int | None = None
         """How much of its key's rate limit it has used, if its handler has reported that."""
-        self.leaves: Outcome | None = None
+        self.suspend_outcome: Outcome | None = None
         """Set when the job starts waiting in a step. This outcome overrides whatever the handler does."""
         self.root: Root | None = None
         """The root of the workflow's branches, which calls the handler. None if the handler cannot use steps."""
@@ -211,7 +211,7 @@ class Run:
         """Whether its result is in doubt, because the reply to the statement that stored it was lost."""
         self.too_late = False
         """Whether the handler returned a result after its own transaction had finished the job without one."""
-        self.owes = False
+        self.must_store_result = False
         """Whether its own transaction finishes a gathered job, whose result must be stored afterwards."""
 
     def batch_key(self, handler: Handler[...]) -> str:
@@ -305,15 +305,15 @@ class Run:
 
         Raises InvalidResult, or CancelledError from `check_complete`.
         """
-        if self.leaves is not None:
-            return self.leaves
+        if self.suspend_outcome is not None:
+            return self.suspend_outcome
         if self.stop_reason is not None:
             self.check_complete()
         handler = self.handler
         if (handler is not None and handler.returns is None and self.job.headers == "{}") or self.returns is None:
             # The first condition is a fast path. `kept()` is used because only the worker knows `keep_payload`.
             return _SUCCESS if handler is None or handler.keep_payload is None else Outcome.kept()
-        if self.finished and not self.owes:
+        if self.finished and not self.must_store_result:
             if value is not None and self.result is None:
                 self.too_late = True
             return Outcome.done()
@@ -334,7 +334,7 @@ class Run:
 
     def check_complete(self) -> None:
         """Raise CancelledError if the run's subprocesses were terminated, because its work may be incomplete."""
-        programs = (self if self.together is None else self.together[0]).programs
+        programs = (self if self.batch_runs is None else self.batch_runs[0]).programs
         if programs is not None and programs.ended and not self.finished:
             raise asyncio.CancelledError(f"job {self.job.id} must stop, and its subprocesses were terminated")
 
@@ -349,7 +349,7 @@ class Run:
         """The result to store, as JSON, and its retention in seconds. (None, 0) if there is nothing to store.
 
         If the handler's own transaction finishes a gathered job before the result is known, this returns "" and sets
-        `owes`. A later call returns the result, or "" again if there will be none.
+        `must_store_result`. A later call returns the result, or "" again if there will be none.
         """
         returns = self.returns
         if returns is None or self.handler is None:
@@ -358,10 +358,10 @@ class Run:
             return seal(self.result or "null"), returns.kept_s
         is_unknown = self.result is None and not _returns_nothing(self.handler)
         if self.finishing:
-            self.owes = is_unknown
+            self.must_store_result = is_unknown
         kept_s = max(returns.kept_s, GATHERED_FOR_S) if PARENT_HEADER in self.job.headers else returns.kept_s
         if is_unknown:
-            return ("", kept_s) if self.owes else (None, 0.0)
+            return ("", kept_s) if self.must_store_result else (None, 0.0)
         exact = "" if self.exact_result is None else EXACT_SEPARATOR + seal(self.exact_result)
         return seal(self.result or "null") + exact, kept_s
 
@@ -382,7 +382,7 @@ class Run:
     @property
     def has_unstored_result(self) -> bool:
         """Whether the job is done, but its result has yet to be stored."""
-        return self.finished and self.owes
+        return self.finished and self.must_store_result
 
     def limit(self, timeout: float | None, progress_timeout: float | None) -> None:
         """Set the deadline, counted from the start of the run."""
@@ -422,7 +422,7 @@ class Run:
             rules.interrupt(*self.key, reason)  # an earlier request may not have interrupted it
         if not is_first:
             return False
-        first_run = self if self.together is None else self.together[0]
+        first_run = self if self.batch_runs is None else self.batch_runs[0]
         if not self.all_stopped:
             return True
         if first_run.task is not None:
@@ -436,9 +436,9 @@ class Run:
     @property
     def all_stopped(self) -> bool:
         """Whether all jobs in the batch must stop."""
-        if self.together is None:
+        if self.batch_runs is None:
             return self.stop_reason is not None
-        return all(member.stop_reason is not None or member.outcome is not None for member in self.together)
+        return all(member.stop_reason is not None or member.outcome is not None for member in self.batch_runs)
 
     def wait_for(self, task: asyncio.Task[Any] | None) -> None:
         """Record the task that a synchronous handler's thread is waiting for. Called on the event loop."""
@@ -446,7 +446,7 @@ class Run:
 
     def call(self, handler: Handler[...], arguments: dict[str, Any]) -> Any:
         """Call *handler* and return its value, which is an awaitable for an async handler."""
-        if self.root is None or self.together is not None:
+        if self.root is None or self.batch_runs is not None:
             return handler.fn(**arguments)
         if handler.is_async:
             return self.root.awaited(handler.fn(**arguments))

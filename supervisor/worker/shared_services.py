@@ -41,7 +41,7 @@ class SharedServices:
         hooks: The hooks of the application.
         time_limits: Enforces the timeouts of steps, and extends deadlines on progress.
         rehearsal: Whether the runs are dry runs.
-        undone: Whether their transactions will be rolled back in any case.
+        will_roll_back: Whether their transactions will be rolled back in any case.
         outer_blocks: The `atomic()` blocks that a test or a dry run has opened. Steps may write inside these.
         late_hooks: Outside a worker, the start hooks that only steps have needed.
     """
@@ -54,7 +54,7 @@ class SharedServices:
     hooks: RunningHooks = field(default_factory=RunningHooks)
     time_limits: RunTimeouts = field(default_factory=RunTimeouts)
     rehearsal: bool = False
-    undone: bool = False
+    will_roll_back: bool = False
     outer_blocks: Sequence[tuple[Any, Any]] = field(default_factory=atomic_blocks)
     late_hooks: LateHooks = field(default_factory=LateHooks)
 
@@ -81,11 +81,11 @@ class SharedServices:
         """The values of start hooks for a step. A test calls a hook only when a step first needs it."""
         assert isinstance(run, Run)
         if self.steps.in_test:
-            await self.late_hooks.load(wanted.values(), self.hooks.made)
+            await self.late_hooks.load(wanted.values(), self.hooks.start_values)
         elif missing := self.hooks.missing(wanted.values()):
             with self.time_limits.waiting_for_connection(run):
                 await self.hooks.lazy.provide(missing)
-        return {name: self.hooks.made[hook] for name, hook in wanted.items()}
+        return {name: self.hooks.start_values[hook] for name, hook in wanted.items()}
 
     def span(self, what: str, name: str, number: int) -> AbstractContextManager[None]:
         """A block in which a step is traced."""

@@ -83,7 +83,7 @@ def test_each_supervisor_with_tasks_answers_for_itself(db, service, monkeypatch)
     )
     states = {key: one[0] for key, one in inspect().query_task(napping.id, plain.id, "other")["celery@all"].items()}
     assert states == {napping.id: "active", plain.id: "scheduled"}
-    monkeypatch.setattr(inspection, "MOST_TASKS", 2)
+    monkeypatch.setattr(inspection, "MAX_LISTED_TASKS", 2)
     with advised("only 2 tasks"):
         assert sum(map(len, inspect().scheduled().values())) == 2
     plain.revoke()

@@ -14,7 +14,7 @@ import pytest
 
 from supervisor import Cron, handler
 from supervisor.errors import InvalidHandler, InvalidSchedule
-from supervisor.features.cron.api import check_command, missed_word, read_missed
+from supervisor.features.cron.api import check_command, format_missed, read_missed
 from supervisor.model.cron import MAX_MISSED, SKIP_AFTER_S, Due, Timetable, check_missed
 from tests.support.sizes import FULL
 
@@ -371,7 +371,7 @@ def test_bad_commands_are_refused_with_the_field_named(order: dict[str, Any], fi
 
 
 def test_policies_are_read_as_they_are_written() -> None:
-    assert [missed_word(read_missed(text)) for text in ("skip", "once", "1", "25")] == ["skip", "once", "once", "25"]
+    assert [format_missed(read_missed(text)) for text in ("skip", "once", "1", "25")] == ["skip", "once", "once", "25"]
     for text in ("0", "1001", "-1", "all", "", "²", "9" * 30):
         with pytest.raises(InvalidSchedule, match="missed"):
             read_missed(text)

@@ -42,13 +42,13 @@ def test_a_backlog_beyond_the_limit_is_estimated_for_each_queue(db, monkeypatch)
     add_due(db, "middle", 3000)
     add_due(db, "small", 300)
     add_due(db, "tiny", 50)
-    large, middle, small, tiny = status_sql.depths(db.connect(), db.schema, most=100)
+    large, middle, small, tiny = status_sql.depths(db.connect(), db.schema, max_per_lane=100)
     assert db.value("select pg_relation_size('supervisor.job') / 8192") > 4 * 64
     for one, jobs in ((large, 6000), (middle, 3000)):
         assert (one.due, one.at_least[0]) == (100, "due")
         assert abs(one.due_estimate - jobs) <= one.due_margin < jobs / 5
-        assert backlog.size_words(BacklogSize.of(one)).startswith("about ")
-    assert [backlog.size_words(BacklogSize.of(one)) for one in (small, tiny)] == ["100+", "50"]
+        assert backlog.format_backlog_size(BacklogSize.of(one)).startswith("about ")
+    assert [backlog.format_backlog_size(BacklogSize.of(one)) for one in (small, tiny)] == ["100+", "50"]
     assert BacklogSize.of(large, small).at_least
 
 

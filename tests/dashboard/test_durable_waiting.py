@@ -108,9 +108,9 @@ def test_a_wait_has_ended_when_its_signal_came_and_not_when_its_job_went_on(db):
 
 def test_waiting_jobs_behind_many_scheduled_ones_are_not_denied(db):
     enqueue(db, "k", delay=60, count=3)
-    assert status_sql.depths(db.connect(), db.schema, most=2)[0].at_least == ["scheduled"]
+    assert status_sql.depths(db.connect(), db.schema, max_per_lane=2)[0].at_least == ["scheduled"]
     waiting(db, Holder(db), "sleep", 3600)
-    assert status_sql.depths(db.connect(), db.schema, most=2)[0].at_least == ["scheduled", "waiting"]
+    assert status_sql.depths(db.connect(), db.schema, max_per_lane=2)[0].at_least == ["scheduled", "waiting"]
 
 
 @pytest.mark.parametrize("bad", [{"waits_for": "godot"}, {"parent": "7"}, {"parent": 2**63}, {"parent": True}])

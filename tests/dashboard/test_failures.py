@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from supervisor.db.queries.failures import MOST_COUNTED
+from supervisor.db.queries.failures import MAX_COUNTED
 from tests.support.browser import PHONE, Browser
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database
@@ -54,7 +54,7 @@ def test_many_dead_jobs_fit_a_short_page_and_are_retried_with_one_click(
     report(f"{DEAD:,} dead jobs, {len(data['failures'])} failures: {took:.3f} s")
     assert took < LIMIT_S or not FULL
     large = max(data["failures"], key=lambda one: one["dead"])
-    assert (large["dead"], large["retried"]) == (min(DEAD // 2, MOST_COUNTED), 0)
+    assert (large["dead"], large["retried"]) == (min(DEAD // 2, MAX_COUNTED), 0)
     assert "<script>alert" not in page.get("/failures").text
 
     for look, size in (("phone", PHONE), ("wide", (1280, 900))):

@@ -7,8 +7,8 @@ import pytest
 
 from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.control import filter_choices, paging
-from supervisor.control.selection import select, status_words
-from supervisor.db.queries.depths import MOST_COUNTED, PLANS
+from supervisor.control.selection import select, status_choices
+from supervisor.db.queries.depths import MAX_COUNTED, PLANS
 from tests.dashboard.test_many_rows import OWN_SCANS, expected
 from tests.support.browser import PHONE, WIDE
 from tests.support.gates import look
@@ -41,14 +41,14 @@ def test_counts_under_a_filter_are_those_of_the_lists_that_they_lead_to(db, dash
     fill(db, 400)
     page = dashboard()
     for query in ("kind=mail.send&queue=q01", "kind=rare", "q=needle", "q=ab", "queue=q07&range=1h"):
-        listed = {word: str(len(page.json(f"/jobs?{query}&status={word}")["jobs"])) for word in status_words()}
+        listed = {word: str(len(page.json(f"/jobs?{query}&status={word}")["jobs"])) for word in status_choices()}
         assert set(listed.values()) != {"0"}
         wait_until(lambda q=query, listed=listed: counts(page, f"{q}&status=waiting") == listed, 30, query)
     wait_until(lambda: counts(page, "queue=q02&status=dead")["done"] == "20", 30, "the done jobs of a queue")
 
 
 def test_a_truncated_count_is_marked(db, dashboard):
-    db.execute("insert into supervisor.job (kind) select 'k' from generate_series(0, %s)", [MOST_COUNTED])
+    db.execute("insert into supervisor.job (kind) select 'k' from generate_series(0, %s)", [MAX_COUNTED])
     page = dashboard()
     wait_until(lambda: counts(page, "kind=k")["queued"].endswith("+"), 30, "the count is marked")
     assert "are incomplete" in page.get("/jobs?kind=k").text
@@ -57,18 +57,18 @@ def test_a_truncated_count_is_marked(db, dashboard):
 def test_counts_are_exact_or_marked_and_scan_no_table(db):
     fill(db, 6_000)
     conn = db.connect()
-    statuses = [word for word in status_words() if word != "waiting"]
+    statuses = [word for word in status_choices() if word != "waiting"]
     true = {word: len(expected(db, select({"payload_contains": "a", "status": word}))) for word in statuses}
     with conn.transaction():
         conn.execute(PLANS)
         before = conn.execute(OWN_SCANS).fetchall()
-        for most, patience_s, marked in (
+        for most, budget_s, marked in (
             (true["done"], 600, set()),
             (true["done"] - 1, 600, {"done"}),
             (true["done"], 0, {"queued", "scheduled", "done"}),
         ):
             wanted = select({"payload_contains": "a"})
-            counting = paging.count_statuses(db.schema, wanted, statuses, most=most, patience_s=patience_s)
+            counting = paging.count_statuses(db.schema, wanted, statuses, max_count=most, budget_s=budget_s)
             found, _ = PsycopgAdapter(conn).run(counting)
             assert {word for word in statuses if found[word].more} == marked
             for word, one in found.items():

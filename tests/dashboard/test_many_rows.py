@@ -18,7 +18,7 @@ from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.control import paging
 from supervisor.control.selection import Selection, select
 from supervisor.dashboard.pages.jobs import SIZE
-from supervisor.dashboard.shared_answers import PATIENCE_S
+from supervisor.dashboard.shared_answers import SEARCH_BUDGET_S
 from supervisor.db.queries.depths import PLANS
 from supervisor.db.statements import statement
 from supervisor.model.claims import Lane
@@ -176,7 +176,7 @@ def test_a_page_that_ran_out_of_time_goes_on_where_it_stopped(db: Database) -> N
     search = select({"queue": "rare"})
     found, before, pages = [], None, 0
     while True:
-        page = listed(conn, search, before=before, limit=10, patience_s=0)
+        page = listed(conn, search, before=before, limit=10, budget_s=0)
         found += [row.id for row in page.rows]
         pages += 1
         assert page.stopped or len(page.rows) == 10 or page.older is None
@@ -186,7 +186,7 @@ def test_a_page_that_ran_out_of_time_goes_on_where_it_stopped(db: Database) -> N
     assert found == expected(db, search)
     assert 3 < pages < 60
     assert ids["last"] >= max(found)
-    assert PATIENCE_S < LIMIT_S / 2
+    assert SEARCH_BUDGET_S < LIMIT_S / 2
 
 
 # -- helpers ----------------------------------------------------------------------------

@@ -19,14 +19,14 @@ def test_a_job_that_fails_after_a_wait_stops_the_next_round(db: Database) -> Non
         Holder(db),
         PsycopgAdapter(db.connect()),
     )
-    adapter.run(canary.go_on(db.schema))
+    adapter.run(canary.advance(db.schema))
     [first] = holder.claim().jobs
     holder.wait(first, NAP)
-    adapter.run(canary.go_on(db.schema))
+    adapter.run(canary.advance(db.schema))
     for job in holder.claim(limit=2).jobs:
         holder.wait(job, NAP)
     db.execute("select supervisor.bury(%s, 'dead', 'attempts')", [first.id])
-    adapter.run(canary.go_on(db.schema))
+    adapter.run(canary.advance(db.schema))
     assert canary.text == "3 of 10 retried: 2 succeeded, 1 failed again. Stopped: 7 jobs stay dead"
 
 
@@ -42,7 +42,7 @@ def test_a_job_that_fails_after_a_wait_stops_the_next_round(db: Database) -> Non
 def test_a_job_that_has_not_got_through_begins_no_round(db: Database, what: str, expected: tuple[object, ...]) -> None:
     canary, holder = Canary([dead(db, "mail")[0] for _ in range(10)], 0.1), Holder(db)
     adapter = PsycopgAdapter(db.connect())
-    adapter.run(canary.go_on(db.schema))
+    adapter.run(canary.advance(db.schema))
     [job] = holder.claim().jobs
     if what == "pauses beside a wait":
         holder.wait(job, NAP)
@@ -56,7 +56,7 @@ def test_a_job_that_has_not_got_through_begins_no_round(db: Database, what: str,
             " values (%s, 'charge', 1, 2, 'step', 'begun', 1)",
             [job.id],
         )
-    adapter.run(canary.go_on(db.schema))
+    adapter.run(canary.advance(db.schema))
     assert (canary.state, canary.retried, canary.good, canary.failed) == expected
 
 
@@ -64,14 +64,14 @@ def test_as_release_0_2_a_job_that_snoozes_begins_the_next_round(db: Database) -
     migrate(db.conninfo, as_release="0.2")
     canary, holder = Canary([dead(db, "mail")[0] for _ in range(10)], 0.1), Holder(db)
     adapter = PsycopgAdapter(db.connect())
-    adapter.run(canary.go_on(db.schema))
+    adapter.run(canary.advance(db.schema))
     holder.settle(holder.claim().jobs[0], "snoozed", delay_s=3600.0)
-    adapter.run(canary.go_on(db.schema))
+    adapter.run(canary.advance(db.schema))
     assert (canary.retried, canary.good) == (3, 1)
 
 
 def test_a_round_that_does_not_move_says_where_to_look(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("supervisor.control.canary._STILL_S", 0.0)
     canary = Canary([dead(db, "mail")[0]], 1.0)
-    PsycopgAdapter(db.connect()).run(canary.go_on(db.schema))
+    PsycopgAdapter(db.connect()).run(canary.advance(db.schema))
     assert "run `supervisor status` to see" in canary.text

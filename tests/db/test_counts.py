@@ -9,7 +9,7 @@ import pytest
 from supervisor.db.queries import depths as depths_sql
 from supervisor.db.queries import figures
 from supervisor.db.queries import status as status_sql
-from supervisor.parent.reporting.database_metrics import of_queues
+from supervisor.parent.reporting.database_metrics import queue_gauges
 from supervisor.parent.reporting.metrics_refresh import MetricsRefresh
 from tests.support.jobs import dead, enqueue
 from tests.support.overdue import OVERDUE
@@ -19,7 +19,7 @@ from tests.support.waiting import wait_slowly
 
 @pytest.mark.parametrize("seed", range(4))
 def test_a_count_is_exact_or_is_called_a_lower_bound(db, seed, monkeypatch):
-    monkeypatch.setattr(depths_sql, "LEAST_COUNTED", 3)
+    monkeypatch.setattr(depths_sql, "MIN_COUNTED", 3)
     rng, real = random.Random(seed), {}
     for queue in "abcde":
         real[queue] = sizes = {name: rng.choice([1, 3, 4, 12, 40]) for name in ("due", "scheduled", "waiting", "dead")}
@@ -30,27 +30,27 @@ def test_a_count_is_exact_or_is_called_a_lower_bound(db, seed, monkeypatch):
             ids = enqueue(db, "k", count=jobs, queue=queue)
             db.execute("select supervisor.bury(unnest(%s::bigint[]), %s, 'operator')", [ids, status])
     conn = db.connect()
-    for one in status_sql.depths(conn, db.schema, in_all=30):
+    for one in status_sql.depths(conn, db.schema, max_total=30):
         for name, jobs in real[one.queue].items():
             assert 0 < getattr(one, name) <= jobs
             assert getattr(one, name) == jobs or name in one.at_least
-    for one in status_sql.depths(conn, db.schema, in_all=30, fresh=True):
+    for one in status_sql.depths(conn, db.schema, max_total=30, fresh=True):
         assert ({name: getattr(one, name) for name in real[one.queue]}, one.at_least) == (real[one.queue], [])
 
 
 async def test_the_dead_jobs_of_one_queue_do_not_hide_those_of_another(db):
-    db.execute(OVERDUE["dead_letter"], {"rows": depths_sql.MOST_COUNTED + 300})
+    db.execute(OVERDUE["dead_letter"], {"rows": depths_sql.MAX_COUNTED + 300})
     db.execute("update supervisor.dead_letter set queue = 'few' where id <= 150")
     async with await db.aconnect() as conn:
         found = await depths_sql.depths(conn, db.schema)
-    assert [(one.dead, one.at_least) for one in found.queues] == [(150, []), (depths_sql.MOST_COUNTED, ["dead"])]
-    assert [status for (_, status), cut in of_queues(found)["queue_jobs_at_least"].items() if cut] == ["dead"]
+    assert [(one.dead, one.at_least) for one in found.queues] == [(150, []), (depths_sql.MAX_COUNTED, ["dead"])]
+    assert [status for (_, status), cut in queue_gauges(found)["queue_jobs_at_least"].items() if cut] == ["dead"]
 
 
 def test_running_jobs_beyond_the_limit_are_not_denied(db):
     enqueue(db, "k", count=150)
     Holder(db).claim(150)
-    [one] = status_sql.depths(db.connect(), db.schema, in_all=100)
+    [one] = status_sql.depths(db.connect(), db.schema, max_total=100)
     assert (one.running, one.at_least) == (100, ["running"])
 
 
@@ -97,7 +97,7 @@ def test_supervisors_share_one_count_until_counting_is_cheap(db, service):
 def test_a_count_gives_up_before_the_timeout_of_its_session(db, own, hasty):
     with (conn := db.connect()).transaction():
         conn.execute("select set_config('statement_timeout', %s, true)", [own])
-        assert conn.execute(depths_sql.hasty_plans()).fetchone()[-1] == hasty
+        assert conn.execute(depths_sql.plans_with_timeout()).fetchone()[-1] == hasty
 
 
 @pytest.mark.parametrize(("listed", "resting"), [(False, False), (False, True), (True, True)])

@@ -53,7 +53,7 @@ def pause(conn: Conn, _: str) -> None:
 async def test_dashboard_queries_are_read_only(db: Database) -> None:
     async with opened(db.conninfo) as one:
         with pytest.raises(StatementRefused) as refused:
-            await one.look(pause)
+            await one.run_read_only(pause)
         assert refused.value.sqlstate == "25006"
         await one.command(pause)
     async with opened(db.conninfo, read_only=True) as one:
@@ -65,20 +65,20 @@ async def test_dashboard_queries_are_read_only(db: Database) -> None:
 async def test_connections_are_few_and_close_when_idle(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dashboard_pool, "_IDLE_S", 0.3)
     async with opened(db.conninfo, size=3) as one:
-        pids = await asyncio.gather(*(one.look(sleep, 0.05) for _ in range(20)))
+        pids = await asyncio.gather(*(one.run_read_only(sleep, 0.05) for _ in range(20)))
         assert 1 <= len(set(pids)) <= 3
         await wait_until_async(lambda: not db.server_sessions(MINE), 10, "idle connections are closed")
-        assert await one.look(sleep, 0.0) not in pids
+        assert await one.run_read_only(sleep, 0.0) not in pids
 
 
 async def test_a_query_times_out_without_failing_other_queries(db: Database) -> None:
     async with opened(db.conninfo, size=1) as one:
         began = time.monotonic()
         with pytest.raises(StatementRefused) as refused:
-            await one.look(sleep, 30.0)
+            await one.run_read_only(sleep, 30.0)
         assert (refused.value.sqlstate, time.monotonic() - began < within(2.5, busy_s=9)) == ("57014", True)
-        slow = asyncio.create_task(one.look(sleep, 0.9))
-        assert await one.look(sleep, 0.0) == await slow, "the same connection, one after the other"
+        slow = asyncio.create_task(one.run_read_only(sleep, 0.9))
+        assert await one.run_read_only(sleep, 0.0) == await slow, "the same connection, one after the other"
 
 
 async def test_the_wait_for_a_connection_times_out_with_an_error(db: Database) -> None:
@@ -87,19 +87,19 @@ async def test_the_wait_for_a_connection_times_out_with_an_error(db: Database) -
             conn.execute("select pg_sleep(0.8)")
 
     async with opened(db.conninfo, size=1) as one:
-        busy = asyncio.create_task(one.look(slowly))
+        busy = asyncio.create_task(one.run_read_only(slowly))
         await asyncio.sleep(0)
         with pytest.raises(DatabaseUnavailable, match="1 of 1 connections are busy with queries"):
-            await one.look(sleep, 0.0)
+            await one.run_read_only(sleep, 0.0)
         await busy
 
 
 async def test_connections_that_the_server_has_ended_are_not_used(db: Database) -> None:
     async with opened(db.conninfo) as one:
-        first = await one.look(sleep, 0.0)
+        first = await one.run_read_only(sleep, 0.0)
         db.terminate_sessions(MINE)
         await wait_until_async(lambda: not db.server_sessions(MINE), 5, "the server has ended it")
-        assert await one.look(sleep, 0.0) != first
+        assert await one.run_read_only(sleep, 0.0) != first
 
 
 async def test_a_failed_command_leaves_nothing_behind(db: Database) -> None:
@@ -112,7 +112,7 @@ async def test_a_failed_command_leaves_nothing_behind(db: Database) -> None:
     async with opened(db.conninfo, size=1) as one:
         assert await one.command(retry, [job]) == ([], [job])
         assert await one.command(retry, [job, other]) == ([other], [job])
-        assert await one.look(operator_sql.show_job, other) is not None
+        assert await one.run_read_only(operator_sql.show_job, other) is not None
 
 
 async def test_behind_a_transaction_pooler(db: Database) -> None:
@@ -126,11 +126,11 @@ async def test_behind_a_transaction_pooler(db: Database) -> None:
                 return PsycopgAdapter(conn).run(paging.page(schema, wanted, limit=20))
 
             for _ in range(8):
-                pages = await asyncio.gather(*(one.look(page) for _ in range(4)))
+                pages = await asyncio.gather(*(one.run_read_only(page) for _ in range(4)))
                 assert {len(page.rows) for page in pages} == {20}
-                await one.look(status_sql.depths)
+                await one.run_read_only(status_sql.depths)
             with pytest.raises(StatementRefused):
-                await one.look(sleep, 30.0)
+                await one.run_read_only(sleep, 30.0)
         with psycopg.connect(pooler.conninfo(db.name), autocommit=True, prepare_threshold=None) as conn:
             shown = conn.execute(
                 "select current_setting('statement_timeout'), current_setting('transaction_read_only')"

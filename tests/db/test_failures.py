@@ -7,7 +7,7 @@ import pytest
 from supervisor import cancel_jobs, retry_jobs
 from supervisor.db.queries.failures import Failure, failures
 from supervisor.errors import InvalidJob
-from supervisor.parent.reporting.database_metrics import of_failures
+from supervisor.parent.reporting.database_metrics import failure_gauges
 from tests.support.database import Database
 from tests.support.jobs import enqueue
 from tests.support.queue import Holder
@@ -104,7 +104,7 @@ def test_bad_ids_are_refused(db: Database) -> None:
 def test_metrics_name_a_bounded_number_of_classes(db: Database) -> None:
     now = datetime.now(UTC)
     many = [Failure(f"{n:012x}", f"Error{n}", "", "", "k", n, now, now, 2, 1, 3, 0, 500) for n in range(500)]
-    values = of_failures(many, now)
+    values = failure_gauges(many, now)
     assert len(values["failed_jobs"]) == 2 * 21
     assert sum(values["failed_jobs"].values()) == 1500
     assert values["failures"] == {("new",): 500, ("recent",): 0, ("past",): 0}
@@ -114,7 +114,7 @@ def test_metrics_name_a_bounded_number_of_classes(db: Database) -> None:
 def test_the_latest_failures_lead_the_list_if_there_are_too_many_to_read(
     db: Database, monkeypatch: pytest.MonkeyPatch, dead: bool
 ) -> None:
-    monkeypatch.setattr("supervisor.db.queries.failures._MOST_KINDS", 3)
+    monkeypatch.setattr("supervisor.db.queries.failures._MAX_DISTINCT_FAILURES", 3)
     for letter in "abcdefghijkl":
         fail(db, f"ValueError: {letter}", dead=dead)
         db.execute("update supervisor.job set run_at = now() + interval '1 day'")

@@ -64,7 +64,7 @@ def test_pages_and_commands_reach_each_job_once_whichever_indexes_are_built(conn
                 page = run(paging.page("supervisor", wanted, before=before, limit=120))
                 down, before = down + [row.id for row in page.rows], page.older
             while place:
-                found, place = run(paging.next_batch("supervisor", wanted, place, window=300, most=70))
+                found, place = run(paging.next_batch("supervisor", wanted, place, window=300, limit=70))
                 up += found
             assert down[::-1] == up == ids, filters
 

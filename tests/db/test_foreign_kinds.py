@@ -143,7 +143,7 @@ async def test_a_foreign_backlog_is_read_once_and_not_by_each_claim(db: Database
 
     first, rows = claimed()
     assert (first, rows >= BACKLOG) == ([], True)
-    await own_marks.look()
+    await own_marks.refresh()
     marks.publish(own_marks.for_workers().items())
     for _ in range(20):
         own = add(db, "own", ago="5 ms")
@@ -160,13 +160,13 @@ async def test_an_old_job_that_appears_among_foreign_ones_is_found(db: Database,
     marks.leave_to_others(THEIRS)
     own_marks = OwnMarks(link, db.schema, kinds=cast("Any", SimpleNamespace(skipped=THEIRS)))
     own_marks.published = {DEFAULT: Mark()}
-    await own_marks.look()
+    await own_marks.refresh()
     marks.publish(own_marks.for_workers().items())
     assert claim(worker, marks) == []
     late = add(db, "own", ago="59 min")
     assert claim(worker, marks) == []
     own_marks.forget()
-    await own_marks.look()
+    await own_marks.refresh()
     marks.publish(own_marks.for_workers().items())
     assert claim(worker, marks) == late
 

@@ -147,7 +147,7 @@ async def test_an_index_that_a_failed_build_left_is_invalid(db: Database) -> Non
 
 
 async def test_depths_are_counted_up_to_a_limit_however_many_there_are(db: Database) -> None:
-    insert(db, depths_sql.MOST_COUNTED + 500)
+    insert(db, depths_sql.MAX_COUNTED + 500)
     insert(db, 7, queue="later", due_in_s=3600)
     db.execute(
         "insert into supervisor.lane (queue, priority) values ('default', 0), ('later', 0) on conflict do nothing"
@@ -162,7 +162,7 @@ async def test_depths_are_counted_up_to_a_limit_however_many_there_are(db: Datab
         found = await depths_sql.depths(conn, db.schema)
         took = time.monotonic() - began
     by_queue = {depth.queue: depth for depth in found.queues}
-    assert by_queue["default"].due == depths_sql.MOST_COUNTED == found.limit
+    assert by_queue["default"].due == depths_sql.MAX_COUNTED == found.limit
     assert by_queue["default"].running == 3
     assert 50 < (by_queue["default"].oldest_running_s or 0) < 90
     assert 50 < (by_queue["default"].oldest_due_s or 0) < 90
@@ -174,7 +174,7 @@ async def test_with_many_lanes_each_is_counted_less_far(db: Database) -> None:
     db.execute("insert into supervisor.lane (queue, priority) select 'q' || n, 0 from generate_series(1, 3000) n")
     async with await db.aconnect() as conn:
         found = await depths_sql.depths(conn, db.schema)
-    assert (found.lanes, found.limit, len(found.queues)) == (3000, depths_sql.LEAST_COUNTED, 3000)
+    assert (found.lanes, found.limit, len(found.queues)) == (3000, depths_sql.MIN_COUNTED, 3000)
 
 
 def rows_read(plan: dict[str, Any]) -> int:

@@ -54,7 +54,7 @@ def connections(db: Database, name: str) -> int:
 def shared(db: Database, name: str, *, most: int = 3, kept_s: float = 0.0) -> shared_links.SharedLinks:
     return shared_links.SharedLinks(
         lambda: link.Link(db.conninfo, name=name, statement_timeout_s=15, connect_timeout_s=5),
-        most=most, kept_s=kept_s,
+        max_links=most, kept_s=kept_s,
     )  # fmt: skip
 
 
@@ -97,7 +97,7 @@ async def test_where_no_further_connection_is_to_be_had_callers_take_turns(db: D
     def make() -> link.Link:
         return link.Link(addresses.pop(0), name="turns", statement_timeout_s=15, connect_timeout_s=1)
 
-    few = shared_links.SharedLinks(make, most=3)
+    few = shared_links.SharedLinks(make, max_links=3)
     await few.call(lambda conn: sleep(conn, 0))
     await asyncio.gather(*(few.call(sleep) for _ in range(4)))
     assert len(addresses) < 2  # another one was tried
@@ -108,7 +108,7 @@ async def test_where_no_further_connection_is_to_be_had_callers_take_turns(db: D
 async def test_a_priority_link_never_waits_for_a_busy_shared_connection(db: Database) -> None:
     few = shared(db, "others", most=1)
     own = link.Link(db.conninfo, name="rider", statement_timeout_s=15, connect_timeout_s=5)
-    rider = shared_links.PriorityLink(own, few, patience_s=5, kept_s=0.0)
+    rider = shared_links.PriorityLink(own, few, max_wait_s=5, kept_s=0.0)
     await few.call(lambda conn: sleep(conn, 0))
     await rider.call(lambda conn: sleep(conn, 0))
     assert connections(db, "rider") == 0
@@ -127,7 +127,7 @@ async def test_a_priority_link_never_waits_for_a_busy_shared_connection(db: Data
 async def test_a_priority_link_applies_its_own_timeout_to_a_shared_connection(db: Database) -> None:
     few = shared(db, "silent", most=1)
     own = link.Link(db.conninfo, name="patient", statement_timeout_s=15, connect_timeout_s=5)
-    rider = shared_links.PriorityLink(own, few, patience_s=0.2)
+    rider = shared_links.PriorityLink(own, few, max_wait_s=0.2)
     await few.call(lambda conn: sleep(conn, 0))
     with pytest.raises(DatabaseUnavailable, match=r"no answer within 0\.2 s"):
         await rider.call(lambda conn: sleep(conn, 30))
@@ -172,7 +172,7 @@ async def test_a_missed_deadline_is_an_outage_unless_the_caller_was_cancelled_to
             if cancelled:
                 calling.cancel()
 
-    calling = asyncio.create_task(one.call(work, patience_s=0.01))
+    calling = asyncio.create_task(one.call(work, max_wait_s=0.01))
     with pytest.raises(asyncio.CancelledError if cancelled else DatabaseUnavailable):
         await calling
     assert calling.cancelling() == cancelled
@@ -186,10 +186,10 @@ async def test_an_urgent_call_whose_login_is_refused_waits_briefly_for_a_shared_
     own = link.Link(outdated, name="refused", statement_timeout_s=15, connect_timeout_s=30)
     await few.call(lambda conn: sleep(conn, 0))
     held = asyncio.create_task(few.call(lambda _: release.wait()))
-    urgent = asyncio.create_task(shared_links.PriorityLink(own, few, patience_s=60).call(lambda conn: sleep(conn, 0)))
+    urgent = asyncio.create_task(shared_links.PriorityLink(own, few, max_wait_s=60).call(lambda conn: sleep(conn, 0)))
     await wait_until_async(lambda: own.fault, 30, "the login is refused")
     with pytest.raises(DatabaseUnavailable, match="refuses the password"):
-        await shared_links.PriorityLink(own, few, patience_s=0.05).call(sleep)
+        await shared_links.PriorityLink(own, few, max_wait_s=0.05).call(sleep)
     assert few.opened == 1
     release.set()
     await asyncio.gather(held, urgent)

@@ -145,14 +145,14 @@ async def test_a_task_is_late_until_it_has_caught_up_and_does_not_shrink_needles
         for _ in range(2):
             with pytest.raises(psycopg.errors.UndefinedTable):
                 await chore.piece(lambda conn, _: conn.execute("table missing"))
-    assert (chore.size, chore.goes_on) == (100, False)
+    assert (chore.size, chore.has_more) == (100, False)
     assert late_s() > 0
-    chore.did(0, more=False)
+    chore.record_piece(0, more=False)
     assert late_s() == 0
 
 
 async def test_one_round_removes_all_that_is_overdue_of_each_kind(db, monkeypatch):
-    monkeypatch.setattr("supervisor.parent.maintenance.retention._MOST", 40)
+    monkeypatch.setattr("supervisor.parent.maintenance.retention._MAX_PIECE_ROWS", 40)
     for statement in OVERDUE.values():
         db.execute(statement, {"rows": 400})
     await retain(db, **KEEP)

@@ -48,7 +48,7 @@ async def automatic(db: Database, most: int, timeout_s: float = 30) -> AsyncIter
 
 @pytest.fixture(autouse=True)
 def quick_checks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pool_limits, "LOOK_S", 0.02)
+    monkeypatch.setattr(pool_limits, "EXPIRY_INTERVAL_S", 0.02)
     monkeypatch.setattr(pool_sizer, "_EVERY_S", 0.02)
 
 

@@ -264,7 +264,7 @@ async def test_a_deferred_trigger_sees_the_handlers_settings_and_leaves_none(db)
 @pytest.mark.parametrize("result", [None, "7"])
 async def test_a_reset_that_fails_costs_the_connection_but_not_the_commit(db, result, monkeypatch):
     """The role that is left after the commit may not use the schema."""
-    monkeypatch.setattr(lent_connection, "_repeats", LogThrottle(600))
+    monkeypatch.setattr(lent_connection, "_log_throttle", LogThrottle(600))
     holder, jobs = claimed(db, 2)
     seen = []
 

@@ -326,7 +326,7 @@ async def test_a_handler_may_borrow_in_an_event_loop_of_its_own(db: Database) ->
 
 
 async def test_waits_and_idle_connections_end_in_time(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pool_limits, "LOOK_S", 0.01)
+    monkeypatch.setattr(pool_limits, "EXPIRY_INTERVAL_S", 0.01)
     monkeypatch.setattr(pool_limits, "MAX_IDLE_S", 0.0)
     pools = HandlerPools(db.conninfo, name="t", size=1, timeout_s=30, connect_timeout_s=30)
     async with pools.connection():

@@ -29,9 +29,9 @@ from tests.support.waiting import wait_until_async
 pytestmark = pytest.mark.pg("15", "18") if FULL else pytest.mark.pg("18")
 
 # Waits only briefly for old transactions.
-HASTY: Final = RebuildLimits(old_s=0.0, patience_s=0.2, step_s=0.05, lock_s=0.5)
+HASTY: Final = RebuildLimits(old_s=0.0, obstacle_wait_s=0.2, step_s=0.05, lock_s=0.5)
 # Treats every transaction as young, so the rebuild begins and runs into it.
-BLIND: Final = RebuildLimits(old_s=3600, patience_s=0.2, step_s=0.05, lock_s=0.5)
+BLIND: Final = RebuildLimits(old_s=3600, obstacle_wait_s=0.2, step_s=0.05, lock_s=0.5)
 HELD: Final = {
     "a snapshot": ["set transaction isolation level repeatable read", "select count(*) from effects"],
     "a reader": ["select id from supervisor.job limit 1"],
@@ -74,10 +74,10 @@ async def test_bloated_indexes_are_rebuilt_once_and_one_per_check(db: Database) 
     before = sizes(db)
     async with rebuilding(db) as one:
         for number in range(1, 4):
-            await one.look()
+            await one.run_once()
             assert len(remembered(db)) == number, "one index a look"
         with capture_logs() as log:
-            await one.look()
+            await one.run_once()
     assert log == [], "there is nothing more to do"
     after = sizes(db)
     assert set(remembered(db)) == {"job_lane", "job_pkey", "job_unique"}
@@ -96,9 +96,9 @@ async def test_an_index_that_is_needed_or_small_is_left_alone(db: Database) -> N
     )
     vacuum(db)
     async with rebuilding(db) as one:
-        await one.look()
+        await one.run_once()
         db.server.execute("select pg_stat_reset()", db.name)
-        await one.look()
+        await one.run_once()
         db.execute("vacuum analyze supervisor.job")
         with db.connect(autocommit=False) as snapshot:
             snapshot.execute("set transaction isolation level repeatable read")
@@ -108,14 +108,14 @@ async def test_an_index_that_is_needed_or_small_is_left_alone(db: Database) -> N
             db.wait_for(
                 "select n_dead_tup > 50000 from pg_stat_all_tables where relid = 'supervisor.job'::regclass", True
             )
-            await one.look()
+            await one.run_once()
         assert remembered(db) == {}
         vacuum(db)
     async with rebuilding(db, rebuild_indexes_mb=64) as one:
-        await one.look()
+        await one.run_once()
     assert remembered(db) == {}, "not as large as that"
     async with rebuilding(db) as one:
-        await one.look()
+        await one.run_once()
     assert len(remembered(db)) == 1, "the test's index was large enough"
 
 
@@ -125,13 +125,13 @@ async def test_an_old_transaction_postpones_the_rebuild_without_leftovers(db: Da
     async with rebuilding(db) as one:
         holder = hold(db, what)
         with capture_logs() as log:
-            await one.look()
+            await one.run_once()
         assert [(line["event"], line["name"], line["pid"]) for line in log] == [
             ("rebuild.waits", "nightly report", holder.info.backend_pid)
         ]
         assert (remembered(db), left(db)) == ({}, [])
         holder.rollback()
-        await one.look()
+        await one.run_once()
     assert [outcome for outcome, _ in remembered(db).values()] == ["done"]
 
 
@@ -144,7 +144,7 @@ async def test_a_blocked_rebuild_ends_soon_and_its_leftovers_are_dropped_first(d
     async with rebuilding(db, limits=BLIND) as one:
         with capture_logs() as log:
             async with asyncio.timeout(10):
-                await one.look()
+                await one.run_once()
         assert [line["event"] for line in log] == ["rebuild.begun", "rebuild.failed"]
         [(index, (outcome, wait_s))] = remembered(db).items()
         assert (outcome, wait_s) == ("failed", 600.0)
@@ -157,7 +157,7 @@ async def test_a_blocked_rebuild_ends_soon_and_its_leftovers_are_dropped_first(d
             "update pg_index set indisvalid = false where indexrelid = 'supervisor.theirs_ccnew'::regclass", db.name
         )
         with capture_logs() as log:
-            await one.look()
+            await one.run_once()
         assert log[0]["event"] == "rebuild.cleared"
         assert left(db) == ["theirs_ccnew"], "only what a rebuild of ours has left"
         assert remembered(db)[index][0] == "failed", "it is not tried again at once"
@@ -167,7 +167,7 @@ async def test_a_blocked_rebuild_ends_soon_and_its_leftovers_are_dropped_first(d
             return
         db.execute("update supervisor.rebuild set next_at = now() where index_name = %s", [index])
         for _ in range(3):
-            await one.look()
+            await one.run_once()
     assert remembered(db)[index][0] == "done"
     assert sizes(db)[index] < 0.2 * before[index]
 
@@ -177,9 +177,9 @@ async def test_only_one_rebuild_runs_in_a_cluster_at_a_time(db: Database) -> Non
     holder = hold(db, "a writer")
     slow = RebuildLimits(old_s=3600, step_s=0.05, lock_s=30)
     async with rebuilding(db, limits=slow) as one, rebuilding(db) as other:
-        looking = asyncio.create_task(one.look())
+        looking = asyncio.create_task(one.run_once())
         await wait_until_async(lambda: under_way(db))
-        await other.look()
+        await other.run_once()
         await wait_until_async(lambda: len(db.server_sessions(SESSION)) == 1, 5, "the other one's connection is closed")
         assert len(remembered(db)) == 1
         holder.rollback()
@@ -194,7 +194,7 @@ async def test_a_rebuild_yields_to_sessions_that_need_the_table(db: Database) ->
     slow = RebuildLimits(old_s=3600, step_s=0.05, lock_s=30)
     async with rebuilding(db, limits=slow) as one:
         with capture_logs() as log:
-            looking = asyncio.create_task(one.look())
+            looking = asyncio.create_task(one.run_once())
             await wait_until_async(lambda: under_way(db))
             async with await db.aconnect(application_name="by hand") as conn, asyncio.timeout(15):
                 await conn.execute("vacuum supervisor.job")
@@ -226,8 +226,8 @@ async def test_a_missing_right_to_rebuild_is_logged_once(db: Database, roles: Ro
     address = roles.login("reader")
     async with rebuilding(db, address) as one:
         with capture_logs() as log:
-            await one.look()
-            await one.look()
+            await one.run_once()
+            await one.run_once()
     [line] = log
     assert line["event"] == "rebuild.refused"
     assert "may not rebuild index" in line["reason"]
@@ -240,25 +240,25 @@ async def test_a_worker_may_rebuild_and_not_drop(db: Database, roles: Roles) -> 
     bloat(db)
     address = roles.login("worker")
     async with rebuilding(db, address) as one:
-        await one.look()
+        await one.run_once()
         assert [outcome for outcome, _ in remembered(db).values()] == ["done"]
         # A worker cannot see the age of other roles' transactions. It treats those that stay open as old.
         holder = hold(db, "a snapshot")
         with capture_logs() as log:
-            await one.look()
+            await one.run_once()
         assert [(line["event"], line["age_s"]) for line in log] == [("rebuild.waits", None)]
         holder.rollback()
-        await one.look()
+        await one.run_once()
     assert [outcome for outcome, _ in remembered(db).values()] == ["done", "done"]
     holder = hold(db, "a writer")
     async with rebuilding(db, limits=BLIND) as owner:
-        await owner.look()
+        await owner.run_once()
     [index] = left(db)
     holder.rollback()
     async with rebuilding(db, address) as one:
         with capture_logs() as log:
-            await one.look()
-            await one.look()
+            await one.run_once()
+            await one.run_once()
     assert [line["event"] for line in log] == ["rebuild.refused"], "only the owner may drop what was left"
     assert f"drop index concurrently supervisor.{index}" in log[0]["remedy"]
     assert left(db) == [index], "and no second one is made"
@@ -271,7 +271,7 @@ async def test_a_rebuild_works_and_yields_behind_a_session_proxy(db: Database, s
     slow = RebuildLimits(old_s=3600, step_s=0.05, lock_s=30)
     with PgBouncer(server, mode="session") as proxy, capture_logs() as log:
         async with rebuilding(db, proxy.conninfo(db.name), limits=slow, direct_hosts=f"127.0.0.1:{proxy.port}") as one:
-            looking = asyncio.create_task(one.look())
+            looking = asyncio.create_task(one.run_once())
             await wait_until_async(lambda: under_way(db))
             async with await db.aconnect() as conn, asyncio.timeout(15):
                 await conn.execute("vacuum supervisor.job")
@@ -284,7 +284,7 @@ async def test_nothing_is_rebuilt_over_the_url_of_another_database(db: Database)
     bloat(db)
     async with rebuilding(db, db.conninfo, listen_database_url=make_conninfo(db.conninfo, dbname="postgres")) as one:
         with capture_logs() as log:
-            await one.look()
+            await one.run_once()
     assert [line["event"] for line in log] == ["rebuild.refused"]
     assert "points to the database postgres" in log[0]["reason"]
 
@@ -295,11 +295,11 @@ async def test_a_rebuild_behind_a_pooler_needs_a_direct_url(db: Database, server
         pooled = pooler.conninfo(db.name)
         async with rebuilding(db, pooled) as one:
             with capture_logs() as log:
-                await one.look()
-                await one.look()
+                await one.run_once()
+                await one.run_once()
         assert [line["event"] for line in log] == ["rebuild.refused"]
         assert "SUPERVISOR_LISTEN_DATABASE_URL" in log[0]["remedy"]
         assert remembered(db) == {}
         async with rebuilding(db, pooled, listen_database_url=db.conninfo) as one:
-            await one.look()
+            await one.run_once()
     assert [outcome for outcome, _ in remembered(db).values()] == ["done"]

@@ -11,7 +11,7 @@ import pytest
 
 from supervisor.adapters.psycopg import async_transaction
 from supervisor.db.arrays import quoted
-from supervisor.db.connections.refusals import of_the_moment
+from supervisor.db.connections.refusals import is_transient_sqlstate
 from supervisor.db.connections.server_choice import AsyncServerConnection
 from supervisor.db.connections.service_connection import Prepared, ServiceConnection, prepared
 from supervisor.db.queries import worker as worker_sql
@@ -50,7 +50,7 @@ async def test_a_statement_that_was_forgotten_is_prepared_again(db: Database) ->
         await conn.execute("deallocate all")
         with pytest.raises(psycopg.errors.InvalidSqlStatementName) as refused:
             await conn.fetch(ECHO, {"number": 7, "text": "", "at": "epoch"})
-        assert of_the_moment(refused.value.sqlstate), "else the job whose step met this would be dead"
+        assert is_transient_sqlstate(refused.value.sqlstate), "else the job whose step met this would be dead"
         assert (await conn.fetch(ECHO, {"number": 8, "text": "", "at": "epoch"}))[0][0] == 8
 
 

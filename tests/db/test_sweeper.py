@@ -13,7 +13,7 @@ import supervisor.parent.maintenance.sweeper as tender_module
 from supervisor.db.connections.link import DatabaseError, Link
 from supervisor.db.queries import parent as parent_sql
 from supervisor.model.claims import Lane, Mark
-from supervisor.parent.maintenance.sweeper import REST_S, Sweeper, TickReport
+from supervisor.parent.maintenance.sweeper import MAX_IDLE_S, Sweeper, TickReport
 from supervisor.settings import Settings
 from tests.db.shared import shares_db
 from tests.support.database import Database
@@ -203,7 +203,7 @@ async def test_only_one_supervisor_sweeps_and_the_others_learn_the_lanes(db: Dat
     insert_at(db, "1 s")
     async with tending(db) as one, tending(db) as other, await db.aconnect(autocommit=False) as holder:
         assert (await one.tick()).tended
-        assert await parent_sql.try_tend(holder, db.schema)
+        assert await parent_sql.try_lock_sweep(holder, db.schema)
         report = await other.tick()
         assert not report.tended
         assert list(report.lanes) == [LANE]
@@ -215,7 +215,9 @@ async def test_a_supervisor_that_is_stopped_in_mid_tick_loses_the_lock(db: Datab
     """Its connection stays open, so otherwise no supervisor would sweep or reap while it is frozen."""
     frozen = await db.aconnect(autocommit=False)
     async with tending(db) as sweeper:
-        assert await parent_sql.try_tend(frozen, db.schema, idle_s=3)  # long enough for one tick on a busy machine
+        assert await parent_sql.try_lock_sweep(
+            frozen, db.schema, idle_s=3
+        )  # long enough for one tick on a busy machine
         assert not (await sweeper.tick()).tended
         await until(sweeper, lambda report: report.tended)
     await frozen.close()
@@ -307,11 +309,11 @@ async def test_at_rest_the_next_tick_is_when_a_lease_of_another_supervisor_lapse
     async with tending(db) as awake:
         assert (await awake.tick()).next_in_s == 0.0
     async with tending(db, resting=True) as sweeper:
-        assert (await sweeper.tick()).next_in_s == REST_S
+        assert (await sweeper.tick()).next_in_s == MAX_IDLE_S
         db.execute("select supervisor.open_session(1, 1, 'own', 3), supervisor.open_session(2, 2, 'other', 20)")
         assert 15 < (await sweeper.tick()).next_in_s < 20.1
         db.execute("select supervisor.close_session(2), supervisor.open_session(3, 2, 'far', 3600)")
-        assert (await sweeper.tick()).next_in_s == REST_S
+        assert (await sweeper.tick()).next_in_s == MAX_IDLE_S
 
 
 async def test_lost_jobs_come_back_although_no_statement_has_time_for_the_whole_lane(db, monkeypatch):

@@ -7,7 +7,7 @@ import warnings
 import pytest
 
 from supervisor import NewJob, enqueue, enqueue_many, handler
-from supervisor.model.keys import filled
+from supervisor.model.keys import fill_keys
 from supervisor.schedules import add_schedule, run_schedule
 from tests.db.shared import shares_db
 from tests.db.test_kinds import declare
@@ -66,7 +66,7 @@ def test_python_and_sql_make_the_same_tags_and_warn_of_the_same(db):
         tag = "".join(rng.choices(["{a}", "{b}", "{a.b}", "{c}", "{", "}", "t:", "%"], k=rng.randint(1, 3)))
         payload = json.dumps({"a": rng.choice(values), "b": rng.choice(values)})
         with warnings.catch_warnings(record=True, action="always") as said:
-            made = filled({"tags": [tag]}, payload, {})["tags"]
+            made = fill_keys({"tags": [tag]}, payload, {})["tags"]
         [job] = conn.execute("select id from supervisor.enqueue('k', %s, tags => %s)", [payload, [tag]]).fetchone()
         warned += len(said)
         assert (db.value("select tags from supervisor.job where id = %s", [job]), len(notices)) == (made, warned), (

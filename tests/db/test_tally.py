@@ -11,7 +11,7 @@ from supervisor.db.queries import retention as retention_sql
 from supervisor.db.queries import run_stats
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics.counters import RUN_SECONDS, WAIT_SECONDS
-from supervisor.parent.reporting.throughput import MOST_KEPT, Figure, Throughput
+from supervisor.parent.reporting.throughput import MAX_BUFFERED_ROWS, Figure, Throughput
 from supervisor.runtime.clock import DbClock
 from tests.db.shared import shares_db
 from tests.support.database import Database
@@ -136,7 +136,7 @@ async def test_pending_counts_are_bounded_and_keep_their_sum(db: Database) -> No
                 totals[f"q{queue}", "k", "end", "done"] = float(minute + 1)
             one.take()
             now[0] += 60
-            assert len(one._kept) <= MOST_KEPT
+            assert len(one._kept) <= MAX_BUFFERED_ROWS
         await one.write()
     assert stored(db) == {(f"q{queue}", "done"): 24 * 60 for queue in range(20)}
 

@@ -69,12 +69,12 @@ def dead(db: Database) -> int:
 async def test_vacuum_removes_dead_rows_and_closes_its_connection(db: Database) -> None:
     kill_rows(db)
     async with vacuuming(db.conninfo) as one:
-        await one.look()
+        await one.run_once()
         assert one.pause_s == LOOK_S
         assert db.value("select vacuum_count::int from pg_stat_user_tables where relname = 'job'") == 1
         assert dead(db) == 0
         assert db.server_sessions("test vacuum") == []
-        await one.look()  # nothing is due any more
+        await one.run_once()  # nothing is due any more
     assert db.value("select vacuum_count::int from pg_stat_user_tables where relname = 'job'") == 1
     assert db.value("select count(*)::int from supervisor.job") == 10
 
@@ -83,9 +83,9 @@ async def test_few_dead_rows_among_many_are_left(db: Database) -> None:
     """A long backlog allows a tenth more dead rows, because each vacuum reads its whole index."""
     kill_rows(db, count=DEAD, live=12 * DEAD)
     async with await db.aconnect() as conn:
-        assert await parent_sql.worn_tables(conn, db.schema, dead_rows=DEAD, share=0.1) == []
+        assert await parent_sql.tables_to_vacuum(conn, db.schema, dead_rows=DEAD, share=0.1) == []
         assert [
-            one.table for one in await parent_sql.worn_tables(conn, db.schema, dead_rows=DEAD // 2, share=0.01)
+            one.table for one in await parent_sql.tables_to_vacuum(conn, db.schema, dead_rows=DEAD // 2, share=0.01)
         ] == ["job"]
 
 
@@ -97,12 +97,12 @@ async def test_vacuum_backs_off_while_an_old_snapshot_keeps_rows(db: Database) -
         with structlog.testing.capture_logs() as lines:
             async with vacuuming(db.conninfo) as one:
                 for pause in (2 * LOOK_S, 4 * LOOK_S):
-                    await one.look()
+                    await one.run_once()
                     assert one.pause_s == pause
                 told = [line for line in lines if line["event"] == "vacuum.in_vain"]
                 assert [(line["table"], line["dead_rows"], line["left"]) for line in told] == [("job", DEAD, DEAD)]
                 old.rollback()
-                await one.look()
+                await one.run_once()
                 assert one.pause_s == LOOK_S
     assert dead(db) == 0
 
@@ -111,8 +111,8 @@ async def test_a_missing_right_to_vacuum_is_logged_once(db: Database, roles: Rol
     kill_rows(db)
     with structlog.testing.capture_logs() as lines:
         async with vacuuming(roles.login("reader")) as one:
-            await one.look()
-            await one.look()
+            await one.run_once()
+            await one.run_once()
     assert [(line["event"], line["table"]) for line in lines] == [("vacuum.refused", "job")]
     assert dead(db) == DEAD
 
@@ -121,7 +121,7 @@ async def test_a_missing_right_to_vacuum_is_logged_once(db: Database, roles: Rol
 async def test_the_worker_role_may_vacuum(db: Database, roles: Roles) -> None:
     kill_rows(db)
     async with vacuuming(roles.login("worker")) as one:
-        await one.look()
+        await one.run_once()
     assert dead(db) == 0
 
 
@@ -130,7 +130,7 @@ async def test_another_vacuum_is_not_waited_for(db: Database) -> None:
     with db.connect(autocommit=False) as other, structlog.testing.capture_logs() as lines:
         other.execute("lock table supervisor.job in share update exclusive mode")  # what a vacuum holds
         async with vacuuming(db.conninfo) as one, asyncio.timeout(10):
-            await one.look()
+            await one.run_once()
             assert one.pause_s == LOOK_S
     assert lines == []
     assert dead(db) == DEAD

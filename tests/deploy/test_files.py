@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from manual.pages import all_pages, prose, targets
-from supervisor.parent.common import MOST_LINKS
+from supervisor.parent.common import MAX_SHARED_LINKS
 from supervisor.settings import unknown_variables
 from tests.deploy import shipped
 from tests.deploy.shipped import ROOT
@@ -145,7 +145,9 @@ def test_the_documented_grace_period_matches_the_service() -> None:
 
 
 def test_the_page_counts_all_connections_of_a_parent() -> None:
-    assert shipped.documented_connections()["most"] == MOST_LINKS + 3, "shared ones, renewals, LISTEN and a vacuum"
+    assert shipped.documented_connections()["most"] == MAX_SHARED_LINKS + 3, (
+        "shared ones, renewals, LISTEN and a vacuum"
+    )
 
 
 def test_each_alert_has_its_place_on_the_operations_page_and_no_other_has() -> None:

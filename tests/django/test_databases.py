@@ -18,7 +18,7 @@ from django.test import TestCase, override_settings
 
 import supervisor.django.handlers  # noqa: F401 - it declares the tasks
 from supervisor import Ended, Job, enqueue, handler, on_enqueue
-from supervisor.adapters.django import connected_like
+from supervisor.adapters.django import connection_to_same_database
 from supervisor.django import checks, database, job_atomic, task, worker_database
 from supervisor.django.interface import InvalidTask, TaskResultDoesNotExist
 from supervisor.django.running import declare
@@ -513,4 +513,4 @@ def test_a_check_finds_its_connection_without_a_warning_before_the_apps_are_load
     monkeypatch.setattr(apps, "ready", False)
     monkeypatch.setattr(apps, "stored_app_configs", [])
     with warnings.catch_warnings(action="error"):
-        assert connected_like(db.connect()).alias == "default"
+        assert connection_to_same_database(db.connect()).alias == "default"

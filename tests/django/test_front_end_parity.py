@@ -101,7 +101,7 @@ def test_all_five_front_ends_have_the_same_filters_and_commands(
             found = {
                 "python": [one.id for one in supervisor.list_jobs(conn, **from_texts({name: text}))],
                 "command line": printed(["jobs", "list", "--json", option_of(name), text]),
-                "mcp": printed(of_mcp["jobs list"].words({name: [text] if CONDITIONS[name].many else text})),
+                "mcp": printed(of_mcp["jobs list"].command_line({name: [text] if CONDITIONS[name].many else text})),
                 "dashboard": [
                     one["id"] for one in dashboard.get("/jobs.json", params={ADDRESSES[name]: text}).json()["jobs"]
                 ],
@@ -110,7 +110,7 @@ def test_all_five_front_ends_have_the_same_filters_and_commands(
             assert found == {door: [job] for door in found}, (name, text)
 
         for name, number in (("parent", every[3][2]), ("older_than", 10_800), ("older_than", 10_800.5)):
-            assert len(printed(of_mcp["jobs list"].words({name: number}))) == 1
+            assert len(printed(of_mcp["jobs list"].command_line({name: number}))) == 1
         assert dashboard.json("/jobs/all?order=delete&tag=none&tag=a")["matching"] == 0, "each of them counts"
         assert not admin.get("/admin/supervisor/job/?tags=none&tags=a").context["cl"].result_list
 

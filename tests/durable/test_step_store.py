@@ -115,7 +115,7 @@ async def test_a_wait_gives_way_to_finished_steps_for_a_limited_time(db, monkeyp
 
 
 async def test_large_values_are_spread_over_statements(db, monkeypatch):
-    monkeypatch.setattr(step_store, "_MOST_CHARS", 4)
+    monkeypatch.setattr(step_store, "_MAX_BATCH_CHARS", 4)
     async with held(db, 4) as (store, runs, link):
         steps = [StoredStep("s", 1, 1, "step", "done", value, 0) for value in ("12", "34", "56789", "0")]
         await asyncio.gather(

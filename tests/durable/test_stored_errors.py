@@ -17,10 +17,10 @@ from supervisor.durable.inferred.error_texts import from_text
 from supervisor.durable.inferred.local_classes import variables_in
 from supervisor.durable.values.stored_classes import callers_variables
 from supervisor.durable.values.stored_errors import MAX_BYTES, decode, encode
-from supervisor.features.needs.model import says_away
+from supervisor.features.needs.model import indicates_outage
 from supervisor.model.backoff import Backoff
 from supervisor.model.outcome import Outcome
-from supervisor.model.retry_on import judged
+from supervisor.model.retry_on import apply_retry_rules
 from tests.durable import sample_errors as samples
 from tests.durable.sample_errors import SAMPLES, SECRET, Declined, Order, caught, having
 
@@ -48,8 +48,8 @@ def refused():
 
 def seen(error, look):
     """What a handler and the worker can see of *error*, in a form that shows the types of values."""
-    outcome = judged(Outcome.from_exception(error), error, RULES, 1)
-    judgement = says_away(error), outcome.event, outcome.reason, outcome.delay, outcome.backoff
+    outcome = apply_retry_rules(Outcome.from_exception(error), error, RULES, 1)
+    judgement = indicates_outage(error), outcome.event, outcome.reason, outcome.delay, outcome.backoff
     return ascii((type(error).__mro__, str(error), error.__suppress_context__, judgement, look(error)))
 
 
@@ -121,7 +121,7 @@ def test_database_error_keeps_its_diagnostics_and_postgresql_can_read_any_text(d
         fields = [name for name in dir(error.diag) if not name.startswith("_")]
         assert [getattr(later.diag, name) for name in fields] == [getattr(error.diag, name) for name in fields]
         assert (type(later), later.sqlstate, later.diag.constraint_name) == (type(error), "23505", "one_key")
-        assert (str(later), says_away(later)) == (str(error), False)
+        assert (str(later), indicates_outage(later)) == (str(error), False)
 
         text = encode(ValueError(*samples.VALUES))
         [stored] = conn.execute("select %s::json::jsonb::text", [text]).fetchone()
@@ -180,7 +180,7 @@ def test_credentials_are_not_stored_and_not_replaced_by_other_values():
 def test_large_values_are_given_up_first():
     later = again(samples.status_error(text="é" * 1_000_000))
 
-    assert (later.response.status_code, says_away(later)) == (503, True)
+    assert (later.response.status_code, indicates_outage(later)) == (503, True)
     with refused():
         later.response.text.strip()
     assert str(again(ValueError("a" * 50_000))) == "a" * 50_000
@@ -283,7 +283,7 @@ def test_class_that_is_not_loaded_gets_a_stand_in_and_is_not_imported():
             True,
         )
         assert isinstance(later, LookupError)
-        assert says_away(later)
+        assert indicates_outage(later)
         for name in ("hint", "anything"):
             with refused():
                 getattr(later, name)
@@ -333,7 +333,7 @@ def test_text_of_0_2_0_gives_class_and_message_and_refuses_the_rest(error):
 
 def test_text_of_0_2_0_keeps_causes_and_refuses_missing_details():
     caused = having(ValueError("a"), __cause__=ConnectionResetError(104, "reset"))
-    assert says_away(from_text(Outcome.failed(caused).error, refuse))
+    assert indicates_outage(from_text(Outcome.failed(caused).error, refuse))
     for text in ("Gone: a\n  class: not.loaded.Gone", Outcome.failed(ExceptionGroup("a", [caused])).error):
         with refused():
             from_text(text, refuse)

@@ -201,8 +201,8 @@ def test_one_wrong_figure_is_a_wrong_report() -> None:
     right, wrong = DemoReport(), DemoReport()
     for report in (right, wrong):
         report.equal(2, "done", "jobs done", 496, 496)
-        report.took(4, "back", "back", 500.0, least=0.4)
-    wrong.took(4, "early", "early", 0.39, least=0.4)
+        report.took(4, "back", "back", 500.0, min_s=0.4)
+    wrong.took(4, "early", "early", 0.39, min_s=0.4)
     wrong.took(4, "never", "never", None)
     assert [figure.ok for figure in wrong.figures] == [True, True, False, False]
     assert (right.document()["ok"], wrong.document()["ok"]) == (True, False)

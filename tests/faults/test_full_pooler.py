@@ -24,12 +24,12 @@ RESERVE = 6  # these pools have no sessions, which would add to it
 
 
 @asynccontextmanager
-async def busy_pools(url, *, hold_s=3600.0, stated_most=None):
+async def busy_pools(url, *, hold_s=3600.0, configured_max=None):
     """The pools of a worker in which every slot runs one transaction after another."""
     link = Link(url, name="t", statement_timeout_s=15, connect_timeout_s=30)
     pools = HandlerPools(url, name="t", size=2, timeout_s=120, connect_timeout_s=30)
     limits = partial(link.call, partial(worker_sql.connection_limits, schema="supervisor"))
-    pools.size_automatically(lambda: SLOTS, limits, stated_most)
+    pools.size_automatically(lambda: SLOTS, limits, configured_max)
 
     async def slot():
         while True:
@@ -116,7 +116,7 @@ async def test_probes_stop_once_the_pooler_has_refused_a_client(db, server):
 
 async def test_a_stated_maximum_replaces_the_probe(db, server):
     with PgBouncer(server, pool=RESERVE) as pooler:
-        async with busy_pools(pooler.conninfo(db.name), stated_most=5) as pools:
+        async with busy_pools(pooler.conninfo(db.name), configured_max=5) as pools:
             await wait_until_async(lambda: pools.stats()["open"] == 5)
             assert (len(pools.waiters()), pools.remedy) == (SLOTS - 5, "raise SUPERVISOR_POOL_MAX")
 

@@ -212,7 +212,7 @@ async def test_a_listener_that_hears_nothing_leaves_no_listen_in_the_pooler(db: 
 
         listener = Listener(
             address, "supervisor", name="deaf", connect_timeout_s=5, on_notice=print, on_listening=hears,
-            on_lost=print, on_deaf=deaf.set,
+            on_lost=print, on_self_test_failed=deaf.set,
         )  # fmt: skip
         running = asyncio.create_task(listener.run())
         await asyncio.wait_for(deaf.wait(), 20)

@@ -8,7 +8,7 @@ from structlog.testing import capture_logs
 from supervisor import delete_jobs
 from supervisor.db.connections.link import Link
 from supervisor.features.job_logs import worker as log_store
-from supervisor.features.job_logs.model import LEAST_BYTES, MOST_BYTES, Excerpt, read_lines
+from supervisor.features.job_logs.model import MAX_LOG_BYTES, MIN_LOG_BYTES, Excerpt, read_lines
 from supervisor.features.job_logs.queries import job_logs
 from supervisor.worker.run import Run
 from tests.support.database import Database
@@ -16,7 +16,7 @@ from tests.support.jobs import enqueue
 from tests.support.logs import store_log
 
 
-@pytest.mark.parametrize("most_bytes", [LEAST_BYTES, MOST_BYTES])
+@pytest.mark.parametrize("most_bytes", [MIN_LOG_BYTES, MAX_LOG_BYTES])
 @pytest.mark.parametrize("text", ["x", "x" * 700, "\U0001f600" * 2000], ids=["short", "long", "too long"])
 def test_an_excerpt_has_both_ends_and_counts_the_rest(most_bytes: int, text: str) -> None:
     excerpt = Excerpt(most_bytes)
@@ -65,7 +65,7 @@ async def test_the_lines_of_a_batch_are_erased_with_any_of_its_jobs(stored_first
     ids = enqueue(db, "k", count=6)
     for call in (ids[:3], ids[3:5], ids[5:]):
         runs = [Run(SimpleNamespace(id=job_id, token=1, attempt=1), 0) for job_id in call]
-        runs[0].together = runs
+        runs[0].batch_runs = runs
         store.keep(runs[0], {"event": "the same line"})
     if stored_first:
         await store.close(30)

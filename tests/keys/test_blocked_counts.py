@@ -17,7 +17,7 @@ from tests.support.jobs import enqueue
 from tests.support.queue import Holder
 from tests.support.sizes import FULL
 
-MANY = 30_000 if FULL else gates_sql.MOST_COUNTED + 500
+MANY = 30_000 if FULL else gates_sql.MAX_COUNTED + 500
 
 
 def many(db: Database, gate: int, count: int = MANY) -> None:
@@ -149,7 +149,7 @@ def test_counting_reads_no_more_than_its_limit_however_many_wait(db: Database, s
     found = gates_sql.waiting(db.connect(), db.schema)
     assert found is not None
     counted = [*found.by_gate.values(), *found.by_step.values()]
-    assert all(one.jobs == gates_sql.MOST_COUNTED and one.oldest_s > 50 for one in counted)
+    assert all(one.jobs == gates_sql.MAX_COUNTED and one.oldest_s > 50 for one in counted)
 
 
 async def test_jobs_at_gates_are_counted_by_queue_and_not_as_scheduled(db: Database) -> None:
@@ -160,7 +160,7 @@ async def test_jobs_at_gates_are_counted_by_queue_and_not_as_scheduled(db: Datab
     look(conn)
     [depth] = status_sql.depths(conn, db.schema)
     assert (depth.waiting, depth.scheduled, depth.due) == (2, 1, 1)
-    [capped] = status_sql.depths(conn, db.schema, most=1)
+    [capped] = status_sql.depths(conn, db.schema, max_per_lane=1)
     assert (capped.waiting, capped.at_least) == (1, ["waiting"])
     async with await db.aconnect() as aconn:
         [metric] = (await depths_sql.depths(aconn, db.schema)).queues
@@ -172,7 +172,7 @@ def test_a_count_that_times_out_is_unknown(db: Database) -> None:
     gated(db.connect(), order="a")
     with db.connect(autocommit=False) as other:
         other.execute("lock table supervisor.gated in access exclusive mode")
-        assert gates_sql.waiting(db.connect(), db.schema, patience_s=0.2) is None
+        assert gates_sql.waiting(db.connect(), db.schema, timeout_s=0.2) is None
     found = gates_sql.waiting(db.connect(), db.schema)
     assert found is not None
     assert found.by_gate["order"].jobs == 1

@@ -11,7 +11,7 @@ from cryptography.fernet import Fernet
 from supervisor import Cron, Handler, NewJob, enqueue, enqueue_batch, enqueue_many, handler
 from supervisor.client.enqueueing import COPY_ABOVE
 from supervisor.errors import InvalidHandler, InvalidJob, InvalidSchedule
-from supervisor.model.keys import KEYS, arguments_of_call, filled
+from supervisor.model.keys import KEYS, arguments_of_call, fill_keys
 from supervisor.runtime import encryption
 from supervisor.schedules import add_schedule, run_schedule
 from tests.db.shared import shares_db
@@ -155,12 +155,12 @@ def test_python_and_sql_make_the_same_key(db: Database, key: str, value: str, ex
     call = "select id from supervisor.enqueue('k', %s::jsonb, unique_key => %s)"
     if isinstance(expected, InvalidJob):
         with pytest.raises(InvalidJob, match=expected.reason):
-            filled({"unique_key": key}, payload, {})
+            fill_keys({"unique_key": key}, payload, {})
         with pytest.raises(psycopg.errors.InvalidParameterValue, match=expected.reason):
             db.execute(call, [payload, key])
         return
     db.execute(call, [payload, key])
-    made = filled({"unique_key": key}, payload, {})["unique_key"]
+    made = fill_keys({"unique_key": key}, payload, {})["unique_key"]
     assert db.value("select unique_key from supervisor.job") == made
     assert (made[:-64] if expected.endswith("#") else made) == expected
 
@@ -174,7 +174,7 @@ def test_arguments_of_a_call_are_found_by_position_name_or_default(db: Database,
     db.execute("select from supervisor.enqueue('task', %s::jsonb)", [payload])
     assert (
         db.value("select unique_key from supervisor.job")
-        == NewJob("task", payload).filled(declared).unique_key
+        == NewJob("task", payload).with_filled_keys(declared).unique_key
         == "123"
     )
 
@@ -206,7 +206,7 @@ def test_a_fair_key_that_cannot_be_filled_warns_and_refuses_no_job(db: Database,
         payload = encryption.Keyring(Fernet.generate_key().decode()).seal('{"tenant": 1}')
     else:
         with pytest.warns(RuntimeWarning, match="cannot be filled"):
-            assert filled({"fair_key": "{tenant}"}, payload, {"tenant": {}}) == {"fair_key": "{tenant}"}
+            assert fill_keys({"fair_key": "{tenant}"}, payload, {"tenant": {}}) == {"fair_key": "{tenant}"}
     conn = db.connect()
     said: list[str] = []
     conn.add_notice_handler(lambda notice: said.append(f"{notice.severity} {notice.message_primary}"))

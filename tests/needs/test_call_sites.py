@@ -134,7 +134,7 @@ def test_call_sites_are_kept_while_their_dependency_is_unavailable(db):
 def site(name, function):
     calls = StepCalls()
     calls.ended(name, function, 0.0)
-    [(found, _)] = calls.take_worked()
+    [(found, _)] = calls.pop_succeeded()
     return found
 
 

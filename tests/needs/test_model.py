@@ -9,7 +9,7 @@ import pytest
 
 from supervisor import Batch, Unavailable, handler, testing
 from supervisor.errors import InvalidHandler
-from supervisor.features.needs.model import says_away
+from supervisor.features.needs.model import indicates_outage
 
 
 def _http(status: int) -> Exception:
@@ -38,7 +38,7 @@ def _while_handling(by: BaseException) -> Exception:
     ],
 )  # fmt: skip
 def test_provider_errors_count_as_an_outage(error: Exception) -> None:
-    assert says_away(error)
+    assert indicates_outage(error)
 
 
 @pytest.mark.parametrize(
@@ -47,7 +47,7 @@ def test_provider_errors_count_as_an_outage(error: Exception) -> None:
      _while_handling(ConnectionResetError())],
 )  # fmt: skip
 def test_handler_errors_do_not_count_as_an_outage(error: Exception) -> None:
-    assert not says_away(error)
+    assert not indicates_outage(error)
 
 
 @dataclass

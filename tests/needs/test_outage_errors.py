@@ -17,7 +17,7 @@ import httpx
 import pytest
 
 from supervisor import Retry, Unavailable
-from supervisor.features.needs.model import says_away
+from supervisor.features.needs.model import indicates_outage
 from supervisor.model.outcome import MAX_DELAY_S
 from tests.support.tools import missing
 
@@ -109,7 +109,7 @@ def http(status: int, body: bytes = b"", lacks: int = 0) -> bytes:
 def away(client: Client, port: int, timeout_s: float = PATIENT_S) -> bool:
     with pytest.raises(Exception) as raised:
         client(f"http://127.0.0.1:{port}", timeout_s)
-    return says_away(raised.value)
+    return indicates_outage(raised.value)
 
 
 @each_client
@@ -141,7 +141,7 @@ def test_requests_has_given_up_its_own_retries(status: int, expected: bool) -> N
         session.mount("http://", requests.adapters.HTTPAdapter(max_retries=retry))
         with pytest.raises(requests.exceptions.RetryError) as raised:
             session.get(f"http://127.0.0.1:{port}", timeout=PATIENT_S)
-    assert says_away(raised.value) is expected
+    assert indicates_outage(raised.value) is expected
 
 
 @pytest.mark.parametrize(("code", "expected"), [(b"Throttling", True), (b"InvalidArgument", False)])

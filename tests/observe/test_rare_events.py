@@ -6,7 +6,7 @@ from pathlib import Path
 import psycopg
 
 from supervisor.db.queries import run_stats
-from supervisor.parent.reporting.database_metrics import of_recent
+from supervisor.parent.reporting.database_metrics import recent_event_gauges
 from tests.observe.test_rules import RULES
 from tests.support.database import Database
 from tests.support.jobs import enqueue, wait_done
@@ -60,7 +60,7 @@ async def test_counts_add_up_in_few_series_and_expire(db: Database) -> None:
 
         async def after(minutes: int) -> dict[str, tuple[int, float]]:
             db.execute(f"update supervisor.rare_event set minute = minute - interval '{minutes} min'")
-            gauges = of_recent(await run_stats.recent_events(conn, "supervisor"))
+            gauges = recent_event_gauges(await run_stats.recent_events(conn, "supervisor"))
             return {name: (len(one), sum(one.values())) for name, one in gauges.items() if any(one.values())}
 
         counts = {("interruptions", "k"): 2, ("log_lines_dropped", ""): 1, ("leases_lost", ""): 1, ("future", ""): 1}

@@ -183,7 +183,7 @@ def test_a_switch_that_could_lose_or_overtake_events_is_refused(db: Database, mo
         patch.setattr(debezium_sql, "LOCK_WAIT_MS", 50)
         publish_many(conn, [NewEvent(topic, key="k") for topic in "abcdefg"])
         refused("did not end within")
-    monkeypatch.setattr(debezium_sql, "MOST_MOVED", 2)
+    monkeypatch.setattr(debezium_sql, "MAX_MOVED_EVENTS", 2)
     assert relay_reads(db) == list("abcdefg")
     refused("more than 2 events wait for a running relay")
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Any, cast
 
 from supervisor.outbox.event import Event
-from supervisor.outbox.event_buffer import MOST_OF_A_KEY, EventBuffer
+from supervisor.outbox.event_buffer import MAX_EVENTS_PER_KEY, EventBuffer
 from supervisor.outbox.writer import Writer
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until_async
@@ -37,7 +37,7 @@ class World:
 
     def begin(self, limit: int = 1000) -> None:
         """A look is on its way: this is what it has seen."""
-        self.buffer.begin_look()
+        self.buffer.begin_read()
         self.part.pos = min(self.part.pos, self.lowest_new - 1)
         self.lowest_new = 10**9
         found = sorted(row for row in self.rows if row > self.part.pos)[:limit]
@@ -114,7 +114,7 @@ def test_an_event_removed_during_a_read_is_not_sent_again() -> None:
     world.rows = {1: None}
     world.look()
     [event] = world.take_all()
-    world.buffer.begin_look()  # its snapshot still has the row
+    world.buffer.begin_read()  # its snapshot still has the row
     world.publish(event)
     world.buffer.add(Event(1, 0, "t", None, "1", b"", "{}", 0.0, 0), 0.0)
     assert world.take_all() == []
@@ -129,7 +129,7 @@ def test_a_refused_event_keeps_its_key_and_nothing_else() -> None:
     world.rows[5] = "a"
     world.look()
     assert world.take_all() == []
-    assert world.buffer.in_hand == 2, "only what is in flight"
+    assert world.buffer.event_count == 2, "only what is in flight"
     world.now = 6.0
     assert world.buffer.due() == 1
     world.look()
@@ -173,23 +173,23 @@ def test_a_hot_key_does_not_fill_the_buffer() -> None:
     world.rows |= dict.fromkeys(range(1000), "hot") | {1000: "cold"}
     world.look(5000)
     assert ids(world.take_all()) == [0, 1000]
-    assert world.buffer.in_hand == MOST_OF_A_KEY + 1
+    assert world.buffer.event_count == MAX_EVENTS_PER_KEY + 1
 
 
 def test_events_read_after_skipped_rows_of_their_key_wait_for_the_next_read() -> None:
     """Its rows come after skipped rows that will be read again. If they were sent now, they would overtake those."""
     world = World()
-    world.rows |= dict.fromkeys(range(MOST_OF_A_KEY + 10), "a")
+    world.rows |= dict.fromkeys(range(MAX_EVENTS_PER_KEY + 10), "a")
     world.look()
     world.rows[1000] = "a"
     world.begin()
-    for _ in range(MOST_OF_A_KEY):
+    for _ in range(MAX_EVENTS_PER_KEY):
         [event] = world.take_all()
         world.publish(event)
     world.end()
     assert world.take_all() == []
     world.look()
-    assert ids(world.take_all()) == [MOST_OF_A_KEY]
+    assert ids(world.take_all()) == [MAX_EVENTS_PER_KEY]
 
 
 def test_losing_a_part_drops_its_buffered_events() -> None:
@@ -198,7 +198,7 @@ def test_losing_a_part_drops_its_buffered_events() -> None:
     world.look()
     flying = world.take_all()
     world.buffer.lose(0)
-    assert world.buffer.in_hand == 0
+    assert world.buffer.event_count == 0
     for event in flying:
         assert world.buffer.token(event) is None
         world.buffer.sent(event)
@@ -324,5 +324,5 @@ def test_any_history_keeps_the_order_per_key_and_sends_every_event() -> None:
         else:
             raise AssertionError((seed, world.rows, parked, world.part))
         assert len(sent) == len(set(sent)) == 200, seed
-        assert world.buffer.in_hand == 0
+        assert world.buffer.event_count == 0
         assert (world.part.lines, world.part.skipped) == ({}, {}), seed

@@ -125,7 +125,7 @@ class Reading:
     async def publish_all(self, db):
         """Read until nothing is left, and return the ids in the order in which they would be sent."""
         sent = []
-        while await self.reader.look(1000):
+        while await self.reader.read_new_events(1000):
             while event := self.buffer.take():
                 sent.append(event.id)
                 db.execute("delete from supervisor.outbox where id = %s", [event.id])
@@ -150,7 +150,7 @@ def _without_sweeps(monkeypatch):
 
 
 async def test_events_that_commit_late_are_sent_in_order_even_if_one_read_cannot_return_them_all(db, monkeypatch):
-    monkeypatch.setattr(reader, "_MOST_LATE", 2)
+    monkeypatch.setattr(reader, "_MAX_LATE_ROWS", 2)
     open_ = db.connect(autocommit=False)
     late = [publish(open_, "t", {}, key="k").id for _ in range(5)]
     early = events(db, "k")
@@ -166,14 +166,14 @@ async def test_after_a_lost_connection_the_outbox_is_read_from_its_beginning(db)
     with Proxy(db.conninfo) as proxy:
         async with reading(proxy.conninfo) as one:
             [first] = events(db, "k")
-            await one.reader.look(1000)
+            await one.reader.read_new_events(1000)
             event = one.buffer.take()
             one.buffer.sent(event)
             one.buffer.remove(event)
             assert await one.publish_all(db) == []
             proxy.cut()
             with pytest.raises(DatabaseUnavailable):
-                await one.reader.look(1000)
+                await one.reader.read_new_events(1000)
             assert await one.publish_all(db) == [first]
 
 
@@ -197,7 +197,7 @@ async def test_the_position_for_the_next_leader_never_passes_a_pending_event(db,
         if behind != "unconfirmed event":
             await one.publish_all(db)
         for _ in range(3):
-            await one.reader.look(1000)
+            await one.reader.read_new_events(1000)
     if behind == "replayed event":
         assert db.value(low) > first
         db.execute("select supervisor.replay_events(%s)", [[first]])

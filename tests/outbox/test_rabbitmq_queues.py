@@ -132,7 +132,7 @@ async def test_a_queue_that_another_consumer_has_for_itself_is_consumed_after_it
 async def test_a_queue_is_bound_again_when_its_exchange_was_made_again(
     rabbit: Rabbit, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(rabbitmq_queue, "_LOOK_S", 0.2)
+    monkeypatch.setattr(rabbitmq_queue, "_REBIND_INTERVAL_S", 0.2)
     subscriber = RabbitSubscriber(Address.parse(f"{rabbit.url}?exchange={name}", "URL"), ["a.*"], f"c-{name}")
     await subscriber.connect()
     async with owner(rabbit) as channel:

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from supervisor.parent.common import MOST_LINKS
+from supervisor.parent.common import MAX_SHARED_LINKS
 from supervisor.runtime import exit_codes
 from tests.support import proc, warm
 from tests.support.database import Database
@@ -148,7 +148,7 @@ def test_replacing_workers_leaks_no_descriptor(db: Database, service: Start) -> 
     def same() -> bool:
         now = (len(proc.descriptors(one.parent_pid)), len(proc.descriptors(fork_server)))
         # The parent's shared connections vary in number. A leak would add one descriptor per round.
-        return abs(now[0] - begin[0]) <= MOST_LINKS and now[1] == begin[1]
+        return abs(now[0] - begin[0]) <= MAX_SHARED_LINKS and now[1] == begin[1]
 
     wait_until(same, 10, f"descriptors are {begin} again; parent: {proc.descriptors(one.parent_pid)}")
     zombies = [process for process in proc.everyone() if process.session == one.parent_pid and not process.alive]

@@ -23,6 +23,9 @@ MOVED: dict[str, str | None] = {
     "supervisor.parent.maintenance.gates:Gatekeeper": "supervisor.parent.maintenance.timers:TimerRunner",
     "supervisor.model.forecast:forecast": "supervisor.features.forecast.estimate:forecast",
     "supervisor.parent.states:State": "supervisor.parent.workers.processes.worker_states:ProcessState",
+    "supervisor.parent.workers.worker_states:Happened": (
+        "supervisor.parent.workers.processes.worker_states:ProcessEvent"
+    ),
     "supervisor.parent.parts:Parts": "supervisor.parent.background_tasks:BackgroundTasks",
     "supervisor.worker.starting:probes": "supervisor.worker.starting:patch_probes",
     "supervisor.worker:lane_marks": "supervisor.worker.claiming:claim_order",
@@ -33,6 +36,9 @@ MOVED: dict[str, str | None] = {
     "supervisor:log": "supervisor.runtime:log",
     **dict.fromkeys(("supervisor:dsn", "supervisor:grace", "supervisor:trace", "supervisor.dashboard:orders")),
     **{f"supervisor.schedules:{name}": None for name in ("check_order", "check_command", "missed_word", "read_missed")},
+    "supervisor.parent.common:MOST_LINKS": "supervisor.parent.common:MAX_SHARED_LINKS",
+    "supervisor.db.queries.depths:MOST_COUNTED": "supervisor.db.queries.depths:MAX_COUNTED",
+    "supervisor.db.queries.failures:MOST_COUNTED": "supervisor.db.queries.failures:MAX_COUNTED",
     "supervisor:exit_codes": "supervisor.runtime:exit_codes",
     "supervisor:exits": "supervisor.runtime:exit_codes",
 }

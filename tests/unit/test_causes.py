@@ -9,10 +9,10 @@ import pytest
 from supervisor import Backoff, Cancel, InDoubt, Retry, Snooze, Unavailable, handler
 from supervisor.adapters.operation import sqlstate
 from supervisor.errors import InvalidStep, JobsFailed, SignalTimeout
-from supervisor.features.needs.model import says_away
+from supervisor.features.needs.model import indicates_outage
 from supervisor.model.outcome import Outcome, is_failure
-from supervisor.model.retry_on import judged
-from supervisor.runtime.causes import cause_in_attribute, leaves, with_causes
+from supervisor.model.retry_on import apply_retry_rules
+from supervisor.runtime.causes import cause_in_attribute, leaf_errors, with_causes
 from supervisor.testing import run
 from supervisor.worker.frameworks import AsyncConnections
 
@@ -35,7 +35,7 @@ def nested(*errors):
 
 
 def end_of(error, rules):
-    outcome = judged(Outcome.from_exception(error), error, rules, 1)
+    outcome = apply_retry_rules(Outcome.from_exception(error), error, rules, 1)
     return outcome.event, outcome.reason
 
 
@@ -97,9 +97,9 @@ def circles():
 def test_every_walk_through_causes_ends(place):
     error = circles()[place]
     AsyncConnections().note_error(error)
-    assert (says_away(error), sqlstate(error), is_failure(error)) == (False, None, True)
+    assert (indicates_outage(error), sqlstate(error), is_failure(error)) == (False, None, True)
     assert end_of(error, {KeyError: None}) == ("failed", "error")
-    assert len(leaves(error)) == 1
+    assert len(leaf_errors(error)) == 1
 
 
 def test_causes_come_nearest_first():

@@ -4,7 +4,7 @@ import pytest
 
 from supervisor.model.claims import Settlement
 from supervisor.parent.workers.processes.exit_reasons import describe_exit
-from supervisor.parent.workers.recovery.crash_policy import Death, culprit, judge, uncounted
+from supervisor.parent.workers.recovery.crash_policy import Death, culprit, settlements_after_crash, uncounted
 from supervisor.wire.scoreboard import Phase, Scoreboard, ScoreboardEntry, ScoreboardSnapshot, WorkerState
 
 BY_ITSELF = Death("worker 1 (pid 7): killed by SIGKILL (9)")
@@ -35,7 +35,7 @@ def entry(
 
 def after(death: Death, *entries: ScoreboardEntry) -> list[Settlement]:
     board = ScoreboardSnapshot(7, 1, 0, WorkerState.READY, 0, 0, 0, 0, 0, list(entries))
-    return judge(board, death, base_s=1.0, cap_s=60.0)
+    return settlements_after_crash(board, death, base_s=1.0, cap_s=60.0)
 
 
 def events(settlements: list[Settlement]) -> dict[int, str]:
@@ -135,7 +135,7 @@ def test_a_kill_for_a_deadline_charges_no_other_job() -> None:
     other = board.claim(2, 1, "k")
     board.start(other)
     board.mark_killed(overdue.index)
-    [verdict] = judge(board.read(), Death("killed", "deadline"), base_s=1, cap_s=1)
+    [verdict] = settlements_after_crash(board.read(), Death("killed", "deadline"), base_s=1, cap_s=1)
     board.close()
     assert (verdict.id, verdict.outcome.event) == (2, "interrupted")
 
@@ -158,7 +158,7 @@ def test_two_runs_of_one_job_are_one_culprit() -> None:
     for token in (1, 2):
         board.start(board.claim(7, token, "k"))
     seen = board.read()
-    verdicts = judge(seen, Death("killed by signal 11"), base_s=1, cap_s=1)
+    verdicts = settlements_after_crash(seen, Death("killed by signal 11"), base_s=1, cap_s=1)
     board.close()
     assert [(one.token, one.outcome.event) for one in verdicts] == [(1, "crashed"), (2, "crashed")]
     ended, released = uncounted(seen, verdicts, {7: "queued"}, live=True, already_counted=0)

@@ -131,7 +131,7 @@ async def test_hooks_start_in_order_and_stop_in_reverse() -> None:
 
     running = RunningHooks()
     await running.start(hooks())
-    assert (running.made[pool].name, running.made[model]) == ("pool", "model")
+    assert (running.start_values[pool].name, running.start_values[model]) == ("pool", "model")
     assert told == ["pool", "model of pool"]
     await running.stop(lambda: 1)
     assert told[2:] == ["bye pool model", "model ends, pool open: True", "pool ends"]

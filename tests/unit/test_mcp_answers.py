@@ -47,8 +47,8 @@ def test_each_tool_describes_itself_and_its_arguments():
 
 def test_values_are_never_options():
     [retry, pause] = tools(app, ("jobs reschedule", "queues pause"))
-    assert pause.words({"queue": "--yes"}) == ["queues", "pause", "--json", "--", "--yes"]
-    words = retry.words({"in": "5m", "ids": [4, 5], "kind": None})
+    assert pause.command_line({"queue": "--yes"}) == ["queues", "pause", "--json", "--", "--yes"]
+    words = retry.command_line({"in": "5m", "ids": [4, 5], "kind": None})
     assert words == ["jobs", "reschedule", "--in=5m", "--json", "--", "4", "5"]
 
 

@@ -36,7 +36,7 @@ class Heard:
         self.notifications.on_gates.add(self._note("gates"))
         self.notifications.on_waits.add(self._note("waits"))
         self.notifications.on_settings.add(self._note("settings"))
-        self.notifications.on_watch.add(self._note("look"))
+        self.notifications.on_dashboard_viewer.add(self._note("look"))
 
     def _note(self, receiver: str) -> Any:
         return lambda *arguments: self.calls.append((receiver, *arguments))

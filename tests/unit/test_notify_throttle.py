@@ -6,8 +6,8 @@ import pytest
 
 from supervisor.runtime.notify_throttle import (
     MAX_PAUSE_S,
+    MAX_PER_S,
     MIN_PAUSE_S,
-    MOST_PER_S,
     POLL_EVERY_S,
     SLOWEST_POLL_S,
     NotifyThrottle,
@@ -53,7 +53,7 @@ class Flooded:
 async def test_a_few_notifications_are_always_wanted() -> None:
     flooded = Flooded()
     for _ in range(60):
-        flooded.hear(MOST_PER_S - 1, 1.0)
+        flooded.hear(MAX_PER_S - 1, 1.0)
     assert flooded.changes == []
 
 
@@ -62,7 +62,7 @@ async def test_a_flood_switches_to_polling_for_ever_longer_periods() -> None:
     running = asyncio.get_running_loop().create_task(flooded.floods.run())
     lengths = []
     for _ in range(5):
-        flooded.hear(MOST_PER_S + 1, 0.1)
+        flooded.hear(MAX_PER_S + 1, 0.1)
         assert flooded.floods.paused
         lengths.append(round(await flooded.pass_by(), 1))
     assert lengths == [2.0, 4.0, 8.0, 16.0, MAX_PAUSE_S]
@@ -70,7 +70,7 @@ async def test_a_flood_switches_to_polling_for_ever_longer_periods() -> None:
     assert flooded.looks == sum(lengths) / LOOK_S
     # Another flood, later, begins anew.
     flooded.clock.at += 100
-    flooded.hear(MOST_PER_S + 1, 0.1)
+    flooded.hear(MAX_PER_S + 1, 0.1)
     assert round(await flooded.pass_by(), 1) == MIN_PAUSE_S
     running.cancel()
 
@@ -88,7 +88,7 @@ async def test_empty_polls_back_off_and_a_found_job_resets_the_interval(
 
     yielded = asyncio.sleep
     running = asyncio.get_running_loop().create_task(flooded.floods.run())
-    flooded.hear(MOST_PER_S + 1, 0.1)
+    flooded.hear(MAX_PER_S + 1, 0.1)
     with monkeypatch.context() as patched:
         patched.setattr("supervisor.runtime.notify_throttle.asyncio.sleep", sleep)
         while flooded.floods.paused:

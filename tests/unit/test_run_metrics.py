@@ -20,7 +20,7 @@ from supervisor.metrics import BatchedCounter, BatchedHistogram, Gauges, metrics
 from supervisor.metrics.gauges import FACTS
 from supervisor.model.claims import Settlement
 from supervisor.model.outcome import Outcome
-from supervisor.parent.reporting.database_metrics import of_gates, of_queues, of_tables
+from supervisor.parent.reporting.database_metrics import gate_gauges, queue_gauges, table_gauges
 from supervisor.parent.workers.processes.exit_reasons import crash_label
 from supervisor.parent.workers.recovery.crash_policy import uncounted
 from supervisor.wire.scoreboard import Phase, Scoreboard, ScoreboardEntry
@@ -91,7 +91,7 @@ def test_round_trips_are_counted_by_what_they_carried() -> None:
     board, m = Scoreboard.create(8), metrics()
     counts, before = RunMetrics(m, board), totals()
     for claimed_jobs, acked in ((5, 0), (0, 3), (None, 4), (None, 0)):
-        counts.answered(0.0, claimed=claimed_jobs, acked=acked, sent=0.0)
+        counts.record_round_trip(0.0, claimed=claimed_jobs, acked=acked, sent=0.0)
     counts.flush_samples()
     counts.flush_samples()
     assert [now - then for now, then in zip(totals(), before, strict=True)] == [2, 2, 5, 2, 2, 7]
@@ -208,7 +208,7 @@ def test_queues_that_nobody_named_are_added_up_and_of_ages_the_greatest_counts()
         limit=100,
         lanes=3,
     )
-    found = of_queues(depths)
+    found = queue_gauges(depths)
     assert found["queue_jobs"]["mail", "due"] == 3
     assert found["queue_jobs"]["mail", "dead"] == 4
     assert found["queue_jobs"]["other", "due"] == 30
@@ -219,7 +219,7 @@ def test_queues_that_nobody_named_are_added_up_and_of_ages_the_greatest_counts()
 
 
 def test_a_count_that_timed_out_is_missing_and_not_zero() -> None:
-    found = of_queues(Depths((Depth("mail", due=3, running=None), Depth("default", running=2))))
+    found = queue_gauges(Depths((Depth("mail", due=3, running=None), Depth("default", running=2))))
     assert not [key for key in (*found["queue_jobs"], *found["queue_oldest_seconds"]) if key[1] == "running"]
     assert found["queue_jobs"]["mail", "due"] == 3
 
@@ -245,9 +245,9 @@ def test_a_paused_queue_is_reported_and_a_limit_shown() -> None:
 
 
 def test_gate_metrics_are_missing_while_counting_takes_too_long() -> None:
-    assert of_gates(None) == {}
+    assert gate_gauges(None) == {}
     steps = {"sleep": Gate(9, 80.0), "signal": Gate(2, 60.0), "jobs": Gate(0, 0.0)}
-    found = of_gates(Gates({"order": Gate(3, 7.5), "rate": Gate(0, 0.0)}, steps, 1.5))
+    found = gate_gauges(Gates({"order": Gate(3, 7.5), "rate": Gate(0, 0.0)}, steps, 1.5))
     assert found == {
         "gate_jobs": {("order",): 3, ("rate",): 0},
         "gate_oldest_seconds": {("order",): 7.5, ("rate",): 0.0},
@@ -266,7 +266,7 @@ def holder(kind: HolderKind, age_s: float | None, name: str = "psql", xids: int 
 
 
 def test_snapshots_are_labelled_by_type_of_holder_and_never_by_pid_or_name() -> None:
-    found = of_tables(
+    found = table_gauges(
         health(
             holder(HolderKind.SESSION, 30.0),
             holder(HolderKind.SESSION, 90.0, "report"),
@@ -280,7 +280,7 @@ def test_snapshots_are_labelled_by_type_of_holder_and_never_by_pid_or_name() -> 
 
 
 def test_an_age_that_the_role_may_not_see_is_missing_and_not_zero() -> None:
-    found = of_tables(health(holder(HolderKind.SESSION, None)))
+    found = table_gauges(health(holder(HolderKind.SESSION, None)))
     assert ("session",) not in found["oldest_snapshot_seconds"]
     assert found["oldest_snapshot_transactions"]["session",] == 5
 
@@ -288,7 +288,7 @@ def test_an_age_that_the_role_may_not_see_is_missing_and_not_zero() -> None:
 def test_stale_figures_are_omitted() -> None:
     now = [100.0]
     facts = Gauges(now=lambda: now[0])
-    facts.ask(lambda: {"refresh_age_seconds": {("queues",): now[0] - 100.0}})
+    facts.add_collector(lambda: {"refresh_age_seconds": {("queues",): now[0] - 100.0}})
     facts.put("queues", {"queue_lanes": {(): 3.0}}, good_for_s=30)
     shown = samples(facts.collect())
     assert shown["supervisor_queue_lanes", ()] == 3.0

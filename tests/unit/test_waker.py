@@ -50,7 +50,7 @@ async def test_one_notice_wakes_one_worker_the_least_busy() -> None:
 async def test_jobs_that_are_announced_together_are_not_claimed_by_id() -> None:
     workers = [FakeWorker() for _ in range(3)]
     made = waker(*workers)
-    with made.together():
+    with made.deferring_wakes():
         made.job("q", [Lane("q", 5)], DB_NOW - 30, 1)
         made.job("q", [Lane("q", 0)], DB_NOW - 30, 2)
         assert not any(worker.wakes for worker in workers)

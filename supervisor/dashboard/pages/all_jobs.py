@@ -45,9 +45,9 @@ async def confirmation_page(answers: SharedAnswers, params: Mapping[str, str]) -
     job_command = actions.job_command(command, _fields(params))
     await _check(answers, job_command, selection)
     place = await answers.read(partial(paging.begin, timed=True))
-    async with answers.searching() as patience_s:
+    async with answers.searching() as budget_s:
         count = partial(
-            paging.count, selection=selection, start=place, patience_s=patience_s, kept=confirmation.MAX_PREVIEWED_JOBS
+            paging.count, selection=selection, start=place, budget_s=budget_s, kept=confirmation.MAX_PREVIEWED_JOBS
         )
         matches = await answers.read(count)
     preview = await confirmation.preview(answers, job_command, matches)
@@ -79,7 +79,7 @@ async def run_next_part(answers: SharedAnswers, params: Mapping[str, str]) -> Pa
         if not (after or round_) or job_command.changes_matches(selection):
             parts = await answers.read_long(partial(job_command.parts, selection=selection, start=place))
         if parts:  # after an error the place is the same, so the next request lists the jobs that are left
-            unprocessed = {job_id for part in parts for job_id in part.among or ()}
+            unprocessed = {job_id for part in parts for job_id in part.only_ids or ()}
             for part in parts:
                 async for ids, _ in answers.batches(part, place, paging.BATCH):
                     if ids:

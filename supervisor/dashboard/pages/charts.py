@@ -21,7 +21,7 @@ from supervisor.db.queries import backlog as backlog_sql
 from supervisor.db.queries import dashboard as dashboard_sql
 from supervisor.db.queries import run_stats
 from supervisor.db.queries.backlog import ALL_QUEUES, BacklogSize
-from supervisor.db.queries.depths import MOST_COUNTED
+from supervisor.db.queries.depths import MAX_COUNTED
 from supervisor.db.queries.run_stats import ENDS, MINUTE_S, Stats, StatsSelection, Times
 from supervisor.metrics import MAX_LABELS, OTHER
 
@@ -61,7 +61,7 @@ async def _load_data(answers: SharedAnswers, filters: Mapping[str, Any]) -> Page
         queues = await read_queue_overview(answers)
         depths = [depth for depth in queues.depths if filters["queue"] in (None, depth.queue)]
         due = backlog.described(depths, filters["queue"] or ALL_QUEUES, queues.history, 0)
-    return await answers.pool.look(_read, filters, due)
+    return await answers.pool.run_read_only(_read, filters, due)
 
 
 def _backlogs(
@@ -72,7 +72,7 @@ def _backlogs(
     history = backlog_sql.samples(conn, schema, span.period_s, span.points)
     sizes = backlog.over_time(filters["queue"] or ALL_QUEUES, history, span.points)
     # The history does not say which sizes were estimated, but those above the limit of a count may be.
-    *earlier, last = (size._replace(margin=1) if size and size.jobs > MOST_COUNTED else size for size in sizes)
+    *earlier, last = (size._replace(margin=1) if size and size.jobs > MAX_COUNTED else size for size in sizes)
     return [*earlier, max(last, current_size) if last and span.period_s > MINUTE_S else current_size]
 
 
@@ -110,11 +110,11 @@ def _read(conn: Conn, schema: str, filters: Mapping[str, Any], due: Mapping[str,
         "first_s": start_s,
         "ticks": plots.ticks(start_s, span.seconds),
         "plots": {
-            "backlog": plots.of_backlog(sizes) if sizes else None,
-            "done": plots.of_ends(periods, ("done",)),
-            "bad": plots.of_ends(periods, _FAILURE_OUTCOMES),
-            "run": plots.of_times([period.run for period in periods]),
-            "wait": plots.of_times([period.wait for period in periods]),
+            "backlog": plots.backlog_plot(sizes) if sizes else None,
+            "done": plots.run_ends_plot(periods, ("done",)),
+            "bad": plots.run_ends_plot(periods, _FAILURE_OUTCOMES),
+            "run": plots.times_plot([period.run for period in periods]),
+            "wait": plots.times_plot([period.wait for period in periods]),
         },
     }
     return Page("charts.html", "Charts", data, hints, refresh_s=5.0 if span.period_s == MINUTE_S else 30.0)

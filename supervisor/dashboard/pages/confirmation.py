@@ -49,7 +49,7 @@ async def page_for_failure(answers: SharedAnswers, fields: Mapping[str, str], qu
         return None
     selection = RetryJobs.select({"failure": actions.failure_of(fields)})
     matches = await answers.read_long(
-        partial(paging.count, selection=selection, most=MAX_PREVIEWED_JOBS, kept=MAX_PREVIEWED_JOBS)
+        partial(paging.count, selection=selection, max_count=MAX_PREVIEWED_JOBS, kept=MAX_PREVIEWED_JOBS)
     )
     return await _confirmation_page(
         answers,

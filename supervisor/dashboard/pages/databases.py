@@ -63,7 +63,7 @@ class DatabaseLine:
         """Whether the database gave out this id before it had its name, or does not say so in time."""
         try:
             identity = await self._answers.shared_if_ready(
-                "identity", _RECENT_S, partial(self._answers.pool.look, naming.identity), _WAIT_S
+                "identity", _RECENT_S, partial(self._answers.pool.run_read_only, naming.identity), _WAIT_S
             )
         except SupervisorError:
             return True

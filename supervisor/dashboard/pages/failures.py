@@ -29,13 +29,13 @@ async def page(answers: SharedAnswers, trials: Trials, params: Mapping[str, str]
 
 async def _load_data(answers: SharedAnswers, text: str | None, span: str | None) -> dict[str, Any]:
     within_s = RANGES[span].seconds if span else None
-    failures = await answers.pool.look(failures_sql.failures, limit=MAX_SHOWN, text=text, within_s=within_s)
+    failures = await answers.pool.run_read_only(failures_sql.failures, limit=MAX_SHOWN, text=text, within_s=within_s)
     latest_job_ids = [failure.job_id for failure in failures if failure.dead]
-    jobs = await answers.pool.look(operator_sql.job_names, latest_job_ids) if latest_job_ids else {}
+    jobs = await answers.pool.run_read_only(operator_sql.job_names, latest_job_ids) if latest_job_ids else {}
     return {
         "no_plain_retry": [job_id for job_id, job in jobs.items() if job["reason"] in NO_PLAIN_RETRY],
         "filter": {"q": text, "range": span},
         "failures": [failure.document() for failure in failures],
         "left_out": failures[0].failures - len(failures) if failures else 0,
-        "counted": failures_sql.MOST_COUNTED,
+        "counted": failures_sql.MAX_COUNTED,
     }

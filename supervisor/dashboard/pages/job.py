@@ -20,7 +20,7 @@ from supervisor.dashboard.correction import editable
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.pages import retry
 from supervisor.dashboard.render import Page
-from supervisor.dashboard.shared_answers import PATIENCE_S, SharedAnswers
+from supervisor.dashboard.shared_answers import SEARCH_BUDGET_S, SharedAnswers
 from supervisor.dashboard.step_chart import StepChart
 from supervisor.dashboard.time_bars import bars
 from supervisor.db.connections.dashboard_pool import Conn
@@ -30,7 +30,7 @@ from supervisor.db.queries import operator as operator_sql
 from supervisor.db.schema.constants import TIMER_STEP
 from supervisor.errors import StepTimeout, SupervisorError
 from supervisor.features.forecast import queries as forecast_sql
-from supervisor.features.forecast.estimate import words
+from supervisor.features.forecast.estimate import format_forecast
 from supervisor.features.job_logs import queries as logs_sql
 from supervisor.features.needs import queries as needs_sql
 from supervisor.features.stacks import queries as stacks_sql
@@ -65,7 +65,7 @@ async def _stack(answers: SharedAnswers, job_id: int) -> JobStack | None:
             return JobStack(
                 job_id, initial.status, initial.worker, None, None, (), f"Could not request the stack: {error}"
             )
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + SEARCH_BUDGET_S
         stale_before = initial.now - timedelta(seconds=1)
         while (
             latest is not None and (latest.answered_at or stale_before) <= stale_before and time.monotonic() < deadline
@@ -89,7 +89,7 @@ def _describe(conn: Conn, schema: str, job_id: int) -> JobDescription | None:
     steps = job.steps
     if truncated_count := sum(step["cut"] for step in steps):
         steps = operator_sql.job_steps(
-            conn, schema, job_id, most=retry.MAX_STEPS, chars=chars_per_value(truncated_count)
+            conn, schema, job_id, limit=retry.MAX_STEPS, chars=chars_per_value(truncated_count)
         )
     failed = [step for step in steps if step["last_error"]]
     for failed_step in failed:
@@ -149,7 +149,7 @@ async def refusal_page(answers: SharedAnswers, job_id: int, fields: Mapping[str,
 async def page(answers: SharedAnswers, job_id: int) -> Page:
     """The page of this job. Raises RequestRefused if it does not exist."""
     await answers.report_viewer()
-    job = None if job_id >= 2**63 else await answers.pool.look(_describe, job_id)
+    job = None if job_id >= 2**63 else await answers.pool.run_read_only(_describe, job_id)
     if job is None:
         raise RequestRefused(
             404,
@@ -158,11 +158,11 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             + (" It may also belong to another database." if job_id >= id_ranges.SIZE else ""),
         )
     row, step_rows, mailbox = job.row, job.steps, job.mailbox
-    holder = await answers.pool.look(dashboard_sql.holder, job_id) if row["status"] == "running" else None
+    holder = await answers.pool.run_read_only(dashboard_sql.holder, job_id) if row["status"] == "running" else None
     stack = await _stack(answers, job_id) if row["status"] == "running" else None
-    gate = await answers.pool.look(gates_sql.of_job, job_id)
+    gate = await answers.pool.run_read_only(gates_sql.of_job, job_id)
     steps = steps_of({**row, "steps": step_rows})
-    logs = await answers.pool.look(logs_sql.job_logs, job_id)
+    logs = await answers.pool.run_read_only(logs_sql.job_logs, job_id)
     story = job.story(datetime.now(UTC))
     run_events = [event for event in story.steps if event.what not in ("step", "waiting", "undone")]
     end_texts = [event.text for event in run_events if event.what in ("dead", "cancelled")]
@@ -173,16 +173,16 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
     tree = await answers.read(partial(family.tree, job_id=job_id)) if steps else None
     descendants = [] if tree is None else list(tree.descendants())
     linked_ids += [member.id for member in descendants]
-    linked_jobs = await answers.pool.look(operator_sql.job_names, linked_ids) if linked_ids else {}
+    linked_jobs = await answers.pool.run_read_only(operator_sql.job_names, linked_ids) if linked_ids else {}
     compensation_steps = (
-        await answers.pool.look(_compensation_steps, row["follow_up"])
+        await answers.pool.run_read_only(_compensation_steps, row["follow_up"])
         if steps and row["follow_up"] in linked_jobs
         else []
     )
     chart = StepChart(steps, row["follow_up"], compensation_steps, datetime.now(UTC))
     headers = row["headers"] or {}
     is_unfinished = job.is_unfinished
-    forecast = await answers.pool.look(forecast_sql.forecast_of, job_id) if job.can_run else None
+    forecast = await answers.pool.run_read_only(forecast_sql.forecast_of, job_id) if job.can_run else None
     stuck = (
         [stuck_job for stuck_job in await answers.stuck_jobs() if stuck_job.id == job_id]
         if row["status"] == "running"
@@ -258,7 +258,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             },
             "bars": bars,
             "fine_length": fine_length,
-            "forecast_text": None if forecast is None else words(forecast, datetime.now(UTC)),
+            "forecast_text": None if forecast is None else format_forecast(forecast, datetime.now(UTC)),
             "steps": steps,
             "unanswered_steps": unanswered_steps,
             "refused": None,
@@ -299,7 +299,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             },
             "can_release": gate is not None and gate.holds,
             "waits_for": None if gate is None else gate.words,
-            "need": await answers.pool.look(needs_sql.of_job, job_id) if row["waits_for"] == "need" else None,
+            "need": await answers.pool.run_read_only(needs_sql.of_job, job_id) if row["waits_for"] == "need" else None,
             "grace_s": round(FORCE_GRACE_S),
             # A result may be null, so its size decides whether it is shown.
             "result_shown": row["result_bytes"] is not None and row["result_bytes"] <= MAX_SHOWN_BYTES,

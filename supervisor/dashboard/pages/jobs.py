@@ -15,12 +15,12 @@ from starlette.datastructures import QueryParams
 
 from supervisor.control import filter_choices, paging
 from supervisor.control.retry_preview import NO_PLAIN_RETRY
-from supervisor.control.selection import CONDITIONS, Selection, from_texts, select, status_words
+from supervisor.control.selection import CONDITIONS, Selection, from_texts, select, status_choices
 from supervisor.dashboard import job_counts, parameters
 from supervisor.dashboard.actions import JOB_COMMANDS
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.render import Page
-from supervisor.dashboard.shared_answers import PATIENCE_S, SharedAnswers
+from supervisor.dashboard.shared_answers import SEARCH_BUDGET_S, SharedAnswers
 from supervisor.db.queries import dashboard as dashboard_sql
 from supervisor.errors import InvalidJob
 from supervisor.features.needs import queries as needs_sql
@@ -77,14 +77,14 @@ async def page(answers: SharedAnswers, params: Mapping[str, str], *, data_only: 
     totals = counts = await job_counts.queue_counts(answers, query.filters)
     is_running = selection.statuses == ("running",)
     is_search = bool(selection.conditions) if is_running else selection.narrow
-    async with answers.searching() if is_search else nullcontext(PATIENCE_S) as patience_s:
+    async with answers.searching() if is_search else nullcontext(SEARCH_BUDGET_S) as budget_s:
         refresh_s: float | None = 2.0
         if is_running:
             job_page = await answers.read(partial(paging.running, selection=selection, limit=MAX_RUNNING_SHOWN))
         else:
             job_page = await answers.read(
                 lambda schema: paging.page(
-                    schema, selection, before=query.before, after=query.after, limit=SIZE, patience_s=patience_s
+                    schema, selection, before=query.before, after=query.after, limit=SIZE, budget_s=budget_s
                 )
             )
             is_first_page = query.before is None and query.after is None
@@ -92,8 +92,8 @@ async def page(answers: SharedAnswers, params: Mapping[str, str], *, data_only: 
                 5.0 if is_first_page and not job_page.stopped and job_page.looked <= _MAX_REFRESHED_ROWS else None
             )
         if selection.conditions and not data_only:
-            missing = [status for status in status_words() if status not in counts]
-            totals = counts | await job_counts.count_matches(answers, selection, missing, job_page, patience_s)
+            missing = [status for status in status_choices() if status not in counts]
+            totals = counts | await job_counts.count_matches(answers, selection, missing, job_page, budget_s)
     data = {"jobs": job_page.rows, "filter": query.filters, "counts": counts}
     data |= {name: getattr(job_page, name) for name in ("older", "newer", "looked", "stopped")}
     if data_only:
@@ -103,13 +103,13 @@ async def page(answers: SharedAnswers, params: Mapping[str, str], *, data_only: 
     ended = [row.id for row in job_page.rows if row.status in ("dead", "cancelled")]
     blocked_by_need = [row.id for row in job_page.rows if row.waits_for == "need"]
     hints = {
-        "needs": await answers.pool.look(needs_sql.of_jobs, blocked_by_need) if blocked_by_need else {},
-        "payloads": await answers.pool.look(dashboard_sql.payload_starts, ids, _MAX_CHARS + 1) if ids else {},
+        "needs": await answers.pool.run_read_only(needs_sql.of_jobs, blocked_by_need) if blocked_by_need else {},
+        "payloads": await answers.pool.run_read_only(dashboard_sql.payload_starts, ids, _MAX_CHARS + 1) if ids else {},
         "stuck": {stuck_job.id for stuck_job in await answers.stuck_jobs()} if has_running else (),
-        "compensated_ids": await answers.pool.look(dashboard_sql.with_new_keys, ended) if ended else (),
+        "compensated_ids": await answers.pool.run_read_only(dashboard_sql.with_new_keys, ended) if ended else (),
         "totals": totals,
         "suggestions": await _filter_suggestions(answers, job_page),
-        "choices": status_words(),
+        "choices": status_choices(),
         "condition_names": FILTERS,
         "payload_search": next(iter(selection.conditions.get("payload_contains", ())), None),
         "max_running": MAX_RUNNING_SHOWN,
@@ -182,6 +182,6 @@ async def _without_key(answers: SharedAnswers, dead: list[int]) -> list[int]:
     """Those of the *dead* jobs that hold no ordering key."""
     if not dead:
         return []
-    key_holders = Selection(("dead",), {"holds_order": True}, among=tuple(sorted(dead)))
+    key_holders = Selection(("dead",), {"holds_order": True}, only_ids=tuple(sorted(dead)))
     ids, _ = await answers.read(partial(paging.next_batch, selection=key_holders, place=paging.Place(max(dead))))
     return [job_id for job_id in dead if job_id not in ids]

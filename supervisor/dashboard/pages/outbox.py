@@ -21,12 +21,12 @@ async def page(answers: SharedAnswers) -> Page:
 
 
 async def _load_data(answers: SharedAnswers) -> dict[str, Any]:
-    state = await answers.pool.look(outbox_sql.state)
-    connector = await answers.pool.look(debezium_sql.state)
+    state = await answers.pool.run_read_only(outbox_sql.state)
+    connector = await answers.pool.run_read_only(debezium_sql.state)
     return {
         **state._asdict(),
         "connector": connector and connector._asdict(),
         "parts_in_all": PARTITIONS,
-        "relay_list": await answers.pool.look(outbox_sql.relays),
-        "parked_events": await answers.pool.look(outbox_sql.events, "parked", limit=MAX_SHOWN),
+        "relay_list": await answers.pool.run_read_only(outbox_sql.relays),
+        "parked_events": await answers.pool.run_read_only(outbox_sql.events, "parked", limit=MAX_SHOWN),
     }

@@ -46,7 +46,7 @@ async def figures(answers: SharedAnswers) -> dict[str, Any]:
 async def _load_data(answers: SharedAnswers) -> dict[str, Any]:
     depths, settings, supervisors, history = await read_queue_overview(answers)
     shown = depths[:_MAX_SHOWN]
-    lines, total_lines, unavailable_needs, paused, dead = await answers.pool.look(
+    lines, total_lines, unavailable_needs, paused, dead = await answers.pool.run_read_only(
         _read, [depth.queue for depth in shown]
     )
     running = sum(worker["running"] for supervisor in supervisors for worker in supervisor["workers"])
@@ -102,7 +102,7 @@ def _read(
 
 
 def _format_job_count(size: dict[str, Any]) -> str:
-    size_text = backlog.size_words(size)
+    size_text = backlog.format_backlog_size(size)
     return "1 job" if size_text == "1" else f"{size_text} jobs"
 
 
@@ -172,7 +172,7 @@ def _remarks(data: dict[str, Any]) -> Iterator[dict[str, str]]:
     late = [queue for queue in data["queues"] if (queue["oldest_due_s"] or 0) >= _LATE_S and not queue["paused_at"]]
     for queue in late[:3]:
         text = f"In queue {queue['queue']} a job has waited for {length(queue['oldest_due_s'])}."
-        size = f" Its backlog is {backlog.size_words(queue['backlog'])}"
+        size = f" Its backlog is {backlog.format_backlog_size(queue['backlog'])}"
         text += f"{size}, {trend}." if (trend := queue["backlog"]["trend"]) else f"{size}."
         if cause := queue["limited_by"]:
             text += f" It is limited by {cause['words']}: {cause['remedy']}."

@@ -67,11 +67,13 @@ async def _load_data(answers: SharedAnswers, text: str | None) -> dict[str, Any]
     depths = matching(depths, text)
     shown = depths[:MAX_SHOWN]
     lines = as_minute_series(
-        await answers.pool.look(dashboard_sql.lines, minutes=MINUTES, queues=[depth.queue for depth in shown])
+        await answers.pool.run_read_only(dashboard_sql.lines, minutes=MINUTES, queues=[depth.queue for depth in shown])
     )
-    waiting, gates_age_s = await answers.shared("gates", _GATES_TTL_S, lambda: answers.pool.look(_read_waiting))
-    needs = await answers.pool.look(needs_sql.needs)
-    paused = await answers.pool.look(paused_sql.paused)
+    waiting, gates_age_s = await answers.shared(
+        "gates", _GATES_TTL_S, lambda: answers.pool.run_read_only(_read_waiting)
+    )
+    needs = await answers.pool.run_read_only(needs_sql.needs)
+    paused = await answers.pool.run_read_only(paused_sql.paused)
     return {
         "q": text,
         "gates": None if waiting is None else _dicts(waiting.by_gate),
@@ -79,7 +81,7 @@ async def _load_data(answers: SharedAnswers, text: str | None) -> dict[str, Any]
         "needs": [need._asdict() | {"words": need.words, "away": need.away} for need in needs[:MAX_SHOWN]],
         "paused_kinds": [paused_kind._asdict() | {"words": paused_kind.words} for paused_kind in paused[:MAX_SHOWN]],
         "gates_counted_s_ago": gates_age_s,
-        "gates_limit": gates_sql.MOST_COUNTED,
+        "gates_limit": gates_sql.MAX_COUNTED,
         "minutes": MINUTES,
         "queues": [describe_queue(depth, lines, settings.get(depth.queue), history, supervisors) for depth in shown],
         "left_out": len(depths) - len(shown),
@@ -100,7 +102,7 @@ async def read_queue_overview(answers: SharedAnswers) -> QueueOverview:
     Running jobs are counted from the workers' reports, so a job that is claimed but not started does not count.
     """
     await answers.shared("lanes", _REGISTER_EVERY_S, lambda: answers.pool.command(status_sql.register_lanes))
-    counted, history = await answers.shared("depths", _COSTLY_TTL_S, lambda: answers.pool.look(_read_depths))
+    counted, history = await answers.shared("depths", _COSTLY_TTL_S, lambda: answers.pool.run_read_only(_read_depths))
     rows_read = sum(
         depth.due + depth.scheduled + (depth.waiting or 0) + depth.dead
         for depth in counted
@@ -109,7 +111,7 @@ async def read_queue_overview(answers: SharedAnswers) -> QueueOverview:
     if rows_read < figures.COSTLY_ROWS:
         answers.invalidate("depths")  # a small database shows each change at once
     depths = [replace(depth) for depth in counted]
-    all_settings, supervisors = await answers.pool.look(
+    all_settings, supervisors = await answers.pool.run_read_only(
         lambda conn, schema: (queues_sql.settings(conn, schema), fleet(conn, schema))
     )
     settings = {queue.name: queue for queue in all_settings}
@@ -128,7 +130,7 @@ async def read_queue_overview(answers: SharedAnswers) -> QueueOverview:
 def _read_depths(conn: Conn, schema: str) -> tuple[list[QueueDepth], list[BacklogSample]]:
     """Every queue in use, without its running jobs, and the history of the backlogs."""
     history = backlog_sql.samples(conn, schema, MINUTE_S, MINUTES)
-    depths = status_sql.depths(conn, schema, in_all=_MAX_COUNTED_TOTAL, running=False)
+    depths = status_sql.depths(conn, schema, max_total=_MAX_COUNTED_TOTAL, running=False)
     return sorted(depths, key=lambda depth: (-(depth.oldest_due_s or 0.0), depth.queue)), history
 
 

@@ -37,7 +37,9 @@ async def repeated_steps(
         "steps": [step._asdict() | {"text": step.text} for step in steps[:MAX_STEPS]],
         "all": len(steps),
         "new_keys": sum(step.new_key for step in steps),
-        "caveat": retry_preview.caveat(compensating=await answers.pool.look(retry_preview.is_compensating, job_id)),
+        "caveat": retry_preview.caveat(
+            compensating=await answers.pool.run_read_only(retry_preview.is_compensating, job_id)
+        ),
     }
 
 
@@ -45,14 +47,14 @@ async def page(answers: SharedAnswers, job_id: int, params: Mapping[str, str]) -
     """The preview. Raises RequestRefused if the job cannot be retried from that step."""
     from_step = parameters.text(params, "from_step", exact=True)
     new_keys = parameters.choice(params, "new_keys", ("1",)) is not None
-    row = None if job_id >= 2**63 else await answers.pool.look(operator_sql.show_job, job_id, most=0)
+    row = None if job_id >= 2**63 else await answers.pool.run_read_only(operator_sql.show_job, job_id, max_bytes=0)
     if row is None:
         raise RequestRefused(404, f"There is no job {job_id}.")
     if row["status"] not in ("dead", "cancelled"):
         raise RequestRefused(409, f"Job {job_id} is {row['status']}. Only a dead or cancelled job can be retried.")
     if row["reason"] == "committed":
         raise RequestRefused(409, f"Job {job_id} cannot be retried, because its transaction is committed.")
-    step_rows = await answers.pool.look(operator_sql.job_steps, job_id, most=MAX_STEPS, chars=0)
+    step_rows = await answers.pool.run_read_only(operator_sql.job_steps, job_id, limit=MAX_STEPS, chars=0)
     names = [step.name for step in restartable_steps(steps_of({**row, "steps": step_rows}))]
     if from_step is not None and from_step not in names:
         raise RequestRefused(404, f"Job {job_id} has no such step among its latest steps.")

@@ -8,7 +8,7 @@ from typing import Any, Final
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.features.cron import queries as schedules_sql
-from supervisor.features.cron.api import missed_word, next_runs
+from supervisor.features.cron.api import format_missed, next_runs
 from supervisor.features.cron.queries import Schedule
 
 MAX_SHOWN: Final = 200
@@ -22,10 +22,10 @@ async def page(answers: SharedAnswers) -> Page:
 
 
 async def _load_data(answers: SharedAnswers) -> dict[str, Any]:
-    schedules = await answers.pool.look(schedules_sql.listed, most=MAX_SHOWN + 1)
+    schedules = await answers.pool.run_read_only(schedules_sql.list_schedules, limit=MAX_SHOWN + 1)
     left_out = 0
     if len(schedules) > MAX_SHOWN:
-        left_out = sum((await answers.pool.look(schedules_sql.counts_sync, late_s=0.0))[:4]) - MAX_SHOWN
+        left_out = sum((await answers.pool.run_read_only(schedules_sql.counts_sync, late_s=0.0))[:4]) - MAX_SHOWN
     return {"schedules": [_describe_schedule(schedule) for schedule in schedules[:MAX_SHOWN]], "left_out": left_out}
 
 
@@ -36,8 +36,8 @@ def _describe_schedule(schedule: Schedule) -> dict[str, Any]:
         **fields,
         "state": schedule.state,
         "overdue_s": schedule.overdue_s,
-        "missed": missed_word(schedule.missed),
-        "defined_missed": missed_word(schedule.defined_missed),
+        "missed": format_missed(schedule.missed),
+        "defined_missed": format_missed(schedule.defined_missed),
         "next_runs": runs,
         "next_words": [f"{run:%Y-%m-%d %H:%M:%S %z}" for run in runs],
     }

@@ -156,7 +156,9 @@ class AsyncPool:
 
     def _schedule_expiry(self) -> None:
         if self._expiry_timer is None:
-            self._expiry_timer = self._loop.call_later(pool_limits.LOOK_S, self._expire, context=contextvars.Context())
+            self._expiry_timer = self._loop.call_later(
+                pool_limits.EXPIRY_INTERVAL_S, self._expire, context=contextvars.Context()
+            )
 
     def _expire(self) -> None:
         """Expire waiters and idle connections. This runs periodically, since a timer for each would slow every loan."""

@@ -6,7 +6,7 @@
                               an error                 closed without asking the server
 
 A query is an ordinary function of db/queries, so the command line and the dashboard share the same code. Each runs
-in a transaction with a timeout. `look` uses a read-only transaction, so that a page cannot change anything by accident.
+in a transaction with a timeout. Pages read through `run_read_only`, so that they cannot change anything by accident.
 
 Always true: the pool never has more than *size* connections. A connection that failed or timed out is not reused. Every
 error is a SupervisorError with a one-line message. No caller waits longer than about three statement timeouts and one
@@ -87,7 +87,9 @@ class DashboardPool:
         self._expiry_timer: asyncio.TimerHandle | None = None
         self._closed = False
 
-    async def look(self, query: Callable[Concatenate[Connection, str, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def run_read_only(
+        self, query: Callable[Concatenate[Connection, str, P], T], *args: P.args, **kwargs: P.kwargs
+    ) -> T:
         """Call *query* with a connection and the schema in a read-only transaction, and return its result.
 
         Raises:
@@ -100,7 +102,7 @@ class DashboardPool:
     async def command(
         self, action: Callable[Concatenate[Connection, str, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        """Like `look`, but *action* may write. Its transaction has committed when this returns."""
+        """Like `run_read_only`, but *action* may write. Its transaction has committed when this returns."""
         user = acting_user.get()
 
         def as_user(conn: Connection) -> T:
@@ -111,7 +113,7 @@ class DashboardPool:
         return await self._submit(self._read_only, as_user)
 
     async def examine(self, work: Callable[[AsyncConnection], Coroutine[Any, Any, T]]) -> T:
-        """Call *work* with a new async connection outside the pool, and return its result. Raises like `look`."""
+        """Call *work* with a new async connection outside the pool. Returns and raises like `run_read_only`."""
         with refusals(self.schema):
             async with await connect(
                 self._conninfo,

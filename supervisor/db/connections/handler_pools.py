@@ -29,7 +29,7 @@ from psycopg_pool import PoolTimeout
 from supervisor.db.connections.async_pool import AsyncPool
 from supervisor.db.connections.lasting import Borrower
 from supervisor.db.connections.lent_connection import AsyncLentConnection, LentConnection, is_rollback
-from supervisor.db.connections.link import answered, service_conninfo
+from supervisor.db.connections.link import await_or_close, service_conninfo
 from supervisor.db.connections.pool_limits import NAME, Waiter
 from supervisor.db.connections.pool_sizer import ConnectionLimit, PoolSizer
 from supervisor.db.connections.pooler_probe import free_connections
@@ -127,14 +127,14 @@ class HandlerPools:
         self,
         max_size: Callable[[], int],
         read_limits: Callable[[], Awaitable[Sequence[ConnectionLimit]]],
-        stated_most: int | None = None,
+        configured_max: int | None = None,
     ) -> None:
         """Let each pool grow beyond its size while the server has connections to spare. See `PoolSizer`.
 
-        *stated_most* is SUPERVISOR_POOL_MAX.
+        *configured_max* is SUPERVISOR_POOL_MAX.
         """
         probe = partial(free_connections, self._conninfo)
-        self._sizer = PoolSizer((self._async, self._sync), max_size, read_limits, probe, stated_most)
+        self._sizer = PoolSizer((self._async, self._sync), max_size, read_limits, probe, configured_max)
 
     @property
     def remedy(self) -> str:
@@ -170,7 +170,7 @@ class HandlerPools:
     async def _connect(self) -> AsyncLentConnection:
         conn = await AsyncLentConnection.connect(self._conninfo)
         try:
-            await answered(conn, conn.configure(self._schema), self._response_timeout_s)
+            await await_or_close(conn, conn.configure(self._schema), self._response_timeout_s)
         except BaseException:
             conn.pgconn.finish()
             raise

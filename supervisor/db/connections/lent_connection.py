@@ -53,7 +53,7 @@ _HOW_IT_ENDS: Final = (
 )
 
 _log = logging.getLogger("psycopg")
-_repeats = LogThrottle(60.0)
+_log_throttle = LogThrottle(60.0)
 
 _Results = list[pq.abc.PGresult]
 
@@ -481,7 +481,7 @@ def _warn_if_not_permitted(results: _Results) -> None:
     """Explain a failed reset that will repeat, since a new connection for each job is slow."""
     for result in results:
         if result.error_field(pq.DiagnosticField.SQLSTATE) == _NOT_PERMITTED:
-            _repeats.emit(
+            _log_throttle.emit(
                 get_logger("worker").warning,
                 "pool.reset_failed",
                 reason=(result.error_field(pq.DiagnosticField.MESSAGE_PRIMARY) or b"").decode(errors="replace"),

@@ -128,7 +128,7 @@ def service_conninfo(conninfo: str, application_name: str, connect_timeout_s: fl
     return make_conninfo(conninfo, **{key: value for key, value in defaults.items() if key not in user_values})
 
 
-async def answered(conn: AsyncConnection, work: Awaitable[T], timeout_s: float) -> T:
+async def await_or_close(conn: AsyncConnection, work: Awaitable[T], timeout_s: float) -> T:
     """Await *work*, which uses *conn*, for at most *timeout_s*. After a timeout or a cancellation *conn* is closed.
 
     Raises:
@@ -171,7 +171,7 @@ async def connect(conninfo: str, *, statement_timeout_s: float, connect_timeout_
         conn = await ServiceConnection.connect(conninfo, autocommit=True)
         try:
             work = _set_up(conn, f"{int(statement_timeout_s * 1000)}ms", for_service=True)
-            await answered(conn, work, connect_timeout_s)
+            await await_or_close(conn, work, connect_timeout_s)
         except BaseException:
             await conn.close()
             raise
@@ -336,11 +336,11 @@ class Link:
         """Whether a call uses the link."""
         return self.callers > 0
 
-    async def call(self, work: Callable[[ServiceConnection], Awaitable[T]], *, patience_s: float = float("inf")) -> T:
+    async def call(self, work: Callable[[ServiceConnection], Awaitable[T]], *, max_wait_s: float = float("inf")) -> T:
         """Run *work* once with the connection.
 
         Args:
-            patience_s: How long to wait for the answer, if that is shorter than the link's own limit.
+            max_wait_s: How long to wait for the answer, if that is shorter than the link's own limit.
 
         Raises:
             DatabaseUnavailable: No connection could be opened (unsure is false). Or the connection broke or did not
@@ -355,7 +355,7 @@ class Link:
             self._in_use = True
             try:
                 return await self._call(
-                    work, patience_s if patience_s < self._response_timeout_s else self._response_timeout_s
+                    work, max_wait_s if max_wait_s < self._response_timeout_s else self._response_timeout_s
                 )
             finally:
                 self._pass_turn()
@@ -395,7 +395,7 @@ class Link:
                 self.down_since = self.down_since or time.monotonic()
                 raise
         try:
-            result = await answered(conn, work(conn), timeout_s)
+            result = await await_or_close(conn, work(conn), timeout_s)
         except TimeoutError as error:
             await self._drop()
             raise DatabaseUnavailable(f"no answer within {timeout_s:g} s", unsure=True) from error

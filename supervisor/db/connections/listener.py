@@ -26,7 +26,14 @@ import psycopg
 from psycopg import AsyncConnection, sql
 from psycopg.rows import tuple_row
 
-from supervisor.db.connections.link import answered, check_writable, connect, first_line, is_pooled, service_conninfo
+from supervisor.db.connections.link import (
+    await_or_close,
+    check_writable,
+    connect,
+    first_line,
+    is_pooled,
+    service_conninfo,
+)
 from supervisor.db.schema.naming import identity_async
 from supervisor.db.statements import channel
 from supervisor.errors import DatabaseUnavailable
@@ -69,19 +76,19 @@ async def unlisten(conn: AsyncConnection, name: str, backend_pid: int) -> None:
 @contextlib.asynccontextmanager
 async def listening(conn: AsyncConnection, name: str, timeout_s: float) -> AsyncIterator[None]:
     """Listen on the channel *name* during the block. The caller closes *conn* afterwards."""
-    backend_pid = await answered(conn, listen(conn, name), timeout_s)
+    backend_pid = await await_or_close(conn, listen(conn, name), timeout_s)
     try:
         yield
     finally:
         if is_pooled(conn) and not conn.closed:
             with contextlib.suppress(psycopg.Error, TimeoutError):  # do not mask the block's own error
-                await answered(conn, unlisten(conn, name, backend_pid), timeout_s)
+                await await_or_close(conn, unlisten(conn, name, backend_pid), timeout_s)
 
 
 async def describe_wrong_database(conn: AsyncConnection, queue_conn: AsyncConnection, schema: str) -> str | None:
     """Describe where *conn* points if that is not the database of *queue_conn*. Otherwise return None."""
     actual, expected = [
-        await answered(connection, identity_async(connection, schema), PING_TIMEOUT_S)
+        await await_or_close(connection, identity_async(connection, schema), PING_TIMEOUT_S)
         for connection in (conn, queue_conn)
     ]
     return actual.describe_difference(expected)
@@ -103,8 +110,8 @@ class Listener:
         on_notice: Called with the payload of each notification.
         on_listening: Awaited each time LISTEN has become active, before the first wait. It should poll for jobs.
         on_lost: Called with the reason each time the connection is lost or cannot be opened.
-        on_deaf: Called when the self-test fails. The cause is `elsewhere`, or a pooler.
-        together: Entered while several notifications that have arrived at once are delivered.
+        on_self_test_failed: Called when the self-test fails. The cause is `elsewhere`, or a pooler.
+        around_batch: Entered while several notifications that have arrived at once are delivered.
         suffix: Added to the name of the schema's channel.
         queue_url: The queue's connection string, if *conninfo* is a separate one for LISTEN.
 
@@ -122,8 +129,8 @@ class Listener:
         on_notice: Callable[[str], None],
         on_listening: Callable[[], Awaitable[None]],
         on_lost: Callable[[str], None],
-        on_deaf: Callable[[], None],
-        together: Callable[[], contextlib.AbstractContextManager[None]] = contextlib.nullcontext,
+        on_self_test_failed: Callable[[], None],
+        around_batch: Callable[[], contextlib.AbstractContextManager[None]] = contextlib.nullcontext,
         suffix: str = "",
         queue_url: str | None = None,
     ) -> None:
@@ -137,8 +144,8 @@ class Listener:
         self._on_notice = on_notice
         self._on_listening = on_listening
         self._on_lost = on_lost
-        self._on_deaf = on_deaf
-        self._batch_context = together
+        self._on_self_test_failed = on_self_test_failed
+        self._batch_context = around_batch
         self.listening = False
 
     async def run(self) -> None:
@@ -174,10 +181,10 @@ class Listener:
                 if self._has_separate_url:
                     self.elsewhere = await describe_wrong_database(conn, sender, self._schema)
                 notify = sender.execute("select pg_notify(%s, %s)", (self._channel, nonce))
-                await answered(sender, notify, PING_TIMEOUT_S)
+                await await_or_close(sender, notify, PING_TIMEOUT_S)
             if not self.elsewhere and await self._await_self_test(conn, nonce):
                 await self._serve(conn)
-            self._on_deaf()
+            self._on_self_test_failed()
         # No notification will arrive, so polling has to find the jobs. Try again with a new connection in a minute.
         await asyncio.sleep(60)
 
@@ -189,7 +196,7 @@ class Listener:
         while True:
             await self._deliver_for(PING_EVERY_S, conn)
             # It is not enough that the server answers. If it has become a standby, no notifications come from it.
-            await answered(conn, check_writable(conn), PING_TIMEOUT_S)
+            await await_or_close(conn, check_writable(conn), PING_TIMEOUT_S)
 
     async def _deliver_for(self, seconds: float, conn: AsyncConnection) -> None:
         """Deliver notifications for *seconds*, directly from the socket's read callback to minimize latency."""

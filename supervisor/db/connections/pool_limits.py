@@ -18,7 +18,7 @@ from supervisor.runtime.secrets import mask
 NAME: Final = "handlers"
 RECONNECT_DELAY_S: Final = 0.5
 """The pause after a failed attempt to connect."""
-LOOK_S: Final = 1.0
+EXPIRY_INTERVAL_S: Final = 1.0
 """The interval at which idle connections expire."""
 MAX_IDLE_S: Final = 60.0
 MAX_EXTRA_IDLE_S: Final = 10.0

@@ -20,7 +20,7 @@ statements after a rollback; the next call prepares its statement again.
 """
 
 
-def of_the_moment(sqlstate: str | None) -> bool:
+def is_transient_sqlstate(sqlstate: str | None) -> bool:
     """Whether the error is caused by the server's state, so that any statement would fail now.
 
     None means an error in the driver itself, that is, a failed connection.

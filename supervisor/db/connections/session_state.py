@@ -25,7 +25,7 @@ DEALLOCATIONS: Final = (
     "select 'deallocate ' || pg_catalog.quote_ident(name) from pg_catalog.pg_prepared_statement() where from_sql"
 )
 """A query that generates a DEALLOCATE for each PREPARE. `deallocate all` would also remove psycopg's statements."""
-_DEALLOCATE: Final = f"do $$ declare one text; begin for one in {DEALLOCATIONS} loop execute one; end loop; end $$"
+_DEALLOCATE: Final = f"do $$ declare cmd text; begin for cmd in {DEALLOCATIONS} loop execute cmd; end loop; end $$"
 DISCARD: Final = ("close all", "discard temp")
 
 LEFTOVERS: Final = """

@@ -40,13 +40,13 @@ class SharedLinks:
 
     Args:
         make_link: Makes another link.
-        most: The most connections at one time.
+        max_links: The most connections at one time.
         kept_s: How long an unused connection stays open. The first one is always kept.
     """
 
-    def __init__(self, make_link: Callable[[], Link], *, most: int, kept_s: float = _MAX_IDLE_S) -> None:
+    def __init__(self, make_link: Callable[[], Link], *, max_links: int, kept_s: float = _MAX_IDLE_S) -> None:
         self._make_link = make_link
-        self._max_links = most
+        self._max_links = max_links
         self._max_idle_s = kept_s
         self._links = [make_link()]
 
@@ -114,13 +114,13 @@ class PriorityLink:
     """Uses a shared connection if one is free, otherwise *own*.
 
     Args:
-        patience_s: How long to wait for an answer on a shared connection, and for a turn on it if *own* is refused.
+        max_wait_s: How long to wait for an answer on a shared connection, and for a turn on it if *own* is refused.
     """
 
-    def __init__(self, own: Link, shared: SharedLinks, *, patience_s: float, kept_s: float = _MAX_IDLE_S) -> None:
+    def __init__(self, own: Link, shared: SharedLinks, *, max_wait_s: float, kept_s: float = _MAX_IDLE_S) -> None:
         self._own = own
         self._shared = shared
-        self._timeout_s = patience_s
+        self._timeout_s = max_wait_s
         self._max_idle_s = kept_s
 
     async def call(self, work: Callable[[ServiceConnection], Awaitable[T]]) -> T:
@@ -129,7 +129,7 @@ class PriorityLink:
         if shared is None:
             return await self._call_own(work)
         try:
-            return await shared.call(work, patience_s=self._timeout_s)
+            return await shared.call(work, max_wait_s=self._timeout_s)
         finally:
             await _close_unused(self._own, self._max_idle_s)
 
@@ -147,7 +147,7 @@ class PriorityLink:
                 raise
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._timeout_s) as wait_timeout:
-                    return await shared.call(start_work, patience_s=self._timeout_s)
+                    return await shared.call(start_work, max_wait_s=self._timeout_s)
             raise
 
     async def close(self) -> None:

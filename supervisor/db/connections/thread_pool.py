@@ -149,7 +149,7 @@ class ThreadPool:
                 self._drop(self._idle.pop(0)[0])
             self._expiry_scheduled = bool(self._idle)
             if self._expiry_scheduled:
-                self._loop.call_later(pool_limits.LOOK_S, self._expire)
+                self._loop.call_later(pool_limits.EXPIRY_INTERVAL_S, self._expire)
 
     def stats(self) -> tuple[int, int, int]:
         """How many connections are open and idle, and how many takers wait."""

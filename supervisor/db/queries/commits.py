@@ -37,13 +37,13 @@ declare
 begin
     set constraints all immediate;
     set constraints all deferred;
-    select string_agg(one.name, ', ') into v_immediate
+    select string_agg(constraint_row.name, ', ') into v_immediate
       from (select c.connamespace::regnamespace::text || '.' || quote_ident(c.conname) as name
               from pg_catalog.pg_constraint c
              where c.condeferrable and has_schema_privilege(c.connamespace, 'usage')
                and not pg_is_other_temp_schema(c.connamespace)
              group by c.connamespace, c.conname
-            having not bool_or(c.condeferred)) one;
+            having not bool_or(c.condeferred)) constraint_row;
     if v_immediate is not null then
         execute 'set constraints ' || v_immediate || ' immediate';
     end if;

@@ -109,6 +109,6 @@ def lines(conn: Connection, schema: str, *, minutes: int, queues: Iterable[str] 
     return [MinuteCount(*row) for row in rows_sync(conn, schema, "tally_lines", minutes=minutes, queues=names)]
 
 
-def look(conn: Connection, schema: str, *, seconds: float) -> None:
+def announce_viewer(conn: Connection, schema: str, *, seconds: float) -> None:
     """Tell all supervisors that a page is being watched for *seconds*, so that they report running jobs at once."""
     conn.execute(statement("look", schema), {"seconds": seconds})

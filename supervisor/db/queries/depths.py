@@ -19,9 +19,9 @@ from supervisor.db.fetch import FetchedRow, rows, rows_sync
 
 T = TypeVar("T")
 
-MOST_COUNTED: Final = 10_000
+MAX_COUNTED: Final = 10_000
 """The most jobs of one status that are counted per lane."""
-LEAST_COUNTED: Final = 100
+MIN_COUNTED: Final = 100
 """The smallest limit that a lane gets, however many lanes share the budget."""
 MAX_COUNTED_TOTAL: Final = 200_000
 """The most jobs of one status that are counted in all lanes together, unless there are thousands of lanes."""
@@ -34,10 +34,10 @@ PLANS: Final = (
 """Makes the server use the indexes for the rest of a transaction."""
 
 
-def hasty_plans(patience_s: float = 2.0) -> bytes:
+def plans_with_timeout(timeout_s: float = 2.0) -> bytes:
     """Return PLANS with a timeout of at most half the session's. A longer wait would be mistaken for an outage."""
     half = "500 * nullif(extract(epoch from current_setting('statement_timeout')::interval), 0)"
-    return f"{PLANS}, set_config('statement_timeout', ceil(least({patience_s * 1000}, {half}))::text, true)".encode()
+    return f"{PLANS}, set_config('statement_timeout', ceil(least({timeout_s * 1000}, {half}))::text, true)".encode()
 
 
 @dataclass(slots=True)
@@ -80,7 +80,7 @@ class Depths:
     """All queues in use, by name. *limit* is the most due jobs, and the most scheduled ones, counted per lane."""
 
     queues: tuple[Depth, ...] = ()
-    limit: int = MOST_COUNTED
+    limit: int = MAX_COUNTED
     lanes: int = 0
 
 
@@ -102,13 +102,13 @@ class _ByQueue(dict[str, Depth]):
 
 async def depths(conn: AsyncConnection, schema: str) -> Depths:
     """Count the jobs of the lanes that are registered, and all dead ones."""
-    counting = _count(MOST_COUNTED, MAX_COUNTED_TOTAL, running=True)
+    counting = _count(MAX_COUNTED, MAX_COUNTED_TOTAL, running=True)
     query = _advance(counting, None)
     while isinstance(query, _Query):
         short_timeout = query.short_timeout
         try:
             async with conn.transaction():
-                await conn.execute(hasty_plans() if short_timeout else PLANS)
+                await conn.execute(plans_with_timeout() if short_timeout else PLANS)
                 while isinstance(query, _Query) and query.short_timeout == short_timeout:
                     query = _advance(counting, await rows(conn, schema, query.name, limit=query.limit))
         except errors.QueryCanceled:
@@ -118,15 +118,15 @@ async def depths(conn: AsyncConnection, schema: str) -> Depths:
     return query
 
 
-def depths_sync(conn: Connection, schema: str, *, most: int, in_all: int, running: bool) -> Depths:
-    """Like `depths`, counting up to *most* jobs per lane and *in_all* in total, and running jobs if *running*."""
-    counting = _count(most, in_all, running=running)
+def depths_sync(conn: Connection, schema: str, *, max_per_lane: int, max_total: int, running: bool) -> Depths:
+    """Like `depths`, counting up to *max_per_lane* and *max_total* jobs, and running jobs if *running*."""
+    counting = _count(max_per_lane, max_total, running=running)
     query = _advance(counting, None)
     while isinstance(query, _Query):
         short_timeout = query.short_timeout
         try:
             with conn.transaction():
-                conn.execute(hasty_plans() if short_timeout else PLANS)
+                conn.execute(plans_with_timeout() if short_timeout else PLANS)
                 while isinstance(query, _Query) and query.short_timeout == short_timeout:
                     query = _advance(counting, rows_sync(conn, schema, query.name, limit=query.limit))
         except errors.QueryCanceled:
@@ -167,7 +167,7 @@ def _count(max_per_lane: int, max_total: int, *, running: bool) -> _Counting[Dep
     claimed = None
     if running:
         claimed, limit = yield from _count_within_budget(
-            "health_running", lanes, MOST_COUNTED, max_total, lambda row, _: row[3]
+            "health_running", lanes, MAX_COUNTED, max_total, lambda row, _: row[3]
         )
         for queue, jobs, ran_s, has_more in claimed or ():
             by_queue[queue].add("running", jobs, limit, more=has_more)
@@ -182,14 +182,14 @@ def _count(max_per_lane: int, max_total: int, *, running: bool) -> _Counting[Dep
     at_gates = parked
     if parked:  # each of these rows costs several look-ups
         at_gates, limit = yield from _count_within_budget(
-            "later_at_gates", len(parked), MOST_COUNTED, max_total // 4, lambda row, _: row[2]
+            "later_at_gates", len(parked), MAX_COUNTED, max_total // 4, lambda row, _: row[2]
         )
     for queue, jobs, has_more in [(queue, 0, True) for queue in by_queue] if at_gates is None else at_gates:
         by_queue[queue].add("later_at_gates", jobs, limit, more=has_more)
 
     # Queues with dead jobs may have no lane any more, so their number is not known: begin with the least share.
     dead, limit = yield from _count_within_budget(
-        "dead_depths", max_total, MOST_COUNTED, max_total, lambda row, limit: row[1] > limit
+        "dead_depths", max_total, MAX_COUNTED, max_total, lambda row, limit: row[1] > limit
     )
     for queue, jobs in dead or ():
         by_queue[queue].add("dead", jobs, limit)
@@ -213,7 +213,7 @@ def _count_within_budget(
     """Run the statement *name* within the budget *max_total*. Return its rows, and the limit of each count."""
 
     def share(lane_count: int) -> int:
-        return min(max_per_lane, max(LEAST_COUNTED, max_total // max(1, lane_count)))
+        return min(max_per_lane, max(MIN_COUNTED, max_total // max(1, lane_count)))
 
     limit = share(lanes)
     result = yield _Query(name, limit + 1, short_timeout)

@@ -21,7 +21,7 @@ from psycopg import AsyncConnection, sql
 from psycopg.rows import tuple_row
 
 from supervisor.db import fetch
-from supervisor.db.connections.link import answered, connect, first_line, service_conninfo
+from supervisor.db.connections.link import await_or_close, connect, first_line, service_conninfo
 from supervisor.db.connections.listener import describe_wrong_database, listen, self_test_payload, unlisten
 from supervisor.db.queries import citus as citus_sql
 from supervisor.db.queries import database_health as health_sql
@@ -110,13 +110,13 @@ class HistoryFacts(NamedTuple):
 class PresenceFacts(NamedTuple):
     """The running supervisors, and what dead ones have left behind.
 
-    *living* counts the running supervisors, and *names* has some of them. *wishes* counts dead supervisors' rows in the
-    table `waiting`. *late_sessions* counts sessions whose lease expired long ago, but that were not reaped.
+    *living* counts the running supervisors, and *names* has some of them. *stale_waiters* counts dead supervisors' rows
+    in the table `waiting`. *late_sessions* counts sessions whose lease expired long ago, but that were not reaped.
     """
 
     living: int
     names: list[str]
-    wishes: int
+    stale_waiters: int
     late_sessions: int
 
 
@@ -170,13 +170,13 @@ class DoctorQueries:
     """Runs the doctor's queries sequentially on one connection.
 
     Args:
-        patience_s: The time limit of one statement. After it the server cancels the statement, with error 57014.
+        statement_timeout_s: The time limit of one statement. After it the server cancels it, with error 57014.
     """
 
-    def __init__(self, conn: AsyncConnection, schema: str, *, patience_s: float) -> None:
+    def __init__(self, conn: AsyncConnection, schema: str, *, statement_timeout_s: float) -> None:
         self._conn = conn
         self._schema = schema
-        self._timeout_ms = str(int(patience_s * 1000))
+        self._timeout_ms = str(int(statement_timeout_s * 1000))
 
     async def pooled(self) -> bool:
         """Whether the connection leads through a pooler. Then the session's pid differs from the reported one."""
@@ -413,7 +413,7 @@ class DoctorQueries:
 
     async def stuck_jobs(self) -> list[stuck_sql.StuckJob]:
         """The running jobs that seem to be stuck."""
-        return stuck_sql.among(await self._rows("silent_jobs", **stuck_sql.PARAMETERS))
+        return stuck_sql.from_rows(await self._rows("silent_jobs", **stuck_sql.PARAMETERS))
 
     async def celery_kinds(self) -> set[str]:
         """The kinds that running supervisors have as Celery tasks."""
@@ -421,7 +421,7 @@ class DoctorQueries:
 
     async def items_set_aside(self) -> list[set_aside_sql.SetAsideItem]:
         """The jobs and keys that maintenance skips."""
-        return set_aside_sql.among(await self._rows("items_set_aside"))
+        return set_aside_sql.from_rows(await self._rows("items_set_aside"))
 
     async def _per_lane(self, limit: int) -> int:
         """*limit*, or less if there are many lanes."""
@@ -472,7 +472,7 @@ class ListenTestResult(NamedTuple):
     elsewhere: str | None = None
 
 
-async def hears(conninfo: str, schema: str, *, queue_url: str, connect_timeout_s: float) -> ListenTestResult:
+async def probe_listening(conninfo: str, schema: str, *, queue_url: str, connect_timeout_s: float) -> ListenTestResult:
     """Listen at *conninfo* for a notification that is sent at *queue_url*, the address of the queue.
 
     Raises:
@@ -487,8 +487,8 @@ async def hears(conninfo: str, schema: str, *, queue_url: str, connect_timeout_s
         async with await connect(listen_url, **timeouts) as conn, await connect(notify_url, **timeouts) as sender:
             if listen_url != notify_url and (elsewhere := await describe_wrong_database(conn, sender, schema)):
                 return ListenTestResult(False, elsewhere)
-            session = await answered(conn, listen(conn, channel(schema)), NOTIFICATION_TIMEOUT_S)
-            await answered(
+            session = await await_or_close(conn, listen(conn, channel(schema)), NOTIFICATION_TIMEOUT_S)
+            await await_or_close(
                 sender, sender.execute("select pg_notify(%s, %s)", (channel(schema), nonce)), NOTIFICATION_TIMEOUT_S
             )
             received = False
@@ -497,7 +497,7 @@ async def hears(conninfo: str, schema: str, *, queue_url: str, connect_timeout_s
                 async for notice in conn.notifies(timeout=max(0.0, deadline - time.monotonic()), stop_after=1):
                     received = notice.payload == nonce
             if not received:
-                await answered(conn, unlisten(conn, channel(schema), session), NOTIFICATION_TIMEOUT_S)
+                await await_or_close(conn, unlisten(conn, channel(schema), session), NOTIFICATION_TIMEOUT_S)
             return ListenTestResult(received)
     except (psycopg.Error, TimeoutError) as error:
         raise DatabaseUnavailable(first_line(error) or "no answer in time", unsure=False) from error

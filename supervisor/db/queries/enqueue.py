@@ -28,7 +28,7 @@ from supervisor.adapters.operation import Block
 from supervisor.db.sending import array, copy, send
 from supervisor.errors import InvalidJob
 from supervisor.model.new_job import NewJob, SimilarJobs, variants
-from supervisor.model.options import OPTIONS, USUAL
+from supervisor.model.options import OPTION_DEFAULTS, OPTIONS
 from supervisor.model.payload import EMPTY, JsonText
 from supervisor.runtime import encryption
 
@@ -40,7 +40,7 @@ T = TypeVar("T")
 
 #: Default values are inlined in the statement's text, which is as cheap as omitting them.
 _DEFAULT_LITERALS: Final = {
-    name: f"'{value}'" if isinstance(value, str) else f"{value}" for name, value in USUAL.items()
+    name: f"'{value}'" if isinstance(value, str) else f"{value}" for name, value in OPTION_DEFAULTS.items()
 } | {"as_given": "true"}
 
 _ENQUEUE_ONE: Final = "select id, created from {{schema}}.enqueue(%s::text, %s::jsonb{options})"
@@ -116,7 +116,7 @@ def one(schema: str, template: NewJob, payload: JsonText, on_conflict: str) -> O
             (yield from send(schema, CHECK_PREREQUISITES, prerequisites_document([template], on_conflict))), ("",)
         )
     text, args = single(template, payload, on_conflict)
-    return parse_answer((yield from send(schema, text, *args, often=True)))
+    return parse_answer((yield from send(schema, text, *args, is_frequent=True)))
 
 
 def check_prerequisites(schema: str, jobs: Sequence[NewJob], last: NewJob | None, on_conflict: str) -> Operation[None]:
@@ -212,7 +212,7 @@ def readable_keys(schema: str, jobs: Sequence[NewJob]) -> Operation[Sequence[New
     if not kinds:
         return jobs
     declarations = yield from declared(schema, kinds)
-    return [job.filled(declarations.get(job.kind, {})) for job in jobs]
+    return [job.with_filled_keys(declarations.get(job.kind, {})) for job in jobs]
 
 
 def _reserve_statement(jobs: Sequence[NewJob]) -> tuple[str, tuple[object, ...]]:
@@ -227,7 +227,7 @@ def _reserve_statement(jobs: Sequence[NewJob]) -> tuple[str, tuple[object, ...]]
 class _CopyPlan:
     """The ids for a COPY, and the database's clock at that time, in microseconds since 1970.
 
-    *declared* has, for each kind, the options for which its handler declares another value than USUAL.
+    *declared* has, for each kind, the options for which its handler declares another value than OPTION_DEFAULTS.
     """
 
     ids: Sequence[int]
@@ -241,7 +241,7 @@ class _CopyPlan:
         if row[0] is None:
             return None
         declared = json.loads(row[3] or "{}")
-        if any(name not in USUAL for options in declared.values() for name in options):
+        if any(name not in OPTION_DEFAULTS for options in declared.values() for name in options):
             return None
         first = int(row[0])
         ids = range(first, first + count) if row[1] is None else [int(text) for text in row[1].strip("{}").split(",")]
@@ -279,7 +279,7 @@ class _CopyPlan:
 
     def _options(self, job: NewJob) -> dict[str, str]:
         """The values of *job* for the columns of _DEFAULT_ROW."""
-        options = {**USUAL, **self.declared.get(job.kind, {}), **job.decided}
+        options = {**OPTION_DEFAULTS, **self.declared.get(job.kind, {}), **job.decided}
         return {
             "queue": _escape_for_copy(str(options["queue"])),
             "priority": str(options["priority"]),
@@ -308,11 +308,11 @@ _NULL: Final = "\\N"
 
 #: The usual values of a plain job. If all jobs have them in a column, COPY leaves it out. An empty run_at means now.
 _DEFAULT_ROW: Final[Mapping[str, str]] = {
-    "queue": str(USUAL["queue"]),
-    "priority": str(USUAL["priority"]),
+    "queue": str(OPTION_DEFAULTS["queue"]),
+    "priority": str(OPTION_DEFAULTS["priority"]),
     "run_at": "",
-    "max_attempts": str(USUAL["max_attempts"]),
-    "max_crashes": str(USUAL["max_crashes"]),
+    "max_attempts": str(OPTION_DEFAULTS["max_attempts"]),
+    "max_crashes": str(OPTION_DEFAULTS["max_crashes"]),
     "timeout": _NULL,
     "headers": EMPTY,
 }
@@ -348,7 +348,11 @@ def _statement_and_options(template: NewJob, on_conflict: str) -> tuple[str, lis
         options["headers"] = template.headers_json
     if "run_at" in options or "delay" in options:
         options.pop("batch_window", None)
-    inlined = tuple(name for name in options if name == "as_given" or (name in USUAL and options[name] == USUAL[name]))
+    inlined = tuple(
+        name
+        for name in options
+        if name == "as_given" or (name in OPTION_DEFAULTS and options[name] == OPTION_DEFAULTS[name])
+    )
     args = [
         _literal(value) if isinstance(value, list) else value for name, value in options.items() if name not in inlined
     ]

@@ -22,11 +22,11 @@ from supervisor.db.queries.depths import PLANS
 from supervisor.errors import InvalidJob
 from supervisor.runtime.formatting import count
 
-MOST_COUNTED: Final = 10_000
+MAX_COUNTED: Final = 10_000
 """The most jobs that are counted per failure."""
 _QUIET_S: Final = 120
 _QUIET_GAPS: Final = 5
-_MOST_KINDS: Final = 10_000  # the maximum number of distinct failures to read
+_MAX_DISTINCT_FAILURES: Final = 10_000  # the maximum number of distinct failures to read
 _WORD_WITH_DIGIT: Final = "[[:alnum:]_]*[0-9][[:alnum:]_.:+-]*"  # as in failure_of
 _ID: Final = re.compile("[0-9a-f]{12}")
 
@@ -87,7 +87,7 @@ class Failure(NamedTuple):
 
 def counted(number: int) -> str:
     """A count of jobs as text. At the limit there may be more."""
-    return count(number, number >= MOST_COUNTED)
+    return count(number, number >= MAX_COUNTED)
 
 
 def check_failure(name: str, failure: object) -> str:
@@ -120,8 +120,8 @@ def dead_kinds(conn: Connection, schema: str, ids: Sequence[int]) -> list[tuple[
 
 def _parameters(limit: int, text: str | None, within_s: int | None) -> dict[str, object]:
     return {
-        "most": MOST_COUNTED,
-        "kinds": _MOST_KINDS,
+        "most": MAX_COUNTED,
+        "kinds": _MAX_DISTINCT_FAILURES,
         "limit": limit,
         "text": text,
         "numbers": _WORD_WITH_DIGIT,

@@ -71,16 +71,16 @@ def find(
     after: int | None,
     upto: int | None,
     window: int,
-    most: int | None = None,
-    among: Sequence[int] | None = None,
+    limit: int | None = None,
+    only_ids: Sequence[int] | None = None,
     whole: bool = False,
 ) -> Operation[ScanResult]:
-    """Scan the next *window* jobs of each table, and return the first *most* that match.
+    """Scan the next *window* jobs of each table, and return the first *limit* that match.
 
     Args:
         after: Scan the ids above this one in ascending order. None: scan in descending order.
         upto: The highest id to read.
-        among: Read only these ids. They must be in scan order, and at most *window*.
+        only_ids: Read only these ids. They must be in scan order, and at most *window*.
         whole: Return the rows too.
     """
     [(ids, edge, rows_read, rows)] = yield from ask(
@@ -89,9 +89,9 @@ def find(
         filter=json.dumps(conditions, ensure_ascii=False),
         after=after,
         upto=upto,
-        among=None if among is None else numbers(among),
+        among=None if only_ids is None else numbers(only_ids),
         window=window,
-        most=most,
+        most=limit,
         whole=whole,
     )
     return ScanResult(list(ids), edge, rows_read, [_row(row) for row in json.loads(rows or "[]")])
@@ -115,7 +115,7 @@ def claimed_ids(schema: str, queue: object) -> Operation[tuple[list[int], int]]:
     return list(row[0]), row[1]
 
 
-def names_in_use(schema: str, *, most: int, period_s: int, other: str) -> Operation[tuple[list[str], list[str]]]:
-    """The first *most* kinds and queues that have jobs, handlers or statistics of *period_s*, except for *other*."""
-    [row] = yield from ask(schema, "names_in_use", most=most, period_s=period_s, stats=_STATS_ROWS, other=other)
+def names_in_use(schema: str, *, limit: int, period_s: int, other: str) -> Operation[tuple[list[str], list[str]]]:
+    """The first *limit* kinds and queues that have jobs, handlers or statistics of *period_s*, except for *other*."""
+    [row] = yield from ask(schema, "names_in_use", most=limit, period_s=period_s, stats=_STATS_ROWS, other=other)
     return list(row[0]), list(row[1])

@@ -16,15 +16,15 @@ from psycopg import AsyncConnection, Connection, errors
 from psycopg.rows import class_row
 
 from supervisor.db.fetch import FetchedRow, rows, rows_sync
-from supervisor.db.queries.depths import hasty_plans
+from supervisor.db.queries.depths import plans_with_timeout
 from supervisor.db.schema.constants import GATES
 from supervisor.db.statements import statement
 from supervisor.model.steps import WAITS
 from supervisor.runtime.formatting import count, rate
 
-MOST_COUNTED: Final = 10_000
+MAX_COUNTED: Final = 10_000
 """The most jobs that are counted per gate, and per kind of step."""
-PATIENCE_S: Final = 1.0
+COUNT_TIMEOUT_S: Final = 1.0
 _MAX_PER_COUNT: Final = 1_000
 _MAX_LISTED: Final = 10
 
@@ -49,7 +49,7 @@ class Gates(NamedTuple):
     by_gate: dict[str, Gate]
     by_step: dict[str, Gate]
     late_s: float
-    limit: int = MOST_COUNTED
+    limit: int = MAX_COUNTED
 
 
 class JobGate(NamedTuple):
@@ -103,22 +103,22 @@ def _format_count(number: int) -> str:
     return count(number, number >= _MAX_PER_COUNT)
 
 
-def waiting(conn: Connection, schema: str, *, patience_s: float = PATIENCE_S) -> Gates | None:
+def waiting(conn: Connection, schema: str, *, timeout_s: float = COUNT_TIMEOUT_S) -> Gates | None:
     """Count the jobs at each gate and in steps. None if it took too long."""
     try:
         with conn.transaction():
-            conn.execute(hasty_plans(patience_s))
-            return _parse_gates(rows_sync(conn, schema, "gates", limit=MOST_COUNTED))
+            conn.execute(plans_with_timeout(timeout_s))
+            return _parse_gates(rows_sync(conn, schema, "gates", limit=MAX_COUNTED))
     except errors.QueryCanceled:
         return None
 
 
-async def waiting_async(conn: AsyncConnection, schema: str, *, patience_s: float = PATIENCE_S) -> Gates | None:
+async def waiting_async(conn: AsyncConnection, schema: str, *, timeout_s: float = COUNT_TIMEOUT_S) -> Gates | None:
     """Do what `waiting` does, on an async connection."""
     try:
         async with conn.transaction():
-            await conn.execute(hasty_plans(patience_s))
-            return _parse_gates(await rows(conn, schema, "gates", limit=MOST_COUNTED))
+            await conn.execute(plans_with_timeout(timeout_s))
+            return _parse_gates(await rows(conn, schema, "gates", limit=MAX_COUNTED))
     except errors.QueryCanceled:
         return None
 

@@ -56,7 +56,7 @@ select m.id, to_json(m.run_at) #>> '{}',
        coalesce((select case when w.need ^@ {paused_prefix} then 'resume' else 'need' end
                    from {schema}.need_job w where w.job_id = m.id and coalesce(w.waits, false)),
                 (select case when s.state = 'begun' then 'sleep' else s.kind end from {schema}.step s
-                  where s.job_id = m.id and s.seen is distinct from 0
+                  where s.job_id = m.id and s.seen is distinct from {abandoned}
                     and (s.state = 'waiting' and s.name <> {timer_step} or s.state = 'begun' and s.until is not null)
                   order by s.kind in ('signal', 'jobs', 'message'), s.place limit 1))
   from {schema}.reschedule_job(%(ids)s::bigint[], %(at)s::timestamptz, make_interval(secs => %(delay_s)s::float8)) m

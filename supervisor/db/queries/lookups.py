@@ -32,7 +32,7 @@ _CALL: Final = re.compile(rf'"\w+"\.({"|".join(_PLAIN_QUERIES)})\((.+?)\)(?= \w)
 
 def permitted(schema: str, text: str) -> Operation[str]:
     """Return the statement *text* in a form that the caller may run. A denial would abort its transaction."""
-    [(may_call,)] = yield from send(schema, _MAY_CALL, often=True)
+    [(may_call,)] = yield from send(schema, _MAY_CALL, is_frequent=True)
     if may_call:
         return text
     return render(_CALL.sub(lambda call: f"({_PLAIN_QUERIES[call[1]].replace('ARGUMENTS', call[2])})", text), schema)

@@ -86,7 +86,7 @@ class ListedMessage(NamedTuple):
     value: str
 
 
-def listed(conn: Connection[Any], schema: str, job_id: int) -> list[ListedMessage]:
+def list_messages(conn: Connection[Any], schema: str, job_id: int) -> list[ListedMessage]:
     """List the latest messages that the job has received, and the first ones that wait."""
     rows = rows_sync(conn, schema, "listed_messages", id=job_id, most=1000) if 0 < job_id < 2**63 else []
     return [ListedMessage(*row) for row in rows]

@@ -14,9 +14,9 @@ select m.topic, to_json(m.sent_at) #>> '{}', left(m.value::text, coalesce(%(char
        (length(m.value::text) > %(chars)s::integer) is true, first.total
   from (select x.id, count(*) over () as total from {schema}.message x
          where x.job_id = %(id)s::bigint and not x.taken
-           -- This is is_received, which a login that has only SELECT may not call. An abandoned step has seen = 0.
+           -- This is is_received, which a login that has only SELECT may not call.
            and not exists (select from {schema}.step s where (s.job_id, s.name, s.number) = (x.job_id, x.topic, x.step)
-                              and s.state || '' = 'done' and s.seen is distinct from 0 offset 0)
+                              and s.state || '' = 'done' and s.seen is distinct from {abandoned} offset 0)
          order by x.id limit %(most)s::integer) first
   join {schema}.message m on m.job_id = %(id)s::bigint and m.id = first.id
  order by m.id

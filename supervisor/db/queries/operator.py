@@ -91,15 +91,15 @@ def refusals(schema: str) -> Iterator[None]:
         raise StatementRefused(first_line(error), error.sqlstate) from error
 
 
-def show_job(conn: Connection, schema: str, job_id: int, *, most: int | None = None) -> dict[str, Any] | None:
+def show_job(conn: Connection, schema: str, job_id: int, *, max_bytes: int | None = None) -> dict[str, Any] | None:
     """Everything that is known about one job, with the column names of the view `jobs`. None if there is no such job.
 
-    `payload_bytes` and `headers_bytes` are the sizes in storage. If one is above *most*, that payload or headers are
-    None.
+    `payload_bytes` and `headers_bytes` are the sizes in storage. If one is above *max_bytes*, that payload or headers
+    are None.
     """
     with conn.cursor(row_factory=dict_row) as cur:
         set_json_loads(read_json, cur)
-        return cur.execute(_lookup(conn, schema, "show_job"), {"id": job_id, "most": most}).fetchone()
+        return cur.execute(_lookup(conn, schema, "show_job"), {"id": job_id, "most": max_bytes}).fetchone()
 
 
 def job_names(conn: Connection, schema: str, ids: Iterable[int]) -> dict[int, dict[str, Any]]:
@@ -109,14 +109,14 @@ def job_names(conn: Connection, schema: str, ids: Iterable[int]) -> dict[int, di
 
 
 def job_steps(
-    conn: Connection, schema: str, job_id: int, *, most: int | None = None, chars: int | None = None
+    conn: Connection, schema: str, job_id: int, *, limit: int | None = None, chars: int | None = None
 ) -> list[dict[str, Any]]:
     """The steps of a job in their order, each with the columns that `job_steps` in operator.sql describes.
 
     `supervisor.story` puts them into words.
     """
     with conn.cursor(row_factory=dict_row) as cur:
-        return cur.execute(_lookup(conn, schema, "job_steps"), {"id": job_id, "most": most, "chars": chars}).fetchall()
+        return cur.execute(_lookup(conn, schema, "job_steps"), {"id": job_id, "most": limit, "chars": chars}).fetchall()
 
 
 def _lookup(conn: Connection, schema: str, name: str) -> bytes:

@@ -76,11 +76,11 @@ with all_steps as (
            item text)) with ordinality as e),
 shown_steps as materialized (
     select k.*, k.state = 'failed' and k.last_error is not null as has_error, count(*) over () as steps_all from all_steps k
-     order by (k.ended_at is null and k.seen is distinct from 0 or k.again = 'answer') is true desc, k.place desc
+     order by (k.ended_at is null and k.seen is distinct from {abandoned} or k.again = 'answer') is true desc, k.place desc
      limit %(most)s::integer)
 select c.name, c.number, c.kind,
        case when c.undone_at is not null then 'undone' when c.follow_up is not null then 'superseded'
-            when c.seen = 0 and c.again is distinct from 'answer' then 'cancelled' else c.state end as state,
+            when c.seen = {abandoned} and c.again is distinct from 'answer' then 'cancelled' else c.state end as state,
        c.again is not distinct from 'answer' as needs_answer,
        left(v.text, coalesce(%(chars)s::integer, length(v.text))) as value,
        c.value is not null and not c.has_error and (v.text is null or length(v.text) > %(chars)s::integer) is true as cut, c.failures,

@@ -50,7 +50,7 @@ class SweptSessions(NamedTuple):
     asked_at: str
 
 
-async def try_tend(conn: AsyncConnection, schema: str, *, idle_s: float = 10.0) -> bool:
+async def try_lock_sweep(conn: AsyncConnection, schema: str, *, idle_s: float = 10.0) -> bool:
     """Try to become the one supervisor that sweeps, until this transaction ends. Return whether it worked.
 
     This never waits. If the transaction is idle for *idle_s* seconds, the server ends the connection.
@@ -85,7 +85,7 @@ async def leased_of(
     return [(row[0], row[1]) for row in result]
 
 
-async def look(conn: AsyncConnection, schema: str) -> datetime | None:
+async def begin_lease_check(conn: AsyncConnection, schema: str) -> datetime | None:
     """Record that this supervisor is checking leases. Return the time, or None if another one is checking now.
 
     Call it in a transaction of its own, because renewals wait for the rows that it changes.
@@ -100,7 +100,7 @@ async def reap(
     """Close the sessions of lost workers. Return their ids and names.
 
     Args:
-        at: The time that `look` returned. Sessions whose leases had passed by then are closed.
+        at: The time that `begin_lease_check` returned. Sessions whose leases had passed by then are closed.
         gone: Supervisors whose processes are known to be dead. All of their sessions are closed.
         living: Sessions that stay open in any case.
     """
@@ -194,15 +194,15 @@ class SweepRange:
     front: str | None
 
 
-async def lane_cuts(conn: AsyncConnection, schema: str, starts: Mapping[Lane, Mark], *, most: int) -> dict[Lane, Mark]:
-    """Return the mark *most* jobs after each of *starts*, for lanes that have more jobs than that, except parked."""
+async def lane_cuts(conn: AsyncConnection, schema: str, starts: Mapping[Lane, Mark], *, limit: int) -> dict[Lane, Mark]:
+    """Return the mark *limit* jobs after each of *starts*, for lanes that have more jobs than that, except parked."""
     lanes = list(starts)
     result = await rows(
         conn,
         schema,
         "lane_cuts",
         **_lane_parameters(starts.items()),
-        most=most,
+        most=limit,
     )
     return {lanes[position - 1]: Mark(at, job_id) for position, at, job_id in result}
 
@@ -294,7 +294,7 @@ async def gone(conn: AsyncConnection, schema: str, *, parent: int) -> None:
     await execute(conn, schema, "parent_gone", id=parent)
 
 
-async def say_doing(conn: AsyncConnection, schema: str, doing: Mapping[int, str]) -> None:
+async def store_running_jobs(conn: AsyncConnection, schema: str, doing: Mapping[int, str]) -> None:
     """Store what workers run. *doing* has JSON text for each session. Closed sessions are skipped."""
     await execute(conn, schema, "say_doing", ids=numbers(doing), doing=texts(doing.values()))
 
@@ -330,9 +330,9 @@ class TimerResult(NamedTuple):
     unreceived: list[list[Any]] | None = None
 
 
-async def pass_gates(conn: AsyncConnection, schema: str, *, since: float, most: int) -> TimerResult:
-    """Process up to *most* timers, starting at *since* (epoch seconds), and admit the jobs that may run."""
-    [row] = await rows(conn, schema, "pass_gates", since=since, most=most)
+async def pass_gates(conn: AsyncConnection, schema: str, *, since: float, limit: int) -> TimerResult:
+    """Process up to *limit* timers, starting at *since* (epoch seconds), and admit the jobs that may run."""
+    [row] = await rows(conn, schema, "pass_gates", since=since, most=limit)
     return TimerResult(*row)
 
 
@@ -357,7 +357,7 @@ class TableToVacuum(NamedTuple):
     allowed: bool
 
 
-async def worn_tables(conn: AsyncConnection, schema: str, *, dead_rows: int, share: float) -> list[TableToVacuum]:
+async def tables_to_vacuum(conn: AsyncConnection, schema: str, *, dead_rows: int, share: float) -> list[TableToVacuum]:
     """The tables with more dead rows than *dead_rows* plus *share* of their live rows, and without a running vacuum."""
     return [TableToVacuum(*row) for row in await rows(conn, schema, "worn_tables", dead_rows=dead_rows, share=share)]
 

@@ -88,7 +88,7 @@ async def finish_with_results(
     return {row[0] for row in acknowledged}
 
 
-def burial(job: ClaimedJob, error: str | None, keep: int) -> dict[str, object]:
+def bury_parameters(job: ClaimedJob, error: str | None, keep: int) -> dict[str, object]:
     """The parameters of bury_finished."""
     columns = {name: getattr(job, name) for name in ("id", "kind", "queue", "priority", "max_attempts", "crashes")}
     columns |= {"claims": job.token, "attempts": job.attempt, "last_error": error}
@@ -123,23 +123,23 @@ def finishing(session: int, ends: Sequence[End], keep: int) -> LastStatement:
     return LastStatement("finish_job", parameters, None)
 
 
-async def say_progress(
-    conn: AsyncConnection, schema: str, *, session: int, words: Sequence[tuple[int, int, float, str | None]]
+async def store_progress(
+    conn: AsyncConnection, schema: str, *, session: int, reports: Sequence[tuple[int, int, float, str | None]]
 ) -> None:
-    """Store the progress of runs. Each of *words* is (id, token, share, note).
+    """Store the progress of runs. Each of *reports* is (id, token, share, note).
 
     Jobs that the session no longer holds are skipped. If a job has several runs, only the latest one is sent.
     """
-    words = list({report[0]: report for report in sorted(words, key=lambda report: report[:2])}.values())
+    reports = list({report[0]: report for report in sorted(reports, key=lambda report: report[:2])}.values())
     await execute(
         conn,
         schema,
         "say_progress",
         session=session,
-        ids=numbers([report[0] for report in words]),
-        claims=numbers([report[1] for report in words]),
-        shares=numbers([report[2] for report in words]),
-        notes=texts(report[3] for report in words),
+        ids=numbers([report[0] for report in reports]),
+        claims=numbers([report[1] for report in reports]),
+        shares=numbers([report[2] for report in reports]),
+        notes=texts(report[3] for report in reports),
     )
 
 

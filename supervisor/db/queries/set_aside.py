@@ -47,7 +47,7 @@ def timer_name(gate: int, key: str) -> str:
     return f"job {key.partition(':')[0]}" if name in ("parents", "start", "turn") else f"{name} {key}"
 
 
-def among(item_rows: Iterable[FetchedRow]) -> list[SetAsideItem]:
+def from_rows(item_rows: Iterable[FetchedRow]) -> list[SetAsideItem]:
     """Turn the rows of the statement items_set_aside into items."""
     items = []
     for chore, item, pause_s, left_s in item_rows:
@@ -59,7 +59,7 @@ def among(item_rows: Iterable[FetchedRow]) -> list[SetAsideItem]:
 
 async def items(conn: AsyncConnection, schema: str) -> list[SetAsideItem]:
     """The items that are set aside, those with the longest pause first."""
-    return among(await rows(conn, schema, "items_set_aside"))
+    return from_rows(await rows(conn, schema, "items_set_aside"))
 
 
 def of_job(conn: Connection, schema: str, job: Mapping[str, Any], signals: Iterable[str]) -> list[SetAsideItem]:
@@ -67,4 +67,4 @@ def of_job(conn: Connection, schema: str, job: Mapping[str, Any], signals: Itera
     names = {f"job {job['id']}", f"need {job['need']}", *(f"signal {signal}" for signal in signals)}
     if (gate := job["waits_for"]) in _KEY_COLUMNS:
         names.add(f"{gate} {job[_KEY_COLUMNS[gate]]}")
-    return [item for item in among(rows_sync(conn, schema, "items_set_aside")) if item.name in names]
+    return [item for item in from_rows(rows_sync(conn, schema, "items_set_aside")) if item.name in names]

@@ -17,7 +17,7 @@ from psycopg.rows import class_row
 
 from supervisor.db.fetch import rows_sync
 from supervisor.db.queries import figures
-from supervisor.db.queries.depths import MAX_COUNTED_TOTAL, MOST_COUNTED, PLANS, Depth, depths_sync
+from supervisor.db.queries.depths import MAX_COUNTED, MAX_COUNTED_TOTAL, PLANS, Depth, depths_sync
 from supervisor.db.statements import statement
 from supervisor.features.queue_limits import queries as queues_sql
 
@@ -115,22 +115,24 @@ def depths(
     conn: Connection,
     schema: str,
     *,
-    most: int = MOST_COUNTED,
-    in_all: int = MAX_COUNTED_TOTAL,
+    max_per_lane: int = MAX_COUNTED,
+    max_total: int = MAX_COUNTED_TOTAL,
     running: bool = True,
     fresh: bool = False,
 ) -> list[QueueDepth]:
     """Return the numbers of jobs of every queue in use, sorted by name. Cached counts are used if available.
 
     Args:
-        most: The most jobs to count per lane; *in_all*: in all lanes together.
+        max_per_lane: The most jobs to count per lane; *max_total*: in all lanes together.
         running: Whether running jobs are needed too. Otherwise their number may be None.
-        fresh: Count in any case, and up to *most* in each lane.
+        fresh: Count in any case, and up to *max_per_lane* in each lane.
     """
     cached = None if fresh else figures.DEPTHS.shared(conn, schema)
     if cached is None:
         register_lanes(conn, schema)
-        counts = depths_sync(conn, schema, most=most, in_all=sys.maxsize if fresh else in_all, running=running)
+        counts = depths_sync(
+            conn, schema, max_per_lane=max_per_lane, max_total=sys.maxsize if fresh else max_total, running=running
+        )
         by_queue = {depth.queue: _to_queue_depth(depth, None) for depth in counts.queues}
     else:
         by_queue = {depth.queue: _to_queue_depth(depth, cached[1]) for depth in cached[0].queues}
@@ -172,10 +174,10 @@ def ended(conn: Connection, schema: str) -> EndedCounts:
     totals = EndedCounts()
     with conn.transaction():
         conn.execute(PLANS)
-        [counts] = rows_sync(conn, schema, "ended_depths", limit=MOST_COUNTED + 1)
+        [counts] = rows_sync(conn, schema, "ended_depths", limit=MAX_COUNTED + 1)
     for name, count in zip(("dead", "cancelled", "done"), counts, strict=True):
-        setattr(totals, name, min(count, MOST_COUNTED))
-        if count > MOST_COUNTED:
+        setattr(totals, name, min(count, MAX_COUNTED))
+        if count > MAX_COUNTED:
             totals.at_least.append(name)
     return totals
 

@@ -25,7 +25,7 @@ from psycopg import AsyncConnection
 
 from supervisor.adapters.operation import AwaitNotification, while_listening
 from supervisor.db.arrays import numbers
-from supervisor.db.connections.link import answered
+from supervisor.db.connections.link import await_or_close
 from supervisor.db.fetch import rows
 from supervisor.db.sending import array, ask
 from supervisor.db.statements import channel
@@ -268,7 +268,9 @@ class StreamHub(Listening):
         if not (due := [waiter for waiter in due if waiter in self._readers and not waiter.done()]):
             return
         parameters = _parameters(self._waiter, [self._readers[waiter] for waiter in due])
-        event_rows = await answered(conn, rows(conn, self._schema, "read_streams", **parameters), STATEMENT_TIMEOUT_S)
+        event_rows = await await_or_close(
+            conn, rows(conn, self._schema, "read_streams", **parameters), STATEMENT_TIMEOUT_S
+        )
         for position, reader_rows in groupby(event_rows, lambda row: row[0]):
             future = due[position - 1]
             if (reader := self._readers.get(future)) is None:

@@ -53,17 +53,17 @@ def stuck_jobs(conn: Connection, schema: str) -> list[StuckJob]:
     """The stuck jobs. The one that has been silent for longest comes first."""
     with conn.transaction():
         conn.execute(PLANS)
-        return among(rows_sync(conn, schema, "silent_jobs", **PARAMETERS))
+        return from_rows(rows_sync(conn, schema, "silent_jobs", **PARAMETERS))
 
 
 async def stuck_jobs_async(conn: AsyncConnection, schema: str) -> list[StuckJob]:
     """Do what `stuck_jobs` does, on an async connection."""
     async with conn.transaction():
         await conn.execute(PLANS)
-        return among(await rows(conn, schema, "silent_jobs", **PARAMETERS))
+        return from_rows(await rows(conn, schema, "silent_jobs", **PARAMETERS))
 
 
-def among(silent_rows: Iterable[FetchedRow]) -> list[StuckJob]:
+def from_rows(silent_rows: Iterable[FetchedRow]) -> list[StuckJob]:
     """The stuck jobs among the rows of the statement silent_jobs."""
     stuck = []
     for *columns, timeout_s, has_steps, history in silent_rows:

@@ -391,6 +391,6 @@ def forget_signals(schema: str, names: Iterable[str]) -> Operation[None]:
     yield from send(schema, "delete from {schema}.signal s where s.name = any (%s::text[])", array(names))
 
 
-def listed(schema: str) -> Operation[Rows]:
+def list_unfinished_jobs(schema: str) -> Operation[Rows]:
     """Every job that is queued or running. Each row has the fields of EnqueuedJob (testing/assertions.py), in order."""
     return (yield from send(schema, _LIST_JOBS))

@@ -85,6 +85,9 @@ WANTED_HEADER: Final = "supervisor-result-wanted"
 FORGOTTEN_ORIGIN: Final = "0 - - "
 """The `origin` of a step that no call matches any more. Its row is kept for display."""
 
+ABANDONED: Final = 0
+"""The `seen` of a step that the handler has cancelled."""
+
 TIMER_STEP: Final = "asyncio.timeout"
 """The name of the steps of kind sleep that represent asyncio timeouts rather than the handler's own sleeps."""
 
@@ -238,5 +241,6 @@ PLACEHOLDERS: Final = {
     "wanted_header": f"'{WANTED_HEADER}'",
     "branch_end_step": f"'{BRANCH_END_STEP}'",
     "forgotten_origin": f"'{FORGOTTEN_ORIGIN}'",
+    "abandoned": str(ABANDONED),
     "timer_step": f"'{TIMER_STEP}'",
 }

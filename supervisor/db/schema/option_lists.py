@@ -2,10 +2,14 @@
 
 A placeholder names a group and a form, as in `{more_record}`. `{x.more_names}` reads the options from the row `x`.
 
-    all        every option                             plain     those of a plain job
-    more       EXTRA_OPTIONS                                     rest      EXTRA_OPTIONS, unique_key and on_conflict
-    optional   those of EXTRA_OPTIONS that are null if not given keys      those that may name arguments
-    declared   unique_key, and DECLARED                 kept      those that are columns of ADDED (job_columns.py)
+    all        every option
+    plain      those of a plain job
+    more       EXTRA_OPTIONS
+    rest       EXTRA_OPTIONS, unique_key and on_conflict
+    optional   those of EXTRA_OPTIONS that are null if not given
+    keys       those that may name arguments
+    declared   unique_key, and DECLARED
+    kept       those that are columns of ADDED (job_columns.py)
     apart      those of rest that are not stored in the headers or in the due time
 
 The forms are the cases of `_item`. A duration is an interval in `enqueue`, and seconds in JSON and in checks.

@@ -44,7 +44,7 @@ async def _keeps_sessions(context: Context) -> bool:
     if context.address is None or context.settings.listen_database_url is not None or not context.settings.wake:
         return False
     try:
-        return (await context.hears()).heard
+        return (await context.probe_listening()).heard
     except DatabaseUnavailable:  # `listening` reports it
         return False
 
@@ -57,7 +57,7 @@ async def listening(context: Context) -> Iterable[Verdict]:
         return [ok("not tested here")]
     setting = "SUPERVISOR_LISTEN_DATABASE_URL" if context.settings.listen_database_url else address_setting()
     try:
-        has_arrived, wrong_target = await context.hears()
+        has_arrived, wrong_target = await context.probe_listening()
     except DatabaseUnavailable as error:
         return [
             problem(

@@ -36,12 +36,12 @@ async def presence(context: Context) -> Iterable[Verdict]:
                 "run a supervisor, which does that within seconds: `supervisor run`",
             )
         )
-    if facts.wishes:
+    if facts.stale_waiters:
         table = f"{identifier(context.schema)}.waiting"
         verdicts.append(
             warning(
-                f"{counted(facts.wishes, 'supervisor has exited but is', 'supervisors have exited but are')} still "
-                "registered for notifications, so every enqueue sends a notification needlessly",
+                f"{counted(facts.stale_waiters, 'supervisor has exited but is', 'supervisors have exited but are')} "
+                "still registered for notifications, so every enqueue sends a notification needlessly",
                 "run a supervisor, which removes these entries within a minute, or "
                 f"`delete from {table} w where not exists "
                 f"(select from {identifier(context.schema)}.parent p where p.id = w.parent and p.expires_at > now())`",

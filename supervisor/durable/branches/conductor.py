@@ -313,7 +313,7 @@ class Conductor:
         """Stop starting new work. The run ends with *cause* or, if that is `Waiting`, with *outcome*."""
         if self.halted is None:
             self.halted = cause.for_job(self.run.job) if isinstance(cause, Unsure) else cause
-            self.run.leaves = outcome
+            self.run.suspend_outcome = outcome
 
     def leave(self, outcome: Outcome) -> bool:
         """Make the job release its worker. Always returns True, which tells the caller that progress was made."""

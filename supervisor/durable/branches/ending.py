@@ -81,7 +81,7 @@ async def end(steps: WorkerSteps, error: BaseException | None, mistakes: Mistake
     ):
         final_error = error = conductor.halted = unread_error
     if run.stop_reason is not None and not isinstance(final_error, Closed):
-        run.leaves = None
+        run.suspend_outcome = None
         final_error = error if error is not None and not is_wait(error) else asyncio.CancelledError()
     elif isinstance(final_error, Closed):
         final_error = steps.unawaited.error(at_the_end=True)
@@ -171,7 +171,7 @@ async def _restart(steps: WorkerSteps) -> BaseException:
         await steps.host.steps.start_afresh(run, steps.restarts_with, {ROUND_HEADER: round_of(run.job.headers) + 1})
     except BaseException as error:
         return error
-    run.leaves = Outcome(JobEvent.WAITING)
+    run.suspend_outcome = Outcome(JobEvent.WAITING)
     return Afresh()
 
 

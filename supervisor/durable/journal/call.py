@@ -12,7 +12,7 @@ from collections.abc import Generator, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from supervisor.db.schema.constants import BRANCH_END_STEP, TIMER_STEP
+from supervisor.db.schema.constants import ABANDONED, BRANCH_END_STEP, TIMER_STEP
 from supervisor.durable.journal.origin import NO_DIGEST
 from supervisor.durable.queries.steps import Identity, StoredStep
 from supervisor.errors import InvalidStep
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 TIMER: Final = TIMER_STEP
 """The step name under which timeouts are recorded."""
 BRANCH_END: Final = BRANCH_END_STEP
-CANCELLED: Final = 0
+CANCELLED: Final = ABANDONED
 """The `seen` value of a step that the handler cancelled."""
 UNSTORABLE: Final = "the function ran, but what it returned cannot be stored"
 """The prefix of the stored error since release 0.3.0. It is compared with stored text, so do not change it."""

@@ -77,9 +77,9 @@ def kinds(schema: str, ids: Sequence[int]) -> Operation[dict[int, str]]:
     return {row[0]: row[1] for row in (yield from ask(schema, "gathered_kinds", ids=numbers(ids)))}
 
 
-def kinds_with_priority(schema: str, among: Sequence[str]) -> Operation[set[str]]:
-    """The kinds *among* these whose handlers have declared a priority in the database."""
-    return {row[0] for row in (yield from ask(schema, "kinds_with_priority", kinds=array(among)))}
+def kinds_with_priority(schema: str, candidates: Sequence[str]) -> Operation[set[str]]:
+    """The kinds among *candidates* whose handlers have declared a priority in the database."""
+    return {row[0] for row in (yield from ask(schema, "kinds_with_priority", kinds=array(candidates)))}
 
 
 def limit_lock_wait(schema: str, ms: int) -> Operation[None]:

@@ -124,12 +124,10 @@ $fn$;
 create or replace function {schema}.drop_gathered(p_id bigint) returns void
 language plpgsql security definer
 set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
-declare
-    c_abandoned constant integer := 0;  -- the `seen` of a step that the handler has cancelled
 begin
     perform {schema}.cancel_unwanted({schema}.withdraw_links(array[p_id], array(
         select unnest(s.jobs) from {schema}.step s
-         where s.job_id = p_id and s.kind = 'jobs' and (s.seen is distinct from c_abandoned or s.again is not null))));
+         where s.job_id = p_id and s.kind = 'jobs' and (s.seen is distinct from {abandoned} or s.again is not null))));
     if not exists (select from {schema}.step s where s.job_id = p_id and s.kind = 'jobs') then
         delete from {schema}.job_after l where l.child = p_id and l.failed = 'gather';
     end if;
@@ -139,11 +137,9 @@ $fn$;
 -- drop_given_up: drop_gathered for those of these jobs whose handler has cancelled a gather. Internal.
 create or replace function {schema}.drop_given_up(p_ids bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
-declare
-    c_abandoned constant integer := 0;  -- the `seen` of a step that the handler has cancelled
 begin
     perform {schema}.drop_gathered(i.id) from unnest(p_ids) as i (id)
       where case when exists (select from {schema}.job_after l where l.child = i.id offset 0)
-                 then exists (select from {schema}.step s where s.job_id = i.id and s.kind = 'jobs' and s.seen = c_abandoned offset 0) end;
+                 then exists (select from {schema}.step s where s.job_id = i.id and s.kind = 'jobs' and s.seen = {abandoned} offset 0) end;
 end
 $fn$;

@@ -1,6 +1,5 @@
 -- The SQL for workflows that is pasted into core functions (db/schema/functions/seams.sql).
 --
--- A `seen` of 0 marks a step that the handler has cancelled (CANCELLED in journal/call.py).
 
 
 -- made_progress(id, since): whether a step of the job has succeeded since that time.
@@ -133,12 +132,12 @@ when 'streams' then return {schema}.prune_streams($limit);
 
 
 -- is_open_gather(step): whether this row of step is a gather whose child jobs the next run will wait for or check again.
-($step.kind = 'jobs' and $step.state <> 'done' and ($step.again is not null or $step.state <> 'failed' and $step.seen is distinct from 0))
+($step.kind = 'jobs' and $step.state <> 'done' and ($step.again is not null or $step.state <> 'failed' and $step.seen is distinct from {abandoned}))
 
 
 -- first_pause(id): the sleep or the step's backoff that rescheduling this job ends.
 select x.name, x.number, x.place, x.kind, x.until from {schema}.step x
- where x.job_id = $id and x.until is not null and x.seen is distinct from 0
+ where x.job_id = $id and x.until is not null and x.seen is distinct from {abandoned}
    and (x.state = 'begun' or x.state = 'waiting' and x.kind = 'sleep' and x.name <> {timer_step})
  order by x.until, x.place limit 1
 
@@ -150,7 +149,7 @@ select x.name, x.number, x.place, x.kind, x.until from {schema}.step x
 
 
 -- seen_at(step): when the handler saw the step's outcome. If it was cancelled, or release 0.2.0 recorded it, its start.
-case when $step.origin is null or $step.seen = 0 then $step.place else $step.seen end
+case when $step.origin is null or $step.seen = {abandoned} then $step.place else $step.seen end
 
 
 -- is_out_of_turn(step): whether the step was kept when an earlier one was compensated (OUT_OF_TURN in journal/origin.py).

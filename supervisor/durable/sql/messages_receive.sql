@@ -16,13 +16,11 @@
 -- Rights   those of its owner.
 create or replace function {schema}.is_received(p_message {schema}.message) returns boolean
 language plpgsql stable security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
-declare
-    c_abandoned constant integer := 0;  -- the `seen` of a step that the handler has cancelled
 begin
     return p_message.taken or p_message.step is not null and exists (
         select from {schema}.step s
          where s.job_id = p_message.job_id and s.name = p_message.topic and s.number = p_message.step
-           and s.state = 'done' and s.seen is distinct from c_abandoned);
+           and s.state = 'done' and s.seen is distinct from {abandoned});
 end
 $fn$;
 
@@ -70,13 +68,11 @@ $fn$;
 -- A taken message becomes waiting again if the run abandoned its step, because the handler never saw it.
 create or replace function {schema}.forget_received(p_id bigint) returns void
 language plpgsql {pinned_scans} as $fn$
-declare
-    c_abandoned constant integer := 0;  -- the `seen` of a step that the handler has cancelled
 begin
     perform {schema}.settle_offers(array[p_id]);
     update {schema}.message m set taken = false, step = null
      where m.job_id = p_id and m.taken
-       and exists (select from {schema}.step s where s.job_id = p_id and s.name = m.topic and s.number = m.step and s.seen = c_abandoned offset 0);
+       and exists (select from {schema}.step s where s.job_id = p_id and s.name = m.topic and s.number = m.step and s.seen = {abandoned} offset 0);
     delete from {schema}.message m where m.job_id = p_id and m.taken;
 end
 $fn$;

@@ -1,7 +1,6 @@
 -- Workflow compatibility with releases 0.2.0 and 0.3.0: the functions that their workers call, and support for their
 -- jobs.
 --
--- A `seen` of 0 marks a step that the handler has cancelled (CANCELLED in journal/call.py).
 
 -- leave_to_later: take a job away from a worker of p_release, which could not replay its steps correctly. Internal.
 --
@@ -101,7 +100,7 @@ create or replace function {schema}.beyond_previous(p_id bigint) returns text
 language sql stable security definer set search_path = pg_catalog, pg_temp as $fn$
     select case when bool_or(s.kind = 'message') then 'receives messages'
                 when bool_or(s.origin !~ '^([^ ]+ ){3}$') then 'has steps in several tasks or threads'
-                when bool_or(s.name = {timer_step} or s.seen = 0) or count(*) filter (where s.state = 'waiting') > 1
+                when bool_or(s.name = {timer_step} or s.seen = {abandoned}) or count(*) filter (where s.state = 'waiting') > 1
                     then 'has a time limit, a cancelled step or several waits at once'
                 when bool_or(s.state = 'failed' and s.kind in ('step', 'transaction') and s.again is null)
                     then 'has caught the error of a step'

@@ -138,7 +138,6 @@ $fn$;
 create or replace function {schema}.discard_message(p_id bigint, p_message bigint, out outcome text, out step text)
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 declare
-    c_abandoned constant integer := 0;  -- the `seen` of a step that the handler has cancelled
     v_message   {schema}.message;
     v_step      {schema}.step;
 begin
@@ -150,7 +149,7 @@ begin
     delete from {schema}.message m where m.job_id = p_id and m.id = p_message returning m.* into v_message;
     outcome := case when found then 'discarded' else 'unknown' end;
     select s.* into v_step from {schema}.step s
-     where (s.job_id, s.name, s.number) = (p_id, v_message.topic, v_message.step) and s.state = 'done' and s.seen is distinct from c_abandoned;
+     where (s.job_id, s.name, s.number) = (p_id, v_message.topic, v_message.step) and s.state = 'done' and s.seen is distinct from {abandoned};
     if not found then
         return;
     elsif exists (select from {schema}.step s where s.job_id = p_id and s.kind <> 'branch' and s.place > v_step.place) then

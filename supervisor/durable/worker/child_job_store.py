@@ -21,7 +21,7 @@ from supervisor.adapters.operation import Block, Operation, database_message, sq
 from supervisor.adapters.psycopg import PsycopgAsyncAdapter
 from supervisor.client.enqueueing import enqueue_operation
 from supervisor.db.connections.link import DatabaseError, Link, first_line, in_transaction
-from supervisor.db.connections.refusals import of_the_moment
+from supervisor.db.connections.refusals import is_transient_sqlstate
 from supervisor.durable.calls.gather import same_kind, with_parent_header
 from supervisor.durable.queries import gathering
 from supervisor.errors import DatabaseUnavailable, InvalidJob, InvalidStep, LeaseLost
@@ -136,7 +136,7 @@ def _convert_permanent_errors(run: HostedRun, name: str, operation: Operation[T]
     except Exception as error:
         state = sqlstate(error)
         # Classes 42 and 3F are a missing privilege or object. Waiting for an operator would hold a slot too long.
-        if state is None or (of_the_moment(state) and state[:2] not in ("42", "3F")):
+        if state is None or (is_transient_sqlstate(state) and state[:2] not in ("42", "3F")):
             raise
         reason = f"the database rejected it ({state}: {database_message(error)}). Fix the cause, then retry the job"
         raise InvalidStep(run.job.kind, name, reason) from error

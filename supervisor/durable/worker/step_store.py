@@ -28,7 +28,7 @@ from typing import Any, Final, Literal, TypeVar
 from supervisor.adapters.operation import Operation
 from supervisor.adapters.psycopg import PsycopgAsyncAdapter
 from supervisor.db.connections.link import DatabaseError, Link, first_line
-from supervisor.db.connections.refusals import of_the_moment
+from supervisor.db.connections.refusals import is_transient_sqlstate
 from supervisor.db.queries import streams as streams_sql
 from supervisor.db.queries.streams import StreamChange
 from supervisor.durable.branches.waits import IN_PLACE_S
@@ -46,7 +46,7 @@ from supervisor.worker.running.timeouts import RunTimeouts
 T = TypeVar("T")
 
 _MAX_BATCH_REQUESTS: Final = 500
-_MOST_CHARS: Final = 64 * 1024 * 1024
+_MAX_BATCH_CHARS: Final = 64 * 1024 * 1024
 """The maximum total length of the values in one batch."""
 _RETRY_S: Final = 0.1
 _SESSION_MOVE_RETRY_S: Final = 0.02
@@ -67,17 +67,17 @@ class _Request:
     run: HostedRun
     parts: Sequence[Any]
     rows: asyncio.Future[Sequence[Any]]
-    answered: bool = False
+    is_answered: bool = False
 
     def answer(self, rows: Sequence[Any]) -> None:
         """Complete the call with *rows*."""
-        self.answered = True
+        self.is_answered = True
         if not self.rows.done():
             self.rows.set_result(rows)
 
     def fail(self, error: Exception) -> None:
         """Make the call raise *error*."""
-        self.answered = True
+        self.is_answered = True
         if not self.rows.done():
             self.rows.set_exception(error)
 
@@ -170,8 +170,8 @@ class StepStore:
                 return await request.rows
         except asyncio.CancelledError:
             if request.method != "store":
-                request.answered = True
-            elif not request.answered:  # cheaper than asyncio.shield around each step
+                request.is_answered = True
+            elif not request.is_answered:  # cheaper than asyncio.shield around each step
                 request.rows = self.loop.create_future()
                 await asyncio.wait([request.rows])
                 request.rows.exception()  # mark it as retrieved; the run stops either way
@@ -194,7 +194,7 @@ class StepStore:
             self._send_task = None
             remaining, self._waiting = [*batch, *self._waiting], []
             for request in remaining:
-                if not request.answered:  # a handler has cancelled all tasks of the worker
+                if not request.is_answered:  # a handler has cancelled all tasks of the worker
                     stopped = DatabaseUnavailable("the worker stopped while it stored a step", unsure=True)
                     request.fail(stopped)
 
@@ -224,7 +224,7 @@ class StepStore:
 
     async def _send_batch(self, batch: list[_Request]) -> None:
         first_sent_at, max_size = time.monotonic(), len(batch)
-        while batch := [request for request in batch if not request.answered]:
+        while batch := [request for request in batch if not request.is_answered]:
             session, sent = self._session(), batch[:max_size]
             try:
                 answers = await self._link.call(partial(self._statement, session, sent))
@@ -262,7 +262,7 @@ class StepStore:
 
     async def _fail_rejected(self, batch: list[_Request], error: Exception) -> None:
         """Fail the requests that the database permanently rejects."""
-        if len(batch) > 1 and not of_the_moment(getattr(error, "sqlstate", None)):  # one of them is the cause
+        if len(batch) > 1 and not is_transient_sqlstate(getattr(error, "sqlstate", None)):  # one of them is the cause
             for request in batch:
                 await self._send_batch([request])
             return
@@ -343,8 +343,8 @@ class StepStore:
 
 
 def _within_size(stores: list[_Request]) -> list[_Request]:
-    """Halve *stores* until their values have at most _MOST_CHARS, or only one is left."""
-    if sum(map(len, [note.step.value or "" for request in stores for note in request.parts])) <= _MOST_CHARS:
+    """Halve *stores* until their values have at most _MAX_BATCH_CHARS, or only one is left."""
+    if sum(map(len, [note.step.value or "" for request in stores for note in request.parts])) <= _MAX_BATCH_CHARS:
         return stores
     return _within_size(stores[: len(stores) // 2]) if len(stores) > 1 else stores
 
@@ -363,7 +363,7 @@ def _is_permanent(error: Exception, first_sent_at: float) -> bool:
     has_persisted = (error.sqlstate or "").startswith(
         _PERSISTENT_SQLSTATES
     ) and time.monotonic() - first_sent_at > _PERMANENT_AFTER_S
-    return has_persisted or not of_the_moment(error.sqlstate)
+    return has_persisted or not is_transient_sqlstate(error.sqlstate)
 
 
 def _refusal(run: HostedRun, name: str, problem: str, error: Exception) -> InvalidStep:

@@ -262,9 +262,11 @@ def entries(schema: str, prefix: str | None = None, limit: int | None = None) ->
     return read_schedules((yield from ask(schema, "schedules", prefix=prefix, most=limit)))
 
 
-def listed(conn: SyncConn, schema: str, *, prefix: str | None = None, most: int | None = None) -> list[Schedule]:
-    """List up to *most* schedules, as `entries` does, on one of our own connections."""
-    return PsycopgAdapter(conn).run(entries(schema, prefix, most))
+def list_schedules(
+    conn: SyncConn, schema: str, *, prefix: str | None = None, limit: int | None = None
+) -> list[Schedule]:
+    """List up to *limit* schedules, as `entries` does, on one of our own connections."""
+    return PsycopgAdapter(conn).run(entries(schema, prefix, limit))
 
 
 def read_schedules(schedule_rows: Iterable[Sequence[Any]]) -> list[Schedule]:

@@ -203,7 +203,7 @@ def _range(earliest: float, latest: float) -> Range:
     return Range(datetime.fromtimestamp(earliest, UTC), datetime.fromtimestamp(latest, UTC))
 
 
-def words(estimate: Forecast, now: datetime) -> str:
+def format_forecast(estimate: Forecast, now: datetime) -> str:
     """Format the forecast of an unfinished job as text."""
     parts = []
     for verb, expected in (("starts", estimate.start), ("finishes", estimate.end)):

@@ -78,7 +78,7 @@ def of_job(schema: str, job_id: int) -> Operation[Forecast]:
         counts = yield from ask(schema, "jobs_before", id=job_id, most=_MAX_JOBS_AHEAD)
         jobs_ahead = {row[0]: row[1] for row in counts}
         backlog_s = next((row[2] for row in counts if row[0] == kind), 0.0)
-        for settings in (yield from queues_sql.listed(schema)):
+        for settings in (yield from queues_sql.list_settings(schema)):
             if settings.name == queue:
                 blocked_reason = f"queue {queue} is paused" if settings.paused else None
                 max_running = settings.max_running

@@ -21,9 +21,9 @@ from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
 MAX_LINES: Final = 200
-MOST_BYTES: Final = 64 * 1024
+MAX_LOG_BYTES: Final = 64 * 1024
 """The maximum size of one run's stored log."""
-LEAST_BYTES: Final = 4 * 1024
+MIN_LOG_BYTES: Final = 4 * 1024
 """The minimum share of that size for each job of a batch."""
 _LINES_PER_END: Final = MAX_LINES // 2
 
@@ -51,7 +51,7 @@ class Excerpt:
 
     __slots__ = ("_lines", "_max_bytes", "_numbers")
 
-    def __init__(self, max_bytes: int = MOST_BYTES) -> None:
+    def __init__(self, max_bytes: int = MAX_LOG_BYTES) -> None:
         self._max_bytes = max_bytes
         self._numbers = itertools.count(1)
         self._lines: dict[int, tuple[int, str]] = {}  # keys <= 0 form a ring buffer for the last lines

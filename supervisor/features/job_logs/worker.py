@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.db.connections.link import DatabaseError, Link, first_line
 from supervisor.errors import DatabaseUnavailable
-from supervisor.features.job_logs.model import LEAST_BYTES, MOST_BYTES, Excerpt
+from supervisor.features.job_logs.model import MAX_LOG_BYTES, MIN_LOG_BYTES, Excerpt
 from supervisor.features.job_logs.queries import LogNote, SharedCall, store_logs
 from supervisor.runtime.log import LogThrottle, get_logger
 
@@ -50,7 +50,7 @@ class _Call:
         if len(runs) == 1:
             self.excerpt, self.shared = Excerpt(), None
         else:
-            self.excerpt = Excerpt(max(LEAST_BYTES, MOST_BYTES // len(runs)))
+            self.excerpt = Excerpt(max(MIN_LOG_BYTES, MAX_LOG_BYTES // len(runs)))
             self.shared = SharedCall(secrets.randbits(63), tuple(run.job.id for run in runs))
         self.changed = False
         self.due = 0.0
@@ -78,7 +78,7 @@ class LogStore:
         """Keep a *line* that was logged for *run*. Threads may call this."""
         if line.get("logger") in _TASK_STATE_LOGGERS and line.get("level") == "info":
             return
-        runs = run.together or (run,)
+        runs = run.batch_runs or (run,)
         if _all_ended(runs):  # a task that outlives its handler may work for other jobs by now
             return
         call = self._calls.get(run.key) or self._calls.setdefault(run.key, _Call(runs))

@@ -46,7 +46,7 @@ def needs(
 
     A dependency that is not listed is available.
     """
-    return adapters.of(conn).run(needs_sql.listed(queue_schema(schema)))
+    return adapters.of(conn).run(needs_sql.list_needs(queue_schema(schema)))
 
 
 @sync_or_async

@@ -15,9 +15,9 @@ from functools import lru_cache, partial
 from types import FunctionType
 from typing import Any, Final
 
-from supervisor.features.needs.model import says_away
+from supervisor.features.needs.model import indicates_outage
 from supervisor.model.outcome import Unavailable
-from supervisor.runtime.causes import leaves
+from supervisor.runtime.causes import leaf_errors
 
 BETWEEN_STEPS: Final = ""
 """The site of all code outside steps."""
@@ -63,7 +63,7 @@ class StepCalls:
             self._failed[call] = _outage_rank(error)
         return now - began
 
-    def take_worked(self) -> Iterator[tuple[str, float]]:
+    def pop_succeeded(self) -> Iterator[tuple[str, float]]:
         """Yield and remove the sites that succeeded, each with the start time of a successful call."""
         while self._succeeded:
             call, began = self._succeeded.popitem()
@@ -83,7 +83,7 @@ class StepCalls:
 
 def _outage_rank(error: BaseException) -> tuple[bool, bool]:
     """Return a sort key for how strongly *error* indicates an unavailable dependency."""
-    is_outage = any(isinstance(leaf, Unavailable) for leaf in leaves(error)) or says_away(error)
+    is_outage = any(isinstance(leaf, Unavailable) for leaf in leaf_errors(error)) or indicates_outage(error)
     return is_outage, isinstance(error, Exception)
 
 

@@ -101,7 +101,7 @@ class Needs:
 
     def lacked(self, payload: str | bytes, error: BaseException) -> str | None:
         """The job's dependency, if it has exactly one and *error* indicates an outage. Otherwise None."""
-        if not self.names or not says_away(error):
+        if not self.names or not indicates_outage(error):
             return None
         names = self.of(payload)
         return names[0] if len(names) == 1 else None
@@ -121,7 +121,7 @@ def name_parts(option: str, name: str, fields: Container[str]) -> list[tuple[str
     return parts
 
 
-def says_away(error: BaseException | None) -> bool:
+def indicates_outage(error: BaseException | None) -> bool:
     """Whether *error* indicates that an external service is unreachable or temporarily unavailable."""
     if error is None:
         return False

@@ -89,17 +89,17 @@ def of_job(conn: Connection, schema: str, job_id: int) -> str | None:
     return next((name for (name,) in rows_sync(conn, schema, "need_of_job", id=job_id)), None)
 
 
-def listed(schema: str) -> Operation[list[Need]]:
+def list_needs(schema: str) -> Operation[list[Need]]:
     """List the needs that are unavailable or recently were."""
     rows = yield from ask(schema, "needs")
     return [Need(row[0], row[1], datetime.fromisoformat(row[2]), moment(row[3]), *row[4:]) for row in rows]
 
 
 def needs(conn: SyncConn, schema: str) -> list[Need]:
-    """Run `listed` on one of our own connections."""
-    return PsycopgAdapter(conn).run(listed(schema))
+    """Run `list_needs` on one of our own connections."""
+    return PsycopgAdapter(conn).run(list_needs(schema))
 
 
 async def needs_async(conn: AsyncConn, schema: str) -> list[Need]:
     """Async version of `needs`."""
-    return await PsycopgAsyncAdapter(conn).run(listed(schema))
+    return await PsycopgAsyncAdapter(conn).run(list_needs(schema))

@@ -98,7 +98,7 @@ class KnownNeeds:
             self._send_task.add_done_callback(self._on_send_done)
 
     def _add_step_evidence(self, run: Run) -> None:
-        if run.calls is None or not (successes := list(run.calls.take_worked())):
+        if run.calls is None or not (successes := list(run.calls.pop_succeeded())):
             return
         for name in self._known_needs_of(run):
             for site, began in successes:

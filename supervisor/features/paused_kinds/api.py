@@ -67,4 +67,4 @@ def paused_kinds(
     conn: UserConn | AsyncUserConn, *, schema: str | None = None
 ) -> list[PausedKind] | Coroutine[None, None, list[PausedKind]]:
     """List the paused kinds, sorted by name."""
-    return adapters.of(conn).run(paused_sql.listed(queue_schema(schema)))
+    return adapters.of(conn).run(paused_sql.list_paused_kinds(queue_schema(schema)))

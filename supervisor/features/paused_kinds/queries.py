@@ -54,12 +54,12 @@ def has_handler(conn: SyncConn, schema: str, kind: str) -> bool | None:
     return kind in kinds if kinds else None
 
 
-def listed(schema: str) -> Operation[list[PausedKind]]:
+def list_paused_kinds(schema: str) -> Operation[list[PausedKind]]:
     """List the paused kinds."""
     rows = yield from ask(schema, "paused_kinds")
     return [PausedKind(row[0], datetime.fromisoformat(row[1]), *row[2:]) for row in rows]
 
 
 def paused(conn: SyncConn, schema: str) -> list[PausedKind]:
-    """Run `listed` on one of our own connections."""
-    return PsycopgAdapter(conn).run(listed(schema))
+    """Run `list_paused_kinds` on one of our own connections."""
+    return PsycopgAdapter(conn).run(list_paused_kinds(schema))

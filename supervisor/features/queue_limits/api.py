@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
 __all__ = ["QueueSettings", "pause_queue", "queue_settings", "resume_queue", "set_queue", "unset_queue"]
 
-What: TypeAlias = Literal["max_running", "max_per_worker", "rate"]
+LimitName: TypeAlias = Literal["max_running", "max_per_worker", "rate"]
 """The name of a limit that `unset_queue` can remove."""
 
 MAX_RUNNING: Final = 10_000
@@ -135,7 +135,7 @@ def set_queue(
 
 @sync_or_async
 def unset_queue(
-    conn: UserConn | AsyncUserConn, queue: str, *, what: What | None = None, schema: str | None = None
+    conn: UserConn | AsyncUserConn, queue: str, *, what: LimitName | None = None, schema: str | None = None
 ) -> bool | Coroutine[Any, Any, bool]:
     """Remove all limits from *queue*, or only the limit given by *what*. A paused queue stays paused.
 
@@ -156,7 +156,7 @@ def queue_settings(
     Raises:
         SchemaMissing: The database has not been migrated. This error aborts your transaction.
     """
-    return adapters.of(conn, InvalidQueue).run(queues_sql.listed(queue_schema(schema)))
+    return adapters.of(conn, InvalidQueue).run(queues_sql.list_settings(queue_schema(schema)))
 
 
 def check_settings(

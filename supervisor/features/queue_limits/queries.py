@@ -65,7 +65,7 @@ class QueueSettings(NamedTuple):
         return self.paused_at is not None
 
 
-def listed(schema: str) -> Operation[list[QueueSettings]]:
+def list_settings(schema: str) -> Operation[list[QueueSettings]]:
     """List every queue that has settings, in the order of their names."""
     return [
         QueueSettings(*row)._replace(paused_at=moment(row[1]), limited_at=moment(row[4]))
@@ -74,13 +74,13 @@ def listed(schema: str) -> Operation[list[QueueSettings]]:
 
 
 def settings(conn: SyncConn, schema: str) -> list[QueueSettings]:
-    """Run `listed` on one of our own connections."""
-    return PsycopgAdapter(conn).run(listed(schema))
+    """Run `list_settings` on one of our own connections."""
+    return PsycopgAdapter(conn).run(list_settings(schema))
 
 
 async def settings_async(conn: AsyncConn, schema: str) -> list[QueueSettings]:
     """Async version of `settings`."""
-    return await PsycopgAsyncAdapter(conn).run(listed(schema))
+    return await PsycopgAsyncAdapter(conn).run(list_settings(schema))
 
 
 def names(conn: SyncConn, schema: str) -> list[str]:

@@ -30,7 +30,7 @@ from psycopg.rows import tuple_row
 
 from supervisor.adapters.operation import AwaitNotification, while_listening
 from supervisor.db.arrays import numbers
-from supervisor.db.connections.link import answered, connect, first_line, is_pooled, service_conninfo
+from supervisor.db.connections.link import await_or_close, connect, first_line, is_pooled, service_conninfo
 from supervisor.db.connections.listener import listening
 from supervisor.db.sending import ask
 from supervisor.db.statements import channel, statement
@@ -343,7 +343,7 @@ class Hub(Listening):
                 ids = [job_id for job_id in ids if job_id in self._waiting]
                 if ids:
                     try:
-                        states = await answered(
+                        states = await await_or_close(
                             conn, _query_jobs(conn, self._schema, self._waiter, ids), STATEMENT_TIMEOUT_S
                         )
                     except BaseException:
@@ -357,7 +357,7 @@ class Hub(Listening):
                 self._abandoned_ids.clear()
                 if abandoned_ids:
                     text, parameters = _forget_statement(self._schema, self._waiter, abandoned_ids)
-                    await answered(conn, conn.execute(text, parameters, prepare=False), STATEMENT_TIMEOUT_S)
+                    await await_or_close(conn, conn.execute(text, parameters, prepare=False), STATEMENT_TIMEOUT_S)
             pause = min([recheck_at, *polls.values()]) - time.monotonic()
             if busy:
                 pause = min(pause, busy_backoff.next_s())

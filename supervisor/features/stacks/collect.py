@@ -31,7 +31,7 @@ class InspectedRun(Protocol):
     started: float
     task: Any
     inner: Any
-    together: Any
+    batch_runs: Any
     root: Any
 
     def log_fields(self) -> dict[str, Any]: ...
@@ -45,7 +45,7 @@ def stacks_of(run: InspectedRun, loop: asyncio.AbstractEventLoop | None, *, sinc
     global _census
     if not patch.on:
         return []
-    run = run if run.together is None else run.together[0]
+    run = run if run.batch_runs is None else run.batch_runs[0]
     census = _census
     if census is None or census.loop is not loop or census.taken_at < max(since, run.started):
         census = _census = ProcessSnapshot(loop)

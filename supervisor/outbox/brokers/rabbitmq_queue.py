@@ -30,7 +30,7 @@ MADE_AGAIN_S: Final = 10.0
 """How long this consumer waits for the owner of a deleted queue to create it again."""
 _SUBSCRIBE_TIMEOUT_S: Final = 5.0
 _RETRY_S: Final = 1.0
-_LOOK_S: Final = 10.0
+_REBIND_INTERVAL_S: Final = 10.0
 """How often the queue is bound again. If its exchange is deleted, the server removes the bindings without a message."""
 
 
@@ -85,7 +85,7 @@ class QueueSubscription:
                 if self._has_consumer:
                     self.problem = None
                 self.first_attempt_done.set()
-                await wait_at_most(self._lost, _LOOK_S)
+                await wait_at_most(self._lost, _REBIND_INTERVAL_S)
                 continue
             self.first_attempt_done.set()
             await asyncio.sleep(_RETRY_S)  # even if `_lost` is set: the server closes the channel with each refusal

@@ -15,7 +15,7 @@ from supervisor.db.connections.link import first_line
 from supervisor.db.fetch import rows_sync
 from supervisor.errors import SupervisorError
 
-MOST_MOVED: Final = 2000
+MAX_MOVED_EVENTS: Final = 2000
 """The most events that one transaction of a switch moves. Publishers wait meanwhile."""
 LOCK_WAIT_MS: Final = 3000
 """How long a switch waits for open transactions. Longer than deadlock_timeout, after which an autovacuum gives way."""
@@ -131,7 +131,7 @@ def use_debezium(conn: Connection, schema: str, *, source: str, max_bytes: int) 
     while not done:
         with _switch_transaction(conn):
             [(moved, done)] = rows_sync(
-                conn, schema, "use_debezium", source=source, max_bytes=max_bytes, most=MOST_MOVED
+                conn, schema, "use_debezium", source=source, max_bytes=max_bytes, most=MAX_MOVED_EVENTS
             )
         total += moved
     return total

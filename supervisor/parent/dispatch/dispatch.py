@@ -109,7 +109,7 @@ class Dispatch:
             on_notice=self.notifications.handle_notification,
             on_listening=self._listening_again,
             on_lost=self._listening_lost,
-            together=self.waker.together,
+            around_batch=self.waker.deferring_wakes,
         )
         fleet = workers.fleet
         fleet.on_ready.add(self._worker_ready)
@@ -165,7 +165,7 @@ class Dispatch:
                 lambda conn: parent_sql.add_lanes(conn, common.schema, sorted(self.lanes.announced))
             )
         self._own_marks.published = lanes
-        await common.periodic.run(self._own_marks.look, "marks")
+        await common.periodic.run(self._own_marks.refresh, "marks")
         new_lanes = lanes.keys() - self.lanes.known.keys()
         self.lanes.refresh(self._own_marks.for_workers())
         if new_lanes:

@@ -28,7 +28,7 @@ class ListenStatus:
         on_notice: Called with the text of each notification.
         on_listening: Called each time LISTEN is active again. Notifications may have been missed until then.
         on_lost: Called when LISTEN is lost.
-        together: As for `Listener`.
+        around_batch: As for `Listener`.
     """
 
     def __init__(
@@ -40,7 +40,7 @@ class ListenStatus:
         on_notice: Callable[[str], None],
         on_listening: Callable[[], None],
         on_lost: Callable[[], None] = lambda: None,
-        together: Callable[[], AbstractContextManager[None]] = nullcontext,
+        around_batch: Callable[[], AbstractContextManager[None]] = nullcontext,
         now: Callable[[], float] = time.monotonic,
     ) -> None:
         self._settings = settings
@@ -58,8 +58,8 @@ class ListenStatus:
             on_notice=on_notice,
             on_listening=self._handle_listening,
             on_lost=self._handle_lost,
-            on_deaf=self._handle_failed_probe,
-            together=together,
+            on_self_test_failed=self._handle_failed_probe,
+            around_batch=around_batch,
             queue_url=url,
         )
 

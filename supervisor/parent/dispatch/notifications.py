@@ -76,7 +76,7 @@ class Notifications:
         """Called with a timer's time (epoch seconds) when blocked jobs must be checked."""
         self.on_waits: Callbacks[[float]] = Callbacks()
         """Called instead of `on_gates` for a signal, or for a workflow that has begun to wait."""
-        self.on_watch: Callbacks[[float]] = Callbacks()
+        self.on_dashboard_viewer: Callbacks[[float]] = Callbacks()
         """Called when someone is viewing the running jobs, with the number of seconds to keep reporting them."""
         self.on_settings: Callbacks[[str, dict[str, Any]]] = Callbacks()
         """Called with a queue and its new settings."""
@@ -107,7 +107,7 @@ class Notifications:
         # as the cancellation of a nonexistent job, and "gate" as a job in an unnamed queue. New types of notification
         # must be just as harmless to them.
         if "look" in message:
-            self.on_watch(float(message["look"]))
+            self.on_dashboard_viewer(float(message["look"]))
         elif "stack" in message:
             self.on_stack(int(message["stack"]))
         elif "schedules" in message:

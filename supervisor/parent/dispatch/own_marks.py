@@ -46,7 +46,7 @@ class OwnMarks:
         """Drop the higher marks, because the foreign kinds have changed."""
         self.higher, self._next_scan_at = {}, 0.0
 
-    async def look(self) -> None:
+    async def refresh(self) -> None:
         """Recompute the higher marks, if there are foreign kinds and a scan is due. Raises what Link.call does."""
         foreign, started_at = self._kinds.skipped, time.monotonic()
         if not foreign or started_at < self._next_scan_at:

@@ -110,7 +110,7 @@ class Waker:
             self._batched_wakes.append(Wake(queue, set_back, job=job_id))
 
     @contextmanager
-    def together(self) -> Iterator[None]:
+    def deferring_wakes(self) -> Iterator[None]:
         """Wake workers only once all jobs of the block are known, such as those of one transaction.
 
         A worker that knew only the first job would claim it, even if a later one is more urgent.

@@ -110,7 +110,7 @@ class Reindexer:
             )
             if not self._min_bytes or self._stopped:
                 continue
-            self._check_task = asyncio.get_running_loop().create_task(self._periodic.run(self.look, "rebuild"))
+            self._check_task = asyncio.get_running_loop().create_task(self._periodic.run(self.run_once, "rebuild"))
             try:
                 await self._check_task
             except asyncio.CancelledError:
@@ -124,7 +124,7 @@ class Reindexer:
         if self._check_task is not None:
             self._check_task.cancel()
 
-    async def look(self) -> None:
+    async def run_once(self) -> None:
         """Check once, and rebuild an index if needed. Raises the errors of the shared connection."""
         leftovers, candidate = await self._link.call(self._find_work)
         if not leftovers and candidate is None:

@@ -38,14 +38,14 @@ class RebuildLimits:
 
     Attributes:
         old_s: A rebuild does not start while a transaction of at least this age runs.
-        patience_s: How long to wait for obstacles to go away.
+        obstacle_wait_s: How long to wait for obstacles to go away.
         step_s: The pause between two checks, before the rebuild and while it runs.
         lock_s: The longest wait for one transaction.
         work_s: The longest rebuild. Its table is not vacuumed in that time.
     """
 
     old_s: float = 30.0
-    patience_s: float = 30.0
+    obstacle_wait_s: float = 30.0
     step_s: float = 1.0
     lock_s: float = 30.0
     work_s: float = 300.0
@@ -124,7 +124,7 @@ class ReindexRound:
         if rights is not None and (refusal := problem(rights, index, self._schema, drops=drops)) is not None:
             raise RebuildRefused(*refusal, index.table)
         limits = self._limits
-        deadline = time.monotonic() + limits.patience_s
+        deadline = time.monotonic() + limits.obstacle_wait_s
         unknown_age_keys: set[str] | None = None
         while True:
             obstacles = await reindex_sql.obstacles(self.conn, self._schema, index.table)

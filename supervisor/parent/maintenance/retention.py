@@ -31,7 +31,7 @@ _EVERY_S: Final = 60.0
 _PARTITIONS_EVERY_S: Final = 3600.0
 _PARTITIONS_AHEAD: Final = 3
 _PROBE_ROWS: Final = 20
-_MOST: Final = 5000  # the maximum number of rows in one piece
+_MAX_PIECE_ROWS: Final = 5000
 
 log = get_logger("tender")
 
@@ -45,7 +45,7 @@ class Retention:
         self._retention_s = settings.kept_s
         self._periodic = periodic
         self._chore_names = PRUNED if settings.runtime_ddl else (*PRUNED, "expired_days")
-        self._chores = [Chore(name, link, _MOST) for name in self._chore_names]
+        self._chores = [Chore(name, link, _MAX_PIECE_ROWS) for name in self._chore_names]
         self._partitions = Chore("partitions", link, 1)
         self._partitions_due_at = 0.0 if settings.runtime_ddl else math.inf
 
@@ -61,12 +61,12 @@ class Retention:
         if time.monotonic() >= self._partitions_due_at:
             await self._periodic.run(self._maintain_partitions, "retention")
         probe_succeeded = await self._periodic.run(self._probe_chores, "retention")
-        due = [chore for chore in self._chores if chore.goes_on or not probe_succeeded]
+        due = [chore for chore in self._chores if chore.has_more or not probe_succeeded]
         while due:
             for chore in due:
                 await self._periodic.run(partial(self._run_piece, chore), "retention")
-                await asyncio.sleep(chore.rest_s)
-            due = [chore for chore in due if chore.goes_on and time.monotonic() < deadline]
+                await asyncio.sleep(chore.pause_s)
+            due = [chore for chore in due if chore.has_more and time.monotonic() < deadline]
 
     async def _probe_chores(self) -> None:
         counts = await self._link.call(
@@ -75,7 +75,7 @@ class Retention:
             )
         )
         for chore, count in zip(self._chores, counts, strict=True):
-            chore.did(0, more=count > 0)
+            chore.record_piece(0, more=count > 0)
 
     async def _run_piece(self, chore: Chore) -> None:
         schema, keep = self._schema, self._retention_s
@@ -83,7 +83,7 @@ class Retention:
             lambda conn, size: retention_sql.prune(conn, schema, [chore.name], keep=keep, limit=size),
             partial(retention_sql.set_dead_aside, schema=schema, keep=keep) if chore.name == "dead" else None,
         )
-        chore.did(count, more=2 * count >= chore.size)  # a batch can be short because rows were locked
+        chore.record_piece(count, more=2 * count >= chore.size)  # a batch can be short because rows were locked
 
     async def _maintain_partitions(self) -> None:
         schema, keep_s = self._schema, max(self._retention_s["done"].values())
@@ -104,7 +104,7 @@ class Retention:
                 "history.busy", did="keeping old partitions for now, because another session is reading the history"
             )
         else:
-            self._partitions.did(0, more=False)
+            self._partitions.record_piece(0, more=False)
             self._partitions_due_at = time.monotonic() + _PARTITIONS_EVERY_S
 
     async def _for_each_partition(self, event: str, work: Callable[[Connection, int], Awaitable[list[str]]]) -> None:
@@ -113,7 +113,7 @@ class Retention:
         try:
             while partitions := await self._partitions.piece(work):
                 names += partitions
-                await asyncio.sleep(self._partitions.rest_s)
+                await asyncio.sleep(self._partitions.pause_s)
         finally:
             if names:
                 log.info(event, partitions=names)

@@ -25,7 +25,7 @@ The maximum delay of a job that no notification announced, once it is its lane's
                                                      again: 3 s at the default tick
     below the published mark                         the period of the full sweep in addition
     every worker is idle                             the poll's period in addition, since a sweep wakes no worker
-    there was no work for a while                    up to REST_S instead of one tick
+    there was no work for a while                    up to MAX_IDLE_S instead of one tick
 
 An idle supervisor still reaps other supervisors' leases promptly, because each tick reads when the next one expires.
 
@@ -51,7 +51,7 @@ from supervisor.runtime.log import get_logger
 from supervisor.settings import Settings
 
 RECENT_S: Final = 10.0
-REST_S: Final = 60.0  # the longest interval between the ticks of an idle supervisor
+MAX_IDLE_S: Final = 60.0  # the longest interval between the ticks of an idle supervisor
 _EXPIRY_MARGIN_S: Final = 0.05
 _MAX_SWEEP_S: Final = 2.0
 _LOOKBACK_S: Final = 1.0
@@ -93,7 +93,11 @@ class TickReport:
         """When idle, the maximum time until the next tick; otherwise 0."""
         if not self.was_idle:
             return 0.0
-        return REST_S if self.next_expiry_s is None else min(REST_S, max(0.0, self.next_expiry_s) + _EXPIRY_MARGIN_S)
+        return (
+            MAX_IDLE_S
+            if self.next_expiry_s is None
+            else min(MAX_IDLE_S, max(0.0, self.next_expiry_s) + _EXPIRY_MARGIN_S)
+        )
 
     @property
     def found(self) -> bool:
@@ -145,7 +149,7 @@ class Sweeper:
     async def tick(self) -> TickReport:
         """Run one tick. Raises DatabaseUnavailable or DatabaseError; the next tick then starts over."""
         try:
-            checked_at = await self._link.call(lambda conn: parent_sql.look(conn, self._schema))
+            checked_at = await self._link.call(lambda conn: parent_sql.begin_lease_check(conn, self._schema))
             report = await self._link.call(
                 lambda conn: in_transaction(conn, lambda conn: self._reap_and_sweep(conn, checked_at))
             )
@@ -177,7 +181,7 @@ class Sweeper:
         if self._is_idle():
             report.was_idle = True
             report.next_expiry_s = await parent_sql.next_lapse(conn, schema, parent=self._parent_id)
-        if not await parent_sql.try_tend(conn, schema):
+        if not await parent_sql.try_lock_sweep(conn, schema):
             report.lanes = await parent_sql.lanes(conn, schema)
             return report
         report.tended = True
@@ -299,7 +303,7 @@ class Sweeper:
         """
         if not (starts := self._unswept):
             return [], {}
-        resume_marks = await parent_sql.lane_cuts(conn, self._schema, starts, most=max(1, jobs // len(starts)))
+        resume_marks = await parent_sql.lane_cuts(conn, self._schema, starts, limit=max(1, jobs // len(starts)))
         end = Mark(PARKED_AT, 0)
         return [
             parent_sql.SweepRange(lane, start, resume_marks.get(lane, end), None) for lane, start in starts.items()

@@ -98,9 +98,9 @@ class TimerRunner:
             self._wakeup.clear()
             self._urgent_wakeup.clear()
             await self._periodic.run(self._prepare_and_check, "gates")
-            pause_s = self._chore.rest_s
+            pause_s = self._chore.pause_s
             await asyncio.sleep(pause_s)
-            if self._chore.goes_on:
+            if self._chore.has_more:
                 continue
             if self._wakeup.is_set():
                 await wait_at_most(self._urgent_wakeup, _SIGNAL_BATCH_S)
@@ -122,13 +122,13 @@ class TimerRunner:
         start = 0.0 if is_full_scan else since
         try:
             result = await self._chore.piece(
-                lambda conn, size: parent_sql.pass_gates(conn, self._schema, since=start, most=size),
+                lambda conn, size: parent_sql.pass_gates(conn, self._schema, since=start, limit=size),
                 lambda conn: parent_sql.set_note_aside(conn, self._schema, since=start),
             )
         except BaseException:
             self._scan_from = min(self._scan_from, since)
             raise
-        self._chore.did(result.looked, more=result.looked >= self._chore.size)
+        self._chore.record_piece(result.looked, more=result.looked >= self._chore.size)
         self.on_checked(result)
         if result.let_in:
             self.on_admitted()
@@ -148,7 +148,7 @@ class TimerRunner:
             self._scan_from = min(self._scan_from, since)
             self._wait_s = _BUSY_INTERVAL_S
             return
-        if self._chore.goes_on:
+        if self._chore.has_more:
             self._scan_from = min(self._scan_from, since)
             self._idle.work()
             return

@@ -75,9 +75,9 @@ class Vacuum:
         while self._dead_rows:
             self._wakeup.clear()
             await self._idle.wait(self._wakeup, self.pause_s * random.uniform(0.9, 1.1), _IDLE_INTERVAL_S)
-            await self._periodic.run(self.look, "vacuum")
+            await self._periodic.run(self.run_once, "vacuum")
 
-    async def look(self) -> None:
+    async def run_once(self) -> None:
         """Vacuum the tables that need it."""
         outcomes: list[bool] = []
         for stats in await self._bloated_tables():
@@ -99,7 +99,9 @@ class Vacuum:
 
     async def _bloated_tables(self) -> list[TableToVacuum]:
         return await self._link.call(
-            lambda conn: parent_sql.worn_tables(conn, self._schema, dead_rows=self._dead_rows, share=_MIN_DEAD_RATIO)
+            lambda conn: parent_sql.tables_to_vacuum(
+                conn, self._schema, dead_rows=self._dead_rows, share=_MIN_DEAD_RATIO
+            )
         )
 
     async def _vacuum(self, stats: TableToVacuum) -> bool | None:

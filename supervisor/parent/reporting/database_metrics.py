@@ -30,7 +30,7 @@ _MAX_SET_ASIDE: Final = 10
 _MAX_INDEXES: Final = 50  # ten are ours, and users may add some
 
 
-def of_queues(depths: Depths) -> Values:
+def queue_gauges(depths: Depths) -> Values:
     """Return the gauges of the queues' depths and ages."""
     jobs: dict[tuple[str, ...], float] = {
         (queue, status): 0.0 for queue in known_labels("queue") for status in _STATUSES
@@ -62,7 +62,7 @@ def of_queues(depths: Depths) -> Values:
     }
 
 
-def of_recent(counts: Iterable[RecentCount]) -> Values:
+def recent_event_gauges(counts: Iterable[RecentCount]) -> Values:
     """Return the gauges of rare events. Each has a series "other", so it exists even if nothing has happened."""
     gauges = {name: {(OTHER,) * len(gauge.labels): 0.0} for name, gauge in FACTS.items() if name.startswith("recent_")}
     for event, source, detail, times in sorted(counts, key=lambda count: (-count.times, count)):
@@ -77,7 +77,7 @@ def of_recent(counts: Iterable[RecentCount]) -> Values:
     return gauges
 
 
-def of_gates(gates: Gates | None) -> Values:
+def gate_gauges(gates: Gates | None) -> Values:
     """Return the gauges of blocked jobs and waiting workflows, or none if counting timed out."""
     if gates is None:
         return {}
@@ -90,7 +90,7 @@ def of_gates(gates: Gates | None) -> Values:
     }
 
 
-def of_stuck_jobs(stuck: Iterable[StuckJob]) -> Values:
+def stuck_job_gauges(stuck: Iterable[StuckJob]) -> Values:
     """Return the gauge of stuck jobs."""
     jobs: dict[tuple[str, ...], float] = {(kind,): 0.0 for kind in (*known_labels("kind"), OTHER)}
     for job in stuck:
@@ -98,12 +98,12 @@ def of_stuck_jobs(stuck: Iterable[StuckJob]) -> Values:
     return {"stuck_jobs": jobs}
 
 
-def of_set_aside(items: Sequence[SetAsideItem]) -> Values:
+def set_aside_gauges(items: Sequence[SetAsideItem]) -> Values:
     """Return the gauge of the jobs and keys that maintenance skips. *items* begins with the longest pauses."""
     return {"set_aside_seconds": {(item.name,): item.pause_s for item in reversed(items[:_MAX_SET_ASIDE])}}
 
 
-def of_held_compensations(held: Iterable[HeldCompensations]) -> Values:
+def held_compensation_gauges(held: Iterable[HeldCompensations]) -> Values:
     """Return the gauge of held compensations."""
     jobs: dict[tuple[str, ...], float] = {(OTHER,): 0.0}
     for compensations in held:
@@ -112,7 +112,7 @@ def of_held_compensations(held: Iterable[HeldCompensations]) -> Values:
     return {"held_compensations": jobs}
 
 
-def of_failures(failures: Iterable[Failure], now: datetime) -> Values:
+def failure_gauges(failures: Iterable[Failure], now: datetime) -> Values:
     """Return the gauges of the failures of dead and retried jobs."""
     jobs: dict[tuple[str, ...], float] = {}
     by_recency: dict[tuple[str, ...], float] = {("new",): 0.0, ("recent",): 0.0, ("past",): 0.0}
@@ -128,7 +128,7 @@ def of_failures(failures: Iterable[Failure], now: datetime) -> Values:
     return {"failed_jobs": jobs, "failures": by_recency}
 
 
-def of_tables(health: TableHealth) -> Values:
+def table_gauges(health: TableHealth) -> Values:
     """Return the gauges of tables, indexes, snapshots, slots and the server."""
     indexes = sorted(health.indexes, key=lambda index: -index.bytes)[:_MAX_INDEXES]
     active_slots = [slot for slot in health.slots if slot.active]

@@ -38,14 +38,14 @@ from supervisor.outbox.outbox_metrics import outbox_gauges
 from supervisor.parent.idle_backoff import IdleBackoff
 from supervisor.parent.periodic import Periodic
 from supervisor.parent.reporting.database_metrics import (
-    of_failures,
-    of_gates,
-    of_held_compensations,
-    of_queues,
-    of_recent,
-    of_set_aside,
-    of_stuck_jobs,
-    of_tables,
+    failure_gauges,
+    gate_gauges,
+    held_compensation_gauges,
+    queue_gauges,
+    recent_event_gauges,
+    set_aside_gauges,
+    stuck_job_gauges,
+    table_gauges,
 )
 from supervisor.parent.reporting.throughput import Throughput
 from supervisor.runtime.log import LogThrottle, get_logger
@@ -66,7 +66,7 @@ log = get_logger("watch")
 
 
 class MetricsRefresh:
-    """The refresh loop. *listed* is whether /metrics is served; the tally is written in any case."""
+    """The refresh loop. *serves_metrics* is whether /metrics is served; the tally is written in any case."""
 
     def __init__(
         self,
@@ -76,7 +76,7 @@ class MetricsRefresh:
         periodic: Periodic,
         facts: Gauges,
         tally: Throughput,
-        listed: bool,
+        serves_metrics: bool,
         idle: IdleBackoff,
         feature_gauges: Callable[[Depths], Awaitable[Values]] | None = None,
         now: Callable[[], float] = time.monotonic,
@@ -87,7 +87,7 @@ class MetricsRefresh:
         self._periodic = periodic
         self._gauges = facts
         self._tally = tally
-        self._serves_metrics = listed
+        self._serves_metrics = serves_metrics
         self._idle = idle
         self._feature_gauges = feature_gauges
         self._wakeup = asyncio.Event()
@@ -99,7 +99,7 @@ class MetricsRefresh:
         self._may_have_jobs = False
         self._cheap_figures: set[str] = set()
         self._log_throttle = LogThrottle(_LOG_AGAIN_S)
-        facts.ask(self._age_gauges)
+        facts.add_collector(self._age_gauges)
 
     async def run(self) -> None:
         """Refresh until cancelled."""
@@ -155,8 +155,8 @@ class MetricsRefresh:
     async def _refresh_queues(self) -> None:
         depths, age_s = await self._read_depths()
         outbox, _ = await self._figure(OUTBOX, self._every_s)
-        values = {**of_queues(depths), **outbox_gauges(outbox)}
-        values |= of_recent(await self._link.call(lambda conn: run_stats.recent_events(conn, self._schema)))
+        values = {**queue_gauges(depths), **outbox_gauges(outbox)}
+        values |= recent_event_gauges(await self._link.call(lambda conn: run_stats.recent_events(conn, self._schema)))
         if self._feature_gauges is not None:
             values |= await self._feature_gauges(depths)
         self._publish("queues", values, self._every_s, age_s)
@@ -168,9 +168,14 @@ class MetricsRefresh:
         stuck = await self._link.call(lambda conn: stuck_sql.stuck_jobs_async(conn, self._schema))
         held = await self._link.call(lambda conn: rows(conn, self._schema, "held_compensations", limit=MAX_HELD))
         now = datetime.fromtimestamp(health.server_now, UTC)
-        values = {**of_tables(health), **of_gates(gates), **of_failures(failures, now), **of_stuck_jobs(stuck)}
-        values |= of_set_aside(await self._link.call(lambda conn: set_aside_sql.items(conn, self._schema)))
-        values |= of_held_compensations(HeldCompensations(*row) for row in held)
+        values = {
+            **table_gauges(health),
+            **gate_gauges(gates),
+            **failure_gauges(failures, now),
+            **stuck_job_gauges(stuck),
+        }
+        values |= set_aside_gauges(await self._link.call(lambda conn: set_aside_sql.items(conn, self._schema)))
+        values |= held_compensation_gauges(HeldCompensations(*row) for row in held)
         self._publish("tables", values, self._every_s * _TABLES_EVERY, age_s)
         self._tables_due = self._now() + self._every_s * (_TABLES_EVERY - 0.5)
         oldest = health.oldest

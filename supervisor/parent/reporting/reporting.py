@@ -36,7 +36,7 @@ class Reporting:
         self._runfile = RunFile(settings.run_dir)
         self._names = {"name": settings.name, "database": settings.database_name}
         gauges = metrics.Gauges()
-        gauges.ask(lambda: service_gauges(common.health, renewed_at=workers.leases.renewed_at))
+        gauges.add_collector(lambda: service_gauges(common.health, renewed_at=workers.leases.renewed_at))
         self._server: HealthServer | None = None
         if settings.health_port is not None:
             self._server = HealthServer(
@@ -57,14 +57,14 @@ class Reporting:
                 clock=common.clock,
                 name=settings.name,
             ),
-            listed=self._server is not None,
+            serves_metrics=self._server is not None,
             idle=common.idle,
             feature_gauges=features.gauges,
         )
         self._running_jobs = RunningJobsReport(
             common.links, settings, periodic=common.periodic, fleet=workers.fleet, clock=common.clock
         )
-        dispatch.notifications.on_watch.add(self._running_jobs.watch_for)
+        dispatch.notifications.on_dashboard_viewer.add(self._running_jobs.report_for)
 
     @property
     def port(self) -> int | None:

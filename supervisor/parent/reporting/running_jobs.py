@@ -42,7 +42,7 @@ class RunningJobsReport:
         self._watched_until = 0.0
         self._wakeup = asyncio.Event()
 
-    def watch_for(self, seconds: float) -> None:
+    def report_for(self, seconds: float) -> None:
         """Report once a second for the next *seconds*, because someone is watching."""
         now = time.monotonic()
         if now >= self._watched_until:
@@ -66,7 +66,7 @@ class RunningJobsReport:
             for session in worker.sessions()[:1]
         }
         if reports:
-            await self._link.call(lambda conn: parent_sql.say_doing(conn, self._settings.schema_, reports))
+            await self._link.call(lambda conn: parent_sql.store_running_jobs(conn, self._settings.schema_, reports))
 
     def _worker_report(self, worker: WorkerProcess) -> dict[str, object]:
         started = [entry for entry in worker.board.started() if not entry.torn]

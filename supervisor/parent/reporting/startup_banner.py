@@ -20,7 +20,7 @@ _MAX_KINDS_WIDTH: Final = 55  # for names, so that the line fits 80 columns
 log = get_logger("parent")
 
 
-def greet(settings: Settings, fleet: Fleet, health_port: int | None) -> None:
+def log_banner(settings: Settings, fleet: Fleet, health_port: int | None) -> None:
     """Log the banner. The line with the handlers follows when the first worker has imported them."""
     redacted, explicit_settings = settings.redacted(), settings.chosen()
     workers = f"{settings.processes} worker{'s' if settings.processes != 1 else ''}"

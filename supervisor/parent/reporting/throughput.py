@@ -6,8 +6,8 @@ This costs the workers nothing extra. If no run has started or finished, nothing
     write   add these counts in one transaction; if that fails, keep them for the next write
 
 Always true: nothing is counted twice. If the reply to a commit is lost, the transaction's status is queried before
-anything more is added. Memory is bounded during an outage: above MOST_KEPT rows, the oldest are merged into one minute,
-which loses time resolution but no counts.
+anything more is added. Memory is bounded during an outage: above MAX_BUFFERED_ROWS rows, the oldest are merged into one
+minute, which loses time resolution but no counts.
 
 Two things can be missing: the last few seconds of a supervisor that was killed, and the runs that its orphaned workers
 still finished.
@@ -31,7 +31,7 @@ from supervisor.db.queries.worker import Connection
 from supervisor.errors import DatabaseUnavailable
 from supervisor.runtime.clock import DbClock
 
-MOST_KEPT: Final = 5_000  # the maximum number of buffered rows
+MAX_BUFFERED_ROWS: Final = 5_000
 _ROUNDING: Final = 1e-6  # float sums vary by less than this with the order in which files are read
 
 # The tally counts all of these uncharged requeues as "released".
@@ -113,7 +113,7 @@ class Throughput:
     def _add_to_buffer(self, rows: _Rows) -> None:
         for row, stats in rows.items():
             self._kept[row] = self._kept.get(row, Stats()) + stats
-        if len(self._kept) > MOST_KEPT:
+        if len(self._kept) > MAX_BUFFERED_ROWS:
             older = sorted(self._kept)[: len(self._kept) // 2]
             merged_minute = older[-1][0]
             for row in older:

@@ -51,7 +51,7 @@ class LimitMarks:
 
     def marked(self, marks: range) -> list[int]:
         """Return the pids of the living processes that have one of *marks*."""
-        pids = [pid for pid in processes.everyone() if self._mark(pid) in marks]
+        pids = [pid for pid in processes.all_pids() if self._mark(pid) in marks]
         return [pid for pid in pids if (status := processes.status(pid)) and not status.ended]
 
     def send(self, pid: int, signum: int) -> None:

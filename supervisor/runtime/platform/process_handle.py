@@ -23,7 +23,7 @@ class ProcessHandle:
     """A handle for *pid*, which must be running or be a child that has not been reaped.
 
     Args:
-        child_lives: For a child of this process, returns whether it is alive. Nothing else may reap the child.
+        is_child_alive: For a child of this process, returns whether it is alive. Nothing else may reap the child.
     """
 
     def __init__(self, pid: int, is_child_alive: Callable[[], bool] | None = None) -> None:

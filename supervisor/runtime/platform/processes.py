@@ -80,7 +80,7 @@ def _ask_ps(pid: int, column: str) -> str | None:
     return None if state.startswith("Z") else value.strip()
 
 
-def everyone() -> list[int]:
+def all_pids() -> list[int]:
     """Return the pids of all visible processes. It is empty without /proc, or if no descriptor is left."""
     try:
         return [int(name) for name in os.listdir("/proc") if name.isdigit()]
@@ -89,9 +89,9 @@ def everyone() -> list[int]:
 
 
 def children_by_parent() -> dict[int, list[int]]:
-    """Return the living children of each process of `everyone`."""
+    """Return the living children of each process of `all_pids`."""
     children = defaultdict(list)
-    for pid in everyone():
+    for pid in all_pids():
         if (process := status(pid)) and not process.ended:
             children[process.parent].append(pid)
     return children

@@ -382,7 +382,7 @@ class ClaimLoop:
         finally:
             taken.took(request.call, jobs)
         if jobs:
-            self._counts.answered(now, claimed=None, acked=0, sent=sent_at)
+            self._counts.record_round_trip(now, claimed=None, acked=0, sent=sent_at)
             # The parent has observed its pacing.
             self.executor.take(jobs, frozenset(), sent_at, admitted=len(jobs), starts_recorded=True)
 

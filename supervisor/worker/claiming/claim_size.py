@@ -88,7 +88,9 @@ class Capacity:
         if waiting and (waiting > self._refill_threshold(prefetch) or 2 * waiting > self._max_by_size):
             return 0
         room = self.slots + prefetch - used - waiting
-        return 0 if room <= 0 else room if room < self._max_by_size else self._max_by_size
+        if room <= 0:
+            return 0
+        return room if room < self._max_by_size else self._max_by_size
 
     def room_for_batches(self, held: int) -> int:
         """How many more jobs fit on the scoreboard and into one reply, if the worker has *held* so many."""

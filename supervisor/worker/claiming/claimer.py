@@ -218,7 +218,9 @@ class Claimer:
             if error.sqlstate not in RETRYABLE:
                 self._results.refused(len(done), f"{error.sqlstate}: {first_line(error)}")
             raise
-        self._counts.answered(answer.now, claimed=len(answer.jobs) if limit else None, acked=len(done), sent=sent_at)
+        self._counts.record_round_trip(
+            answer.now, claimed=len(answer.jobs) if limit else None, acked=len(done), sent=sent_at
+        )
         if done:
             self._results.acknowledged(done, answer)
         return answer, sent_at
@@ -235,7 +237,7 @@ class Claimer:
             raise
         if answer is None:
             return False
-        self._counts.answered(answer.now, claimed=len(answer.jobs), acked=0, sent=sent_at)
+        self._counts.record_round_trip(answer.now, claimed=len(answer.jobs), acked=0, sent=sent_at)
         if answer.jobs:
             self._take(answer, sent_at, plan, took_all=True)
             self._last_named_job_id = job_id

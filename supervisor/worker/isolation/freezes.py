@@ -66,7 +66,7 @@ class FreezeWatch:
         self.tick()
         since = max(self._last_freeze[0], run.started)
         until = self._last_freeze[1]
-        had_other_runs = len(self._running) > len(run.together or (run,)) or self._ended_at() > since
+        had_other_runs = len(self._running) > len(run.batch_runs or (run,)) or self._ended_at() > since
         was_frozen = until - since > _FROZEN_S and run.deadline <= until and had_other_runs
         own_s = self._at_work_in_freeze_s.get(run.key, 0.0)
         return was_frozen and not run.protected and not _is_to_blame(run, own_s, until - since)
@@ -102,7 +102,7 @@ class FreezeWatch:
             task = None  # this thread had to wait for the interpreter lock, and so may that task
         owner = None if task is None else owner_of(task)
         for run in runs:
-            first = run.together[0] if run.together else run
+            first = run.batch_runs[0] if run.batch_runs else run
             if first is owner or (task is not None and task is first.task) or first.thread in computing:
                 at_work_s[run.key] = at_work_s.get(run.key, 0.0) + min(period_s, now - run.started)
             frozen_s = now - max(ticked_at, run.started)

@@ -1,6 +1,6 @@
 """The calls that a regular worker hands over to extra workers, and the slots that it lends them (README.md).
 
-    begin --> pending: the jobs are still leased to this worker --answered--> lent --ended--> the slot is free
+    begin --> pending: the jobs are still leased to this worker --pop_pending--> lent --ended--> the slot is free
 
 Always true: a job that was pending never starts here under the same token. An extra worker takes it, or it is released.
 
@@ -102,7 +102,7 @@ class HandOvers:
         """The runs that no extra worker is known to have taken."""
         return (run for runs in self._pending.values() for run in runs)
 
-    def answered(self, key: CallKey) -> list[Run]:
+    def pop_pending(self, key: CallKey) -> list[Run]:
         """Stop waiting for an extra worker for this call, and return its runs."""
         return self._pending.pop(key, [])
 

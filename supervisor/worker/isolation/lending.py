@@ -65,7 +65,7 @@ class SlotLending:
 
     def handed_over(self, key: CallKey, taken_ids: Container[int]) -> None:
         """Forget the jobs of a call that an extra worker has taken (*taken_ids*), and release the others."""
-        runs = self._hand_overs.answered(key)
+        runs = self._hand_overs.pop_pending(key)
         self._board.free(*[run.entry for run in runs if run.job.id in taken_ids])
         self._release([run for run in runs if run.job.id not in taken_ids], "isolation")
 
@@ -81,5 +81,5 @@ class SlotLending:
 
     def running_calls(self) -> tuple[HandlerCall, ...]:
         """The calls that run in this process."""
-        first_runs = (run for run in self._jobs.running.values() if run.together is None or run.together[0] is run)
-        return tuple(call_of(run.together or [run], main_thread=False) for run in first_runs)
+        first_runs = (run for run in self._jobs.running.values() if run.batch_runs is None or run.batch_runs[0] is run)
+        return tuple(call_of(run.batch_runs or [run], main_thread=False) for run in first_runs)

@@ -56,7 +56,7 @@ class StartingRun(Protocol):
     @property
     def outcome(self) -> object: ...
     @property
-    def together(self) -> Sequence[StartingRun] | None: ...
+    def batch_runs(self) -> Sequence[StartingRun] | None: ...
     def log_fields(self) -> dict[str, Any]: ...
     def lost_program(self, error: BaseException | None) -> bool: ...
 
@@ -148,7 +148,7 @@ class Programs:
 def calling_run() -> StartingRun | None:
     """The run to which the calling task or thread belongs, unless it has ended."""
     run = cast("StartingRun | None", log.owner())
-    return run if run is not None and any(member.outcome is None for member in run.together or (run,)) else None
+    return run if run is not None and any(member.outcome is None for member in run.batch_runs or (run,)) else None
 
 
 def follow(marks: range) -> None:
@@ -191,7 +191,7 @@ def note_sigterm() -> None:
 
 def sigterm_may_follow(run: StartingRun, error: BaseException | None) -> bool:
     """Whether *error* may be the first sign of a SIGTERM to all processes, so it is too early to classify it."""
-    is_first = run is (run.together or (run,))[0]  # the jobs of a batch are judged one after the other
+    is_first = run is (run.batch_runs or (run,))[0]  # the jobs of a batch are judged one after the other
     may_have_programs = is_first and (run.programs is not None or isinstance(error, BrokenExecutor))
     return may_have_programs and _loop is not None and not _got_sigterm and run.stop_reason is None
 
@@ -200,7 +200,7 @@ def hit_by_sigterm(run: StartingRun, error: BaseException | None) -> bool:
     """Whether a SIGTERM to all processes may have killed a subprocess of *run*. May sleep briefly in a thread."""
     if asyncio._get_running_loop() is None and sigterm_may_follow(run, error):
         time.sleep(SIGNAL_SPREAD_S)
-    return _got_sigterm and (_marks is None or _marks.shared or (run.together or (run,))[0].programs is not None)
+    return _got_sigterm and (_marks is None or _marks.shared or (run.batch_runs or (run,))[0].programs is not None)
 
 
 def end_all(grace_s: float) -> None:

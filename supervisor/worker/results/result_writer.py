@@ -26,7 +26,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from supervisor.db.connections.link import DatabaseError, Link, first_line
-from supervisor.db.connections.refusals import of_the_moment
+from supervisor.db.connections.refusals import is_transient_sqlstate
 from supervisor.db.fetch import rows
 from supervisor.db.queries import run_ends as run_ends_sql
 from supervisor.db.queries import sessions as sessions_sql
@@ -253,7 +253,7 @@ class ResultWriter:
             try:
                 await self._link.call(lambda conn: run_ends_sql.note_spent(conn, self._schema, self._session.id, costs))
             except DatabaseError as error:
-                if of_the_moment(error.sqlstate):
+                if is_transient_sqlstate(error.sqlstate):
                     raise
                 self._log_throttle.emit(log.warning, "spent.refused", reason=first_line(error), runs=len(batch))
         batch_ids = set(map(id, batch))
@@ -311,13 +311,15 @@ class ResultWriter:
         Raises:
             DatabaseUnavailable, DatabaseError: They may not have been stored, and remain pending.
         """
-        if (refusal := (first := self._with_result[0]).revoked_success) is not None:
+        first = self._with_result[0]
+        if (refusal := first.revoked_success) is not None:
             await self._bury(first, refusal)
             return [first]
         batch: list[Run] = []
-        size, keep = 0, self._keep_level_of(first)
+        size = 0
+        keep_level = self._keep_level_of(first)
         for run in self._with_result[: self._batch_size]:
-            if self._keep_level_of(run) != keep or run.revoked_success is not None:
+            if self._keep_level_of(run) != keep_level or run.revoked_success is not None:
                 continue
             size += len(run.result or "")
             if batch and size > _MAX_RESULT_CHARS:
@@ -328,11 +330,11 @@ class ResultWriter:
 
     async def _bury(self, run: Run, refusal: Outcome) -> None:
         """Make the job of *run* dead, although its transaction has stored it as done."""
-        parameters = run_ends_sql.burial(run.job, refusal.error, self._keep_level)
+        parameters = run_ends_sql.bury_parameters(run.job, refusal.error, self._keep_level)
         try:
             await self._link.call(lambda conn: rows(conn, self._schema, "bury_finished", **parameters))
         except DatabaseError as error:
-            if of_the_moment(error.sqlstate):
+            if is_transient_sqlstate(error.sqlstate):
                 raise
             log.error("result.refused", job_id=run.job.id, reason=f"{error.sqlstate}: {first_line(error)}")
         self._with_result.remove(run)
@@ -354,7 +356,7 @@ class ResultWriter:
                 self.mark_unsure(batch)
             raise
         except DatabaseError as error:
-            if of_the_moment(error.sqlstate):
+            if is_transient_sqlstate(error.sqlstate):
                 self._batch_size = max(1, len(batch) // 2)  # a smaller batch needs fewer locks and less memory
                 raise
             await self._find_refused_result(batch, error)
@@ -410,7 +412,7 @@ class ResultWriter:
                 self.mark_unsure(batch)
             raise
         except DatabaseError as error:
-            if of_the_moment(error.sqlstate):
+            if is_transient_sqlstate(error.sqlstate):
                 self._batch_size = max(1, len(batch) // 2)  # a smaller batch needs fewer locks and less memory
                 raise
             await self._settle_refused(batch, error)

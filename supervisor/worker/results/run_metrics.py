@@ -78,7 +78,7 @@ class RunMetrics:
         """The number of *queue* on the scoreboard: from 1 for the queues known by name, 0 for any other."""
         return self.queue_numbers[queue]
 
-    def answered(self, database_s: float, *, claimed: int | None, acked: int, sent: float) -> None:
+    def record_round_trip(self, database_s: float, *, claimed: int | None, acked: int, sent: float) -> None:
         """Record a round trip.
 
         Args:

@@ -96,7 +96,7 @@ async def call_batch(
     results: Sequence[object]
     try:
         arguments = signature.call_with(
-            Batch([member.item for member in members], [member.job for member in members]), invoker.hooks.made
+            Batch([member.item for member in members], [member.job for member in members]), invoker.hooks.start_values
         )
         await invoker.check_connections(thread)
         value = handler.fn(**arguments) if thread is None else invoker.call_plain(runs[0], handler, arguments)

@@ -107,7 +107,7 @@ class CallEnds:
     def call_ended(self, run: Run, failed: bool) -> None:
         """Queue *run* for the executor, because its task or thread has returned or has *failed*."""
         was_called = failed or run.outcome is not None
-        for member in run.together or (run,):
+        for member in run.batch_runs or (run,):
             if failed:  # there was no memory to record the outcome
                 member.ended = time.monotonic()
                 member.outcome = member.outcome or _UNKNOWN_END
@@ -117,7 +117,7 @@ class CallEnds:
         if was_called or not self._invoker.hooks.errors:
             self.ended.append(run)
         else:
-            self._finish_after(run, self._invoker.report_never_called(run.together or (run,)))
+            self._finish_after(run, self._invoker.report_never_called(run.batch_runs or (run,)))
 
     def note_end(self, run: Run, outcome: Outcome) -> None:
         """Write the outcome of *run* to the scoreboard. A MemoryError is only logged."""
@@ -135,7 +135,7 @@ class CallEnds:
 
     def waits_for_programs(self, run: Run, programs: Programs) -> bool:
         """Whether *run* was stopped, and so keeps its slot until its subprocesses exit. Otherwise they are detached."""
-        if all(member.stop_reason is not None for member in run.together or (run,)):
+        if all(member.stop_reason is not None for member in run.batch_runs or (run,)):
             run.programs = None
             self._finish_after(run, programs.gone(run))  # so that they cannot overlap with the job's next run
             return True

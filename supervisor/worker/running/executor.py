@@ -405,7 +405,7 @@ class Executor:
 
     def _fill_batch(self, run: Run, handler: Handler[...], timeout: float | None) -> None:
         """Add waiting jobs with the same kind, timeout and batch key to the batch that *run* begins."""
-        run.together = batch = [run]
+        run.batch_runs = batch = [run]
         skipped: list[Run] = []
         max_batch = 1 if run.job.suspect else handler.batch or 1
         while self.jobs.backlog and len(batch) < max_batch and "starved" not in self.jobs.pauses:
@@ -416,11 +416,11 @@ class Executor:
             try:
                 if self._needs.known and self._is_prevented(member, handler):
                     continue
-                member.started, member.together = time.monotonic(), batch
+                member.started, member.batch_runs = time.monotonic(), batch
                 self.calls.begin(member, handler, timeout, run)
             except Exception as error:
                 self.calls.leave_slot(member)
-                member.together = None
+                member.batch_runs = None
                 self._not_started(member, error)
             else:
                 batch.append(member)
@@ -441,7 +441,7 @@ class Executor:
 
     def _undo_start(self, run: Run) -> list[Run]:
         self.pacer.interpreter.recent.pop(run.key, None)
-        for member in (batch := run.together or [run]):
+        for member in (batch := run.batch_runs or [run]):
             self.calls.leave_slot(member)
         return batch
 
@@ -504,7 +504,7 @@ class Executor:
     def _finish(self, first: Run, finished: list[Run]) -> None:
         """Free the slot of the call that *first* began, and add the call's runs to *finished*."""
         first.task = None
-        runs, took_s = first.together, first.ended - first.started
+        runs, took_s = first.batch_runs, first.ended - first.started
         if runs is not None:
             took_s /= len(runs)
         for run in runs or (first,):

@@ -100,7 +100,7 @@ class HandlerCalls:
         if has_deadline:
             run.limit(timeout, progress_timeout_of(run.job.headers, handler.progress_timeout))
             has_deadline = run.deadline != math.inf
-        if handler.signature.job_parameter is not None or self._hooks.around or handler.batch is not None:
+        if handler.signature.job_parameter is not None or self._hooks.middleware or handler.batch is not None:
             run.context = self.invoker.context(run, None if timeout is None else run.started + timeout)
         self._jobs.running[run.key] = run
         self._jobs.calls += run is first
@@ -140,17 +140,17 @@ class HandlerCalls:
             self.ends.new_tasks.append(run)
         else:
             run_in_context = self._context_of_job().run
-            call = self.invoker.call_sync if run.together is None else self._call_batch_sync
+            call = self.invoker.call_sync if run.batch_runs is None else self._call_batch_sync
             threads = self._main_thread if run.key == self._jobs.in_main_thread else self.threads
             threads.submit(
                 partial(self.ends.call_ended, run), run_in_context, self._marked_sync[run.mark], call, run, handler
             )
 
     async def _run_async(self, run: Run, handler: Handler[...]) -> None:
-        if run.together is None:
+        if run.batch_runs is None:
             await self.invoker.call_async(run, handler)
         else:
-            await call_batch(self.invoker, run.together, handler)
+            await call_batch(self.invoker, run.batch_runs, handler)
         if self.directory.dependent_runs:  # restore it before the next task of this turn runs
             self.directory.runs_ended(
                 [run], [running for running in self._jobs.running.values() if running.outcome is None]
@@ -167,7 +167,7 @@ class HandlerCalls:
         run.task = None  # if the task is not watched yet, this tells `CallEnds` that the call has returned
 
     def _call_batch_sync(self, run: Run, handler: Handler[...]) -> None:
-        in_thread(call_batch(self.invoker, run.together or [run], handler, HandlerThread(self._loop, run.wait_for)))
+        in_thread(call_batch(self.invoker, run.batch_runs or [run], handler, HandlerThread(self._loop, run.wait_for)))
         release_pooled_connections()
 
     def leave_slot(self, run: Run) -> None:
@@ -179,6 +179,6 @@ class HandlerCalls:
                 self._timeouts.end_renewal(run)
         if self._jobs.running.pop(run.key, None) is not None:
             self._free_marks.append(run.mark)
-            self._jobs.calls -= run.together is None or run.together[0] is run
+            self._jobs.calls -= run.batch_runs is None or run.batch_runs[0] is run
             if run.key == self._jobs.in_main_thread:
                 self._jobs.in_main_thread = None

@@ -35,7 +35,7 @@ from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import Handler, Job
 from supervisor.model.hooks import hooks
 from supervisor.model.outcome import FROZEN, RECYCLED, REJECTED, Outcome
-from supervisor.model.retry_on import judged
+from supervisor.model.retry_on import apply_retry_rules
 from supervisor.model.run_services import RunServices
 from supervisor.model.steps import FOLLOWS_HEADER, INHERITED_HEADER, is_wait
 from supervisor.model.transitions import JobEvent
@@ -113,10 +113,10 @@ class Invoker:
             span = self._traces.begin(run)
             if self.hooks.lazy.pending:
                 await self.load_hooks(run, handler, in_thread=False)
-            arguments = handler.signature.bind(run.job.payload, run.context, self.hooks.made)
+            arguments = handler.signature.bind(run.job.payload, run.context, self.hooks.start_values)
             if self._django.maybe_broken:
                 await self._django.close_broken()
-            if self.hooks.around and run.context is not None:
+            if self.hooks.middleware and run.context is not None:
                 value = await self.hooks.wrap(run.context, partial(run.call, handler, arguments))
             else:
                 value = await (handler.fn(**arguments) if run.root is None else run.call(handler, arguments))
@@ -139,9 +139,9 @@ class Invoker:
             span = self._traces.begin(run)
             if self.hooks.lazy.pending:
                 in_thread(self.load_hooks(run, handler, in_thread=True))
-            arguments = handler.signature.bind(run.job.payload, run.context, self.hooks.made)
+            arguments = handler.signature.bind(run.job.payload, run.context, self.hooks.start_values)
             close_stale_connections()
-            if self.hooks.around and run.context is not None:
+            if self.hooks.middleware and run.context is not None:
                 thread = HandlerThread(self._loop, run.wait_for)
                 value = in_thread(
                     self.hooks.wrap(run.context, partial(self._call_as_coroutine, run, handler, arguments), thread)
@@ -194,7 +194,7 @@ class Invoker:
 
     def never_called(self, run: Run) -> None:
         """Set the outcome of a run whose task was cancelled before `call_async` started."""
-        self.ended(run, judge(run, asyncio.CancelledError()))
+        self.ended(run, outcome_of_error(run, asyncio.CancelledError()))
 
     async def report_never_called(self, runs: Iterable[Run]) -> None:
         """Call the error hooks for those *runs* that `never_called` has made failed attempts."""
@@ -236,9 +236,9 @@ class Invoker:
             self.fitness.note_error(error)
         if thread is None:
             self._django.note_error(error)
-        outcome = judge(run, error)
+        outcome = outcome_of_error(run, error)
         if outcome.event in (JobEvent.FAILED, JobEvent.DEAD) and await _lost_program(run, error, thread):
-            outcome = judge(run, error)
+            outcome = outcome_of_error(run, error)
         span.raised(error)
         if self.hooks.errors and (failure := failure_of(run, outcome, error)) is not None:
             await self.hooks.report(self.job_of(run), failure, thread)
@@ -282,10 +282,10 @@ def failure_of(run: Run, outcome: Outcome, error: BaseException) -> BaseExceptio
     return error if run.stop_reason is None else None
 
 
-def judge(run: Run, error: BaseException) -> Outcome:
+def outcome_of_error(run: Run, error: BaseException) -> Outcome:
     """The outcome of a run whose handler raised *error*. If the run was asked to stop, that reason takes precedence."""
-    if run.leaves is not None and is_wait(error):
-        return run.leaves
+    if run.suspend_outcome is not None and is_wait(error):
+        return run.suspend_outcome
     if run.ended_in_step and run.stop_reason not in ("recycle", "drain", "frozen") and not isinstance(error, LeaseLost):
         text = Outcome.failed(error).error
         get_logger("worker").warning("job.raised_after_commit", job_id=run.job.id, kind=run.job.kind, error=text)
@@ -307,7 +307,7 @@ def judge(run: Run, error: BaseException) -> Outcome:
         return Outcome(JobEvent.INTERRUPTED, RECYCLED, reason="interrupted")
     if run.stop_reason == "drain":
         return Outcome(JobEvent.INTERRUPTED, "interrupted: its worker had to stop", reason="interrupted")
-    if isinstance(error, LeaseLost) and any(member.job.id == error.job_id for member in run.together or (run,)):
+    if isinstance(error, LeaseLost) and any(member.job.id == error.job_id for member in run.batch_runs or (run,)):
         # The run's transaction was rolled back. If the session has only moved, this worker still holds the job and
         # releases it. A LeaseLost for some other job, whose `Job` the handler kept, is an ordinary failure.
         return Outcome(JobEvent.INTERRUPTED, reason="lease_lost")
@@ -344,4 +344,4 @@ def _workflow_outcome(run: Run, error: BaseException) -> Outcome:
 def _apply_handler_rules(run: Run, outcome: Outcome, error: BaseException) -> Outcome:
     """Apply the handler's `retry_on` rules to *outcome*. Exceptions that specify their own outcome are unaffected."""
     rules = run.handler.retry_on if run.handler is not None else None
-    return judged(outcome, error, rules, run.job.attempt) if rules else outcome
+    return apply_retry_rules(outcome, error, rules, run.job.attempt) if rules else outcome

@@ -131,7 +131,7 @@ class RunTimeouts:
                     self._move_timeout(run, waited_s - pause.granted_s, is_provisional=False)
 
     def _move_timeout(self, first: Run, seconds: float, *, is_provisional: bool) -> None:
-        for run in first.together or (first,):
+        for run in first.batch_runs or (first,):
             run.is_timeout_paused = is_provisional
             if run.renewal is None:
                 run.deadline += seconds
@@ -147,7 +147,7 @@ class RunTimeouts:
         pause = self._progress_pauses.get(_first_of_call(member))
         if pause is not None:
             pause.left_s, seconds = seconds, seconds + _LONGEST_PAUSE_S
-        for run in member.together or (member,):
+        for run in member.batch_runs or (member,):
             # A handler that was asked to stop must not keep its worker alive by reporting progress.
             if run.renewal is not None and run.stop_reason is None and now < run.deadline:
                 run.renewal = run.renewal._replace(paused=pause is not None)
@@ -180,4 +180,4 @@ def _max_extension_s(run: Run, now: float) -> float:
 
 
 def _first_of_call(run: Run) -> Run:
-    return run.together[0] if run.together else run
+    return run.batch_runs[0] if run.batch_runs else run

@@ -59,7 +59,7 @@ from supervisor.worker.starting.fork_hazards import (
 from supervisor.worker.starting.preload_names import (
     ENGINE_NAME,
     HELD_SIGNALS,
-    LATER_NAME,
+    IMPORT_AFTER_FORK_NAME,
     LIBRARIES_VARIABLE,
     METRICS_VARIABLE,
     MODULES_VARIABLE,
@@ -88,7 +88,7 @@ _modules: list[str] = json.loads(os.environ.pop(MODULES_VARIABLE, "[]"))
 this_worker.run_options = this_worker.RunOptions(*json.loads(os.environ.pop(OPTIONS_VARIABLE, "[]")))
 _python_path = os.environ.pop(PATH_VARIABLE, None)
 _metrics_dir = os.environ.pop(METRICS_VARIABLE, None)
-_imports_after_fork = _in_spare or (_metrics_dir is not None and Path(_metrics_dir, LATER_NAME).exists())
+_imports_after_fork = _in_spare or (_metrics_dir is not None and Path(_metrics_dir, IMPORT_AFTER_FORK_NAME).exists())
 if _python_path is not None:  # processes that handlers start get the user's own PYTHONPATH
     os.environ.pop("PYTHONPATH", None)
     if _python_path:

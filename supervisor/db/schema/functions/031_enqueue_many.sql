@@ -210,8 +210,8 @@ declare
     v_has           record;                  -- how many jobs there are, and which features they use
     v_after         bigint[];                -- the ids of all prerequisites
     v_ids           bigint[];                -- an id for each job
-    v_result_ids       bigint[];                -- the same, with the holder's id where a job's unique_key was taken
-    v_one_by_one        boolean;                 -- the jobs with a unique_key are added one by one
+    v_result_ids    bigint[];                -- the same, with the holder's id where a job's unique_key was taken
+    v_one_by_one    boolean;                 -- the jobs with a unique_key are added one by one
     v_places        timestamptz[];           -- by fair_key; -infinity: the job has none yet
     v_queues        text[];                  -- the queues to wake at the end, with their priorities and times
     v_priorities    smallint[];

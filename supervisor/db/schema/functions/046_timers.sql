@@ -51,12 +51,12 @@ declare
     v_jobs        constant bigint := case when p_most > 1 then 5::bigint * p_most else 1 end;
     v_rows        tid[];
     v_newest_rows tid[];
-    v_first       timestamptz;  -- when the oldest timer was due
+    v_first       timestamptz;       -- when the oldest timer was due
     v_last_at     timestamptz;
-    v_aside       text[] := '{}';  -- the timers that are set aside
+    v_aside       text[] := '{}';    -- the timers that are set aside
     v_gates       smallint[];
-    v_timer_keys  text[];  -- parallel to v_gates
-    v_admitted          bigint[] := '{}';  -- the admitted jobs
+    v_timer_keys  text[];            -- parallel to v_gates
+    v_admitted    bigint[] := '{}';  -- the admitted jobs
 begin
     if current_setting('transaction_isolation') <> 'read committed' then
         raise exception 'admitting jobs needs READ COMMITTED, not %', current_setting('transaction_isolation') using errcode = 'QS002';

@@ -117,40 +117,40 @@ create or replace function {schema}.work(
 ) language plpgsql {pinned_joins} set enable_sort = off set enable_material = off as $fn$
 #variable_conflict use_column
 declare
-    v_now         timestamptz;
-    v_floor       timestamptz;         -- lanes are read from this time at the latest
-    v_claimed     integer := 0;
-    v_bytes       bigint;
-    v_queues      text[] := p_queues;  -- by lane; null: its queue is paused, so the lane is left out
-    v_first       integer := 1;        -- one statement claims from the lanes v_first to v_last,
-    v_last        integer := cardinality(p_queues);
-    v_room        integer := p_limit;  -- up to this many jobs
-    v_next_due    timestamptz;
-    v_marked_lane integer := 0;        -- the last lane that yielded a job; then the marks of such lanes:
-    v_mark_lanes  integer[];
-    v_mark_ats    text[];
-    v_mark_ids    bigint[];
-    v_start       record;
-    v_session     record;
+    v_now            timestamptz;
+    v_floor          timestamptz;         -- lanes are read from this time at the latest
+    v_claimed        integer := 0;
+    v_bytes          bigint;
+    v_queues         text[] := p_queues;  -- by lane; null: its queue is paused, so the lane is left out
+    v_first          integer := 1;        -- one statement claims from the lanes v_first to v_last,
+    v_last           integer := cardinality(p_queues);
+    v_room           integer := p_limit;  -- up to this many jobs
+    v_next_due       timestamptz;
+    v_marked_lane    integer := 0;        -- the last lane that yielded a job; then the marks of such lanes:
+    v_mark_lanes     integer[];
+    v_mark_ats       text[];
+    v_mark_ids       bigint[];
+    v_start          record;
+    v_session        record;
     -- for acknowledgements
-    v_acked       bigint[];
-    v_moved_ids   bigint[];            -- ids whose rows are not at their known ctid; null: none
-    v_lost        bigint[];
-    v_gated       bigint[];            -- the acknowledged jobs that had gates
-    v_started     timestamptz[];       -- and when they were claimed
+    v_acked          bigint[];
+    v_moved_ids      bigint[];            -- ids whose rows are not at their known ctid; null: none
+    v_lost           bigint[];
+    v_gated          bigint[];            -- the acknowledged jobs that had gates
+    v_started        timestamptz[];       -- and when they were claimed
     -- set by the seams; all are null unless the acknowledged jobs had keys, or a queue has settings
-    v_admitted    bigint[];            -- jobs that the acknowledgements have unblocked
-    v_rows        tid[];               -- those of them that the claim takes while they are parked,
-    v_row_lanes          integer[];           -- and their lanes
-    v_configured         text[];              -- the queues in this call that have settings
-    v_queue       text;                -- the queue of the present lanes, if it has a limit
-    v_ids         bigint[];            -- claimed jobs: of v_queue, or any if jobs were unblocked
-    v_tokens      bigint[];
-    v_next_start       timestamptz;         -- when a rate limit allows more starts
-    v_limited_queues      text[];              -- these four are returned as "limited", "unread", "blocked" and "left"
-    v_unread      integer[];
-    v_blocked     boolean;
-    v_left        boolean;
+    v_admitted       bigint[];            -- jobs that the acknowledgements have unblocked
+    v_rows           tid[];               -- those of them that the claim takes while they are parked,
+    v_row_lanes      integer[];           -- and their lanes
+    v_configured     text[];              -- the queues in this call that have settings
+    v_queue          text;                -- the queue of the present lanes, if it has a limit
+    v_ids            bigint[];            -- claimed jobs: of v_queue, or any if jobs were unblocked
+    v_tokens         bigint[];
+    v_next_start     timestamptz;         -- when a rate limit allows more starts
+    v_limited_queues text[];              -- these four are returned as "limited", "unread", "blocked" and "left"
+    v_unread         integer[];
+    v_blocked        boolean;
+    v_left           boolean;
     {seam.claim_variables()}
 begin
     if current_setting('transaction_isolation') <> 'read committed' then

@@ -95,7 +95,6 @@ returns table (name text, number integer, place integer, kind text, cause text, 
 language plpgsql stable as $fn$
 #variable_conflict use_column
 declare
-    c_abandoned  constant integer := 0;  -- in step.seen
     v_pending    record;
     v_first_seen integer;
     v_names      jsonb;
@@ -105,7 +104,7 @@ begin
        or v_pending.undone = '{}' and not exists (select from {schema}.past_step s where s.job_id = p_id and s.undone_at is not null) then
         return;
     end if;
-    select min(case when s.seen = c_abandoned then s.place else s.seen end) into v_first_seen
+    select min(case when s.seen = {abandoned} then s.place else s.seen end) into v_first_seen
       from {schema}.step s where s.job_id = p_id and s.place = any (v_pending.undone);
     select jsonb_object_agg(i.item, i.names) into v_names
       from (select s.item, jsonb_object_agg(s.name, true) as names

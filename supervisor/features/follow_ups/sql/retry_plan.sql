@@ -127,7 +127,6 @@ returns table (
 ) language plpgsql stable as $fn$
 #variable_conflict use_column
 declare
-    c_abandoned constant integer := 0;  -- in step.seen
     v_pending   record;
 begin
     select * into v_pending from {schema}.pending_places(p_id, p_pending);
@@ -137,7 +136,7 @@ begin
                null::timestamptz as left_at, false as renewed,
                s.place >= p_from or s.place = any (v_pending.undone || v_pending.superseded)
                or s.kind <> 'jobs' and (v_pending.superseded is null and s.place > v_pending.undone[1] or s.again in ('next', 'retry')
-                                        or s.state = 'begun' and s.seen is distinct from c_abandoned and s.again is null) as repeats
+                                        or s.state = 'begun' and s.seen is distinct from {abandoned} and s.again is null) as repeats
           from {schema}.step s where s.job_id = p_id and s.origin is distinct from {forgotten_origin}
          union all
         select s.name, s.number, s.place, s.kind, s.identity ->> 'item', s.state, s.origin, s.left_at, s.renewed, true

@@ -389,9 +389,9 @@ class Budget:
     def _is_last_warm(self, process: PoolProcess) -> bool:
         return process.is_warm and not process.is_closed and self._pool_size(process) == 1
 
-    def _unpromised(self, among: Iterable[int], activity: Activity) -> list[int]:
+    def _unpromised(self, candidates: Iterable[int], activity: Activity) -> list[int]:
         indexes = [
-            index for index in among if self.processes[index].activity is activity and index not in self.promised
+            index for index in candidates if self.processes[index].activity is activity and index not in self.promised
         ]
         return sorted(indexes, key=lambda index: self.processes[index].for_s)
 

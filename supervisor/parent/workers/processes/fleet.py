@@ -43,7 +43,7 @@ from supervisor.parent.workers.recovery.crash_policy import Death, crashing_kind
 from supervisor.parent.workers.recovery.crash_recovery import CrashRecovery
 from supervisor.parent.workers.recovery.deaths import ExitAnalyzer, log_exit, routine_level
 from supervisor.parent.workers.watchdogs.recycling import Recycling
-from supervisor.parent.workers.watchdogs.recycling_warnings import senseless, usable_memory_bytes
+from supervisor.parent.workers.watchdogs.recycling_warnings import limit_warnings, usable_memory_bytes
 from supervisor.parent.workers.watchdogs.stuck_workers import StuckWorkers
 from supervisor.runtime import exit_codes
 from supervisor.runtime.clock import remaining
@@ -391,7 +391,7 @@ class Fleet(FleetEvents):
     def _warn_of_odd_limits(self, worker: WorkerProcess) -> None:
         if not self._limits_checked:
             self._limits_checked = True
-            for text in senseless(self._settings, birth_rss=worker.birth_rss, memory=usable_memory_bytes()):
+            for text in limit_warnings(self._settings, birth_rss=worker.birth_rss, memory=usable_memory_bytes()):
                 log.warning("limits.odd", reason=text)
 
     # ---- exits

@@ -37,7 +37,7 @@ from supervisor.runtime.this_worker import RunOptions
 from supervisor.wire.worker_config import COMPANION, WorkerConfig
 from supervisor.worker.starting.entry import enter
 from supervisor.worker.starting.preload_names import (
-    LATER_NAME,
+    IMPORT_AFTER_FORK_NAME,
     PRELOAD,
     REPORT_NAME,
 )
@@ -97,7 +97,7 @@ class ForkServer(Spawner):
         if pid is not None:
             processes.wait_until_ended(pid)  # multiprocessing takes the exit status
         metrics.forget(self._metrics_dir, metrics.FORK_SERVER)  # from now on each worker counts its own import
-        Path(self._metrics_dir, LATER_NAME).touch()
+        Path(self._metrics_dir, IMPORT_AFTER_FORK_NAME).touch()
 
     def _fork(self, config: WorkerConfig, entries: int) -> Spawned:
         name = COMPANION if config.is_companion else f"worker-{config.number}"

@@ -74,7 +74,9 @@ class Death:
     frozen: bool = False
 
 
-def judge(board: ScoreboardSnapshot, death: Death, *, base_s: float, cap_s: float) -> list[Settlement]:
+def settlements_after_crash(
+    board: ScoreboardSnapshot, death: Death, *, base_s: float, cap_s: float
+) -> list[Settlement]:
     """Return one settlement for each job that the worker held."""
     # Two runs of one job count as one suspect. The first of them had lost its lease.
     started = list({entry.job_id: entry for entry in board.entries if entry.phase is Phase.STARTED}.values())

@@ -33,7 +33,7 @@ from supervisor.model.claims import SettledJob, Settlement
 from supervisor.model.outcome import Outcome
 from supervisor.model.transitions import JobEvent
 from supervisor.parent.workers.processes.worker_process import WorkerProcess
-from supervisor.parent.workers.recovery.crash_policy import Death, culprit, judge, uncounted
+from supervisor.parent.workers.recovery.crash_policy import Death, culprit, settlements_after_crash, uncounted
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.pauses import Pauses
 from supervisor.settings import Settings
@@ -109,7 +109,7 @@ class CrashRecovery:
         # replies.
         already_counted = round(self.counted_by(worker.identity) - worker.counted_before - board.counted)
         settings = self._settings
-        settlements = judge(board, death, base_s=settings.retry_base_s, cap_s=settings.retry_cap_s)
+        settlements = settlements_after_crash(board, death, base_s=settings.retry_base_s, cap_s=settings.retry_cap_s)
         try:
             moved, live, finished = await self._store(worker.number, board, settlements)
             moved += [SettledJob(job_id, "done", None) for job_id, _ in finished]

@@ -14,7 +14,7 @@ _MIB: Final = 2**20
 _SHORTEST_AGE_S: Final = 10.0
 
 
-def senseless(settings: Settings, *, birth_rss: int, memory: int) -> list[str]:
+def limit_warnings(settings: Settings, *, birth_rss: int, memory: int) -> list[str]:
     """Return one sentence for each limit that makes no sense. *birth_rss* and *memory* are in bytes."""
     warnings = []
     if settings.max_rss_mb is not None:
