@@ -2,7 +2,7 @@
 
     command line --> a command's own options -> CommandForm
                  --> ids, or the filter's options                  --dry-run: print how many jobs match, do nothing
-                 --> RunOptions                       |
+                 --> BulkOptions                      |
                                                       '-- confirmation, batches --> output and exit code
 
 Always true: a command takes either ids or a filter. All commands share these options and ask for a confirmation in the
@@ -49,7 +49,7 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class RunOptions:
+class BulkOptions:
     """The options that say how a command is carried out. Each field is an option."""
 
     dry_run: DryRun = False
@@ -69,14 +69,14 @@ def command(command_class: type[JobCommand]) -> Callable[..., None]:
             _run_command(
                 _from_options(form, options) if form else CommandForm(command_class()),
                 _selected_jobs(command_class, options),
-                _from_options(RunOptions, options),
+                _from_options(BulkOptions, options),
             )
 
     ids = Parameter("ids", Parameter.POSITIONAL_OR_KEYWORD, default=None, annotation=_IDS)
     own_parameters = _parameters(form).values() if form else ()
     run.__doc__ = command_class.__doc__
     vars(run)["__signature__"] = Signature(
-        [ids, *own_parameters, *filter_options(command_class.statuses), *_parameters(RunOptions).values()]
+        [ids, *own_parameters, *filter_options(command_class.statuses), *_parameters(BulkOptions).values()]
     )
     return run
 
@@ -111,7 +111,7 @@ def _selected_jobs(command_class: type[JobCommand], options: Mapping[str, Any]) 
     )
 
 
-def _run_command(form: CommandForm, jobs: Selection | list[int], run_options: RunOptions) -> None:
+def _run_command(form: CommandForm, jobs: Selection | list[int], run_options: BulkOptions) -> None:
     from supervisor.cli import output
     from supervisor.cli.common import load
 

@@ -111,26 +111,26 @@ class QueueAdminBase(Base):
         self,
         request: HttpRequest,
         objects: Iterable[Model],
-        action: Callable[[Model], object],
-        done_label: str,
-        skipped_label: str,
+        do: Callable[[Model], object],
+        did: str,
+        not_done: str,
     ) -> None:
-        """Apply a command to each of *objects*, and report how many it changed. *done_label* is the verb for that."""
+        """Call *do* for each of *objects*. *did* and *not_done* label the counts of changed and unchanged ones."""
         changed = unchanged = 0
         for instance in objects:
             try:
-                if action(instance) is False:
+                if do(instance) is False:
                     unchanged += 1
                     continue
             except SupervisorError as error:
                 self.message_user(request, f"{instance}: {clean(error)}", messages.ERROR)
                 continue
             changed += 1
-            self.log_change(request, instance, f"{done_label}.")
+            self.log_change(request, instance, f"{did}.")
         if changed:
-            self.message_user(request, f"{done_label}: {changed}", messages.SUCCESS)
+            self.message_user(request, f"{did}: {changed}", messages.SUCCESS)
         if unchanged:
-            self.message_user(request, f"{skipped_label}: {unchanged}", messages.WARNING)
+            self.message_user(request, f"{not_done}: {unchanged}", messages.WARNING)
 
 
 class JobListFilter(admin.ListFilter):
@@ -213,9 +213,9 @@ class JobAdmin(QueueAdminBase):
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
         """The jobs without their JSON: it may be large, and SQL can store what Python cannot read."""
-        annotations = {name: RawSQL(name, ()) for name in job_columns.ADDED}  # noqa: S611 - names of our columns
-        annotations["waiting"] = RawSQL(render("{row_is_waiting}", queue_schema(None)), ())  # noqa: S611 - a constant
-        return super().get_queryset(request).defer("payload", "headers").annotate(**annotations)
+        computed_columns = {name: RawSQL(name, ()) for name in job_columns.ADDED}  # noqa: S611 - names of our columns
+        computed_columns["waiting"] = RawSQL(render("{row_is_waiting}", queue_schema(None)), ())  # noqa: S611 - a constant
+        return super().get_queryset(request).defer("payload", "headers").annotate(**computed_columns)
 
     @admin.display(description="status")
     def status_(self, job: Any) -> str:
@@ -273,31 +273,26 @@ class JobAdmin(QueueAdminBase):
             return {}
         return super().get_actions(request) | {
             name: (
-                partial(JobAdmin.run_job_command, command_class=command_class),
+                partial(JobAdmin.give, kind=command_class),
                 name,
                 _label(command_class, "selected jobs"),
             )
             for name, command_class in self.commands(request).items()
         }
 
-    def run_job_command(
-        self, request: HttpRequest, jobs: Iterable[Any], command_class: type[JobCommand]
-    ) -> HttpResponse | None:
+    def give(self, request: HttpRequest, jobs: Iterable[Any], kind: type[JobCommand]) -> HttpResponse | None:
         """Give a command for *jobs*. If it is final, or reverses or repeats steps, first ask on a page."""
         max_id = request.POST.get("_sure", "")
         if isinstance(jobs, QuerySet):
             # Leave out jobs that were added after the question, and those beyond the last page of the list.
             jobs = (jobs.filter(pk__lte=int(max_id[:20])) if max_id.isdecimal() else jobs)[:MOST_COUNTED]
-        if (
-            "_sure" not in request.POST
-            and (confirmation_page := self.confirmation_page(request, jobs, command_class)) is not None
-        ):
+        if "_sure" not in request.POST and (confirmation_page := self.question(request, jobs, kind)) is not None:
             return confirmation_page
 
         # All in one command: if they went one by one, the end of one could start another.
         selected_jobs = list(jobs)
         changed_counts = [0]
-        operation = _build_command(request, command_class).carry_out(
+        operation = _build_command(request, kind).carry_out(
             queue_schema(None),
             sorted(job.pk for job in selected_jobs),
             on_batch=lambda progress, _: changed_counts.append(progress.done + progress.asked),
@@ -310,29 +305,27 @@ class JobAdmin(QueueAdminBase):
             )
             return None
         unchanged_ids = {*answer.left, *answer.missing}
-        reasons = ", or ".join(filter(None, (command_class.ineligible_phrase, command_class.skip_reason)))
-        skipped_label = _SKIPPED_LABELS.get(command_class.name, f"Skipped ({reasons})")
-        self.command(request, selected_jobs, lambda job: job.pk not in unchanged_ids, command_class.past, skipped_label)
+        reasons = ", or ".join(filter(None, (kind.ineligible_phrase, kind.skip_reason)))
+        skipped_label = _SKIPPED_LABELS.get(kind.name, f"Skipped ({reasons})")
+        self.command(request, selected_jobs, lambda job: job.pk not in unchanged_ids, kind.past, skipped_label)
         return None
 
-    def confirmation_page(
-        self, request: HttpRequest, jobs: Iterable[Any], command_class: type[JobCommand]
-    ) -> HttpResponse | None:
+    def question(self, request: HttpRequest, jobs: Iterable[Any], kind: type[JobCommand]) -> HttpResponse | None:
         """The page that asks before a command for *jobs*, or None if the command needs no confirmation."""
         ids = list(jobs.values_list("pk", flat=True)) if isinstance(jobs, QuerySet) else [job.pk for job in jobs]
         try:
             preview: Any = adapters.of(queue_connection()).run(
-                consequences.preview(queue_schema(None), _build_command(request, command_class), ids)
+                consequences.preview(queue_schema(None), _build_command(request, kind), ids)
             )
         except SupervisorError as error:
             self.message_user(request, f"Nothing was changed: {clean(error)}", messages.ERROR)
             return HttpResponseRedirect(request.get_full_path())
-        if not (command_class.final or preview.lines):
+        if not (kind.final or preview.lines):
             return None
         context = self.admin_site.each_context(request) | {
-            "title": f"{command_class.verb.capitalize()} {len(ids):,} of the jobs?",
-            "effect": command_class.effect,
-            "final": command_class.final,
+            "title": f"{kind.verb.capitalize()} {len(ids):,} of the jobs?",
+            "effect": kind.effect,
+            "final": kind.final,
             "choices": CHOICES if preview.has_choice and request.POST.get("_dependent") not in CHOICES else {},
             "consequences": [clean(line) for line in preview.lines],
             "fields": [(name, value) for name in request.POST for value in request.POST.getlist(name)],
@@ -381,7 +374,7 @@ class JobAdmin(QueueAdminBase):
             )
             if job is None or command_class is None:
                 raise PermissionDenied
-            return self.run_job_command(request, [job], command_class) or HttpResponseRedirect(
+            return self.give(request, [job], command_class) or HttpResponseRedirect(
                 request.path if self.get_object(request, object_id) else "../../"
             )
         context = {**(extra_context or {}), "title": "Job"}

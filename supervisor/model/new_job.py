@@ -198,7 +198,7 @@ class NewJob(JobFields, Generic[Result_co]):
         object.__setattr__(job, "more", {**self.more, **{name: keys[name] for name in keys if name in EXTRA_OPTIONS}})
         return job
 
-    def with_filled_keys(self, declared: Mapping[str, Any]) -> NewJob:
+    def filled(self, declared: Mapping[str, Any]) -> NewJob:
         """Return this job with the templates in its keys and tags filled in, including those that its handler declares.
 
         Args:

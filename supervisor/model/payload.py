@@ -49,7 +49,7 @@ class JsonText(str):
     __slots__ = ()
 
 
-class _UnstorableValue(Exception):
+class _Refused(Exception):
     """A value cannot be stored. Its path is collected as the recursion unwinds."""
 
     def __init__(self, reason: str) -> None:
@@ -83,7 +83,7 @@ def encode_value(value: Any, *, field: str, max_bytes: int, nul: bool = False) -
     if type(value) is not dict or not _is_simple(value):
         try:
             value = _plain(value, 1, nul)
-        except _UnstorableValue as error:
+        except _Refused as error:
             raise InvalidJob(field + "".join(reversed(error.path)), error.reason) from None
     data = to_json(value)
     if len(data) > max_bytes:
@@ -250,22 +250,22 @@ def _is_simple(value: dict[Any, Any]) -> bool:
 
 
 def _plain(value: Any, depth: int, nul: bool) -> Any:
-    """Return *value* made of dict, list, str, int, float, bool and None. Raises `_UnstorableValue`."""
+    """Return *value* made of dict, list, str, int, float, bool and None. Raises `_Refused`."""
     kind = type(value)
     if kind is str:
         problem = _text_problem(value, nul)
         if problem is not None:
-            raise _UnstorableValue(problem)
+            raise _Refused(problem)
         return value
     if value is None or kind is bool:
         return value
     if kind is int:
         if value.bit_length() > _MAX_INT_BITS:
-            raise _UnstorableValue(f"is a number of more than {_MAX_INT_BITS} bits")
+            raise _Refused(f"is a number of more than {_MAX_INT_BITS} bits")
         return value
     if kind is float:
         if not math.isfinite(value):
-            raise _UnstorableValue("is not a finite number, which JSON does not know")
+            raise _Refused("is not a finite number, which JSON does not know")
         # jsonb stores 1e23 as exactly 10^23, and returns an integer that differs from the float.
         return int(value) if abs(value) >= _FLOAT_IS_INTEGER and not nul else value
     if isinstance(value, Mapping):
@@ -279,23 +279,23 @@ def _plain(value: Any, depth: int, nul: bool) -> Any:
 
 def _check_depth(depth: int) -> None:
     if depth > MAX_DEPTH:
-        raise _UnstorableValue(f"is nested deeper than {MAX_DEPTH} levels")
+        raise _Refused(f"is nested deeper than {MAX_DEPTH} levels")
 
 
 def _plain_member(segment: str | int, item: Any, depth: int, nul: bool) -> Any:
     try:
         return _plain(item, depth + 1, nul)
-    except _UnstorableValue as error:
+    except _Refused as error:
         error.path.append(segment if isinstance(segment, str) else f"[{segment}]")
         raise
 
 
 def _plain_key(key: Any, nul: bool) -> str:
     if not isinstance(key, str):
-        raise _UnstorableValue(f"has a key of type {type(key).__name__}; keys must be text: {ascii(key)[:60]}")
+        raise _Refused(f"has a key of type {type(key).__name__}; keys must be text: {ascii(key)[:60]}")
     problem = _text_problem(key, nul)
     if problem is not None:
-        raise _UnstorableValue(f"has a key that {problem}: {key[:60]!a}")
+        raise _Refused(f"has a key that {problem}: {key[:60]!a}")
     return str.__str__(key)  # a subclass, such as an enum, may print itself in any way
 
 
@@ -308,13 +308,13 @@ def _plain_other(value: Any, depth: int, nul: bool) -> Any:
             # The base's own conversion: a subclass may print itself in any way.
             return _plain(base.__str__(value) if base is str else base(value), depth, nul)
     if isinstance(value, Decimal) and not value.is_finite():
-        raise _UnstorableValue("is not a finite number, which JSON does not know")
+        raise _Refused("is not a finite number, which JSON does not know")
     if isinstance(value, datetime | date | time | timedelta | UUID | Decimal):
         from pydantic_core import to_jsonable_python  # only payloads with such values pay for the import
 
         return to_jsonable_python(value)
     hint = "; encode bytes as text first" if isinstance(value, bytes | bytearray | memoryview) else ""
-    raise _UnstorableValue(f"is a {type(value).__name__}, which has no JSON form{hint}")
+    raise _Refused(f"is a {type(value).__name__}, which has no JSON form{hint}")
 
 
 EMPTY: Final = JsonText("{}")

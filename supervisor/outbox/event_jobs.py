@@ -55,7 +55,7 @@ class EventJobs:
         if delivery.key is not None:
             headers["event"]["key"] = delivery.key
         job = NewJob(kind, payload, headers=headers, ordering_key=self.ordering_key(delivery))
-        return (job if declared is None else job.with_filled_keys(declared.get(kind, {}))).sealed().element("skip")
+        return (job if declared is None else job.filled(declared.get(kind, {}))).sealed().element("skip")
 
 
 def as_parked(delivery: Delivery, reason: str, in_order_of: str | None = None) -> Parked:

@@ -174,7 +174,7 @@ def test_arguments_of_a_call_are_found_by_position_name_or_default(db: Database,
     db.execute("select from supervisor.enqueue('task', %s::jsonb)", [payload])
     assert (
         db.value("select unique_key from supervisor.job")
-        == NewJob("task", payload).with_filled_keys(declared).unique_key
+        == NewJob("task", payload).filled(declared).unique_key
         == "123"
     )
 

@@ -48,33 +48,33 @@ def heard(**settings: Any) -> dict[str, Any]:
 
 
 def test_each_change_of_a_queue_is_acted_on_once(queues: KnownQueues, told: Told) -> None:
-    queues.heard("q", heard(paused=True))
+    queues.handle_notification("q", heard(paused=True))
     assert (told.take(), queues.paused("q"), queues.paused("other")) == (["paused q"], True, False)
-    queues.heard("q", heard(paused=True))
+    queues.handle_notification("q", heard(paused=True))
     assert told.take() == []
-    queues.heard("q", heard())
+    queues.handle_notification("q", heard())
     assert (told.take(), queues.paused("q")) == (["opened q"], False)
-    queues.heard("q", heard(max_running=3, counted=False))
+    queues.handle_notification("q", heard(max_running=3, counted=False))
     assert told.take() == ["limited"]
-    queues.heard("q", heard(max_running=3))
+    queues.handle_notification("q", heard(max_running=3))
     assert told.take() == ["opened q"]
-    queues.heard("q", heard(max_running=2))
+    queues.handle_notification("q", heard(max_running=2))
     assert told.take() == []
-    queues.heard("q", heard(max_running=4))
+    queues.handle_notification("q", heard(max_running=4))
     assert told.take() == ["opened q"]
-    queues.heard("q", heard())
+    queues.handle_notification("q", heard())
     assert told.take() == ["opened q"]
 
 
 def test_a_changed_rate_triggers_a_claim_at_once(queues: KnownQueues, told: Told) -> None:
     """A timer for the next start at the old rate would fire too late."""
-    queues.heard("q", heard(rate_limit=1, rate_period=3600.0))
+    queues.handle_notification("q", heard(rate_limit=1, rate_period=3600.0))
     assert told.take() == []
-    queues.heard("q", heard(rate_limit=1, rate_period=1.0))
+    queues.handle_notification("q", heard(rate_limit=1, rate_period=1.0))
     assert told.take() == ["opened q"]
-    queues.heard("q", heard(rate_limit=1, rate_period=1.0, max_running=3, counted=False))
+    queues.handle_notification("q", heard(rate_limit=1, rate_period=1.0, max_running=3, counted=False))
     assert told.take() == ["limited"]
-    queues.heard("q", heard(max_running=3))
+    queues.handle_notification("q", heard(max_running=3))
     assert told.take() == ["opened q"]
 
 
@@ -90,7 +90,7 @@ def test_a_refresh_finds_changes_that_had_no_notification(queues: KnownQueues, t
 def test_a_table_read_before_a_notification_does_not_undo_it(queues: KnownQueues, told: Told) -> None:
     """Otherwise a resumed queue would count as paused for a second, and its notifications would wake no worker."""
     queues.refresh([row(paused=True)], asked_at=0.0)
-    queues.heard("q", heard())
+    queues.handle_notification("q", heard())
     told.take()
     queues.refresh([row(paused=True)], asked_at=0.0)
     assert (told.take(), queues.paused("q")) == ([], False)

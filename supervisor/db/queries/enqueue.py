@@ -212,7 +212,7 @@ def readable_keys(schema: str, jobs: Sequence[NewJob]) -> Operation[Sequence[New
     if not kinds:
         return jobs
     declarations = yield from declared(schema, kinds)
-    return [job.with_filled_keys(declarations.get(job.kind, {})) for job in jobs]
+    return [job.filled(declarations.get(job.kind, {})) for job in jobs]
 
 
 def _reserve_statement(jobs: Sequence[NewJob]) -> tuple[str, tuple[object, ...]]:

@@ -209,7 +209,7 @@ def add_schedule(
     content = payload if isinstance(kind, str) else str(kind.from_payload(payload or {}).payload_json)
     job = NewJob(kind_name, content, **job_options(options))
     if not isinstance(kind, str):  # the database knows only some of the defaults
-        job = job.with_filled_keys({"arguments": kind.arguments})
+        job = job.filled({"arguments": kind.arguments})
     check_text("payload", job.payload_json, max_bytes=MAX_PAYLOAD_BYTES)
     schema_name = queue_schema(schema)
 
@@ -218,7 +218,7 @@ def add_schedule(
         stored_options = job.chosen("skip")
         if encryption.keyring() is not None:  # the database cannot derive keys from an encrypted payload
             declared = (yield from enqueue_sql.declared(schema_name, [job.kind])).get(job.kind, {})
-            stored_options = job.with_filled_keys({"arguments": declared.get("arguments", {})}).chosen("skip")
+            stored_options = job.filled({"arguments": declared.get("arguments", {})}).chosen("skip")
             stored_options["filled"] = fill_schedule_keys(declared, job.keys, job.payload_json)
         stored_options.pop("on_conflict", None)
         if job.headers_json != EMPTY:

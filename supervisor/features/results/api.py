@@ -103,11 +103,11 @@ def result_of(
     schema_name = queue_schema(schema)
     seconds = seconds_of(timeout)
     if isinstance(source, str):
-        return _wait_on_url(source, schema_name, job_id, seconds)
+        return _over_address(source, schema_name, job_id, seconds)
     is_async_pool = results_sql.is_pool(source)
     if is_async_pool is None:
         return _wait_on_connection(source, schema_name, job_id, seconds)
-    return (_wait_on_async_pool if is_async_pool else _wait_on_pool)(source, schema_name, job_id, seconds)
+    return (_over_pool_async if is_async_pool else _wait_on_pool)(source, schema_name, job_id, seconds)
 
 
 def _wait_on_connection(conn: object, schema: str, job_id: int, timeout: float | None) -> Any:
@@ -132,7 +132,8 @@ def _wait_on_pool(pool: Any, schema: str, job_id: int, timeout: float | None) ->
         return _wait_on_connection(conn, schema, job_id, wait.left_s)
 
 
-async def _wait_on_async_pool(pool: Any, schema: str, job_id: int, timeout: float | None) -> Any:
+# Do not rename this coroutine or `_over_address`: inferred replay stores the names of a handler's tasks.
+async def _over_pool_async(pool: Any, schema: str, job_id: int, timeout: float | None) -> Any:
     async with AsyncExitStack() as stack:
         with PoolWait(timeout) as wait:
             conn = await stack.enter_async_context(pool.connection(wait.seconds))
@@ -165,7 +166,7 @@ class PoolWait:
             raise TimeoutError(f"the pool had no free connection for {self._timeout:g} s to wait for job {job_id}")
 
 
-async def _wait_on_url(address: str, schema: str, job_id: int, timeout: float | None) -> Any:
+async def _over_address(address: str, schema: str, job_id: int, timeout: float | None) -> Any:
     async with Results(address, schema=schema) as results:
         return await results.of(job_id, timeout=timeout)
 
