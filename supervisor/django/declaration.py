@@ -118,17 +118,17 @@ class Task(DjangoTask[P, R]):
 
     options: Mapping[str, Any] = field(default_factory=dict, hash=False)
 
-    def __init__(self, *, options: Mapping[str, Any] | None = None, **kwargs: Any) -> None:
+    def __init__(self, *, options: Mapping[str, Any] | None = None, **given: Any) -> None:
         django_fields = interface.Task.__dataclass_fields__
         job_options = {
             **(options or {}),
-            **{name: value for name, value in kwargs.items() if name not in django_fields},
+            **{name: value for name, value in given.items() if name not in django_fields},
         }
         # Older releases of django-tasks pass it; a job commits with its transaction.
         job_options.pop("enqueue_on_commit", None)
         check_names(job_options, TASK_OPTIONS, "@task")
         object.__setattr__(self, "options", job_options)
-        interface.Task.__init__(self, **{name: value for name, value in kwargs.items() if name in django_fields})
+        interface.Task.__init__(self, **{name: value for name, value in given.items() if name in django_fields})
 
     def using(
         self,

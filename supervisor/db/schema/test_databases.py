@@ -49,9 +49,9 @@ class Scratch:
         self._create(name, f"{self._prefix}_template")
         return self.address(name)
 
-    def drop(self, url: str) -> None:
+    def drop(self, address: str) -> None:
         """Drop a database that `copy` has created, even if there are still connections to it."""
-        name = str(conninfo_to_dict(url)["dbname"])
+        name = str(conninfo_to_dict(address)["dbname"])
         try:
             self._execute(sql.SQL("drop database if exists {} with (force)").format(sql.Identifier(name)))
         except psycopg.errors.InsufficientPrivilege:  # the role may not end autovacuum, but a plain drop does that
