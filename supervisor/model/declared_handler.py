@@ -264,10 +264,10 @@ class Handler(BoundHandler[P]):
         self.main_thread = bool(main_thread)
         self.expects_steps = batch is None and (self.signature.job_parameter is not None if steps is None else steps)
         self.arguments = arguments_of(fn, self.signature.defaults, self.signature.required)
-        self._key_templates = key_templates({"unique_key": unique_key, **self.more})
+        self._declared_key_templates = key_templates({"unique_key": unique_key, **self.more})
         try:
             self.needs = Needs(needs, self.signature.defaults)
-            self._template_arguments = template_arguments(self._key_templates, self.arguments)
+            self._template_arguments = template_arguments(self._declared_key_templates, self.arguments)
         except InvalidJob as error:
             raise InvalidHandler(kind, f"{error.field}: {error.reason}") from None
         warn_if_template("queue", self.queue, self.arguments)
@@ -304,7 +304,7 @@ class Handler(BoundHandler[P]):
                     raise InvalidSchedule("name", f"two schedules are named {schedule.name!r}")
                 payload = self.signature.encode(schedule.payload or {})
                 check_text("payload", payload, max_bytes=_MAX_ENTRY_BYTES)
-                keys = fill_keys(self._key_templates, payload, self.arguments)
+                keys = fill_keys(self._declared_key_templates, payload, self.arguments)
             except InvalidSchedule as error:
                 raise InvalidHandler(self.kind, f"{error.field}: {error.reason}") from None
             except InvalidJob as error:
@@ -378,7 +378,10 @@ class Handler(BoundHandler[P]):
         return self.signature.encode(self.signature.given(args, kwargs))
 
     def bind(
-        self, payload_text: str | bytes, job: Job | None = None, made: Mapping[StartHook[Any], Any] | None = None
+        self,
+        payload_text: str | bytes,
+        job: Job | None = None,
+        made: Mapping[StartHook[Any], Any] | None = None,
     ) -> dict[str, Any]:
         """Decode a payload into keyword arguments for `fn`. *made* has the values of start hooks. Raises
         PayloadInvalid, whose message never quotes a value.
