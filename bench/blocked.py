@@ -221,7 +221,7 @@ class Claimer:
             self._conn, SCHEMA, session=self._session, acks=acks, keep=1, lanes=lanes, marks=marks, limit=limit,
             lookback_s=lookback_s,
         )  # fmt: skip
-        self._marks.learn(lanes, answer, lookback_s)
+        self._marks.update_from_reply(lanes, answer, lookback_s)
         self._held = answer.jobs
 
 

@@ -19,7 +19,7 @@ from bench.tools import machine
 from bench.tools.ground import Ground, in_turns, opened, row, server_options, until_empty
 from bench.tools.report import Report, Say, Table
 from bench.tools.service import BenchService
-from supervisor.db.connections.service_connection import Prepared, ServiceConnection
+from supervisor.db.connections.service_connection import PreparedStatement, ServiceConnection
 from supervisor.db.queries import sessions as sessions_sql
 from supervisor.db.queries import worker as worker_sql
 from supervisor.model.claims import Ack, Lane, Mark
@@ -27,7 +27,7 @@ from supervisor.model.claims import Ack, Lane, Mark
 HELP: Final = "finishing one job and claiming the next, against a plain prepared statement"
 _JOBS: Final = """insert into supervisor.job (kind, payload)
 select 'bench.noop', jsonb_build_object('n', n, 'note', '') from generate_series(1, %s) n"""
-_FLOOR: Final = Prepared(
+_FLOOR: Final = PreparedStatement(
     "floor",
     b"""with done as (delete from plain where id = $1)
         update plain set lease = 1

@@ -198,7 +198,7 @@ def keeps(name: str, kind: str | None) -> bool:
 
 def warn_of_change(name: str, kind: str | None, reason: str) -> None:
     """The point *name* has its new behaviour, as *reason* says. Warn if the code may expect the old one."""
-    if is_unknown():
+    if is_release_unknown():
         previous_release = RELEASES[RELEASES.index(POINTS[name].since) - 1]
         remedy = (
             f"if your code was written for release {previous_release}, set {VARIABLE}={previous_release}. "
@@ -217,12 +217,12 @@ def _warn_once(event: str, name: str, kind: str | None, reason: str, remedy: str
 
 def expected() -> str:
     """The release whose behaviour this process has now."""
-    return chosen() or _database_releases[-1]
+    return release_from_environment() or _database_releases[-1]
 
 
-def is_unknown() -> bool:
+def is_release_unknown() -> bool:
     """Whether nothing tells for which release the code was written, as in a new database."""
-    return chosen() is None and _database_releases[-1] == LATEST
+    return release_from_environment() is None and _database_releases[-1] == LATEST
 
 
 def comes_from_before_0_4() -> bool:
@@ -264,7 +264,7 @@ def changed_meaning(release: str | None, stored_release: str) -> str | None:
     )
 
 
-def chosen() -> str | None:
+def release_from_environment() -> str | None:
     """The release that the environment names, if it does. Raises SettingsInvalid."""
     text = os.environ.get(VARIABLE, "").strip().strip("'\"")
     try:
@@ -283,14 +283,14 @@ def release_of(text: str) -> str:
     return release
 
 
-def expect(release: str) -> None:
+def set_expected_release(release: str) -> None:
     """From now on, this process runs the jobs of a database that expects *release*."""
     _database_releases[0] = release
 
 
 @contextmanager
 def expecting(release: str) -> Iterator[None]:
-    """Do what `expect` does, until the block ends. It holds for all threads, because a handler may start some."""
+    """Set the expected release until the block ends. It holds for all threads, because a handler may start some."""
     _database_releases.append(release)
     try:
         yield

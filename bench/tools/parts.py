@@ -128,7 +128,7 @@ class _Parts:
             counts.succeeded(sink.runs, time.monotonic())
             board.free(*[run.entry for run in sink.runs])
             counts.flush()
-            counts.settled()
+            counts.publish_run_count()
             sink.runs.clear()
             sink.all.clear()
             clock.read("count")

@@ -5,7 +5,7 @@ from typing import Final
 
 from supervisor.celery import internals
 from supervisor.celery.allow_list import queues, settings, tasks
-from supervisor.celery.allow_list.entry import ListEntry
+from supervisor.celery.allow_list.entry import AllowListEntry
 from supervisor.preflight.findings import RULES
 
 _HEAD: Final = """\
@@ -83,12 +83,12 @@ def document() -> str:
     ])  # fmt: skip
 
 
-def _section(title: str, introduction: str, entries: Mapping[str, ListEntry]) -> str:
+def _section(title: str, introduction: str, entries: Mapping[str, AllowListEntry]) -> str:
     return f"## {title}\n\n{introduction}\n\n{_table(entries)}"
 
 
-def _table(entries: Mapping[str, ListEntry], *, old_names: bool = False) -> str:
-    names: dict[ListEntry, list[str]] = {}
+def _table(entries: Mapping[str, AllowListEntry], *, old_names: bool = False) -> str:
+    names: dict[AllowListEntry, list[str]] = {}
     for name, entry in entries.items():
         shown = name if " " in name else f"`{name}`"
         if old_names and (old := internals.old_name(name)).removeprefix("CELERY_") != name.upper():

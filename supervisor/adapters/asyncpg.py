@@ -16,7 +16,7 @@ from asyncpg.exceptions import InterfaceError
 from asyncpg.pool import PoolConnectionProxy
 
 from supervisor.adapters.base import IN_TRANSACTION, AsyncAdapter
-from supervisor.adapters.operation import AwaitNotification, Listen, Unlisten, is_direct_query
+from supervisor.adapters.operation import AwaitNotification, Listen, Unlisten, direct_connection_query
 from supervisor.errors import InvalidJob
 from supervisor.runtime import direct_hosts
 
@@ -65,9 +65,9 @@ class AsyncpgAdapter(AsyncAdapter):
     async def fetch(self, statement: Statement) -> Rows:
         return list(await self._conn.fetch(statement.numbered_sql, *statement.args))
 
-    def block(self) -> AbstractAsyncContextManager[Any]:
+    def atomic(self) -> AbstractAsyncContextManager[Any]:
         # asyncpg's transaction() raises if the caller has begun a transaction with a plain BEGIN.
-        block: AbstractAsyncContextManager[Any] = self.sql_block() if self.in_transaction else self._conn.transaction()
+        block: AbstractAsyncContextManager[Any] = self.sql_atomic() if self.in_transaction else self._conn.transaction()
         return block
 
     async def _execute_on_driver(self, instruction: DriverInstruction) -> bool | None:
@@ -97,7 +97,7 @@ class AsyncpgAdapter(AsyncAdapter):
         return None
 
     async def _keeps_session(self) -> bool:
-        if (await self.fetch(is_direct_query(self._conn.get_server_pid(), "", 0)))[0][0]:
+        if (await self.fetch(direct_connection_query(self._conn.get_server_pid(), "", 0)))[0][0]:
             return True
         if not hasattr(self._conn, "add_query_logger"):  # before asyncpg 0.29
             return False

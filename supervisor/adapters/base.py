@@ -3,7 +3,7 @@
     run(operation)   returns the result; on an async connection, a coroutine to await
     block()          a savepoint, or a transaction if the caller has none; use it by `with` or `async with`
 
-Each adapter implements `fetch`, which sends one statement, and `block`.
+Each adapter implements `fetch`, which sends one statement, and `atomic`.
 
 Elsewhere: operations (operation.py); how the adapter for a connection is found (__init__.py).
 """
@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 
 from psycopg.pq import TransactionStatus
 
-from supervisor.adapters.operation import Block, Finally, Statement, drive, drive_async
+from supervisor.adapters.operation import RunAtomically, RunShielded, Statement, drive, drive_async
 from supervisor.errors import InvalidJob
-from supervisor.model.steps import inside_library
+from supervisor.model.steps import inside_own_statement
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import DriverInstruction, Instruction, Operation, Rows
@@ -46,7 +46,7 @@ SAVEPOINT: Final = (
 )
 TRANSACTION: Final = ("begin", "commit", ("rollback",))
 
-drained_alias: Final[ContextVar[str | None]] = ContextVar("drained_alias", default=None)
+inline_job_db_alias: Final[ContextVar[str | None]] = ContextVar("inline_job_db_alias", default=None)
 """The alias of the Django database whose job is currently running without a worker, as in a test."""
 
 
@@ -56,7 +56,7 @@ class Adapter(ABC):
     is_async: ClassVar[bool]
 
     #: About how many bytes one statement of a bulk may hold. Libraries may quote, copy and log what they send.
-    part_bytes: ClassVar[int] = 8 * 1024 * 1024
+    max_part_bytes: ClassVar[int] = 8 * 1024 * 1024
 
     @property
     def supports_copy(self) -> bool:
@@ -83,7 +83,7 @@ class Adapter(ABC):
         """The reason why this connection cannot LISTEN now, or None if it can."""
         return None
 
-    def take_rollback_mark(self) -> bool:
+    def pop_needs_rollback(self) -> bool:
         """Clear the library's "needs rollback" flag and return its old value. If true, the caller must roll back."""
         return False
 
@@ -125,7 +125,7 @@ class SyncAdapter(Adapter):
         """Send one statement and return its rows. The list is empty if the statement returns no rows."""
 
     @abstractmethod
-    def block(self) -> AbstractContextManager[Any]:
+    def atomic(self) -> AbstractContextManager[Any]:
         """Open an atomic block, which also covers the caller's writes.
 
         An exception rolls back the block and propagates.
@@ -137,7 +137,7 @@ class SyncAdapter(Adapter):
 
     def _operation_block(self) -> AbstractContextManager[Any]:
         """Open an atomic block for an operation alone, without any writes of the caller."""
-        return self.block()
+        return self.atomic()
 
     def _execute(self, instruction: Instruction) -> Any:
         if isinstance(instruction, Statement):
@@ -146,15 +146,15 @@ class SyncAdapter(Adapter):
             except UnicodeEncodeError as error:
                 _raise_if_unencodable(error)
                 raise
-        if isinstance(instruction, Finally):
+        if isinstance(instruction, RunShielded):
             return self.run(instruction.operation)
-        if not isinstance(instruction, Block):
+        if not isinstance(instruction, RunAtomically):
             return self._execute_on_driver(instruction)
         with self._operation_block():
             return self.run(instruction.operation)
 
     @contextmanager
-    def sql_block(self) -> Iterator[None]:
+    def sql_atomic(self) -> Iterator[None]:
         """Open an atomic block with plain SQL, for a transaction that the library does not track."""
         begin, commit, rollback = SAVEPOINT if self.in_transaction else TRANSACTION
         self.fetch(Statement(begin))
@@ -176,11 +176,11 @@ class OrmAdapter(SyncAdapter):
     """A sync connection whose statements a workflow can see."""
 
     def run(self, operation: Operation[T]) -> T:
-        reset_token = inside_library.set(True)
+        reset_token = inside_own_statement.set(True)
         try:
             return drive(operation, self._execute)
         finally:
-            inside_library.reset(reset_token)
+            inside_own_statement.reset(reset_token)
 
 
 class AsyncAdapter(Adapter):
@@ -196,16 +196,16 @@ class AsyncAdapter(Adapter):
         """See SyncAdapter.fetch."""
 
     @abstractmethod
-    def block(self) -> AbstractAsyncContextManager[Any]:
-        """See SyncAdapter.block."""
+    def atomic(self) -> AbstractAsyncContextManager[Any]:
+        """See SyncAdapter.atomic."""
 
     async def _execute_on_driver(self, instruction: DriverInstruction) -> bool | None:
         """See SyncAdapter._execute_on_driver."""
         raise NotImplementedError(type(instruction).__name__)
 
     @asynccontextmanager
-    async def sql_block(self) -> AsyncIterator[None]:
-        """See SyncAdapter.sql_block."""
+    async def sql_atomic(self) -> AsyncIterator[None]:
+        """See SyncAdapter.sql_atomic."""
         begin, commit, rollback = SAVEPOINT if self.in_transaction else TRANSACTION
         await self.fetch(Statement(begin))
         try:
@@ -226,11 +226,11 @@ class AsyncAdapter(Adapter):
             except UnicodeEncodeError as error:
                 _raise_if_unencodable(error)
                 raise
-        if isinstance(instruction, Finally):
+        if isinstance(instruction, RunShielded):
             return await _await_shielded(self.run(instruction.operation))
-        if not isinstance(instruction, Block):
+        if not isinstance(instruction, RunAtomically):
             return await self._execute_on_driver(instruction)
-        async with self.block():
+        async with self.atomic():
             return await self.run(instruction.operation)
 
 

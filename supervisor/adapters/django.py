@@ -28,8 +28,8 @@ from psycopg import Connection, OperationalError, pq
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from supervisor.adapters import psycopg
-from supervisor.adapters.base import OrmAdapter, drained_alias
-from supervisor.adapters.exactly_once import tolerates_mismatch
+from supervisor.adapters.base import OrmAdapter, inline_job_db_alias
+from supervisor.adapters.exactly_once import allows_settings_mismatch
 from supervisor.adapters.operation import Statement, sqlstate
 from supervisor.adapters.transaction_state import in_transaction
 from supervisor.errors import InvalidJob, NotExactlyOnce
@@ -55,7 +55,7 @@ def adapt(conn: object) -> DjangoAdapter | None:
     return DjangoAdapter(wrapper)
 
 
-def address(wrapper: Any) -> str:
+def conninfo_of(wrapper: Any) -> str:
     """Return a connection string for the database of *wrapper*, for connecting without Django."""
     libpq_keywords = {option.keyword.decode() for option in pq.Conninfo.get_defaults()} - {"client_encoding"}
     params = {name: value for name, value in wrapper.get_connection_params().items() if name in libpq_keywords}
@@ -79,7 +79,7 @@ def compare_databases(wrapper: Any, other_conninfo: str) -> DatabaseDifference |
     settings = wrapper.settings_dict
     if not (settings["NAME"] or settings["OPTIONS"].get("service")):
         return None  # Django reports that at the first query
-    addresses = (other_conninfo, address(wrapper))
+    addresses = (other_conninfo, conninfo_of(wrapper))
     other_location, django_location = (
         [conninfo_to_dict(address).get(key) or "" for key in ("host", "port", "dbname")] for address in addresses
     )
@@ -132,7 +132,7 @@ def own_transaction(alias: str, job: Job, read_committed: bool) -> Iterator[Any]
             conn.fetch(Statement("set transaction isolation level read committed"))
         # A statement begins the transaction, so that further blocks are savepoints.
         [(level,)] = conn.fetch(Statement("select upper(current_setting('transaction_isolation'))"))
-        if level != "READ COMMITTED" and not tolerates_mismatch(job.kind):
+        if level != "READ COMMITTED" and not allows_settings_mismatch(job.kind):
             raise NotExactlyOnce(
                 job.id,
                 f"the database {alias!r} has the isolation level {level}, but completing a job needs READ COMMITTED",
@@ -173,16 +173,16 @@ def execute_in_transaction(execute: Callable[..., Any], *execute_args: Any) -> A
         return execute(*execute_args)
 
 
-class OtherThreads:
+class ThreadWriteGuard:
     """Rejects ORM writes from other threads and forks, which would commit on their own Django connections.
 
     Attributes:
-        refused: The error of the last write that was refused.
+        last_write_error: The error of the last write that was refused.
         committed: Whether the transaction has committed.
     """
 
     def __init__(self, alias: str) -> None:
-        self.refused: RuntimeError | None = None
+        self.last_write_error: RuntimeError | None = None
         self.committed = False
         self._wrapper = connections[alias]
         self._earlier_threads = set(threading.enumerate())
@@ -228,16 +228,16 @@ class OtherThreads:
         except DatabaseError as error:
             if sqlstate(error) != "25006":
                 raise
-            self.refused = RuntimeError(
+            self.last_write_error = RuntimeError(
                 "an ORM write in another thread or process was refused: it uses a separate connection, so it could "
                 "not be rolled back with the job. Write in the handler's thread (in async code, through "
                 "sync_to_async), or let a worker run the job"
             )
-            raise self.refused from error
+            raise self.last_write_error from error
 
 
 @contextmanager
-def guarded_atomic(alias: str) -> Iterator[OtherThreads]:
+def guarded_atomic(alias: str) -> Iterator[ThreadWriteGuard]:
     """Open a Django transaction, during which other threads may only read through the ORM.
 
     Nested blocks may use `atomic(durable=True)`, as in Django's own tests.
@@ -245,7 +245,7 @@ def guarded_atomic(alias: str) -> Iterator[OtherThreads]:
     block: Any = transaction.atomic(using=alias)
     allow_durable_in(block)
     connections[alias].ensure_connection()
-    other_threads = OtherThreads(alias)
+    other_threads = ThreadWriteGuard(alias)
     try:
         with block:
             transaction.on_commit(lambda: other_threads.end(committed=True), using=alias)
@@ -289,7 +289,7 @@ class DjangoAdapter(OrmAdapter):
     def listener(self) -> psycopg.PsycopgAdapter | psycopg.PsycopgAsyncAdapter | None:
         return psycopg.adapt(self.driver)
 
-    def take_rollback_mark(self) -> bool:
+    def pop_needs_rollback(self) -> bool:
         needs_rollback, self._wrapper.needs_rollback = self._wrapper.needs_rollback, False
         return bool(needs_rollback)
 
@@ -300,11 +300,11 @@ class DjangoAdapter(OrmAdapter):
 
     @contextmanager
     def running_job(self) -> Iterator[None]:
-        reset_token = drained_alias.set(self._wrapper.alias)
+        reset_token = inline_job_db_alias.set(self._wrapper.alias)
         try:
             yield
         finally:
-            drained_alias.reset(reset_token)
+            inline_job_db_alias.reset(reset_token)
 
     def diverted_to(self) -> Any:
         usual_alias = _diverted_aliases.get((self._wrapper.alias, self._wrapper.settings_dict["NAME"]))
@@ -315,10 +315,10 @@ class DjangoAdapter(OrmAdapter):
             cursor.execute(statement.text_cast_sql, statement.args or None)
             return list(cursor.fetchall()) if cursor.description else []
 
-    def block(self) -> AbstractContextManager[Any]:
+    def atomic(self) -> AbstractContextManager[Any]:
         # atomic() looks up the connection by alias, and does not notice a transaction begun with a plain BEGIN.
         begun_by_hand = self._wrapper.get_autocommit() and self.in_transaction
         if begun_by_hand or connections[self._wrapper.alias].connection is not self._wrapper.connection:
-            return self.sql_block()
+            return self.sql_atomic()
         block: AbstractContextManager[Any] = transaction.atomic(using=self._wrapper.alias)
         return block

@@ -90,7 +90,7 @@ class Unlisten(NamedTuple):
     channel: str
 
 
-class Block(NamedTuple):
+class RunAtomically(NamedTuple):
     """Run *operation* atomically, and return its result.
 
     It runs in a savepoint, or in a transaction of its own if the caller has none.
@@ -99,14 +99,14 @@ class Block(NamedTuple):
     operation: Operation[Any]
 
 
-class Finally(NamedTuple):
+class RunShielded(NamedTuple):
     """Run *operation* to its end, even if the caller is cancelled meanwhile."""
 
     operation: Operation[None]
 
 
 DriverInstruction: TypeAlias = Copy | Listen | AwaitNotification | Unlisten
-Instruction: TypeAlias = Statement | Block | Finally | DriverInstruction
+Instruction: TypeAlias = Statement | RunAtomically | RunShielded | DriverInstruction
 Operation: TypeAlias = Generator[Instruction, Any, T]
 
 
@@ -119,9 +119,9 @@ def while_listening(
     except GeneratorExit:
         raise  # the generator is being closed, so no instruction can be sent
     except BaseException:
-        yield Finally(_unlisten(channel, on_error))
+        yield RunShielded(_unlisten(channel, on_error))
         raise
-    yield Finally(_unlisten(channel, None))
+    yield RunShielded(_unlisten(channel, None))
     return result
 
 
@@ -133,7 +133,7 @@ def _unlisten(channel: str, cleanup: Operation[Any] | None) -> Operation[None]:
             yield Unlisten(channel)
 
 
-def is_direct_query(pid: int, host: str, port: int) -> Statement:
+def direct_connection_query(pid: int, host: str, port: int) -> Statement:
     """Return a query for whether a connection is direct, with no pooler in between (runtime/direct_hosts.py)."""
     return Statement("select pg_backend_pid() = %s::bigint or %s::boolean", (pid, direct_hosts.has(host, port)))
 

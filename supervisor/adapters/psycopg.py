@@ -23,7 +23,7 @@ from psycopg.generators import execute
 from psycopg.rows import tuple_row
 
 from supervisor.adapters.base import IN_TRANSACTION, MAX_DOCUMENT_BYTES, Adapter, AsyncAdapter, SyncAdapter
-from supervisor.adapters.operation import AwaitNotification, Copy, Listen, Statement, Unlisten, is_direct_query
+from supervisor.adapters.operation import AwaitNotification, Copy, Listen, Statement, Unlisten, direct_connection_query
 from supervisor.patches.connection_twin import open_blocks
 
 if TYPE_CHECKING:
@@ -74,12 +74,12 @@ def accepts_statements(conn: Connection[Any] | AsyncConnection[Any]) -> bool:
     return conn.pgconn.transaction_status in (_IDLE, pq.TransactionStatus.INTRANS)
 
 
-def is_direct_query_for(conn: Connection[Any] | AsyncConnection[Any]) -> Statement:
+def direct_connection_query_for(conn: Connection[Any] | AsyncConnection[Any]) -> Statement:
     """Return a query for whether *conn* is direct, with no pooler in between."""
-    return is_direct_query(conn.info.backend_pid, conn.info.host, conn.info.port)
+    return direct_connection_query(conn.info.backend_pid, conn.info.host, conn.info.port)
 
 
-def address_of(conn: Connection[Any]) -> str:
+def conninfo_of(conn: Connection[Any]) -> str:
     """Return a connection string for the same server and user as *conn*, including the password."""
     return make_conninfo(conn.info.dsn, password=conn.info.password or None)
 
@@ -124,7 +124,7 @@ class _Transaction(AsyncTransaction):
 class _BasePsycopgAdapter(Adapter, Generic[C]):
     """The code that the sync and async adapters share."""
 
-    part_bytes = MAX_DOCUMENT_BYTES
+    max_part_bytes = MAX_DOCUMENT_BYTES
 
     def __init__(self, conn: C) -> None:
         self._conn = conn
@@ -181,7 +181,7 @@ class PsycopgAdapter(_BasePsycopgAdapter[Connection[Any]], SyncAdapter):
             case Listen(channel):
                 self._was_autocommit = conn.autocommit
                 conn.autocommit = True
-                [(self._is_listening,)] = self.fetch(is_direct_query_for(conn))
+                [(self._is_listening,)] = self.fetch(direct_connection_query_for(conn))
                 if self._is_listening:
                     self.fetch(Statement(f'listen "{channel}"'))
                 return self._is_listening
@@ -199,7 +199,7 @@ class PsycopgAdapter(_BasePsycopgAdapter[Connection[Any]], SyncAdapter):
         return None
 
     @contextmanager
-    def block(self) -> Iterator[None]:
+    def atomic(self) -> Iterator[None]:
         if _begins_implicitly(self._conn):
             Cursor(self._conn).execute("select", prepare=False)
         with self._conn.transaction():
@@ -230,7 +230,7 @@ class PsycopgAsyncAdapter(_BasePsycopgAdapter[AsyncConnection[Any]], AsyncAdapte
             case Listen(channel):
                 self._was_autocommit = conn.autocommit
                 await conn.set_autocommit(True)
-                [(self._is_listening,)] = await self.fetch(is_direct_query_for(conn))
+                [(self._is_listening,)] = await self.fetch(direct_connection_query_for(conn))
                 if self._is_listening:
                     await self.fetch(Statement(f'listen "{channel}"'))
                 return self._is_listening
@@ -248,7 +248,7 @@ class PsycopgAsyncAdapter(_BasePsycopgAdapter[AsyncConnection[Any]], AsyncAdapte
         return None
 
     @asynccontextmanager
-    async def block(self) -> AsyncIterator[None]:
+    async def atomic(self) -> AsyncIterator[None]:
         if _begins_implicitly(self._conn):
             await AsyncCursor(self._conn).execute("select", prepare=False)
         async with async_transaction(self._conn):

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 from psycopg2 import ProgrammingError, extensions  # type: ignore[import-untyped, unused-ignore]
 
 from supervisor.adapters.base import IN_TRANSACTION, SyncAdapter
-from supervisor.adapters.operation import AwaitNotification, Listen, Statement, Unlisten, is_direct_query
+from supervisor.adapters.operation import AwaitNotification, Listen, Statement, Unlisten, direct_connection_query
 from supervisor.adapters.transaction_state import in_transaction
 from supervisor.errors import InvalidJob
 
@@ -92,8 +92,8 @@ class Psycopg2Adapter(SyncAdapter):
             return list(cursor.fetchall()) if cursor.description else []
 
     @contextmanager
-    def block(self) -> Iterator[None]:
-        with self.sql_block():
+    def atomic(self) -> Iterator[None]:
+        with self.sql_atomic():
             yield
             if not in_transaction(self._conn):
                 raise ProgrammingError(
@@ -108,7 +108,7 @@ class Psycopg2Adapter(SyncAdapter):
                 self._channel = channel
                 self._callers_notifies, conn.notifies = conn.notifies, []
                 [(self._is_listening,)] = self.fetch(
-                    is_direct_query(conn.info.backend_pid, conn.info.host, conn.info.port)
+                    direct_connection_query(conn.info.backend_pid, conn.info.host, conn.info.port)
                 )
                 if self._is_listening:
                     self.fetch(Statement(f'listen "{channel}"'))

@@ -128,7 +128,7 @@ class SqlAlchemyAdapter(OrmAdapter):
         result = conn.exec_driver_sql(text, statement.args or None)
         return list(result.fetchall()) if result.returns_rows else []
 
-    def block(self) -> AbstractContextManager[Any]:
+    def atomic(self) -> AbstractContextManager[Any]:
         return self._begin_nested(self._conn)
 
     def _operation_block(self) -> AbstractContextManager[Any]:
@@ -140,7 +140,7 @@ class SqlAlchemyAdapter(OrmAdapter):
             with conn.begin_nested():
                 yield
         else:  # autocommit: SQLAlchemy begins nothing, and a savepoint needs a transaction
-            with self.sql_block(), conn.begin_nested():
+            with self.sql_atomic(), conn.begin_nested():
                 yield
 
 
@@ -177,8 +177,8 @@ class SqlAlchemyAsyncAdapter(AsyncAdapter):
         return rows
 
     @asynccontextmanager
-    async def block(self) -> AsyncIterator[None]:
-        block = self._sync_adapter.block()
+    async def atomic(self) -> AsyncIterator[None]:
+        block = self._sync_adapter.atomic()
         await self._conn.run_sync(lambda _: block.__enter__())
         try:
             yield

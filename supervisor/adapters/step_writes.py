@@ -24,10 +24,10 @@ from psycopg.generators import execute
 
 from supervisor.adapters.psycopg import adapt, raise_first_error
 from supervisor.model.steps import inside_step
-from supervisor.patches.sql_text import defines, text_of, writes
-from supervisor.patches.statement_hook import Sending, watched
+from supervisor.patches.sql_text import changes_definitions, may_modify_data, text_of
+from supervisor.patches.statement_hook import StatementGenerator, watching_statements
 
-REASON: Final = (
+OUTER_TRANSACTION_REASON: Final = (
     "its function writes in a transaction that began before the step (job_atomic, job_session, job.transaction or "
     "atomic). A rollback would undo the writes, but not the step. Use job.step_transaction, or move the step out of "
     "the block"
@@ -58,7 +58,7 @@ class Buffer(Protocol):
 buffers: Final[WeakKeyDictionary[Any, Buffer]] = WeakKeyDictionary()  # by psycopg connection
 
 
-class StepWrites:
+class StepWriteGuard:
     """A sync or async context manager around the function of the current step.
 
     Args:
@@ -79,7 +79,7 @@ class StepWrites:
 
     def __enter__(self) -> None:
         for detector in self._detectors:
-            self._exit_stack.enter_context(watched(detector.conn, detector.watch))
+            self._exit_stack.enter_context(watching_statements(detector.conn, detector.watch))
             if (buffer := buffers.get(detector.conn)) is not None:
                 self._exit_stack.enter_context(buffer.watch_changes(self._record_write))
         for wrapper in self._django_connections:
@@ -114,7 +114,7 @@ class StepWrites:
         self._wrote = True
 
     def _watch_other_driver(self, execute: Callable[..., Any], statement: Any, *args: Any) -> Any:
-        if writes(str(statement)):
+        if may_modify_data(str(statement)):
             self._record_write()
         return execute(statement, *args)
 
@@ -128,17 +128,17 @@ class _WriteDetector:
         self._step: object = inside_step.get()
         self._counts_before: bytes | None = None  # the write counts when the step began to use the connection
 
-    def watch(self, statement: Any, _: object) -> Sending | None:
+    def watch(self, statement: Any, _: object) -> StatementGenerator | None:
         session = self.conn.pgconn
         buffer = buffers.get(self.conn)
         by_step = inside_step.get() is self._step and not (buffer is not None and buffer.is_flushing)
         text = text_of(statement, self.conn) if by_step and statement is not None else ""
-        if defines(text):
+        if changes_definitions(text):
             self._on_write()
         if by_step == (self._counts_before is not None):
             return None
         if session.pipeline_status:  # no query can be inserted into a pipeline
-            if writes(text):
+            if may_modify_data(text):
                 self._on_write()
         elif session.transaction_status == pq.TransactionStatus.INTRANS:
             return self._compare_counts(by_step=by_step)
@@ -146,7 +146,7 @@ class _WriteDetector:
             self._counts_before = b"0 0" if by_step else None
         return None
 
-    def _compare_counts(self, *, by_step: bool) -> Sending:
+    def _compare_counts(self, *, by_step: bool) -> StatementGenerator:
         self.conn.pgconn.send_query(_WRITE_COUNTS_QUERY)
         results = yield from execute(self.conn.pgconn)
         raise_first_error(self.conn, results)

@@ -66,7 +66,7 @@ class ApplicationService:
 
     def __enter__(self) -> Self:
         from supervisor.db.configured_database import database
-        from supervisor.db.queries.operator import refusals
+        from supervisor.db.queries.operator import translate_database_errors
         from supervisor.db.schema.migrate import migrate
         from supervisor.runtime.platform.windows import refuse_on_windows
         from supervisor.settings import Settings
@@ -78,7 +78,7 @@ class ApplicationService:
         with ExitStack() as stack:
             self.database_url = stack.enter_context(database(settings))
             if self._migrate:
-                with refusals(settings.schema_):
+                with translate_database_errors(settings.schema_):
                     migrate(self.database_url, settings.schema_, database_name=settings.database_name)
             if settings.application_service:
                 from supervisor.attached.keeper import Keeper

@@ -19,7 +19,7 @@ from typing import Final
 from supervisor.attached.service_lock import ServiceLock
 from supervisor.attached.service_process import AttachedProcess, ServiceSpec, forget_fd, hide_from_forks
 from supervisor.errors import SupervisorError
-from supervisor.runtime.pauses import Pauses
+from supervisor.runtime.pauses import RetryDelays
 from supervisor.runtime.secrets import mask
 
 _STARTUP_POLL_S: Final = 0.05
@@ -80,11 +80,11 @@ class Keeper:
                 raise
             self._startup_error = error
         finally:
-            self._service_lock.leave()
+            self._service_lock.release()
             self._startup_finished.set()
 
     def _keep_running(self) -> None:
-        pauses = Pauses(*_RESTART_BACKOFF_S)
+        pauses = RetryDelays(*_RESTART_BACKOFF_S)
         while self._wait_for_lock():
             started_at = time.monotonic()
             try:
@@ -104,9 +104,9 @@ class Keeper:
     def _wait_for_lock(self) -> bool:
         """Wait until no other process of this server runs the service. Returns False if `stop` was called."""
         while not self._stopping.is_set():
-            if self._service_lock.take():
+            if self._service_lock.try_acquire():
                 return True
-            if self._service_lock.other_is_ready():
+            if self._service_lock.is_holder_ready():
                 self._startup_finished.set()
             self._stopping.wait(_LOCK_POLL_S if self._startup_finished.is_set() else _STARTUP_POLL_S)
         return False
@@ -114,8 +114,8 @@ class Keeper:
     def _serve(self) -> bool:
         """Run a service to its end. Returns False if `stop` ended it."""
         process = AttachedProcess(self._spec, self._stop_read)
-        if process.ready(self._start_timeout_s):
-            self._service_lock.note_ready()
+        if process.wait_until_ready(self._start_timeout_s):
+            self._service_lock.mark_ready()
             self._startup_finished.set()
             if process.wait_until_exited():
                 process.wait()

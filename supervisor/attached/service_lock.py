@@ -37,7 +37,7 @@ class ServiceLock:
         self._path = Path(settings.run_dir, f"{_PREFIX}{os.getpgrp()}-{digest}")
         self._fd: int | None = None
 
-    def take(self) -> bool:
+    def try_acquire(self) -> bool:
         """Take the turn, unless another process has it. Returns whether it is ours."""
         if self._fd is not None:
             return True
@@ -78,19 +78,19 @@ class ServiceLock:
                     fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
                     path.unlink()
 
-    def note_ready(self) -> None:
+    def mark_ready(self) -> None:
         """Tell the others that the service runs."""
         if self._fd is not None:
             os.pwrite(self._fd, _READY, 0)
 
-    def other_is_ready(self) -> bool:
+    def is_holder_ready(self) -> bool:
         """Whether the service of the process that has the lock runs."""
         try:
             return self._path.read_bytes() == _READY
         except OSError:
             return False
 
-    def leave(self) -> None:
+    def release(self) -> None:
         """Leave the lock to the next process."""
         if self._fd is not None:
             fd, self._fd = self._fd, None

@@ -102,7 +102,7 @@ class AttachedProcess:
             service_end.close()
         self._pipe = owner_end
         hide_from_forks(owner_end.fileno())
-        with contextlib.suppress(ConnectionError):  # it has died already: `ready` finds out
+        with contextlib.suppress(ConnectionError):  # it has died already: `wait_until_ready` finds out
             owner_end.send(spec)
 
     @property
@@ -110,7 +110,7 @@ class AttachedProcess:
         """The pid of the service."""
         return self._process.pid
 
-    def ready(self, timeout_s: float | None) -> bool:
+    def wait_until_ready(self, timeout_s: float | None) -> bool:
         """Wait until every worker takes jobs. Returns False if the owner wants it to end.
 
         Raises:

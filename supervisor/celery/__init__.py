@@ -21,4 +21,4 @@ from supervisor.celery.transport import Transport
 
 __all__ = ["Backend", "Transport", "commit_with"]
 
-internals.name_transport("supervisor", "supervisor.celery:Transport")
+internals.register_transport("supervisor", "supervisor.celery:Transport")

@@ -38,7 +38,7 @@ class ReadableArguments(NamedTuple):
             args, kwargs, ([_digest(argument) for argument in args], {name: _digest(kwargs[name]) for name in kwargs})
         )
 
-    def applied_to(self, args: Any, kwargs: dict[str, Any]) -> tuple[list[Any], dict[str, Any]]:
+    def apply_edits_to(self, args: Any, kwargs: dict[str, Any]) -> tuple[list[Any], dict[str, Any]]:
         """The exact *args* and *kwargs*, with all that was changed, added or removed here."""
         if self.digests is None:
             raise InvalidJob("arguments", "are encrypted or very large, so they cannot be edited: send the task again")

@@ -19,7 +19,7 @@ from celery.result import GroupResult, allow_join_result
 from kombu.utils.encoding import bytes_to_str
 
 from supervisor.celery import database, internals, store, waits
-from supervisor.celery.redis_client import OWN_CLIENT
+from supervisor.celery.redis_client import OWN_CLIENT_HINT
 from supervisor.db.connections.link import is_outage
 from supervisor.errors import DatabaseUnavailable
 
@@ -61,7 +61,7 @@ class Backend(KeyValueStoreBackend):
 
     def delete(self, key: str | bytes) -> None:
         """Erase *key*."""
-        store.forget(bytes_to_str(key))
+        store.delete(bytes_to_str(key))
 
     def incr(self, key: str | bytes) -> int:
         """Add 1 to the value of *key* atomically, and return the sum. A new key starts at 0, and does not expire."""
@@ -75,7 +75,7 @@ class Backend(KeyValueStoreBackend):
     def __getattr__(self, name: str) -> Any:
         raise AttributeError(
             f"`backend.{name}` is not available, because the results are in PostgreSQL. Use `AsyncResult`, or the "
-            f"backend's own `get`, `mget`, `set`, `delete`, `incr` and `expire`. {OWN_CLIENT}"
+            f"backend's own `get`, `mget`, `set`, `delete`, `incr` and `expire`. {OWN_CLIENT_HINT}"
         )
 
     def _store_result(
@@ -140,7 +140,7 @@ class Backend(KeyValueStoreBackend):
                 on_interval()
             waited_s = time.monotonic() - started_at
             if not has_checked_names and waited_s >= _CHECK_NAMES_AFTER_S:
-                waits.warn_of_unknown(last_values)
+                waits.warn_of_unknown_tasks(last_values)
                 has_checked_names = True
             remaining_s = math.inf if timeout is None else timeout - waited_s
             if remaining_s <= 0:
@@ -222,4 +222,4 @@ class Backend(KeyValueStoreBackend):
             store.read([])  # raises if the database is the cause: then all is tried again, and no errback is called
             self.chord_error_from_stack(body, exceptions.ChordError(f"Callback error: {error!r}"))
         else:
-            store.forget(key)
+            store.delete(key)

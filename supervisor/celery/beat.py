@@ -18,7 +18,7 @@ from celery.beat import Scheduler
 from supervisor.celery import store
 from supervisor.celery.beat_loop import BeatLoop
 from supervisor.celery.transport import Transport, moved_queues
-from supervisor.wire.companion import READY_S
+from supervisor.wire.companion import READY_TIMEOUT_S
 
 if TYPE_CHECKING:
     from supervisor.worker.celery_companion import Companion
@@ -61,7 +61,7 @@ def _in_zone(last_run: datetime, now: datetime) -> datetime:
     return last_run if last_run.tzinfo is None or now.tzinfo is None else last_run.astimezone(now.tzinfo)
 
 
-def has_moved(app: Any) -> bool:
+def uses_our_transport(app: Any) -> bool:
     """Whether *app* sends its tasks through this package."""
     try:
         with app.connection_for_write() as conn:
@@ -94,7 +94,7 @@ def _expires_results(app: Any) -> bool:
 def runs_in_supervisors(app: Any) -> bool:
     """Whether supervisors fire the schedules, and not `celery beat`."""
     options = app.conf.broker_transport_options
-    return bool(options.get("beat", moved_queues(options) is None and has_moved(app)))
+    return bool(options.get("beat", moved_queues(options) is None and uses_our_transport(app)))
 
 
 @contextmanager
@@ -102,7 +102,7 @@ def running(app: Any, companion: Companion) -> Iterator[None]:
     """Fire the schedules of *app* until the stop begins, if that is the supervisors' job. The block's end waits."""
 
     def run() -> None:
-        companion.ready.wait(READY_S)  # a receiver of worker_ready may add schedules
+        companion.ready.wait(READY_TIMEOUT_S)  # a receiver of worker_ready may add schedules
         try:
             scheduler = scheduler_of(app) if runs_in_supervisors(app) else None
         except Exception:

@@ -12,7 +12,7 @@ from typing import Final
 from supervisor.celery import store
 
 LEASE_S: Final = 10.0
-RENEW_S: Final = 2.0
+RENEW_INTERVAL_S: Final = 2.0
 
 
 class BeatLease:
@@ -27,10 +27,10 @@ class BeatLease:
 
     @property
     def is_held(self) -> bool:
-        """Whether this process has held it without a gap since `take`."""
+        """Whether this process has held it without a gap since `try_acquire`."""
         return time.monotonic() < self._expires_at
 
-    def take(self) -> bool:
+    def try_acquire(self) -> bool:
         """Take it. False if another supervisor has it."""
         with self._lock:
             return self._acquire_or_extend()
@@ -48,7 +48,7 @@ class BeatLease:
                 self._expires_at = 0.0
                 store.hold(self._key, self._holder, 0)
 
-    def is_with_peer(self) -> bool:
+    def is_held_by_peer(self) -> bool:
         """Whether another supervisor has it."""
         return any(holder != self._holder for _, holder in store.read([self._key]))
 

@@ -23,8 +23,8 @@ from celery import signals
 from celery.beat import Service
 
 from supervisor.celery import database, internals, receiver_errors
-from supervisor.celery.beat_lease import LEASE_S, RENEW_S, BeatLease
-from supervisor.celery.beat_sending import SendingOnce
+from supervisor.celery.beat_lease import LEASE_S, RENEW_INTERVAL_S, BeatLease
+from supervisor.celery.beat_sending import BeatSendDeduplicator
 from supervisor.errors import DatabaseUnavailable
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.worker.frameworks import close_stale_connections
@@ -52,7 +52,7 @@ class BeatLoop:
         self._lease = BeatLease(app.main)
         self._log_throttle = LogThrottle(60.0)
         self._scheduler: Any = None
-        self._sends: SendingOnce | None = None
+        self._sends: BeatSendDeduplicator | None = None
         self._current_call: tuple[str, float] | None = None  # what the scheduler does now, and since when
         self._failure = ("", -_REPORT_FAILURE_FOR_S)
         self._max_blocked_s = _MAX_BLOCKED_S
@@ -63,7 +63,7 @@ class BeatLoop:
         """Run the scheduler in another thread, and renew the lease in this one. Returns soon after the stop begins."""
         scheduler_thread = threading.Thread(target=self._compete_for_lease, name="celery beat", daemon=True)
         scheduler_thread.start()
-        while not self._stopping.wait(RENEW_S):
+        while not self._stopping.wait(RENEW_INTERVAL_S):
             try:
                 self._keep_lease()
             except DatabaseUnavailable:  # the parent reports an outage
@@ -97,7 +97,7 @@ class BeatLoop:
         activity, blocked_s = self._call_and_duration()
         if blocked_s < self._max_blocked_s:
             self._lease.renew()
-        self._peer_leads = blocked_s > _BLOCKED_S and self._lease.is_with_peer()
+        self._peer_leads = blocked_s > _BLOCKED_S and self._lease.is_held_by_peer()
         if blocked_s > _BLOCKED_S and not self._peer_leads:
             remedy = "check what the scheduler waits for, such as RedBeat's lock after a kill"
             self._log_throttle.emit(
@@ -106,9 +106,9 @@ class BeatLoop:
 
     def _compete_for_lease(self) -> None:
         while not self._stopping.is_set():
-            pause_s = RENEW_S
+            pause_s = RENEW_INTERVAL_S
             try:
-                if self._lease.take():
+                if self._lease.try_acquire():
                     self._peer_lacks_schedule = False
                     self._lead()
                 else:
@@ -136,7 +136,7 @@ class BeatLoop:
 
     def _lead(self) -> None:
         try:
-            with database.set_variable(database.retry_check, self._raise_if_deposed):
+            with database.set_context_var(database.retry_check, self._raise_if_deposed):
                 self._start()
                 self._tick_until_deposed()
         finally:
@@ -150,7 +150,7 @@ class BeatLoop:
         close_stale_connections()
         service = Service(app=self._app, scheduler_cls=self._scheduler_class)
         self._scheduler = service.scheduler
-        self._sends = SendingOnce(self._scheduler)
+        self._sends = BeatSendDeduplicator(self._scheduler)
         self._current_call = ("a receiver of beat_init", time.monotonic())
         receiver_errors.send(signals.beat_init, sender=service)
         self._raise_if_deposed()
@@ -164,13 +164,13 @@ class BeatLoop:
             try:
                 pause_s = self._scheduler.tick() or 0.0
             except BaseException:
-                self._sends.unsent = True
+                self._sends.may_have_unsent_task = True
                 raise
             self._raise_if_deposed()
             self._current_call = None
             next_tick_at = time.monotonic() + pause_s
             while (remaining_s := next_tick_at - time.monotonic()) > 0:
-                self._stopping.wait(min(remaining_s, RENEW_S))
+                self._stopping.wait(min(remaining_s, RENEW_INTERVAL_S))
                 self._raise_if_deposed()
             if pause_s > 0:
                 self._current_call = ("a sync of its scheduler", time.monotonic())

@@ -20,7 +20,7 @@ _DEDUPLICATE_FOR_S: Final = 3600.0
 _FAILING_FOR_S: Final = 3600.0
 
 
-class SendingOnce:
+class BeatSendDeduplicator:
     """Watches the sends of *scheduler*."""
 
     def __init__(self, scheduler: Any) -> None:
@@ -28,7 +28,7 @@ class SendingOnce:
         self._apply_entry, self._apply_async, self._sync = scheduler.apply_entry, scheduler.apply_async, scheduler.sync
         scheduler.apply_entry, scheduler.apply_async, scheduler.sync = self.apply_entry, self.apply_async, self.sync
         self._failures: dict[str, tuple[int, float]] = {}
-        self.unsent = False
+        self.may_have_unsent_task = False
         """Whether the scheduler may have advanced an entry whose task is not sent. It then records nothing."""
 
     def apply_entry(self, entry: Any, *args: Any, **kwargs: Any) -> Any:
@@ -39,14 +39,14 @@ class SendingOnce:
 
         def send(task: sending.SentTask) -> None:
             if run_key:
-                sending.add_once(task, f"{run_key} {next(numbers)}", _DEDUPLICATE_FOR_S)
+                sending.enqueue_task_once(task, f"{run_key} {next(numbers)}", _DEDUPLICATE_FOR_S)
             else:
-                sending.add(task)
+                sending.enqueue_task(task)
 
-        self.unsent = True
-        with database.set_variable(sending.sender, send):
+        self.may_have_unsent_task = True
+        with database.set_context_var(sending.sender, send):
             result = self._apply_entry(entry, *args, **kwargs)
-        self.unsent = False
+        self.may_have_unsent_task = False
         self.sync()
         return result
 
@@ -62,7 +62,7 @@ class SendingOnce:
 
     def sync(self, *args: Any, **kwargs: Any) -> Any:
         """Record the runs, unless one of them may be unsent."""
-        return None if self.unsent else self._sync(*args, **kwargs)
+        return None if self.may_have_unsent_task else self._sync(*args, **kwargs)
 
     def failing_entries(self) -> list[str]:
         """The entries that could not be sent twice in a row, the last time within an hour."""

@@ -37,7 +37,7 @@ def parse_plain_body(data: str | bytes, content_type: str) -> tuple[Any, Any, An
     return None
 
 
-def compact(value: Any) -> bytes:
+def to_compact_json(value: Any) -> bytes:
     """*value* as JSON without spaces. kombu's JSON needs six bytes for each character outside of ASCII."""
     return json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode(errors="backslashreplace")
 

@@ -23,10 +23,10 @@ from supervisor.celery import beat, check_guesses, check_queues, internals, memo
 from supervisor.celery.allow_list.entry import (
     NOTE,
     PROBLEM,
-    UNKNOWN,
+    UNKNOWN_FEATURE,
     WARNING,
+    AllowListEntry,
     FeatureUse,
-    ListEntry,
     different,
     unsupported,
 )
@@ -35,12 +35,12 @@ from supervisor.celery.allow_list.settings import (
     SETTINGS,
     TASK_DEFAULTS,
     TRANSPORT_OPTIONS,
-    has_left_broker,
+    has_moved_all_queues,
     has_our_backend,
     has_pickle,
 )
 from supervisor.celery.allow_list.tasks import SIGNALS, TASK_OPTIONS
-from supervisor.celery.transport import larger_runs_first
+from supervisor.celery.transport import larger_priority_runs_first
 from supervisor.settings import Settings
 
 _MAX_NAMES: Final = 5
@@ -60,7 +60,9 @@ _REMOTE_CONTROL_TEXT: Final = (
 )
 
 
-def remarks(app: Any, settings: Settings | None = None, *, is_guessed: bool = False) -> Iterator[tuple[str, str]]:
+def check_application(
+    app: Any, settings: Settings | None = None, *, is_guessed: bool = False
+) -> Iterator[tuple[str, str]]:
     """Yield the rule and the text of each finding for *app*.
 
     Args:
@@ -90,17 +92,17 @@ def remarks(app: Any, settings: Settings | None = None, *, is_guessed: bool = Fa
     yield NOTE, _priority_order(app)
 
 
-def repeated_signals(left_open: Sequence[str] = ()) -> Iterator[tuple[str, str]]:
+def check_repeated_signals(left_open: Sequence[str] = ()) -> Iterator[tuple[str, str]]:
     """Yield the finding for an application that each worker imports itself, because of what is *left_open*."""
     if names := [name for name in internals.connected_signals() if name in _FIRST_SIGNALS]:
         cause = f" The import leaves this open, which processes cannot share: {', '.join(left_open)}."
         yield "repeated", f"{', '.join(names)}: {_REPEATED_SIGNALS_TEXT}{cause if left_open else ''}"
 
 
-def _group_uses(uses: Iterable[FeatureUse]) -> dict[tuple[ListEntry, str], list[str]]:
-    groups: dict[tuple[ListEntry, str], list[str]] = {}
+def _group_uses(uses: Iterable[FeatureUse]) -> dict[tuple[AllowListEntry, str], list[str]]:
+    groups: dict[tuple[AllowListEntry, str], list[str]] = {}
     for use in dict.fromkeys(uses):
-        groups.setdefault((use.entry, use.feature), []).append(use.user)
+        groups.setdefault((use.entry, use.feature), []).append(use.used_by)
     return groups
 
 
@@ -113,7 +115,7 @@ def _check_settings(app: Any) -> Iterator[FeatureUse]:
     # The backend can also come from the environment or from the constructor.
     for name, value in {"result_backend": None, **internals.changed_settings(app)}.items():
         is_solo = name == "worker_pool" and "solo" in str(value)
-        entry = SETTINGS.get("worker_concurrency" if is_solo else name, UNKNOWN)
+        entry = SETTINGS.get("worker_concurrency" if is_solo else name, UNKNOWN_FEATURE)
         if name not in TASK_DEFAULTS and entry.applies_to(app):
             written_name = internals.name_as_written(app, name)
             value_text = f" = {value!r}" if isinstance(value, int | float) or name == "worker_pool" else ""
@@ -142,18 +144,18 @@ def _check_transport(app: Any) -> Iterator[FeatureUse]:
         "`broker_url` that has no `+` in its scheme."
     )
     for application in internals.applications():
-        if (application is app or application.main != "default") and not beat.has_moved(application):
+        if (application is app or application.main != "default") and not beat.uses_our_transport(application):
             yield FeatureUse(
                 unsupported(remedy, PROBLEM if application is app else WARNING), f"the application {application.main!r}"
             )
-    if memory.is_placeholder(app) and beat.has_moved(app):
+    if memory.has_placeholder_url(app) and beat.uses_our_transport(app):
         entry = different(
             "With this URL, tasks stay in the memory of the caller, unless the database keeps the behaviour of release "
             '0.4. Outside of tests, set `broker_url = "supervisor://"`.',
             NOTE if compatibility.is_kept(memory.COMPATIBILITY_POINT) else PROBLEM,
         )
         yield FeatureUse(entry, "broker_url = 'memory://'")
-    if has_left_broker(app):
+    if has_moved_all_queues(app):
         for name in sorted(app.conf.broker_transport_options):
             yield FeatureUse(TRANSPORT_OPTIONS.get(name, OTHER_TRANSPORT_OPTION), f"broker_transport_options[{name!r}]")
     if has_our_backend(app):
@@ -164,7 +166,7 @@ def _check_transport(app: Any) -> Iterator[FeatureUse]:
 
 def _check_workers(app: Any) -> Iterator[FeatureUse]:
     for name in internals.connected_signals():
-        yield FeatureUse(SIGNALS.get(name, UNKNOWN), f"the signal {name}")
+        yield FeatureUse(SIGNALS.get(name, UNKNOWN_FEATURE), f"the signal {name}")
     if names := sorted({getattr(step, "__name__", str(step)) for steps in app.steps.values() for step in steps}):
         text = f"They do not run: {', '.join(names)}. Use the signal `worker_ready` or `worker_process_init`."
         yield FeatureUse(unsupported(text), "bootsteps")
@@ -191,7 +193,7 @@ def _check_tasks(app: Any, settings: Settings) -> Iterator[FeatureUse]:
                 )
         for option in unknown_options:
             if getattr(task, option) != getattr(default_task, option):
-                yield FeatureUse(UNKNOWN, task.name, option)
+                yield FeatureUse(UNKNOWN_FEATURE, task.name, option)
         limits = (task.time_limit, task.soft_time_limit, app.conf.task_time_limit, app.conf.task_soft_time_limit)
         if any(limits) and settings.celery_threads is not None:
             yield FeatureUse(time_limit_entry, task.name, "time_limit or soft_time_limit")
@@ -228,6 +230,6 @@ def _priority_order(app: Any) -> str:
             queue.max_priority or "x-max-priority" in (queue.queue_arguments or {})
             for queue in app.amqp.queues.values()
         )
-        larger_first = larger_runs_first(conn.hostname, has_max_priority)
+        larger_first = larger_priority_runs_first(conn.hostname, has_max_priority)
     order, broker = ("larger", "RabbitMQ") if larger_first else ("smaller", "Redis")
     return f"priorities: A {order} number runs first, as on {broker}."

@@ -53,7 +53,7 @@ def check_scheduler(app: Any) -> Iterator[tuple[str, str]]:
 def check_other_applications(app: Any, *, is_guessed: bool) -> Iterator[tuple[str, str]]:
     """Yield a finding for each other application that sends its tasks here, and has something that *app* lacks."""
     for other_app in internals.applications():
-        if other_app is app or other_app.main == "default" or not beat.has_moved(other_app):
+        if other_app is app or other_app.main == "default" or not beat.uses_our_transport(other_app):
             continue
         schedules = other_app.conf.beat_schedule if beat.runs_in_supervisors(other_app) else ()
         unserved = [

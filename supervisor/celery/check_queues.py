@@ -11,9 +11,17 @@ from kombu.common import Broadcast
 from kombu.transport.virtual.exchange import TopicExchange
 
 from supervisor.celery import internals
-from supervisor.celery.allow_list.entry import NOTE, PROBLEM, UNKNOWN, WARNING, FeatureUse, different, unsupported
+from supervisor.celery.allow_list.entry import (
+    NOTE,
+    PROBLEM,
+    UNKNOWN_FEATURE,
+    WARNING,
+    FeatureUse,
+    different,
+    unsupported,
+)
 from supervisor.celery.allow_list.queues import EXCHANGE_TYPES, OTHER_QUEUE_ARGUMENT, QUEUE_ARGUMENTS, QUEUE_OPTIONS
-from supervisor.celery.transport import larger_runs_first, moved_queues
+from supervisor.celery.transport import larger_priority_runs_first, moved_queues
 from supervisor.model.handler import registry
 
 _BROADCAST: Final = unsupported(
@@ -64,7 +72,7 @@ def uses(app: Any) -> Iterator[FeatureUse]:
     queues = {queue.name: queue for queue in (*routed_queues, *app.amqp.queues.values())}
     moved_names = moved_queues(app.conf.broker_transport_options)
     scheme = str(app.conf.broker_url or "").partition("://")[0]
-    maybe_rabbitmq = scheme in ("", "supervisor") or larger_runs_first(scheme, has_max_priority=False)
+    maybe_rabbitmq = scheme in ("", "supervisor") or larger_priority_runs_first(scheme, has_max_priority=False)
     for queue in queues.values():
         yield from _check_exchanges(queue)
         if moved_names is None or queue.name in moved_names:
@@ -95,7 +103,7 @@ def _check_options(queue: Any, maybe_rabbitmq: bool) -> Iterator[FeatureUse]:
         return
     default_queue = Queue(queue.name)
     used_options = {
-        name: QUEUE_OPTIONS.get(name, UNKNOWN)
+        name: QUEUE_OPTIONS.get(name, UNKNOWN_FEATURE)
         for name, _ in Queue.attrs
         if getattr(queue, name) not in (None, getattr(default_queue, name), {})
     }

@@ -17,7 +17,7 @@ from celery import states
 
 from supervisor.celery import internals, store
 from supervisor.celery.backend import Backend
-from supervisor.celery.message import label_of
+from supervisor.celery.message import unique_key_of
 from supervisor.db.sending import array
 from supervisor.runtime import this_worker
 
@@ -85,8 +85,10 @@ def _signal_name(name_or_number: str | int) -> str:
 
 def _cancel_jobs(task_ids: Sequence[str], statement: str, **arguments: Any) -> list[str]:
     """Cancel the jobs of these tasks with *statement*, and return the ids that no worker holds."""
-    claimed_labels = {label for [label] in store.execute(statement, keys=array(map(label_of, task_ids)), **arguments)}
-    return [task_id for task_id in task_ids if label_of(task_id) not in claimed_labels]
+    claimed_labels = {
+        label for [label] in store.execute(statement, keys=array(map(unique_key_of, task_ids)), **arguments)
+    }
+    return [task_id for task_id in task_ids if unique_key_of(task_id) not in claimed_labels]
 
 
 def _revoke(task_ids: Sequence[str], signal_name: str) -> None:
@@ -105,7 +107,9 @@ def _revoke(task_ids: Sequence[str], signal_name: str) -> None:
 
 
 def _stamp_keys(stamps: Mapping[str, Any]) -> list[str]:
-    return [f"revoked stamp:{label_of((name, value))}" for name, values in stamps.items() for value in _as_list(values)]
+    return [
+        f"revoked stamp:{unique_key_of((name, value))}" for name, values in stamps.items() for value in _as_list(values)
+    ]
 
 
 def _as_list(value: Any) -> list[Any]:

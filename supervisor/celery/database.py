@@ -22,7 +22,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from supervisor.celery.send_errors import as_kombu_errors
-from supervisor.celery.transactions import NamedConnection, adapter_of, has_failed
+from supervisor.celery.transactions import CommitWithConnection, adapter_of, has_failed
 from supervisor.db.configured_database import database
 from supervisor.db.connections.client_pool import ClientPool
 from supervisor.db.connections.dashboard_pool import has_pending_data
@@ -39,13 +39,13 @@ _RETRY_DELAY_S: Final = 0.25
 _URL_VARIABLE: Final = "SUPERVISOR_DATABASE_URL"
 _pools: Final[list[ClientPool]] = []
 
-named_connection: Final[ContextVar[NamedConnection | None]] = ContextVar("celery_named", default=None)
+commit_with_connection: Final[ContextVar[CommitWithConnection | None]] = ContextVar("celery_named", default=None)
 pinned_connection: Final[ContextVar[Any]] = ContextVar("celery_pinned", default=None)
 retry_check: Final[ContextVar[Callable[[], None] | None]] = ContextVar("celery_patience", default=None)
 """If it is set, `run_with_retry` waits out an outage, until this function raises."""
 
 
-class set_variable(Generic[T]):
+class set_context_var(Generic[T]):
     """Gives *variable* the *value* in a block. Each run has several, and a class costs less than a generator."""
 
     __slots__ = ("_reset_token", "_value", "_variable")
@@ -78,8 +78,8 @@ def commit_with(conn: UserConn | None) -> Iterator[None]:
     """
     if conn is not None:
         adapter_of(conn)
-    named_conn = NamedConnection(conn)
-    with named_conn.watched(), set_variable(named_connection, named_conn):
+    named_conn = CommitWithConnection(conn)
+    with named_conn.track_commits(), set_context_var(commit_with_connection, named_conn):
         yield
 
 
@@ -92,7 +92,7 @@ def caller_connection() -> Any:
     """The connection with whose transaction a new task commits; None if the caller has none."""
     if pinned_connection.get() is not None:
         return None
-    if (named_conn := named_connection.get()) is not None:
+    if (named_conn := commit_with_connection.get()) is not None:
         return named_conn.conn if named_conn.takes_tasks() else None
     django_conn = None if _is_async() else _of_django(for_task=True)
     return django_conn if django_conn is not None and _is_atomic(django_conn) and not has_failed(django_conn) else None
@@ -107,11 +107,13 @@ def connection(*, for_task: bool = False) -> Iterator[Any]:
         url = this_worker.facts.database_url if this_worker.facts else _configured_url(os.environ.get(_URL_VARIABLE))
         with _pool(url).connection() as conn:
             yield conn
-    elif _is_async() or (_is_atomic(django_conn) and (named_connection.get() is not None or has_failed(django_conn))):
-        from supervisor.adapters.django import address
+    elif _is_async() or (
+        _is_atomic(django_conn) and (commit_with_connection.get() is not None or has_failed(django_conn))
+    ):
+        from supervisor.adapters.django import conninfo_of
 
         # It is closed as Django's own are: an open one would keep a test's database from being dropped.
-        with closing(_pool(address(django_conn))) as pool, pool.connection() as conn:
+        with closing(_pool(conninfo_of(django_conn))) as pool, pool.connection() as conn:
             yield conn
     else:
         _connect(django_conn)
@@ -160,7 +162,7 @@ def run_atomically(work: Callable[[], T]) -> T:
     """Do the same as `run_with_retry`, so that all states and tasks that *work* writes commit together."""
 
     def in_transaction(conn: Any) -> T:
-        with adapter_of(conn).block(), set_variable(pinned_connection, conn):
+        with adapter_of(conn).atomic(), set_context_var(pinned_connection, conn):
             return work()
 
     return run_with_retry(in_transaction) if pinned_connection.get() is None else work()
@@ -220,14 +222,14 @@ def _has_queue(alias: str) -> bool:
     from django.db import connections
 
     from supervisor.adapters.django import compare_databases
-    from supervisor.django.settings import names_database
+    from supervisor.django.settings import has_own_database_url
     from supervisor.settings import Settings
 
     if connections[alias].vendor != "postgresql":
         return False
     if this_worker.facts is not None:
         url = this_worker.facts.database_url
-    elif names_database() and (configured_url := Settings.load().database_url) is not None:
+    elif has_own_database_url() and (configured_url := Settings.load().database_url) is not None:
         url = configured_url.get_secret_value()
     else:
         return True

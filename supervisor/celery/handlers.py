@@ -4,13 +4,13 @@ from functools import cache
 from typing import Any, Final
 
 from supervisor.celery import database, internals, interrupting, lifecycle, receiver_errors
-from supervisor.celery.check import remarks, repeated_signals
+from supervisor.celery.check import check_application, check_repeated_signals
 from supervisor.celery.choosing import chosen_application
 from supervisor.celery.message import TaskMessage
-from supervisor.celery.running import TaskRun, announce, hard_limit
+from supervisor.celery.running import TaskRun, announce_dead_or_cancelled, hard_limit
 from supervisor.celery.sending import rate_options
 from supervisor.model.ended import Ended
-from supervisor.model.finders import advisers, finders
+from supervisor.model.finders import finders, settings_checks
 from supervisor.model.handler import Handler, Job, handler, registry
 from supervisor.model.keys import arguments_of_call
 from supervisor.model.options import DEFAULT_MAX_CRASHES
@@ -32,11 +32,14 @@ def declare(path: str) -> None:
     global _app
     if _app is None:
         with receiver_errors.collecting():
-            _app = app = internals.load(path, chosen_application)
+            _app = app = internals.load_application(path, chosen_application)
         database.close_own_connections()
         finders.add(lambda _: _declare_tasks())
-        advisers.append(
-            lambda left_open: [*remarks(app, is_guessed=not path), *(repeated_signals(left_open) if left_open else ())]
+        settings_checks.append(
+            lambda left_open: [
+                *check_application(app, is_guessed=not path),
+                *(check_repeated_signals(left_open) if left_open else ()),
+            ]
         )
         if this_worker.imports_handlers:
             lifecycle.prepare_workers(app, _declare_tasks)
@@ -68,7 +71,7 @@ def _declare_tasks() -> None:
             **rate_options(task),
         )(run_task)
         task_handler.task_rules = _rules(at_most_once=not task.acks_late)
-        if (header := internals.header_of(task)) is not None:  # for corrections
+        if (header := internals.argument_checker_of(task)) is not None:  # for corrections
             task_handler.written = header
             task_handler.arguments = arguments_of_call(header, 0)
 
@@ -80,7 +83,7 @@ def run_task(job: Job, args: list[Any] | None = None, kwargs: dict[str, Any] | N
 
 def announce_end(job: Job, ended: Ended) -> None:
     """Tell Celery that the job of a task is dead or cancelled."""
-    announce(_app, job, ended)
+    announce_dead_or_cancelled(_app, job, ended)
 
 
 def _rules(*, at_most_once: bool) -> TaskRules:

@@ -20,11 +20,11 @@ from kombu.matcher import match
 from kombu.utils import json as typed_json
 
 from supervisor.celery import internals, store
-from supervisor.celery.message import TaskMessage, label_of
+from supervisor.celery.message import TaskMessage, unique_key_of
 from supervisor.db.sending import array
 from supervisor.errors import CannotDecrypt
 from supervisor.runtime.advice import warn
-from supervisor.runtime.encryption import open_
+from supervisor.runtime.encryption import unseal
 
 MAX_LISTED_TASKS: Final = 10_000  # the maximum number of tasks that one command lists
 _MAX_REVOKED: Final = 50_000  # as many as a Celery worker remembers
@@ -46,7 +46,7 @@ class Node:
     processes: list[int] = field(default_factory=list)
     threads: int = 1
 
-    def works_on(self, queue: str) -> bool:
+    def consumes_from(self, queue: str) -> bool:
         """Whether it takes tasks from *queue*."""
         return bool(self.queues & {"*", queue})
 
@@ -146,7 +146,7 @@ def _active_queues(query: InspectQuery) -> Callable[[Node], Any]:
     def answer(node: Node) -> list[Any]:
         names = node.queues - {"*"} | ({*known_names, *node.tasks.values()} if "*" in node.queues else set())
         if query.moved is not None:
-            names = {name for name in query.moved if node.works_on(name)}
+            names = {name for name in query.moved if node.consumes_from(name)}
         queues = [declared_queues.get(name) or Queue(name, Exchange(name), name) for name in sorted(names)]
         return [_as_json(queue.as_dict(recurse=True)) for queue in queues]
 
@@ -175,7 +175,7 @@ class _Request(NamedTuple):
 
 def _requests(query: InspectQuery, selection: str, ids: Sequence[str] = ()) -> dict[str, list[_Request]]:
     """The tasks of each node. No supervisor holds a scheduled task, so the first node that could run it lists it."""
-    rows = store.execute("celery_requests", which=selection, keys=array(map(label_of, ids)), most=MAX_LISTED_TASKS)
+    rows = store.execute("celery_requests", which=selection, keys=array(map(unique_key_of, ids)), most=MAX_LISTED_TASKS)
     if len(rows) == MAX_LISTED_TASKS:
         warn(f"inspect lists only {MAX_LISTED_TASKS} tasks: use `supervisor jobs`")
     requests_by_node: dict[str, list[_Request]] = defaultdict(list)
@@ -204,7 +204,7 @@ def _is_reported_started(row: Mapping[str, Any]) -> bool:
 def _nodes_of(row: Mapping[str, Any], nodes: list[Node]) -> Iterator[Node]:
     if row["worker"] is not None:
         return (node for node in nodes if row["parent"] in node.ids)
-    return (node for node in nodes if node.works_on(row["queue"]) and row["kind"] in node.tasks)
+    return (node for node in nodes if node.consumes_from(row["queue"]) and row["kind"] in node.tasks)
 
 
 def _request_info(row: Mapping[str, Any], *, safe: bool) -> dict[str, Any]:
@@ -233,7 +233,7 @@ def _message_and_arguments(row: Mapping[str, Any]) -> tuple[TaskMessage, Any, An
     message = TaskMessage.of_job(row["id"], row["kind"], celery=typed_json.dumps({"headers": headers}))
     try:
         if row["payload"] is not None:
-            payload = json.loads(open_(row["payload"]))
+            payload = json.loads(unseal(row["payload"]))
             parts = {name: payload[name] for name in ("args", "kwargs", "celery") if name in payload}
             message = TaskMessage.of_job(row["id"], row["kind"], **parts)
         args, kwargs, _ = message.decoded(None)

@@ -30,7 +30,7 @@ from kombu.transport import TRANSPORT_ALIASES
 from supervisor.celery.worker_stand_in import worker_of
 
 
-def name_transport(scheme: str, path: str) -> None:
+def register_transport(scheme: str, path: str) -> None:
     """Let addresses with *scheme* use the transport at *path*."""
     TRANSPORT_ALIASES.setdefault(scheme, path)
 
@@ -69,7 +69,7 @@ def unregistered_task(app: Any, name: str) -> Any:
     return task
 
 
-def number_process(index: int) -> None:
+def set_process_index(index: int) -> None:
     """Give this process the `index` that Celery's pool gives each of its own."""
     current_process().index = index
 
@@ -84,7 +84,7 @@ def settings_source(app: Any) -> Any:
     return app._config_source
 
 
-def load(path: str, guess: Callable[[], Any]) -> Any:
+def load_application(path: str, guess: Callable[[], Any]) -> Any:
     """The application that `celery -A` would find at *path*, or else that of *guess*, ready to run its tasks."""
     app = find_app(path) if path else guess() or current_application()
     app.loader.init_worker()
@@ -159,7 +159,7 @@ def default_queue_of(task: Any) -> str:
     return str(task.app.amqp.router.route(dict(task._get_exec_options()), task.name, (), {}, task)["queue"].name)
 
 
-def header_of(task: Any) -> Callable[..., Any] | None:
+def argument_checker_of(task: Any) -> Callable[..., Any] | None:
     """The empty function with which Celery checks the arguments of *task*. None if it checks none."""
     return getattr(task, "__header__", None) if task.typing else None
 

@@ -99,7 +99,7 @@ def _is_main_thread() -> bool:
 
 def _terminate_if_revoked(task: _Task) -> None:
     """Send the signal that the revoke has named. A cancel without `terminate` lets the task finish."""
-    with database.set_variable(database.retry_check, lambda: None):
+    with database.set_context_var(database.retry_check, lambda: None):
         signum = control.termination_signal(task.id)
     if signum is not None and signum != signal.SIGKILL:  # the parent sends that one
         _send(task, signum if forks.has_own_handler(signum) else signal.SIGTERM)

@@ -19,7 +19,7 @@ from typing import Any
 from celery import signals
 
 from supervisor.celery import beat, database, internals, logs, receiver_errors, removed_log_handlers
-from supervisor.celery.check import remarks, repeated_signals
+from supervisor.celery.check import check_application, check_repeated_signals
 from supervisor.celery.receiver_errors import send
 from supervisor.celery.worker_stand_in import worker_of
 from supervisor.errors import DatabaseUnavailable
@@ -79,8 +79,8 @@ class _Lifecycle:
 
 def _log_findings(app: Any, settings: Settings, *, repeats_signals: bool) -> None:
     try:
-        findings = remarks(app, settings, is_guessed=settings.celery is None)
-        for rule, text in chain(findings, repeated_signals() if repeats_signals else ()):
+        findings = check_application(app, settings, is_guessed=settings.celery is None)
+        for rule, text in chain(findings, check_repeated_signals() if repeats_signals else ()):
             (log.info if rule == "differs" else log.warning)("celery.setting", check=rule, reason=text)
     except Exception as error:  # a setting that the check cannot read must not stop beat or `worker_ready`
         log.error("celery.check_failed", reason=repr(error), exc_info=error)
@@ -94,7 +94,7 @@ def prepare_workers(app: Any, declare_tasks: Callable[[], None]) -> None:
     def celery_worker() -> Iterator[None]:
         facts = this_worker.facts
         assert facts is not None
-        internals.number_process(facts.number)
+        internals.set_process_index(facts.number)
         removed_log_handlers.restore_if_expected()
         with logs.redirecting_print(app, only_in_tasks=not has_only_celery_tasks()):
             app.loader.init_worker_process()

@@ -39,7 +39,7 @@ def set_up(app: Any, log_level: str) -> Iterator[None]:
         return
     earlier_formatters = [handler.formatter for handler in (*root.handlers, *task_logger.handlers)]
     if not signals.setup_logging.receivers:  # otherwise Celery leaves the handlers to that receiver
-        removed_log_handlers.remember()
+        removed_log_handlers.snapshot_handlers()
     app.log.setup(level, colorize=False, hostname=internals.hostname())
     yield
     adopt_logger(task_logger)

@@ -37,7 +37,7 @@ def stays_in_memory(client: Any) -> bool:
     test_settings = [conf for conf in settings if conf.broker_write_url == client.hostname and _are_test_settings(conf)]
     if client.transport_options.get("queues") is not None and not test_settings:  # the URL names the old broker
         return False
-    chosen_release = compatibility.chosen()
+    chosen_release = compatibility.release_from_environment()
     if (
         chosen_release
         and COMPATIBILITY_POINT in compatibility.kept_by(chosen_release)
@@ -56,7 +56,7 @@ def stays_in_memory(client: Any) -> bool:
     return True
 
 
-def is_placeholder(app: Any) -> bool:
+def has_placeholder_url(app: Any) -> bool:
     """Whether *app* has the URL `memory://`, although its settings are not those of tests and all queues have moved."""
     conf = app.conf
     has_url = str(conf.broker_write_url).rstrip("/") in _MEMORY_URLS

@@ -38,7 +38,7 @@ _DEFAULT_HEADERS: Final[dict[str, Any]] = {
 """Headers that are not stored if they have these values."""
 
 
-def label_of(task_id: object) -> str:
+def unique_key_of(task_id: object) -> str:
     """The unique key of a task's job. If another job has it, it is a tag."""
     label = f"celery:{task_id}"
     fits = len(label) <= MAX_TAG_CHARACTERS and label.isprintable() and "," not in label and label[-1] != " "
@@ -57,7 +57,7 @@ class TaskMessage:
     readable: ReadableArguments | None = None
 
     @classmethod
-    def sent(cls, message: dict[str, Any]) -> TaskMessage:
+    def from_kombu(cls, message: dict[str, Any]) -> TaskMessage:
         """Read what kombu publishes. Raises InvalidJob."""
         headers, body = {**_DEFAULT_HEADERS, **message["headers"]}, message["body"]
         if "task" not in headers:
@@ -93,7 +93,7 @@ class TaskMessage:
         parts = bodies.parse_plain_body(data, self.content_type)
         if len(data) > MAX_PAYLOAD_BYTES:
             if parts is not None and self.content_type == _JSON:
-                data = bodies.compact(parts)
+                data = bodies.to_compact_json(parts)
             bodies.check_size(self.headers["task"], data, self._try_decode())
         headers = {
             name: value
@@ -105,7 +105,7 @@ class TaskMessage:
         envelope: dict[str, Any] = {"headers": headers, "properties": self.properties}
         if parts is not None and len(data) <= MAX_PAYLOAD_BYTES:
             payload = self._readable_payload(data, parts, envelope)
-            if len(data) <= _ALWAYS_FITS_BYTES or len(bodies.compact(payload)) <= MAX_PAYLOAD_BYTES:
+            if len(data) <= _ALWAYS_FITS_BYTES or len(bodies.to_compact_json(payload)) <= MAX_PAYLOAD_BYTES:
                 return payload
         return {"args": [], "kwargs": {}, "celery": typed_json.dumps(envelope | self._exact_body(data))}
 
@@ -134,7 +134,7 @@ class TaskMessage:
         allowed_types = serialization.prepare_accept_content(accept or [self.content_type]) - {PICKLE}
         args, kwargs, canvas = serialization.loads(self.body, self.content_type, self.encoding, accept=allowed_types)
         if self.readable is not None:
-            args, kwargs = self.readable.applied_to(args, kwargs)
+            args, kwargs = self.readable.apply_edits_to(args, kwargs)
         return args, kwargs, canvas or {}
 
     def task_ids(self) -> set[str]:
@@ -154,7 +154,7 @@ class TaskMessage:
         return (expires := self.time("expires")) is not None and expires <= datetime.now(UTC)
 
 
-def as_stored(payload: dict[str, Any]) -> str:
+def encode_stored_payload(payload: dict[str, Any]) -> str:
     """*payload* as the table has it. In base64, the largest body exceeds the limit of other payloads."""
     return seal(encode(payload, max_bytes=2 * bodies.MAX_BODY_BYTES))
 

@@ -42,7 +42,7 @@ class OldBroker:
         self._replies = Consumer(self._conn.default_channel, [queue], no_ack=True, on_message=self._received.append)
         self._replies.consume()
 
-    def reply(self, timeout: float | None) -> Any:
+    def next_reply(self, timeout: float | None) -> Any:
         """The next reply, as a message of kombu. Raises TimeoutError."""
         while not self._received:
             self._conn.drain_events(timeout=timeout)

@@ -9,10 +9,12 @@ from kombu.utils.encoding import bytes_to_str
 from supervisor.celery import database, queues, store
 from supervisor.errors import SchemaMissing
 
-OWN_CLIENT: Final = "For your own data and locks in Redis, create a client with `redis.Redis.from_url(...)`"
-LIST_TASKS: Final = "To list the waiting tasks, use `supervisor.list_jobs` or `supervisor jobs list --status queued`"
+OWN_CLIENT_HINT: Final = "For your own data and locks in Redis, create a client with `redis.Redis.from_url(...)`"
+LIST_TASKS_HINT: Final = (
+    "To list the waiting tasks, use `supervisor.list_jobs` or `supervisor jobs list --status queued`"
+)
 _REPLACEMENTS: Final = {
-    "lrange lindex": LIST_TASKS,
+    "lrange lindex": LIST_TASKS_HINT,
     "lrem lpop rpop": "To remove a task, call `app.control.revoke(task_id)`",
     "lpush rpush": "To send a task, call `app.send_task(name)`",
     "delete ltrim flushdb flushall": "To empty a queue, call `channel.queue_purge(name)`",
@@ -49,5 +51,6 @@ class RedisStandIn:
     def __getattr__(self, name: str) -> NoReturn:
         remedy = next((text for names, text in _REPLACEMENTS.items() if name in names.split()), _COUNT_TASKS)
         raise AttributeError(
-            f"`channel.client.{name}` is not available, because the tasks are in PostgreSQL. {remedy}. {OWN_CLIENT}"
+            f"`channel.client.{name}` is not available, because the tasks are in PostgreSQL. "
+            f"{remedy}. {OWN_CLIENT_HINT}"
         )

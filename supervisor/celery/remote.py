@@ -38,7 +38,7 @@ class Replies:
         if self._own_replies:  # it is not serialized, so it passes any `accept_content`
             return self._message(self._own_replies.popleft(), "application/data", "binary", {"ticket": self._ticket})
         if self._old_broker is not None:
-            reply = self._old_broker.reply(timeout)
+            reply = self._old_broker.next_reply(timeout)
             headers = {name: value for name, value in reply.headers.items() if name != "compression"}
             return self._message(reply.body, reply.content_type, reply.content_encoding, headers)
         if self._is_unanswered:  # a loop that waits for the first worker counts on this pause
@@ -63,7 +63,7 @@ def handle_command(transport: Any, message: dict[str, Any], exchange: str) -> No
     if read_only := inspection.is_read_only(command["method"]):
         own_replies = inspection.replies(command, transport.moved)
     else:
-        with database.set_variable(
+        with database.set_context_var(
             database.retry_check, database.retry_check.get() or _connect_deadline_check(transport.client)
         ):
             own_replies = control.execute_command(command["method"], command["arguments"])
@@ -85,7 +85,7 @@ def handle_command(transport: Any, message: dict[str, Any], exchange: str) -> No
     pending_replies[name] = Replies(ticket, own_replies, old_broker)
 
 
-def forget(queue: str) -> None:
+def discard_reply_queue(queue: str) -> None:
     """The caller has collected its replies from *queue*."""
     reply_queues.pop(queue, None)
     if (replies := pending_replies.pop(queue, None)) is not None:

@@ -22,7 +22,7 @@ def is_old_logging_kept() -> bool:
     return compatibility.is_kept("celery_print")
 
 
-def remember() -> None:
+def snapshot_handlers() -> None:
     """Note which handlers get the lines of each logger. Call this before Celery sets logging up."""
     for logger in map(logging.getLogger, _LOGGERS):
         _original_handlers.extend(

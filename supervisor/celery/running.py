@@ -5,7 +5,7 @@
     retries                                    --> a failed attempt, and the job gets one more
     fails                                      --> dead
     is revoked, or has expired                 --> cancelled   --.
-    outlasts its time limit, or crashes        --> dead        --+--> a follow-up tells Celery (`announce`)
+    outlasts its time limit, or crashes        --> dead        --+--> a follow-up tells Celery
 
 Always true: a task without `acks_late` starts again after a run that was cut short only if an operator retries it.
 The next step of its chain is sent once, however often it runs. So is a link, if it gets the same arguments.
@@ -27,7 +27,7 @@ from kombu.exceptions import KombuError
 
 from supervisor.celery import control, database, internals, interrupting, sending, store
 from supervisor.celery.backend import Backend
-from supervisor.celery.message import TaskMessage, as_stored
+from supervisor.celery.message import TaskMessage, encode_stored_payload
 from supervisor.celery.sending import SentTask
 from supervisor.compatibility import keeps
 from supervisor.errors import InvalidJob
@@ -57,7 +57,7 @@ class TaskRun:
     def perform(self) -> None:
         """Run the task, and raise what makes its job end accordingly."""
         task, request = self._task, self._request
-        with _database_context(self._job), database.set_variable(sending.sender, self._send):
+        with _database_context(self._job), database.set_context_var(sending.sender, self._send):
             try:
                 canvas = _read_body(task, self._message, request)
             except Exception as error:
@@ -126,14 +126,14 @@ class TaskRun:
             self._retry = task
         elif database.caller_connection() is not None and self._is_awaited(task.message):
             with database.commit_with(None):  # `replace` raises Ignore, which rolls the task's transaction back
-                sending.add(task)
+                sending.enqueue_task(task)
         elif name is None or database.pinned_connection.get() is not None or database.caller_connection() is not None:
-            sending.add(task)
+            sending.enqueue_task(task)
         else:
             if name != headers["id"]:  # a link has no id, and an errback or the task itself may send one of its name
                 name += hashlib.sha256(ascii(task.message.body).encode()).hexdigest()
             self._send_counts[name] += 1
-            sending.add_once(
+            sending.enqueue_task_once(
                 task, f"{self._job.id} {request['retries']} {name} {self._send_counts[name]}", _DEDUPLICATE_FOR_S
             )
 
@@ -156,7 +156,7 @@ class TaskRun:
             for message in (old_message, new_message)
         )
         if task_error is None or retry.queue != job.queue or old_options != new_options or wait_s > MAX_DELAY_S:
-            sending.add_once(retry, f"{job.id} retry", _DEDUPLICATE_FOR_S)
+            sending.enqueue_task_once(retry, f"{job.id} retry", _DEDUPLICATE_FOR_S)
             return
         if not self._retried_by_operator and control.is_revoked(self._request, job.created_at):
             self._cancel()
@@ -165,11 +165,11 @@ class TaskRun:
             new_message, headers={**new_message.headers, "retries": old_message.headers["retries"]}
         )
         holds_job = store.execute(
-            "celery_retry", id=job.id, token=job.token, payload=as_stored(stored_message.payload())
+            "celery_retry", id=job.id, token=job.token, payload=encode_stored_payload(stored_message.payload())
         )
         # Its lease has expired in an outage.
         if not holds_job and job.services is not None and not self._task.acks_late:
-            sending.add_once(retry, f"{job.id} retry", _DEDUPLICATE_FOR_S)
+            sending.enqueue_task_once(retry, f"{job.id} retry", _DEDUPLICATE_FOR_S)
             return
         cause = getattr(task_error, "exc", None)
         raise Retry(wait_s, None if cause is None else f"{type(cause).__name__}: {cause}")
@@ -185,7 +185,7 @@ def hard_limit(task: Any) -> float | None:
     return float(task.time_limit or task.app.conf.task_time_limit or 0) or None
 
 
-def announce(app: Any, job: Job, ended: Ended) -> None:
+def announce_dead_or_cancelled(app: Any, job: Job, ended: Ended) -> None:
     """Tell Celery that a job is dead or cancelled, unless its task has done that itself."""
     if ended.reason in (*_ANNOUNCED_REASONS, "payload"):
         return
@@ -217,8 +217,8 @@ def announce(app: Any, job: Job, ended: Ended) -> None:
 def _database_context(job: Job) -> Iterator[None]:
     """In a worker, writes wait out an outage. In a test or a rehearsal, they go to its connection."""
     with (
-        database.set_variable(database.retry_check, job.raise_if_cancelled),
-        database.set_variable(database.pinned_connection, getattr(job.services, "conn", None)),
+        database.set_context_var(database.retry_check, job.raise_if_cancelled),
+        database.set_context_var(database.pinned_connection, getattr(job.services, "conn", None)),
     ):
         yield
 

@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 from celery.utils.time import rate
 
 from supervisor.celery import database, internals, send_errors, store, waits
-from supervisor.celery.message import TaskMessage, as_stored, label_of
+from supervisor.celery.message import TaskMessage, encode_stored_payload, unique_key_of
 from supervisor.celery.transactions import adapter_of
 from supervisor.client.enqueueing import enqueue
 from supervisor.model.job_options import MAX_DELAY_S
@@ -46,7 +46,7 @@ def rate_options(task: Any) -> dict[str, Any]:
     }
 
 
-def add(task: SentTask) -> None:
+def enqueue_task(task: SentTask) -> None:
     """Add the job of *task*."""
     message, name = task.message, task.message.headers["task"]
     options = rate_options(internals.task_named(name))  # also before a supervisor has declared it
@@ -68,28 +68,28 @@ def add(task: SentTask) -> None:
         if len(payload["celery"]) < _LARGE_MESSAGE_BYTES:
             _enqueue(conn, message, payload, options)
         else:  # `enqueue` would count the base64 of the arguments against its limit
-            text = as_stored(payload)
-            with adapter_of(conn).block():
+            text = encode_stored_payload(payload)
+            with adapter_of(conn).atomic():
                 job_id = _enqueue(conn, message, {**payload, "celery": "{}"}, options)
                 store.execute_on(conn, "celery_fill", id=job_id, payload=text)
-    waits.remember(message, caller_conn)
+    waits.record_send(message, caller_conn)
 
 
 def _enqueue(conn: Any, message: TaskMessage, payload: dict[str, Any], options: dict[str, Any]) -> int:
     name = message.headers["task"]
-    label = label_of(message.headers["id"])
+    label = unique_key_of(message.headers["id"])
     job = enqueue(conn, name, payload, max_attempts=1, unique_key=label, **options)
     if not job.created:  # Celery lets tasks share an id
         job = enqueue(conn, name, payload, max_attempts=1, tags=[label], **options)
     return int(job.id)
 
 
-def add_once(task: SentTask, deduplication_key: str, within_s: float) -> None:
+def enqueue_task_once(task: SentTask, deduplication_key: str, within_s: float) -> None:
     """Add the job of *task*, unless one was added for the same *deduplication_key* within so many seconds."""
     database.run_atomically(
-        lambda: add(task) if store.hold(f"sent:{deduplication_key}", uuid.uuid4().hex, within_s) else None
+        lambda: enqueue_task(task) if store.hold(f"sent:{deduplication_key}", uuid.uuid4().hex, within_s) else None
     )
 
 
-sender: Final[ContextVar[Callable[[SentTask], None]]] = ContextVar("celery_sender", default=add)
+sender: Final[ContextVar[Callable[[SentTask], None]]] = ContextVar("celery_sender", default=enqueue_task)
 """What gets the tasks that are sent. A running task and beat put their own in its place."""

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from supervisor.celery import database
 from supervisor.celery.transactions import adapter_of
 from supervisor.db.sending import array, ask_prepared
-from supervisor.runtime.encryption import open_, seal
+from supervisor.runtime.encryption import seal, unseal
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Rows
@@ -52,7 +52,7 @@ def read(keys: Iterable[str]) -> list[tuple[str, Any]]:
 
 
 def _decode_value(text: str) -> str | bytes:
-    value = json.loads(open_(text))
+    value = json.loads(unseal(text))
     return value if isinstance(value, str) else base64.b64decode(value[0])
 
 
@@ -66,6 +66,6 @@ def increment(key: str) -> int:
                 return count
 
 
-def forget(key: str) -> None:
+def delete(key: str) -> None:
     """Erase *key*."""
     execute("celery_forget", key=key)

@@ -40,7 +40,7 @@ def id_of(conn: object) -> str | None:
     return transaction_id
 
 
-class NamedConnection:
+class CommitWithConnection:
     """What a block of `commit_with` was given."""
 
     def __init__(self, conn: Any) -> None:
@@ -56,7 +56,7 @@ class NamedConnection:
         )
 
     @contextmanager
-    def watched(self) -> Iterator[None]:
+    def track_commits(self) -> Iterator[None]:
         """Notice the commits of SQLAlchemy in this block."""
         conn = self.conn
         if not (is_session := _is_sqlalchemy(conn, "orm", "Session")) and not _is_sqlalchemy(

@@ -19,7 +19,7 @@ from kombu.transport import memory as in_memory
 from supervisor.celery import database, inspection, internals, memory, queues, remote, send_errors, sending
 from supervisor.celery.message import TaskMessage
 from supervisor.celery.old_broker import OldBroker
-from supervisor.celery.redis_client import LIST_TASKS, RedisStandIn
+from supervisor.celery.redis_client import LIST_TASKS_HINT, RedisStandIn
 from supervisor.errors import DatabaseUnavailable, InvalidJob
 from supervisor.model.options import MAX_PRIORITY, MIN_PRIORITY
 from supervisor.runtime.version import VERSION
@@ -35,7 +35,7 @@ def moved_queues(options: dict[str, Any]) -> list[str] | None:
     return names.replace(" ", "").split(",") if isinstance(names, str) else list(names)
 
 
-def larger_runs_first(url: str | None, has_max_priority: bool) -> bool:
+def larger_priority_runs_first(url: str | None, has_max_priority: bool) -> bool:
     """Whether priorities have the order of RabbitMQ. Otherwise they have that of Redis."""
     scheme = (url or "").partition("://")[0]
     return (
@@ -87,10 +87,10 @@ class JobChannel(virtual.Channel):
         message["properties"]["delivery_info"] = route
         priority = int(message["properties"]["priority"] or 0)
         max_priority = (declaration.get("arguments") or {}).get("x-max-priority")
-        if larger_runs_first(transport.client.hostname, max_priority is not None):
+        if larger_priority_runs_first(transport.client.hostname, max_priority is not None):
             priority = -min(priority, int(max_priority or priority))  # RabbitMQ treats a higher one as the highest
         priority = max(MIN_PRIORITY, min(priority, MAX_PRIORITY))
-        sending.sender.get()(sending.SentTask(TaskMessage.sent(message), queue, priority))
+        sending.sender.get()(sending.SentTask(TaskMessage.from_kombu(message), queue, priority))
 
     def _declare_as_configured(self, name: str) -> None:
         if (queue := internals.declared_queues().get(name)) is not None:
@@ -119,7 +119,7 @@ class JobChannel(virtual.Channel):
         if not self.connection.has_moved(queue):
             return self.connection.old.declare_passively(queue)
         with database.translate_errors():
-            workers = sum(node.works_on(queue) for node in inspection.running_nodes())
+            workers = sum(node.consumes_from(queue) for node in inspection.running_nodes())
             return queue_declare_ok_t(queue, queues.length(queue), workers)
 
     def _size(self, queue: str) -> int:
@@ -129,7 +129,7 @@ class JobChannel(virtual.Channel):
 
     def basic_get(self, queue: str, *_: Any, **__: Any) -> NoReturn:
         """Refuse to take a task out of its queue."""
-        raise NotImplementedError(f"only a supervisor can take tasks from the queue {queue!r}. {LIST_TASKS}")
+        raise NotImplementedError(f"only a supervisor can take tasks from the queue {queue!r}. {LIST_TASKS_HINT}")
 
     @cached_property
     def client(self) -> RedisStandIn:
@@ -143,13 +143,13 @@ class JobChannel(virtual.Channel):
     def __getattr__(self, name: str) -> Any:
         raise AttributeError(
             f"`channel.{name}` is not available, because the tasks are in PostgreSQL. To count the waiting tasks of "
-            f"all priorities, call `channel.queue_declare(name, passive=True)`. {LIST_TASKS}"
+            f"all priorities, call `channel.queue_declare(name, passive=True)`. {LIST_TASKS_HINT}"
         )
 
     def after_reply_message_received(self, queue: str) -> None:
         """Forget a command."""
         super().after_reply_message_received(queue)
-        remote.forget(queue)
+        remote.discard_reply_queue(queue)
 
     def _new_queue(self, queue: str, **declaration: Any) -> None:
         (remote.reply_queues if queue.endswith(_CONTROL_SUFFIX) else self.connection.queues)[queue] = declaration

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from supervisor.celery import database, store, transactions
-from supervisor.celery.message import TaskMessage, label_of
+from supervisor.celery.message import TaskMessage, unique_key_of
 from supervisor.db.sending import array, send
 from supervisor.errors import DatabaseUnavailable
 
@@ -43,9 +43,9 @@ class _RecentSends(threading.local):
 _recent_sends: Final = _RecentSends()
 
 
-def remember(message: TaskMessage, conn: object) -> None:
+def record_send(message: TaskMessage, conn: object) -> None:
     """Note that *message* was sent in the transaction of *conn*, or at once if that is None."""
-    transaction = None if conn is None or database.named_connection.get() is None else transactions.id_of(conn)
+    transaction = None if conn is None or database.commit_with_connection.get() is None else transactions.id_of(conn)
     for task_id in message.task_ids():
         _recent_sends.by_task[task_id] = _SendRecord(message.headers["id"], transaction, message.headers["task"])
     while len(_recent_sends.by_task) > _MAX_RECORDS:
@@ -73,7 +73,7 @@ def count_state_read(task_id: str) -> None:
             warnings.warn(_ADVICE, RuntimeWarning, stacklevel=1)
 
 
-def warn_of_unknown(task_ids: Iterable[str]) -> None:
+def warn_of_unknown_tasks(task_ids: Iterable[str]) -> None:
     """Warn if supervisors run, but none has one of these tasks. It is no error: a deploy may bring the task."""
     kinds = {record.kind for task_id in task_ids if (record := _recent_sends.by_task.get(task_id)) and record.kind}
     if not kinds:
@@ -100,7 +100,7 @@ def _is_any_uncommitted(records: list[_SendRecord]) -> bool:
     if (conn := database.caller_connection()) is None:
         return False
     return bool(
-        store.execute_on(conn, "celery_uncommitted", keys=array(label_of(record.first_task) for record in records))[0][
-            0
-        ]
+        store.execute_on(
+            conn, "celery_uncommitted", keys=array(unique_key_of(record.first_task) for record in records)
+        )[0][0]
     )

@@ -11,7 +11,7 @@ _URL_VARIABLE_BY_OPTION = {
 }
 
 
-def hide_addresses() -> None:
+def move_urls_to_environment() -> None:
     """Move addresses from the command line into the environment, and start this program again without them."""
     if is_windows():  # it cannot replace a process
         return

@@ -19,8 +19,8 @@ from supervisor.cli import outbox as outbox_commands
 from supervisor.cli import paused_kinds as kind_commands
 from supervisor.cli import quarantine, root
 from supervisor.cli import schedules as schedule_commands
-from supervisor.cli.addresses import hide_addresses
-from supervisor.cli.bulk_command import command
+from supervisor.cli.addresses import move_urls_to_environment
+from supervisor.cli.bulk_command import build_bulk_command
 from supervisor.cli.check import check
 from supervisor.cli.correct import correct
 from supervisor.cli.dashboard import dashboard
@@ -67,7 +67,7 @@ jobs.command("list")(list_)
 for _command in (show, story, logs, stack, send, unreceived, hand_on, discard, answer, correct, failures):
     jobs.command()(_command)
 for _command_class in COMMANDS:
-    jobs.command(_command_class.name)(command(_command_class))
+    jobs.command(_command_class.name)(build_bulk_command(_command_class))
 app.add_typer(jobs)
 outbox = typer.Typer(
     name="outbox",
@@ -127,7 +127,7 @@ keys.command()(key_commands.reencrypt)
 app.add_typer(keys)
 
 
-root.complete(app)
+root.finalize_commands(app)
 
 
 def main(args: Sequence[str] | None = None, program: str = "supervisor") -> None:
@@ -137,7 +137,7 @@ def main(args: Sequence[str] | None = None, program: str = "supervisor") -> None
         args: The command-line arguments; those of this process if not given.
         program: What the user has typed before them.
     """
-    hide_addresses()
+    move_urls_to_environment()
     root.main(app, args, program)
 
 

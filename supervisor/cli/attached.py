@@ -16,8 +16,8 @@ from collections.abc import Iterator
 from multiprocessing.connection import Connection
 from typing import TYPE_CHECKING
 
-from supervisor.cli.common import exit_now, prepare, run_parent, set_up_log
-from supervisor.cli.error_report import exit_code, report_fault
+from supervisor.cli.common import exit_now, prepare_parent_process, run_parent, set_up_log
+from supervisor.cli.error_report import exit_code, report_unexpected_error
 from supervisor.db.configured_database import database
 from supervisor.errors import DatabaseUnavailable, SupervisorError
 from supervisor.runtime import exit_codes, log
@@ -49,21 +49,21 @@ class _Owner:
 
         def on_owner_gone() -> None:  # the owner sends nothing more, so this is the end of the connection
             loop.remove_reader(self._link.fileno())
-            parent.leave("the application that started this supervisor has exited or asked it to stop")
+            parent.request_shutdown("the application that started this supervisor has exited or asked it to stop")
 
         loop.add_reader(self._link.fileno(), on_owner_gone)
         parent.on_ready.add(lambda: self.report_startup(None))
         try:
             yield
         finally:
-            outage = DatabaseUnavailable(parent.unreachable) if parent.unreachable else None
+            outage = DatabaseUnavailable(parent.outage_reason) if parent.outage_reason else None
             if refusal := parent.refusal or outage:
                 self.report_startup(refusal)
 
 
 def main() -> int:
     """Run the service that the owner describes. Returns the exit code."""
-    Systemd.take()  # only the owner reports to systemd
+    Systemd.take_from_environment()  # only the owner reports to systemd
     fd = int(sys.argv[1])
     os.set_inheritable(fd, False)
     link = Connection(fd)
@@ -71,7 +71,7 @@ def main() -> int:
     owner = _Owner(link)
     set_up_log(spec.settings)
     try:
-        prepare(spec.settings)
+        prepare_parent_process(spec.settings)
         with database(spec.settings, migrated=False):  # an embedded server must not stop before this service
             return run_parent(spec.settings, spec.database_url, owner.watch)
     except SupervisorError as error:
@@ -79,7 +79,7 @@ def main() -> int:
         log.get_logger("parent").error("supervisor.refused", reason=str(error))
         return exit_code(error)
     except Exception:
-        report_fault()
+        report_unexpected_error()
         return exit_codes.SOFTWARE
 
 

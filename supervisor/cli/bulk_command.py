@@ -26,7 +26,7 @@ from supervisor.cli import plan
 from supervisor.cli.error_report import print_notice, usage_error
 from supervisor.cli.job_commands import FORMS, CommandForm
 from supervisor.cli.matching_jobs import (
-    carry_out,
+    confirm_and_run,
     count_for_dry_run,
     format_matches,
     print_consequences,
@@ -60,7 +60,7 @@ class BulkOptions:
     as_json: Json = False
 
 
-def command(command_class: type[JobCommand]) -> Callable[..., None]:
+def build_bulk_command(command_class: type[JobCommand]) -> Callable[..., None]:
     """Build the typer command for *command_class*, with the shared options and the command's own ones."""
     form = FORMS.get(command_class)
 
@@ -113,7 +113,7 @@ def _selected_jobs(command_class: type[JobCommand], options: Mapping[str, Any]) 
 
 def _run_command(form: CommandForm, jobs: Selection | list[int], run_options: BulkOptions) -> None:
     from supervisor.cli import output
-    from supervisor.cli.common import load
+    from supervisor.cli.common import load_settings
 
     unplanned_ids = set[int]()
     if run_options.plan is not None and not run_options.dry_run:
@@ -122,16 +122,16 @@ def _run_command(form: CommandForm, jobs: Selection | list[int], run_options: Bu
             jobs, unplanned_ids = sorted(planned_ids.intersection(jobs)), set(jobs) - planned_ids
         else:
             jobs = replace(jobs, only_ids=tuple(sorted(planned_ids)))
-    settings = load(database_url=run_options.database_url, schema=run_options.schema)
+    settings = load_settings(database_url=run_options.database_url, schema=run_options.schema)
     form.check(settings, jobs)
     form.prepare(settings, jobs)
     job_command = form.command
-    consequences = print_consequences(job_command, settings, jobs, form.lines).document()
+    consequences = print_consequences(job_command, settings, jobs, form.preview_lines).document()
     jobs = without_orphans(job_command, settings, jobs)
     if run_options.dry_run and isinstance(jobs, Selection):
         matches, running_count = count_for_dry_run(job_command, settings, jobs, run_options.plan)
         if run_options.as_json:
-            running = {"running": running_count} if job_command.spares_running else {}
+            running = {"running": running_count} if job_command.skips_running else {}
             output.print_json(
                 {"jobs": matches.total, "more": matches.more, "first": matches.ids, **running, **consequences}
             )
@@ -141,33 +141,33 @@ def _run_command(form: CommandForm, jobs: Selection | list[int], run_options: Bu
         return
     if not run_options.dry_run and form.run_alternative(settings, jobs, as_json=run_options.as_json):
         return
-    answer = carry_out(job_command, settings, jobs, yes=run_options.yes, dry_run=run_options.dry_run)
+    answer = confirm_and_run(job_command, settings, jobs, yes=run_options.yes, dry_run=run_options.dry_run)
     missing = sorted(unplanned_ids.union(answer.missing))
     if run_options.plan is not None and run_options.dry_run and isinstance(jobs, list):
-        plan.write(run_options.plan, sorted(set(jobs).difference(missing, answer.left)))
+        plan.write(run_options.plan, sorted(set(jobs).difference(missing, answer.skipped)))
     if run_options.as_json:
         output.print_json({**form.document(answer), "missing": missing, **consequences})
     else:
         if run_options.dry_run and sys.stdout.isatty():  # scripts may parse the summary, so in a pipe it has no prefix
             output.console().print("a real run would report: ", style="yellow", end="")
-        elif run_options.dry_run and answer.done + answer.asked:
+        elif run_options.dry_run and answer.done + answer.asked_to_stop:
             print_notice("nothing was changed; a real run would report:")
         form.print_result(output.console(), answer)
-        if answer.left:
-            print_notice(f"skipped: {_format_ids(answer.left)}: {job_command.skip_reason}")
+        if answer.skipped:
+            print_notice(f"skipped: {_format_ids(answer.skipped)}: {job_command.skip_reason}")
         if ineligible_ids := sorted(set(missing).difference(form.refused_ids)):
             print_notice(
                 f"{job_command.ineligible_phrase}{', or not in the plan' if unplanned_ids else ''}: "
                 f"{_format_ids(ineligible_ids)}{form.wrong_status_hint}"
             )
-        if run_options.dry_run and answer.done + answer.asked:
+        if run_options.dry_run and answer.done + answer.asked_to_stop:
             print_notice("DRY RUN: the lines above show what would happen. To do it, run the command without --dry-run")
-    if answer.added:
+    if answer.enqueued_meanwhile:
         print_notice(
-            f"enqueued while the command ran, possibly as failure handlers: {_format_ids(answer.added)}: "
+            f"enqueued while the command ran, possibly as failure handlers: {_format_ids(answer.enqueued_meanwhile)}: "
             f"{job_command.verb} again when they have finished"
         )
-    if missing or answer.left:
+    if missing or answer.skipped:
         raise typer.Exit(exit_codes.FAILED)
 
 

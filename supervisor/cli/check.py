@@ -10,7 +10,7 @@ import typer
 
 from supervisor.cli.doctor import STYLES, FailOn
 from supervisor.cli.options import CeleryApp, DatabaseUrl, Json, Schema, SkipDown
-from supervisor.runtime.formatting import counted
+from supervisor.runtime.formatting import count_with_noun
 
 if TYPE_CHECKING:
     from supervisor.preflight.findings import Findings
@@ -116,8 +116,8 @@ def check(
     During the check, error hooks are not called, and the Django ORM can read from the database.
     """
     from supervisor.cli import output
-    from supervisor.cli.common import load
-    from supervisor.cli.each_database import EachDatabase, database_timeout_s
+    from supervisor.cli.common import load_settings
+    from supervisor.cli.each_database import MultiDatabaseCommand, database_timeout_s
     from supervisor.db.configured_database import database
     from supervisor.db.queries.preflight import JobSelection
     from supervisor.errors import SchemaMissing
@@ -125,7 +125,7 @@ def check(
     from supervisor.preflight.findings import LEVELS, RULES, Findings
     from supervisor.runtime import exit_codes
 
-    settings = load(
+    settings = load_settings(
         several=True,
         database_url=database_url,
         schema=schema,
@@ -159,7 +159,7 @@ def check(
 
     if settings.database_names:
         rounds = math.ceil(len(settings.database_names) / _MAX_CONCURRENT_DATABASES)
-        databases = EachDatabase(
+        databases = MultiDatabaseCommand(
             settings, check_database, limit_s=(rounds + 1) * database_timeout_s(settings) + rounds * time_limit
         )
         databases.run(None if as_json else _show)
@@ -187,7 +187,11 @@ def _show(findings: Findings) -> None:
     out = output.console()
 
     def print_line(label: tuple[str, str], text: str) -> None:
-        text = output.hanging(output.clean(text), 9, out.width) if output.has_width() else output.clean(text)
+        text = (
+            output.wrap_with_hanging_indent(output.clean(text), 9, out.width)
+            if output.has_width_limit()
+            else output.clean(text)
+        )
         out.print(Text.assemble((f"{label[0]:<9}", label[1]), text), soft_wrap=True)
 
     for group in findings.groups:
@@ -195,6 +199,9 @@ def _show(findings: Findings) -> None:
         if group.examples:
             print_line(("  e.g.", "dim"), ", ".join(map(str, group.examples)))
         print_line(("  do", "bold"), group.remedy)
-    jobs, schedules = counted(findings.jobs, "job", "jobs"), counted(findings.schedules, "schedule", "schedules")
+    jobs, schedules = (
+        count_with_noun(findings.jobs, "job", "jobs"),
+        count_with_noun(findings.schedules, "schedule", "schedules"),
+    )
     checked = f"{jobs} ({findings.replayed:,} with steps) and {schedules} checked"
     out.print(checked + ("" if findings.groups else ": all are compatible"), soft_wrap=True)

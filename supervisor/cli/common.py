@@ -29,7 +29,9 @@ if TYPE_CHECKING:
     Watch = Callable[[Parent], AbstractContextManager[object]]
 
 
-def load(defaults: Mapping[str, Any] = MappingProxyType({}), *, several: bool = False, **flags: Any) -> Settings:
+def load_settings(
+    defaults: Mapping[str, Any] = MappingProxyType({}), *, several: bool = False, **flags: Any
+) -> Settings:
     """Load the settings of this command and set up logging.
 
     Args:
@@ -89,19 +91,19 @@ def connection(settings: Settings, *, dry_run: bool = False) -> Iterator[SyncCon
 
 def serve(settings: Settings, *, migrate_first: bool = False, reload: bool = False) -> int:
     """Run the service until a signal stops it, and return its exit code. With *reload*, changed files restart it."""
-    from supervisor.db.queries.operator import refusals
+    from supervisor.db.queries.operator import translate_database_errors
     from supervisor.db.schema.migrate import migrate
     from supervisor.runtime.systemd import Systemd
 
-    systemd = Systemd.take()
+    systemd = Systemd.take_from_environment()
     if reload and systemd.address:
         log.get_logger("systemd").warning(
             "systemd.ignored", reason="--reload reports nothing to systemd", remedy="use Type=exec without WatchdogSec"
         )
-    prepare(settings)
+    prepare_parent_process(settings)
     with database(settings) as url:
         if migrate_first:
-            with refusals(settings.schema_):
+            with translate_database_errors(settings.schema_):
                 migrate(url, settings.schema_, database_name=settings.database_name)
         if not reload:
             return run_parent(settings, url, systemd=systemd)
@@ -110,7 +112,7 @@ def serve(settings: Settings, *, migrate_first: bool = False, reload: bool = Fal
         return run_reloading(settings, url)
 
 
-def prepare(settings: Settings) -> None:
+def prepare_parent_process(settings: Settings) -> None:
     """Prepare this process for a Parent. Raises SettingsInvalid or BrokerRefused if a part of it could not start."""
     if settings.dashboard_port is not None:
         from supervisor.dashboard import require_packages
@@ -154,7 +156,7 @@ before_exit: Callbacks[[]] = Callbacks()
 
 def exit_now(code: int) -> None:
     """End the process at once. Exit hooks of libraries must not delay it."""
-    log.flush(stop_budget.LAST_LINES_S)
+    log.flush(stop_budget.LOG_FLUSH_S)
     sys.stdout.flush()
     sys.stderr.flush()
     before_exit()

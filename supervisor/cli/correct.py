@@ -8,7 +8,7 @@ import typer
 
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.cli.error_report import print_notice
-from supervisor.cli.options import By, DryRun, JobId, Json, user_name
+from supervisor.cli.options import AuthorOption, DryRun, JobId, Json, user_name
 
 
 @with_database_options
@@ -26,7 +26,7 @@ def correct(
         bool, typer.Option("--retry", help="Also retry a dead or cancelled job, or end a backoff.")
     ] = False,
     from_: Annotated[str | None, typer.Option("--from", metavar="STEP", help="Retry, starting at this step.")] = None,
-    by: By = None,
+    by: AuthorOption = None,
     dry_run: DryRun = False,
     as_json: Json = False,
 ) -> None:
@@ -58,10 +58,12 @@ def correct(
         by=user_name(by),
     )
     if retry or from_ is not None:
-        print_consequences(RetryJobs(from_), db.load(), [job_id])
+        print_consequences(RetryJobs(from_), db.load_settings(), [job_id])
     with db.connect(dry_run=dry_run) as conn:
         is_new_queue = queue is not None and queue not in queue_names_sync(conn, db.schema)
-        result = adapters.of(conn).run(correction.carry_out(db.schema, partial(kinds.check, db.load().modules)))
+        result = adapters.of(conn).run(
+            correction.carry_out(db.schema, partial(kinds.check_arguments, db.load_settings().modules))
+        )
     assert isinstance(result, Corrected)
     if as_json:
         output.print_json({"id": job_id, **result._asdict()})

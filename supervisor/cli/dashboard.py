@@ -29,15 +29,15 @@ def dashboard(
     To get a page as JSON, send `Accept: application/json`. In the JSON of a chart, a percentile above the highest
     histogram bucket is null. While the database is down, pages return status 503.
     """
-    from supervisor.cli.common import load
+    from supervisor.cli.common import load_settings
     from supervisor.dashboard import require_packages
     from supervisor.db.configured_database import database
-    from supervisor.runtime.platform.loops import run_fast
+    from supervisor.runtime.platform.loops import run_on_fast_loop
 
     require_packages()
     from supervisor.dashboard.http_server import serve
 
-    settings = load(
+    settings = load_settings(
         several=True,
         dashboard_host=host,
         dashboard_port=port,
@@ -46,7 +46,7 @@ def dashboard(
         schema=schema,
     )
     with nullcontext() if settings.database_names else database(settings) as url:
-        run_fast(serve(settings, url, on_serving=_print_address))
+        run_on_fast_loop(serve(settings, url, on_serving=_print_address))
 
 
 def _print_address(address: str) -> None:

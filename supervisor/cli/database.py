@@ -20,12 +20,12 @@ def database(
     If no database is configured, this is the connection string of the project's embedded PostgreSQL.
     """
     from supervisor.cli import output
-    from supervisor.cli.common import load
+    from supervisor.cli.common import load_settings
     from supervisor.db.configured_database import database as open_database
     from supervisor.db.embedded.psql import open_psql
     from supervisor.runtime.secrets import mask
 
-    settings = load(database_url=database_url)
+    settings = load_settings(database_url=database_url)
     embedded = settings.database_url is None
     with open_database(settings) as url:
         if psql:

@@ -8,7 +8,7 @@
 Always true: the settings are loaded at first use. So a command can reject its own arguments first, and `--help` does
 not import the settings or a database driver.
 
-Elsewhere: commands such as `run`, whose other options are settings too, call `load` themselves (common.py).
+Elsewhere: commands such as `run`, whose other options are settings too, call `load_settings` themselves (common.py).
 """
 
 from __future__ import annotations
@@ -38,24 +38,24 @@ class DatabaseOptions:
         self._schema = schema
         self._settings: Settings | None = None
 
-    def load(self) -> Settings:
+    def load_settings(self) -> Settings:
         """The settings of the command. The first call reads and checks them, and sets up logging."""
-        from supervisor.cli.common import load
+        from supervisor.cli.common import load_settings
 
         if self._settings is None:
-            self._settings = load(database_url=self._database_url, schema=self._schema)
+            self._settings = load_settings(database_url=self._database_url, schema=self._schema)
         return self._settings
 
     @property
     def schema(self) -> str:
         """The schema of the job queue."""
-        return self.load().schema_
+        return self.load_settings().schema_
 
     def connect(self, *, dry_run: bool = False) -> AbstractContextManager[SyncConn]:
         """A connection for the command. With *dry_run*, everything is rolled back at the end."""
         from supervisor.cli.common import connection
 
-        return connection(self.load(), dry_run=dry_run)
+        return connection(self.load_settings(), dry_run=dry_run)
 
 
 def with_database_options(command: Callable[..., None]) -> Callable[..., None]:

@@ -46,24 +46,28 @@ def debezium(
     The headers ce_subject, ce_dataschema, traceparent, tracestate and baggage are sent without --header. With Debezium,
     a plain INSERT into the outbox table still publishes the event, but reports 0 rows.
     """
-    from supervisor.cli.common import connection, load
+    from supervisor.cli.common import connection, load_settings
     from supervisor.cli.error_report import print_notice, usage_error
     from supervisor.model.new_event import HEADER_NAME, HEADER_NAME_RULE
-    from supervisor.outbox.debezium import NAME, ROUTER_HEADER, configuration, default_name
+    from supervisor.outbox.debezium import NAME_PATTERN, ROUTER_HEADER, configuration, default_name
     from supervisor.outbox.queries import debezium as debezium_sql
 
     if sql and as_json:
         raise usage_error("--sql", "and --json cannot be used together")
-    if name is not None and not NAME.fullmatch(name):
+    if name is not None and not NAME_PATTERN.fullmatch(name):
         raise usage_error("--name", "must be 1 to 63 of a-z, 0-9 and _, not starting with a digit or pg_")
     if any(header_name == ROUTER_HEADER or not HEADER_NAME.fullmatch(header_name) for header_name in header or ()):
         raise usage_error("--header", f"must be {HEADER_NAME_RULE}, and not {ROUTER_HEADER}, which Debezium uses")
-    settings = load(database_url=database_url, schema=schema)
+    settings = load_settings(database_url=database_url, schema=schema)
     with connection(settings) as conn:
         server = debezium_sql.server(conn, settings.schema_)
         state = debezium_sql.state(conn, settings.schema_)
     if name is None:
-        name = state.name if state and NAME.fullmatch(state.name) else default_name(server.database, settings.schema_)
+        name = (
+            state.name
+            if state and NAME_PATTERN.fullmatch(state.name)
+            else default_name(server.database, settings.schema_)
+        )
     if server.wal_level != "logical":
         print_notice(
             f"wal_level is {server.wal_level}: run `alter system set wal_level = logical`, and restart the server. "
@@ -72,7 +76,7 @@ def debezium(
     if server.host.startswith(("/", "@")):
         print_notice("Debezium cannot use this Unix socket: check database.hostname and database.port")
         server = server._replace(host="localhost")
-    script = debezium_sql.preparation(settings.schema_, name, server.database)
+    script = debezium_sql.setup_script(settings.schema_, name, server.database)
     config = configuration(server, settings.schema_, name, header or ())
     connector = json.dumps({"name": name, "config": config}, indent=2)
     if sql or as_json:
@@ -118,7 +122,7 @@ def switch(
     if mode is Mode.RELAY and max_bytes is not None:
         raise usage_error("--max-bytes", "is only for debezium")
     schema = db.schema
-    source = db.load().outbox_source
+    source = db.load_settings().outbox_source
     moved = 0
     with db.connect() as conn:
         if mode is Mode.DEBEZIUM:
@@ -143,7 +147,7 @@ def document(state: DebeziumState | None) -> dict[str, object]:
 
 def summary(state: DebeziumState | None) -> str:
     """One line that says which way events take."""
-    from supervisor.runtime.formatting import length, size
+    from supervisor.runtime.formatting import format_duration, size
 
     if state and state.handing_over:
         return (
@@ -156,5 +160,5 @@ def summary(state: DebeziumState | None) -> str:
         return f"events should go to Debezium, but stay in the outbox: {state.problem}"
     return (
         f"events go to Debezium: {state.name} is {'connected' if state.connected else 'not connected'}, "
-        f"at most {length(state.lag_s)} behind, and keeps {size(state.kept_bytes or 0)} of write-ahead log"
+        f"at most {format_duration(state.lag_s)} behind, and keeps {size(state.kept_bytes or 0)} of write-ahead log"
     )

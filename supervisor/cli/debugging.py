@@ -83,7 +83,7 @@ class CtrlC:
 
 
 @contextmanager
-def quit_interrupts(current_run: Callable[[], Run | None]) -> Iterator[None]:
+def treat_quit_as_interrupt(current_run: Callable[[], Run | None]) -> Iterator[None]:
     """In this block, `quit` at a breakpoint is like Ctrl-C. The block raises it even if the handler has caught it."""
     quits: list[DebuggerQuit] = []
 

@@ -21,18 +21,18 @@ def demo(database_url: DatabaseUrl = None, as_json: Json = False) -> None:
     """Run a demo with 500 jobs, a killed worker and a graceful shutdown, and verify the results."""
     refuse_on_windows("a supervisor")
     from supervisor.cli import output
-    from supervisor.cli.common import load
+    from supervisor.cli.common import load_settings
     from supervisor.db.configured_database import database
     from supervisor.db.queries.demo import without_disk_waits
-    from supervisor.demo.main import run_lab
+    from supervisor.demo.main import run_demo_stages
     from supervisor.runtime import exit_codes, log
 
-    settings = load(database_url=database_url)
+    settings = load_settings(database_url=database_url)
     console = output.console(stderr=as_json)
     target = "a fresh schema of your database" if settings.database_url else "the embedded PostgreSQL"
     console.print(f"Running 500 jobs with a real supervisor, on {target}", style="bold")
     with database(settings, migrated=False) as url:
-        report = run_lab(url if settings.database_url else without_disk_waits(url), console)
+        report = run_demo_stages(url if settings.database_url else without_disk_waits(url), console)
     if as_json:
         output.print_json(report.document())
     if not report.ok:

@@ -98,10 +98,10 @@ def _exit_if_severe(worst: Level, fail_on: FailOn) -> None:
 def _examine_each(settings: Settings, examine: Callable[[Settings], Report], *, quiet: bool, as_json: bool) -> Level:
     """Print the report of each database, and return the worst level. One that cannot be examined is a problem."""
     from supervisor.cli import output
-    from supervisor.cli.each_database import EachDatabase
+    from supervisor.cli.each_database import MultiDatabaseCommand
     from supervisor.doctor import Level, Report
 
-    databases = EachDatabase(settings, examine)  # each check has its own time limit
+    databases = MultiDatabaseCommand(settings, examine)  # each check has its own time limit
     databases.run(None if as_json else lambda report: _show(report, quiet=quiet))
     levels = {
         name: databases.results[name].worst if name in databases.results else Level.PROBLEM for name in databases.names
@@ -128,12 +128,12 @@ def _load_settings(database_url: str | None, schema: str | None) -> Settings:
 
 def _examiner(settings: Settings, role: Purpose, long_s: float) -> Callable[[Settings], Report]:
     """The function that examines one database. The handlers are imported once, for all."""
-    from supervisor.cli.kinds import kinds
+    from supervisor.cli.kinds import load_declared_kinds
     from supervisor.db.configured_database import database
     from supervisor.doctor import Finding, Level, Report, Thresholds
     from supervisor.runtime.platform.loops import runner
 
-    known_kinds, import_error = kinds(settings.modules) if role is Purpose.WORKER else (None, "")
+    known_kinds, import_error = load_declared_kinds(settings.modules) if role is Purpose.WORKER else (None, "")
     problem = f"the handlers ({', '.join(settings.modules)}) cannot be imported here: {import_error}"
     variable = "SUPERVISOR_HANDLERS (or set SUPERVISOR_CELERY)" if settings.celery is None else "SUPERVISOR_CELERY"
     remedy = f"correct {variable}, or run the doctor on a machine where a supervisor runs"
@@ -193,7 +193,11 @@ def _show(report: Report, *, quiet: bool) -> None:
     out = output.console()
 
     def wrap(text: str, indent: int) -> str:
-        return output.hanging(output.clean(text), indent, out.width) if output.has_width() else output.clean(text)
+        return (
+            output.wrap_with_hanging_indent(output.clean(text), indent, out.width)
+            if output.has_width_limit()
+            else output.clean(text)
+        )
 
     for finding in report.findings:
         if quiet and finding.level is Level.OK:

@@ -40,12 +40,12 @@ def drain(
     import signal
 
     from supervisor.cli import early_drain, output
-    from supervisor.cli.common import load
+    from supervisor.cli.common import load_settings
     from supervisor.cli.error_report import CommandFailed
 
     refuse_on_windows("a supervisor", "run this command in the WSL or the container where it runs")
-    settings = load(several=True, run_dir=run_dir)
-    signalled = early_drain.signalled.pop() if early_drain.signalled else None
+    settings = load_settings(several=True, run_dir=run_dir)
+    signalled = early_drain.signalled_run_files.pop() if early_drain.signalled_run_files else None
     run_file = signalled or _find_run_file(settings.run_dir, pid, settings.database_name)
     pid = int(run_file["pid"])
     started_at = time.monotonic()
@@ -81,10 +81,10 @@ def drain(
 
 
 def _find_run_file(run_dir: Path, pid: int | None, database: str | None) -> dict[str, Any]:
-    from supervisor.cli.early_drain import candidates
+    from supervisor.cli.early_drain import matching_run_files
     from supervisor.cli.error_report import CommandFailed
 
-    run_files = candidates(run_dir, pid, database)
+    run_files = matching_run_files(run_dir, pid, database)
     if not run_files:
         qualifier = f"with pid {pid} " if pid is not None else ""
         qualifier += f"of database {database} " if database is not None else ""

@@ -24,11 +24,11 @@ import typer
 
 from supervisor.cli import output
 from supervisor.cli.common import connection
-from supervisor.cli.error_report import exit_code, one_line, print_notice
+from supervisor.cli.error_report import exit_code, format_error_line, print_notice
 from supervisor.db.connections.link import is_outage
 from supervisor.db.schema import naming
 from supervisor.errors import DatabaseUnavailable, SettingsInvalid, SupervisorError
-from supervisor.runtime.address_setting import address_setting
+from supervisor.runtime.address_setting import url_setting_name
 from supervisor.runtime.secrets import mask
 from supervisor.settings import Settings
 
@@ -43,7 +43,7 @@ def database_timeout_s(settings: Settings) -> float:
     return settings.connect_timeout_s + settings.statement_timeout_s
 
 
-class EachDatabase(Generic[T]):
+class MultiDatabaseCommand(Generic[T]):
     """One command on all databases.
 
     Args:
@@ -114,15 +114,15 @@ class EachDatabase(Generic[T]):
         """Why *name* has failed, in one line."""
         error = self.failures[name]
         if not isinstance(error, DatabaseUnavailable):
-            return one_line(error)
+            return format_error_line(error)
         if self._identities.get(name) is not None:
             return mask(error.reason)
         if self._is_down(name):
             return mask(
-                f"it is down, or its connection string in {address_setting()} is wrong: {error.reason}. If you use a "
+                f"it is down, or its connection string in {url_setting_name()} is wrong: {error.reason}. If you use a "
                 "pooler, also check the pooler's log: the server may be rejecting the pooler's login"
             )
-        return mask(f"the login failed, so check its connection string in {address_setting()}: {error.reason}")
+        return mask(f"the login failed, so check its connection string in {url_setting_name()}: {error.reason}")
 
     def _outcomes(self) -> Iterator[tuple[str, T | Exception]]:
         started_at = time.monotonic()
@@ -175,7 +175,7 @@ class EachDatabase(Generic[T]):
             duplicates = [
                 other
                 for other, other_identity in self._identities.items()
-                if other_identity and other_identity.place == identity.place
+                if other_identity and other_identity.physical_database_id == identity.physical_database_id
             ]
         if len(duplicates) > 1:
             raise SettingsInvalid(

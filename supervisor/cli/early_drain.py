@@ -14,23 +14,23 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from supervisor.parent.reporting.runfile import living
+from supervisor.parent.reporting.runfile import read_live_run_files
 from supervisor.runtime.run_directory import default_run_dir
 
-signalled: list[dict[str, Any]] = []
+signalled_run_files: list[dict[str, Any]] = []
 """The run file of the supervisor that was signalled. That supervisor may exit before the full command looks for it."""
 
 
-def candidates(run_dir: Path, pid: int | None, database: str | None) -> list[dict[str, Any]]:
+def matching_run_files(run_dir: Path, pid: int | None, database: str | None) -> list[dict[str, Any]]:
     """Return the run files of the running supervisors that match *pid* and *database*."""
     return [
         run_file
-        for run_file in living(run_dir)
+        for run_file in read_live_run_files(run_dir)
         if pid in (None, run_file["pid"]) and database in (None, run_file.get("database"))
     ]
 
 
-def begin(args: Sequence[str]) -> None:
+def signal_supervisor(args: Sequence[str]) -> None:
     """Signal the supervisor that the options in *args* select, if there is exactly one."""
     if not hasattr(signal, "SIGUSR1"):
         return
@@ -38,14 +38,14 @@ def begin(args: Sequence[str]) -> None:
     with suppress(OSError, ValueError):  # the full command meets the same error, and explains it
         options = _parse_options(args)
         float(options.get("--timeout", 0))
-        run_files = candidates(
+        run_files = matching_run_files(
             Path(options.get("--run-dir") or variables.get("SUPERVISOR_RUN_DIR") or default_run_dir()),
             int(options["--pid"]) if "--pid" in options else None,
             options.get("--database") or variables.get("SUPERVISOR_DATABASE_NAME"),
         )
         if len(run_files) == 1 and run_files[0].get("state") != "drained":
             os.kill(run_files[0]["pid"], signal.SIGUSR1)
-            signalled.extend(run_files)
+            signalled_run_files.extend(run_files)
 
 
 def _parse_options(args: Sequence[str]) -> dict[str, str]:

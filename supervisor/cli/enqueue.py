@@ -12,8 +12,8 @@ import typer
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.cli.error_report import read_option, usage_error
 from supervisor.cli.options import Json
-from supervisor.model.options import KEYS, OPTIONS, OnConflict, Option, Where
-from supervisor.runtime.durations import seconds
+from supervisor.model.options import KEYS, OPTIONS, OnConflict, Option, OptionScope
+from supervisor.runtime.durations import parse_seconds
 
 if TYPE_CHECKING:
     from supervisor.model.new_job import NewJob
@@ -40,7 +40,7 @@ def parse_header(text: str) -> tuple[str, str]:
 _CLI_TYPES: Final[dict[str, tuple[Any, str | None, Callable[[str], Any] | None]]] = {
     "text": (str, None, None),
     "int": (int, None, None),
-    "interval": (str, "LENGTH", seconds),
+    "interval": (str, "LENGTH", parse_seconds),
     "timestamptz": (str, "TIME", parse_datetime),
     "jsonb": (list[str], "KEY=VALUE", parse_header),
     "bigint[]": (list[int], "ID", None),
@@ -50,7 +50,7 @@ _CLI_TYPES: Final[dict[str, tuple[Any, str | None, Callable[[str], Any] | None]]
 _PARAMETERS: Final = {
     "at" if name == "run_at" else option.keyword or name: option
     for name, option in OPTIONS.items()
-    if Where.JOB in option.where
+    if OptionScope.JOB in option.scope
 }
 
 
@@ -150,7 +150,7 @@ def _enqueue_one(db: DatabaseOptions, job: "NewJob", on_conflict: OnConflict, *,
     """Enqueue *job*, and print the result. Return the kinds of the running supervisors."""
     from supervisor.cli import output
     from supervisor.client.enqueueing import enqueue_many
-    from supervisor.db.queries.kinds import declared
+    from supervisor.db.queries.kinds import options_and_served_kinds
     from supervisor.errors import InvalidJob
 
     with db.connect() as conn, conn.transaction():
@@ -158,7 +158,7 @@ def _enqueue_one(db: DatabaseOptions, job: "NewJob", on_conflict: OnConflict, *,
             [enqueued] = enqueue_many(conn, [job], on_conflict=on_conflict, schema=db.schema)
         except InvalidJob as error:  # an index would mean nothing to the user
             raise InvalidJob(error.field.removeprefix("jobs[0]."), error.reason) from None
-        handler_options, served_kinds = declared(conn, db.schema, job.kind)
+        handler_options, served_kinds = options_and_served_kinds(conn, db.schema, job.kind)
     if as_json:
         queue = job.decided.get("queue") or handler_options.get("queue", job.queue)
         output.print_json({"id": enqueued.id, "created": enqueued.created, "kind": job.kind, "queue": queue})

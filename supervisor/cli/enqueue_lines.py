@@ -22,15 +22,15 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 
 from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.cli import output
-from supervisor.cli.error_report import CommandFailed, exit_code, one_line, print_notice
+from supervisor.cli.error_report import CommandFailed, exit_code, format_error_line, print_notice
 from supervisor.cli.payload_file import PayloadFile, bad_line, read_payloads
 from supervisor.client import bulk_parts
 from supervisor.client.enqueueing import enqueue_part_operation
 from supervisor.db.queries import enqueue as enqueue_sql
-from supervisor.db.queries.kinds import declared
-from supervisor.db.queries.operator import StatementRefused, refusals
+from supervisor.db.queries.kinds import options_and_served_kinds
+from supervisor.db.queries.operator import StatementRefused, translate_database_errors
 from supervisor.errors import DatabaseUnavailable, InvalidJob
-from supervisor.model.keys import fill_keys, key_templates, unfilled
+from supervisor.model.keys import fill_keys, key_templates, unmatched_placeholders
 from supervisor.model.new_job import NewJob, SimilarJobs
 
 if TYPE_CHECKING:
@@ -55,7 +55,7 @@ def enqueue_file(
             read_payloads(path, stage("reading", None)) as payloads,
             db.connect() as conn,
         ):
-            options, served_kinds = declared(conn, db.schema, prototype.kind)
+            options, served_kinds = options_and_served_kinds(conn, db.schema, prototype.kind)
             jobs = _Jobs(prototype, payloads, options, on_conflict)
             jobs.fill_keys(stage("checking keys", len(payloads)))
             with conn.transaction():
@@ -122,7 +122,7 @@ class _Jobs:
             if "unique_key" in keys:
                 self._keys[position] = keys["unique_key"]
             if any("{" in keys[option] for option in explicit_templates):
-                for placeholder in set(unfilled(explicit_templates, payload, arguments)):
+                for placeholder in set(unmatched_placeholders(explicit_templates, payload, arguments)):
                     first_lines.setdefault(placeholder, line_number)
                     missing_counts[placeholder] += 1
             if not position % 1000:
@@ -142,7 +142,7 @@ class _Jobs:
         relinks = self._on_conflict == "replace" and "after" in self._prototype.more
         with self._translate_errors(schema, ()):
             plan = adapter.run(bulk_parts.plan(schema, self._keys, relinks=relinks))
-        for positions, reserved in plan.parts(sizes, enqueue_sql.PART_BYTES, self._on_conflict):
+        for positions, reserved in plan.parts(sizes, enqueue_sql.MAX_PART_BYTES, self._on_conflict):
             with self._translate_errors(schema, positions):
                 results = adapter.run(
                     enqueue_part_operation(adapter, schema, self._jobs_at(positions), self._on_conflict, reserved)
@@ -155,7 +155,7 @@ class _Jobs:
             raise self._conflict_error()
         if plan.reservation is not None and self._options.get("fair_key"):
             with self._translate_errors(schema, ()):
-                adapter.run(enqueue_sql.order_turns(schema, plan.reservation, without_timeout=True))
+                adapter.run(enqueue_sql.reorder_fair_key_jobs(schema, plan.reservation, without_timeout=True))
 
     def _jobs_at(self, positions: Sequence[int]) -> SimilarJobs:
         """The jobs at *positions*. Filled keys save the database much work, but it would fill their braces again."""
@@ -169,14 +169,14 @@ class _Jobs:
     def _translate_errors(self, schema: str, positions: Sequence[int]) -> Iterator[None]:
         """Describe an error that occurs before the commit, while the jobs at *positions* are sent."""
         try:
-            with refusals(schema):
+            with translate_database_errors(schema):
                 yield
         except InvalidJob as error:  # the options are the same for all lines
             raise InvalidJob(error.field.removeprefix("jobs[0]."), f"{error.reason}. {_NOTHING_ENQUEUED}") from None
         except DatabaseUnavailable as error:
             raise CommandFailed(f"{error}. {_NOTHING_ENQUEUED}", exit_code(error)) from None
         except StatementRefused as error:
-            text = one_line(error)
+            text = format_error_line(error)
             if error.sqlstate == "57014":
                 text = _TIMED_OUT
             elif match := re.fullmatch(r"job (\d+): (.*)", error.reason):

@@ -6,13 +6,13 @@ Elsewhere: the commands (app.py); the head starts (parent/workers/processes/head
 import os
 import sys
 
-from supervisor.cli.addresses import hide_addresses
+from supervisor.cli.addresses import move_urls_to_environment
 from supervisor.runtime import exit_codes
 from supervisor.runtime.lasting_imports import lasting_imports
 from supervisor.runtime.platform import has_proc
 from supervisor.runtime.platform.this_process import open_standard_streams
 from supervisor.runtime.platform.windows import is_windows
-from supervisor.runtime.this_command import drains, starts_workers
+from supervisor.runtime.this_command import is_drain_command, starts_workers
 
 
 def main() -> None:
@@ -26,11 +26,11 @@ def main() -> None:
 def _run() -> None:
     if open_standard_streams() and not is_windows():
         os.execv(sys.executable, sys.orig_argv)  # noqa: S606 - it starts only itself, so that Python opens the streams
-    hide_addresses()  # early, because it may start this program again
-    if drains():
+    move_urls_to_environment()  # early, because it may start this program again
+    if is_drain_command():
         from supervisor.cli import early_drain
 
-        early_drain.begin(sys.argv[2:])
+        early_drain.signal_supervisor(sys.argv[2:])
     if has_proc() and not is_windows() and starts_workers():
         _run_with_head_start()
     else:
@@ -51,11 +51,11 @@ def _run_with_head_start() -> None:
         before_exit.add(head_start.cancel)
         app = root.new_app()
         app.command()(service.run)  # importing and building the other commands would delay the first job
-        root.complete(app)
+        root.finalize_commands(app)
         root.main(app)
     except ImportError:
-        from supervisor.cli.error_report import report_fault
+        from supervisor.cli.error_report import report_unexpected_error
 
-        sys.exit(report_fault())
+        sys.exit(report_unexpected_error())
     finally:
         head_start.cancel()

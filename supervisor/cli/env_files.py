@@ -59,7 +59,7 @@ class CommandWithEnvFile(TyperCommand):
 
     def format_help(self, ctx: Any, formatter: Any) -> None:
         """Print the help, with groups of options and examples."""
-        help_page.arrange(ctx, self.get_params(ctx))
+        help_page.set_metavars_and_groups(ctx, self.get_params(ctx))
         super().format_help(ctx, formatter)
         help_page.print_examples(ctx)
 
@@ -73,7 +73,7 @@ class GroupWithEnvFile(TyperGroup):
 
     def format_help(self, ctx: Any, formatter: Any) -> None:
         """Print the help."""
-        help_page.arrange(ctx, self.get_params(ctx))
+        help_page.set_metavars_and_groups(ctx, self.get_params(ctx))
         super().format_help(ctx, formatter)
 
 

@@ -26,7 +26,7 @@ from supervisor.errors import (
     SupervisorError,
 )
 from supervisor.runtime import driver_support, exit_codes
-from supervisor.runtime.address_setting import address_setting
+from supervisor.runtime.address_setting import url_setting_name
 from supervisor.runtime.formatting import clean
 from supervisor.runtime.secrets import mask
 
@@ -74,7 +74,7 @@ def exit_code(error: SupervisorError) -> int:
     )
 
 
-def one_line(error: SupervisorError) -> str:
+def format_error_line(error: SupervisorError) -> str:
     """*error* as one line for the user, without passwords."""
     text = str(error)
     is_lock_error = getattr(error.__cause__, "sqlstate", None) in ("55P03", "40P01")  # then the server has answered
@@ -82,20 +82,20 @@ def one_line(error: SupervisorError) -> str:
         commit_warning = (
             " (the last statement may have been committed: check before you repeat it)" if error.unsure else ""
         )
-        text = f"{text}{commit_warning}: is the server up, and is {address_setting()} right?"
+        text = f"{text}{commit_warning}: is the server up, and is {url_setting_name()} right?"
     return mask(" ".join(line.strip() for line in text.splitlines() if line.strip()))
 
 
-def report(error: SupervisorError) -> int:
+def report_error(error: SupervisorError) -> int:
     """Print *error* on stderr and return its exit code."""
-    print_notice(one_line(error))
+    print_notice(format_error_line(error))
     return exit_code(error)
 
 
-def report_fault() -> int:
+def report_unexpected_error() -> int:
     """Print the unexpected exception that is being handled, with its traceback, and return the exit code."""
     if unsupported := driver_support.from_import_error(sys.exception()):
-        return report(unsupported)
+        return report_error(unsupported)
     sys.stderr.write(mask(traceback.format_exc()))
     print_notice("this is a bug in the program: please report it with the lines above")
     return exit_codes.SOFTWARE

@@ -49,9 +49,9 @@ def failures(
         trend = "" if failure.last_hour == 1 and not failure.hour_before else f" {failure.trend}"  # one job is no trend
         table.add_row(
             failure.id,
-            output.cell(failures_sql.counted(failure.dead), "bold red" if failure.dead else ""),
-            failures_sql.counted(failure.retried),
-            failures_sql.counted(failure.last_hour) + trend,
+            output.cell(failures_sql.format_job_count(failure.dead), "bold red" if failure.dead else ""),
+            failures_sql.format_job_count(failure.retried),
+            failures_sql.format_job_count(failure.last_hour) + trend,
             output.ago(failure.last_at),
             output.ago(failure.first_at),
             output.cell(failure.kind),

@@ -6,9 +6,9 @@ from supervisor.cli.options import Json
 def files(as_json: Json = False) -> None:
     """Print the directory that contains the manual (docs/), deployment files (deploy/) and example handlers."""
     from supervisor.cli import output
-    from supervisor.runtime.package import shipped_files
+    from supervisor.runtime.package import shipped_files_dir
 
     if as_json:
-        output.print_json({"directory": str(shipped_files())})
+        output.print_json({"directory": str(shipped_files_dir())})
     else:
-        print(shipped_files())
+        print(shipped_files_dir())

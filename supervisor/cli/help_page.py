@@ -56,7 +56,7 @@ EXAMPLES: Final = {
 """The arguments of each example, by the words of its command."""
 
 
-def arrange(ctx: Any, parameters: Sequence[Any]) -> None:
+def set_metavars_and_groups(ctx: Any, parameters: Sequence[Any]) -> None:
     """Give the *parameters* of a command their placeholders and groups. Only the help reads these attributes."""
     options = [parameter for parameter in parameters if parameter.param_type_name == "option"]
     groups = dict(_GROUPS.get(_command_name(ctx), {}))

@@ -49,16 +49,16 @@ def replay(
     from supervisor.cli import output
     from supervisor.cli.error_report import usage_error
     from supervisor.db.configured_database import database
-    from supervisor.db.queries.operator import refusals
+    from supervisor.db.queries.operator import translate_database_errors
     from supervisor.errors import SettingsInvalid
 
     if every == bool(ids) or (topic is not None and not every):
         raise usage_error("[ID]...", "or --all is required, but not both; --topic needs --all")
-    settings = db.load()
+    settings = db.load_settings()
     if not settings.consume:
         raise SettingsInvalid(["SUPERVISOR_CONSUME is not set: run this command with the settings of the consumer"])
     # `connect` checks the database as for every command.
-    with db.connect(), database(settings) as url, refusals(db.schema):
+    with db.connect(), database(settings) as url, translate_database_errors(db.schema):
         run = partial(_replay, settings, url, frozenset(ids or ()), topic)
         if every and not yes and not dry_run:
             typer.echo(

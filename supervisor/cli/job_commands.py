@@ -15,19 +15,19 @@ import typer
 
 from supervisor.cli import trial
 from supervisor.cli.error_report import print_notice, read_option, usage_error
-from supervisor.cli.matching_jobs import NOT_PERMITTED, carry_out
+from supervisor.cli.matching_jobs import NOT_PERMITTED, confirm_and_run
 from supervisor.cli.selection import parse_duration
-from supervisor.cli.trial import MAX_REHEARSED, read_share
+from supervisor.cli.trial import MAX_REHEARSED, parse_canary_share
 from supervisor.control import retry_preview
-from supervisor.control.job_commands import CHOICES, CancelJobs, ReleaseOrder, RescheduleJobs, RetryJobs
+from supervisor.control.job_commands import DEPENDENT_WORK_CHOICES, CancelJobs, ReleaseOrder, RescheduleJobs, RetryJobs
 from supervisor.control.jobs import GRACE_S, MAX_GRACE_S
-from supervisor.runtime.formatting import ago, clean, count, length
+from supervisor.runtime.formatting import ago, clean, count, format_duration
 from supervisor.runtime.suggestions import quoted
 
 if TYPE_CHECKING:
     from rich.console import Console
 
-    from supervisor.control.commands import Answer, JobCommand
+    from supervisor.control.commands import JobCommand, JobCommandResult
     from supervisor.control.consequences import Preview
     from supervisor.control.selection import Selection
     from supervisor.settings import Settings
@@ -64,7 +64,7 @@ class CommandForm:
     def prepare(self, settings: Settings, jobs: Selection | list[int]) -> None:
         """Read what the answer needs to know about the jobs, before they are changed."""
 
-    def lines(self, preview: Preview) -> list[str]:
+    def preview_lines(self, preview: Preview) -> list[str]:
         """The preview for people, which is printed before anything else."""
         return preview.lines
 
@@ -72,17 +72,20 @@ class CommandForm:
         """Do something else with the jobs, if an option says so. Return whether that was done."""
         return False
 
-    def document(self, answer: Answer) -> dict[str, Any]:
+    def document(self, answer: JobCommandResult) -> dict[str, Any]:
         """The answer for programs, as JSON."""
-        return {self.command.past.lower(): answer.done, **({"left": answer.left} if self.command.skip_reason else {})}
+        return {
+            self.command.past_tense.lower(): answer.done,
+            **({"left": answer.skipped} if self.command.skip_reason else {}),
+        }
 
-    def summary(self, answer: Answer) -> str:
+    def summary(self, answer: JobCommandResult) -> str:
         """The answer for people, as one line."""
         return f"{count(answer.done)} {self.command.result_phrase}"
 
-    def print_result(self, out: Console, answer: Answer) -> None:
+    def print_result(self, out: Console, answer: JobCommandResult) -> None:
         """Print the answer for people."""
-        out.print(self.summary(answer), style="green" if answer.done + answer.asked else "yellow")
+        out.print(self.summary(answer), style="green" if answer.done + answer.asked_to_stop else "yellow")
 
 
 class _RetryForm(CommandForm):
@@ -136,7 +139,7 @@ class _RetryForm(CommandForm):
             ),
         ] = None,
     ) -> None:
-        if dependent not in (None, *CHOICES):
+        if dependent not in (None, *DEPENDENT_WORK_CHOICES):
             raise usage_error("--dependent", "must be keep or repeat")
         if dependent is not None and (rehearse is not None or canary is not None):
             raise usage_error("--dependent", "cannot be combined with --rehearse or --canary")
@@ -160,12 +163,12 @@ class _RetryForm(CommandForm):
         if sum((rehearse is not None, canary is not None, self._repeats_steps)) > 1:
             raise usage_error("--rehearse", ", --canary and --from: give one of them")
         self._rehearse = rehearse
-        self._canary = None if canary is None else read_share(canary)
+        self._canary = None if canary is None else parse_canary_share(canary)
 
     def check(self, settings: Settings, jobs: Selection | list[int]) -> None:
         """Raise if only some of a few jobs have the step of `--from`."""
         if self._all_need_step and isinstance(jobs, list) and 1 < len(jobs) <= _MAX_LISTED:
-            carry_out(self.command, settings, jobs, yes=True, dry_run=True)
+            confirm_and_run(self.command, settings, jobs, yes=True, dry_run=True)
 
     def prepare(self, settings: Settings, jobs: Selection | list[int]) -> None:
         """Find the steps that run again, if a few jobs are given by id."""
@@ -180,7 +183,7 @@ class _RetryForm(CommandForm):
                 try:
                     run = PsycopgAdapter(conn).run
                     previewed_ids = jobs if len(jobs) <= _MAX_LISTED else []
-                    self.refused_ids = run(retry_preview.committed(settings.schema_, jobs))
+                    self.refused_ids = run(retry_preview.jobs_with_committed_transaction(settings.schema_, jobs))
                     self._steps = {job_id: run(self._preview(settings.schema_, job_id)) for job_id in previewed_ids}
                     self._compensating = any(
                         retry_preview.is_compensating(conn, settings.schema_, job_id) for job_id in previewed_ids
@@ -192,7 +195,7 @@ class _RetryForm(CommandForm):
                     if sqlstate(error) != NOT_PERMITTED:  # `announce` tells the user
                         raise
 
-    def lines(self, preview: Preview) -> list[str]:
+    def preview_lines(self, preview: Preview) -> list[str]:
         """List each step of a few jobs, in place of the totals for their kinds."""
         self._undecided = preview.undecided
         if any(line.effect == "replaced" for line in preview.found):
@@ -223,26 +226,30 @@ class _RetryForm(CommandForm):
         if self._rehearse is not None:
             trial.rehearse(settings, jobs, self._rehearse, as_json=as_json)
         elif self._canary is not None:
-            trial.canary(settings, jobs, self._canary, as_json=as_json)
+            trial.run_canary(settings, jobs, self._canary, as_json=as_json)
         return self._rehearse is not None or self._canary is not None
 
-    def document(self, answer: Answer) -> dict[str, Any]:
+    def document(self, answer: JobCommandResult) -> dict[str, Any]:
         steps = [
             {"id": job_id, **step._asdict()} for job_id, repeated in self._repeated_steps(answer) for step in repeated
         ]
-        return {"retried": answer.done, "unique_key_taken": answer.left, **({"repeated_steps": steps} if steps else {})}
+        return {
+            "retried": answer.done,
+            "unique_key_taken": answer.skipped,
+            **({"repeated_steps": steps} if steps else {}),
+        }
 
-    def _repeated_steps(self, answer: Answer) -> list[tuple[int, list[retry_preview.RepeatedStep]]]:
-        return [(job_id, steps) for job_id, steps in self._steps.items() if steps and job_id not in answer.left]
+    def _repeated_steps(self, answer: JobCommandResult) -> list[tuple[int, list[retry_preview.RepeatedStep]]]:
+        return [(job_id, steps) for job_id, steps in self._steps.items() if steps and job_id not in answer.skipped]
 
-    def summary(self, answer: Answer) -> str:
+    def summary(self, answer: JobCommandResult) -> str:
         undecided = min(self._undecided, answer.done)
         cancelled = min(self._cancelled, answer.done - undecided)
         other_counts = {"waiting for your choice": undecided, "cancelled": cancelled, "left out": answer.orphans}
         suffix = "".join(f", {count(jobs)} {label}" for label, jobs in other_counts.items() if jobs)
         return f"{count(answer.done - undecided - cancelled)} queued again{suffix}"
 
-    def print_result(self, out: Console, answer: Answer) -> None:
+    def print_result(self, out: Console, answer: JobCommandResult) -> None:
         super().print_result(out, answer)
         for job_id in self.refused_ids:
             print_notice(
@@ -260,7 +267,7 @@ class _RetryForm(CommandForm):
         ):
             print_notice(retry_preview.COMPENSATING)
         for job_id, obstacles in self._obstacles.items():
-            if answer.done and job_id not in answer.left:
+            if answer.done and job_id not in answer.skipped:
                 self._print_obstacles(job_id, obstacles)
 
     def _idempotency_notice(self) -> str:
@@ -317,15 +324,19 @@ class _CancelForm(CommandForm):
             raise usage_error("--grace", "needs --force: without it no worker is killed")
         grace_s = GRACE_S if grace is None else parse_duration("--grace", grace, MAX_GRACE_S)
         super().__init__(CancelJobs(grace_s if force else None))
-        self._grace_text = f" within {length(grace_s)}" if force else ""
+        self._grace_text = f" within {format_duration(grace_s)}" if force else ""
 
-    def document(self, answer: Answer) -> dict[str, Any]:
-        return {"cancelled": answer.done, "asked": answer.asked}
+    def document(self, answer: JobCommandResult) -> dict[str, Any]:
+        return {"cancelled": answer.done, "asked": answer.asked_to_stop}
 
-    def summary(self, answer: Answer) -> str:
-        running = answer.asked - answer.recorded
+    def summary(self, answer: JobCommandResult) -> str:
+        running = answer.asked_to_stop - answer.cancellations_recorded
         stopping = f", {count(running)} running and asked to stop{self._grace_text}" if running else ""
-        held = f", {count(answer.recorded)} held and to be cancelled by a retry" if answer.recorded else ""
+        held = (
+            f", {count(answer.cancellations_recorded)} held and to be cancelled by a retry"
+            if answer.cancellations_recorded
+            else ""
+        )
         return super().summary(answer) + stopping + held
 
 
@@ -343,24 +354,24 @@ class _RescheduleForm(CommandForm):
         ] = None,
     ) -> None:
         from supervisor.cli.enqueue import parse_datetime
-        from supervisor.runtime.durations import seconds
+        from supervisor.runtime.durations import parse_seconds
 
         if in_ is not None and at is not None:
             raise usage_error("--in", "and --at: give one of the two")
-        delay_s = None if in_ is None else read_option("--in", in_, seconds)
+        delay_s = None if in_ is None else read_option("--in", in_, parse_seconds)
         if delay_s is not None and delay_s > _MAX_DELAY_S:
             raise usage_error("--in", "is longer than ten years")
         super().__init__(RescheduleJobs(None if at is None else read_option("--at", at, parse_datetime), delay_s))
 
-    def document(self, answer: Answer) -> dict[str, Any]:
-        return {"rescheduled": [{"id": job_id, **moved._asdict()} for job_id, moved in answer.moved.items()]}
+    def document(self, answer: JobCommandResult) -> dict[str, Any]:
+        return {"rescheduled": [{"id": job_id, **moved._asdict()} for job_id, moved in answer.rescheduled.items()]}
 
-    def print_result(self, out: Console, answer: Answer) -> None:
-        if 0 < len(answer.moved) <= _MAX_LISTED:
-            for job_id, moved in answer.moved.items():
+    def print_result(self, out: Console, answer: JobCommandResult) -> None:
+        if 0 < len(answer.rescheduled) <= _MAX_LISTED:
+            for job_id, moved in answer.rescheduled.items():
                 out.print(f"job {job_id} is due {ago(moved.run_at)}{_SUFFIX_BY_WAIT[moved.waited_for]}", style="green")
             return
-        moved_jobs = list(answer.moved.values())
+        moved_jobs = list(answer.rescheduled.values())
         due = f", due {ago(moved_jobs[0].run_at)}" if moved_jobs else ""
         out.print(f"{count(len(moved_jobs))} rescheduled{due}", style="green")
         if asleep := sum(moved.waited_for == "sleep" for moved in moved_jobs):
@@ -373,7 +384,7 @@ class _ReleaseOrderForm(CommandForm):
     def __init__(self) -> None:
         super().__init__(ReleaseOrder())
 
-    def summary(self, answer: Answer) -> str:
+    def summary(self, answer: JobCommandResult) -> str:
         return f"{count(answer.done)} ordering key{'s' * (answer.done != 1)} released"
 
 

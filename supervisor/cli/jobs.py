@@ -14,8 +14,8 @@ import typer
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.cli.options import Decrypt, JobId, Json
 from supervisor.cli.selection import selection_from_options, with_filter_options
-from supervisor.db.schema.job_columns import shown
-from supervisor.model.steps import DEPENDENT_HEADER, FOLLOW_UP_HEADER, UNDONE_HEADER
+from supervisor.db.schema.job_columns import added_column_texts
+from supervisor.model.steps import COMPENSATED_STEPS_HEADER, DEPENDENT_WORK_HEADER, FOLLOW_UP_HEADER
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -68,7 +68,7 @@ def list_(
         if row.reason and row.status == "dead":
             reason = f"{row.reason}: {reason}" if reason else row.reason
         kind = output.cell(row.kind)
-        for name, texts in shown(asdict(row)).items():
+        for name, texts in added_column_texts(asdict(row)).items():
             kind.append(f"\n{name.replace('_', ' ')}: {output.clean(', '.join(texts))}", "dim")
         table.add_row(
             str(row.id),
@@ -89,9 +89,9 @@ def list_(
 def no_such_job(job_id: int, db: DatabaseOptions) -> CommandFailed:
     """The error for an id that the schema does not have."""
     from supervisor.cli.error_report import CommandFailed
-    from supervisor.runtime.id_ranges import other_database
+    from supervisor.runtime.id_ranges import explain_foreign_id
 
-    if elsewhere := other_database(job_id, db.load().database_name):
+    if elsewhere := explain_foreign_id(job_id, db.load_settings().database_name):
         return CommandFailed(f"job {job_id} is not in this database: {elsewhere}. Select that one with --database")
     return CommandFailed(
         f"job {job_id} is not in schema {db.schema!r}: it never existed, or it was deleted after "
@@ -139,14 +139,14 @@ def _decrypt(row: dict[str, Any], steps: list[dict[str, Any]], mailbox: Mailbox)
     """Decrypt the values of a job. Raises CannotDecrypt."""
     import json
 
-    from supervisor.runtime.encryption import key_of, open_
+    from supervisor.runtime.encryption import key_id_of, unseal
 
     for name in ("payload", "result"):
-        if key_of(row[name]) is not None:
-            row[name] = json.loads(open_(json.dumps(row[name])))
+        if key_id_of(row[name]) is not None:
+            row[name] = json.loads(unseal(json.dumps(row[name])))
     for step in steps:
-        step["value"] = None if step["value"] is None else open_(step["value"])
-    mailbox.first[:] = [message._replace(value=open_(message.value)) for message in mailbox.first]
+        step["value"] = None if step["value"] is None else unseal(step["value"])
+    mailbox.first[:] = [message._replace(value=unseal(message.value)) for message in mailbox.first]
 
 
 def _document(step: dict[str, Any]) -> dict[str, Any]:
@@ -174,7 +174,7 @@ def _steps_table(steps: list[HandlerStep]) -> Table:
             "" if step.began_at is None else _format_local_time(step.began_at),
             output.cell(step.title),
             output.cell(step.shown_state, "bold red" if step.state == "failed" or step.asks else ""),
-            "" if step.took_s is None else output.length(step.took_s),
+            "" if step.took_s is None else output.format_duration(step.took_s),
             str(step.failures or ""),
             output.cell(f"for {step.line}" if step.waits else step.line),
         )
@@ -212,14 +212,14 @@ def _json_lines(value: Any) -> list[str]:
     """A payload or a result as lines of JSON, or what to do if it is encrypted."""
     import json
 
-    from supervisor.runtime.encryption import key_of
+    from supervisor.runtime.encryption import key_id_of
 
-    if (key_id := key_of(value)) is not None:
+    if (key_id := key_id_of(value)) is not None:
         return [f"encrypted with key {key_id} (--decrypt shows it)"]
     return json.dumps(value, ensure_ascii=False, indent=2).splitlines()
 
 
-_INTERNAL_HEADERS = (UNDONE_HEADER, DEPENDENT_HEADER, FOLLOW_UP_HEADER)
+_INTERNAL_HEADERS = (COMPENSATED_STEPS_HEADER, DEPENDENT_WORK_HEADER, FOLLOW_UP_HEADER)
 _MAX_VALUE_CHARS = 120
 _NEVER_YEAR = 9999  # a run_at in this year means "never"
 _TIME_COLUMNS = (
@@ -299,10 +299,10 @@ def _show(
     for name in ("unique_key", "ordering_key", "concurrency_key", "rate_key", "locked_by"):
         if row[name]:
             grid.add_row(name.replace("_", " "), output.cell(row[name]))
-    for name, texts in shown(row).items():
+    for name, texts in added_column_texts(row).items():
         grid.add_row(name.replace("_", " "), output.cell(", ".join(texts)))
     if row["timeout_s"] is not None:
-        grid.add_row("timeout", output.length(row["timeout_s"]))
+        grid.add_row("timeout", output.format_duration(row["timeout_s"]))
     for name in _TIME_COLUMNS:
         if row[name] is not None and row[name].year < _NEVER_YEAR:
             grid.add_row(

@@ -35,7 +35,7 @@ def list_(db: DatabaseOptions, as_json: Json = False) -> None:
     from supervisor.db.queries import encryption_keys as keys_sql
     from supervisor.runtime.encryption import keyring
 
-    db.load()
+    db.load_settings()
     ring = keyring()
     with db.connect() as conn:
         stores = {key: dict[str, int]() for key in (ring.ids if ring else ())}
@@ -82,7 +82,7 @@ def reencrypt(db: DatabaseOptions, as_json: Json = False) -> None:
     from supervisor.db.queries import encryption_keys as keys_sql
     from supervisor.runtime.encryption import VARIABLE, keyring
 
-    db.load()
+    db.load_settings()
     ring = keyring()
     if ring is None:
         raise SettingsInvalid([f"{VARIABLE} is not set: set it to the new key, a comma, and the old one"])

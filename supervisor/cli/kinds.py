@@ -19,7 +19,9 @@ IMPORT_TIMEOUT_S = 30.0
 _REPLY_PREFIX = "kinds-known-here "
 
 
-def kinds(modules: Sequence[str], *, timeout_s: float = IMPORT_TIMEOUT_S) -> tuple[dict[str, str] | None, str]:
+def load_declared_kinds(
+    modules: Sequence[str], *, timeout_s: float = IMPORT_TIMEOUT_S
+) -> tuple[dict[str, str] | None, str]:
     """The queue of each kind and alias that *modules* declare. If they cannot be imported: None, and the reason."""
     reply = _import_in_subprocess(modules, timeout_s)
     return (reply["kinds"], "") if "kinds" in reply else (None, str(reply["reason"]))
@@ -31,7 +33,9 @@ def import_problem(modules: Sequence[str]) -> str:
     return "" if "kinds" in reply else str(reply.get("traceback") or reply["reason"])
 
 
-def check(modules: Sequence[str], kind: str, kept: Mapping[str, Any], new: Mapping[str, Any]) -> dict[str, Any] | None:
+def check_arguments(
+    modules: Sequence[str], kind: str, kept: Mapping[str, Any], new: Mapping[str, Any]
+) -> dict[str, Any] | None:
     """Do what `check_with_handler` does, with the handlers of *modules*. None if they cannot be imported."""
     from supervisor.errors import InvalidJob
 

@@ -28,10 +28,10 @@ from supervisor.cli.error_report import CommandFailed, print_notice
 from supervisor.control import consequences, paging
 from supervisor.control.job_commands import RetryJobs
 from supervisor.runtime import exit_codes
-from supervisor.runtime.formatting import clean, count, counted
+from supervisor.runtime.formatting import clean, count, count_with_noun
 
 if TYPE_CHECKING:
-    from supervisor.control.commands import Answer, JobCommand
+    from supervisor.control.commands import JobCommand, JobCommandResult
     from supervisor.control.selection import Selection
     from supervisor.settings import Settings
 
@@ -40,7 +40,7 @@ _MAX_IDS_SHOWN = 5
 NOT_PERMITTED = "42501"
 
 
-def format_matches(matches: paging.Counted) -> str:
+def format_matches(matches: paging.MatchCount) -> str:
     """The number of jobs and the first ids, as text."""
     id_list = f" (ids {', '.join(map(str, matches.ids))}{', ...' if matches.total > len(matches.ids) else ''})"
     return f"{count(matches.total, matches.more)} job{'s' * (matches.total != 1)}{id_list if matches.ids else ''}"
@@ -94,12 +94,12 @@ def without_orphans(command: JobCommand, settings: Settings, jobs: Selection | l
         schema = settings.schema_
         if isinstance(jobs, list):
             return sorted(set(jobs) - run(command.orphans_among(schema, jobs)))
-        return run(command.narrowed(schema, jobs))
+        return run(command.narrow_selection(schema, jobs))
 
 
 def count_for_dry_run(
     command: JobCommand, settings: Settings, selection: Selection, plan_file: str | None
-) -> tuple[paging.Counted, int]:
+) -> tuple[paging.MatchCount, int]:
     """Find the jobs that *command* would change, and count the running ones that it would leave alone.
 
     Write the ids of both to *plan_file*, if it is given.
@@ -112,7 +112,7 @@ def count_for_dry_run(
     with connection(settings) as conn:
         adapter = PsycopgAdapter(conn)
         adapter.run(command.check(schema, selection))
-        if command.spares_running and "running" in selection.statuses:
+        if command.skips_running and "running" in selection.statuses:
             running_ids = adapter.run(paging.count(schema, replace(selection, statuses=("running",)), kept=None)).ids
             selection = replace(
                 selection, statuses=tuple(status for status in selection.statuses if status != "running")
@@ -124,9 +124,9 @@ def count_for_dry_run(
     return matches._replace(ids=matches.ids[:_MAX_IDS_SHOWN]), len(running_ids)
 
 
-def carry_out(
+def confirm_and_run(
     command: JobCommand, settings: Settings, jobs: Selection | list[int], *, yes: bool, dry_run: bool
-) -> Answer:
+) -> JobCommandResult:
     """Apply *command* to *jobs*. For a filter, ask the user first, unless *yes*. A *dry_run* is rolled back."""
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
@@ -138,9 +138,9 @@ def carry_out(
     columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
     changed_count = 0
 
-    def on_batch(answer: Answer, size: int) -> None:
+    def on_batch(answer: JobCommandResult, size: int) -> None:
         nonlocal changed_count
-        changed_count = answer.done + answer.asked
+        changed_count = answer.done + answer.asked_to_stop
         progress.advance(bar, size)
 
     with connection(settings, dry_run=dry_run) as conn:
@@ -149,7 +149,7 @@ def carry_out(
         if isinstance(jobs, list):
             total: int | None = len(jobs)
         else:
-            start = adapter.run(paging.begin(schema))
+            start = adapter.run(paging.initial_cursor(schema))
             matches = adapter.run(paging.count(schema, jobs, start, max_count=MAX_COUNTED, kept=_MAX_IDS_SHOWN))
             _print_skipped(adapter, schema, jobs, matches, start)
             total = _confirm(command, matches, yes)
@@ -162,7 +162,8 @@ def carry_out(
                 progress.stop()
                 if changed_count:
                     print_notice(
-                        f"interrupted after {counted(changed_count, 'job, which stays', 'jobs, which stay')} changed"
+                        f"interrupted after {count_with_noun(changed_count, 'job, which stays', 'jobs, which stay')} "
+                        "changed"
                     )
                 raise
 
@@ -171,8 +172,8 @@ def _print_skipped(
     adapter: PsycopgAdapter,
     schema: str,
     selection: Selection,
-    matches: paging.Counted,
-    start: paging.Place | None = None,
+    matches: paging.MatchCount,
+    start: paging.BatchCursor | None = None,
 ) -> None:
     """Say which jobs the filter leaves out, although the user may expect them among those *matches*."""
 
@@ -190,12 +191,12 @@ def _print_skipped(
         )
     if selection.no_rejected and (skipped := extra_matches(replace(selection, no_rejected=False))) > 0:
         print_notice(
-            f"skipping {counted(skipped, 'job that was', 'jobs that were')} rejected on purpose (Reject): "
+            f"skipping {count_with_noun(skipped, 'job that was', 'jobs that were')} rejected on purpose (Reject): "
             "to retry one, give its id"
         )
     if selection.no_replaced and (skipped := extra_matches(replace(selection, no_replaced=False))) > 0:
         print_notice(
-            f"skipping {counted(skipped, 'child job that was', 'child jobs that were')} replaced: "
+            f"skipping {count_with_noun(skipped, 'child job that was', 'child jobs that were')} replaced: "
             "to retry one, give its id"
         )
     only_scheduled = "scheduled" in selection.statuses and {"waiting", "queued"}.isdisjoint(selection.statuses)
@@ -206,7 +207,7 @@ def _print_skipped(
         )
 
 
-def _confirm(command: JobCommand, matches: paging.Counted, yes: bool) -> int | None:
+def _confirm(command: JobCommand, matches: paging.MatchCount, yes: bool) -> int | None:
     """Ask the user for a confirmation, unless *yes*. Return how many jobs match, or None if not all were counted."""
     if matches.total and not yes:
         if not sys.stdin.isatty():

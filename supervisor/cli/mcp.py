@@ -77,13 +77,13 @@ def mcp_command(app: typer.Typer) -> Callable[..., None]:
         An invalid argument is reported as a tool error, and an unknown tool as a protocol error. Changes to queues and
         schedules are recorded with the author `an assistant of USER`.
         """
-        from supervisor.cli.common import load
+        from supervisor.cli.common import load_settings
         from supervisor.errors import SettingsInvalid
-        from supervisor.runtime.package import extra_command
+        from supervisor.runtime.package import install_extra_command
 
         if find_spec("mcp") is None:
-            raise SettingsInvalid([f"this command needs the mcp extra: run {extra_command('mcp')}"])
-        load(database_url=database_url, schema=schema)
+            raise SettingsInvalid([f"this command needs the mcp extra: run {install_extra_command('mcp')}"])
+        load_settings(database_url=database_url, schema=schema)
         overrides = {"SUPERVISOR_DATABASE_URL": database_url, "SUPERVISOR_SCHEMA": schema}
         asyncio.run(_serve(app, role, {name: value for name, value in overrides.items() if value is not None}))
 
@@ -112,7 +112,7 @@ def _server(runner: ToolRunner, role: ToolAccess) -> Server[Any]:
                     name=tool.name,
                     description=tool.text,
                     input_schema=_schema(tool),
-                    annotations=types.ToolAnnotations(read_only_hint=not tool.changes, open_world_hint=False),
+                    annotations=types.ToolAnnotations(read_only_hint=not tool.makes_changes, open_world_hint=False),
                 )
                 for tool in runner.tools.values()
             ]
@@ -136,7 +136,7 @@ def _server(runner: ToolRunner, role: ToolAccess) -> Server[Any]:
 
 def _schema(tool: CommandTool) -> dict[str, Any]:
     schema = tool.arguments.model_json_schema()
-    if tool.changes:
+    if tool.makes_changes:
         schema["properties"]["confirm"] = _CONFIRM_SCHEMA
     return schema
 
@@ -166,10 +166,10 @@ class ToolRunner:
     """
 
     def __init__(self, app: typer.Typer, role: ToolAccess, environment: Mapping[str, str], plan_dir: Path) -> None:
-        from supervisor.cli.mcp_tools import CHANGES, READS, tools
+        from supervisor.cli.mcp_tools import READ_COMMANDS, WRITE_COMMANDS, build_tools
 
-        offered = READS + CHANGES if role is ToolAccess.OPERATOR else READS
-        self.tools = {tool.name: tool for tool in tools(app, offered)}
+        offered = READ_COMMANDS + WRITE_COMMANDS if role is ToolAccess.OPERATOR else READ_COMMANDS
+        self.tools = {tool.name: tool for tool in build_tools(app, offered)}
         self._role = role
         self._environment = environment
         self._plan_dir = plan_dir
@@ -183,10 +183,10 @@ class ToolRunner:
 
         from supervisor.cli.mcp_answers import to_limited_json
 
-        confirm_code = arguments.get("confirm") if tool.changes else None
+        confirm_code = arguments.get("confirm") if tool.makes_changes else None
         try:
             args = tool.command_line(
-                {key: value for key, value in arguments.items() if key != "confirm" or not tool.changes}
+                {key: value for key, value in arguments.items() if key != "confirm" or not tool.makes_changes}
             )
         except ValidationError as error:
             return ToolAnswer(
@@ -198,15 +198,15 @@ class ToolRunner:
         if confirm_code is not None and not self._redeem_code(str(confirm_code), args):
             reason = "does not match a dry run of this exact call in the last 10 minutes: call again without it"
             return ToolAnswer(f"confirm: {reason}", failed=True)
-        is_dry_run = tool.changes and confirm_code is None
+        is_dry_run = tool.makes_changes and confirm_code is None
         code = secrets.token_hex(4) if confirm_code is None else str(confirm_code)
         extra_args: list[str] = []
         if is_dry_run:
             extra_args.append("--dry-run")
-        elif tool.has_yes:
+        elif tool.has_yes_option:
             extra_args.append("--yes")
-        extra_args += [f"--by={_assistant_name()}"] if tool.has_by else []
-        extra_args += [f"--plan={self._plan_dir / code}"] if tool.has_plan else []
+        extra_args += [f"--by={_assistant_name()}"] if tool.has_by_option else []
+        extra_args += [f"--plan={self._plan_dir / code}"] if tool.has_plan_option else []
         if tool.command == "doctor":  # its own default is a worker's rights; a role that the call names comes later
             extra_args.append(f"--role={self._role.value}")
         command_length = len(tool.command.split())

@@ -26,11 +26,11 @@ from typer.models import ArgumentInfo, ParameterInfo
 from supervisor.control.job_commands import COMMANDS
 from supervisor.control.selection import Condition
 
-READS: Final = (
+READ_COMMANDS: Final = (
     "status", "doctor", "jobs list", "jobs show", "jobs story", "jobs logs", "jobs stack", "jobs failures",
     "queues list", "schedules list", "needs list", "outbox status", "outbox list",
 )  # fmt: skip
-CHANGES: Final = (
+WRITE_COMMANDS: Final = (
     *(f"jobs {command.name}" for command in COMMANDS),
     "queues pause", "queues resume", "queues set", "queues unset",
     "schedules pause", "schedules resume", "schedules run", "schedules set", "schedules unset",
@@ -52,18 +52,18 @@ class CommandTool:
         text: What it does.
         arguments: The model of its arguments.
         options: The option of each argument; None for a positional one.
-        has_yes: Whether it asks for a confirmation that --yes gives.
-        has_by: Whether it stores who gave the command.
-        has_plan: Whether its dry run can write down what it has shown, with --plan.
+        has_yes_option: Whether it asks for a confirmation that --yes gives.
+        has_by_option: Whether it stores who gave the command.
+        has_plan_option: Whether its dry run can write down what it has shown, with --plan.
     """
 
     command: str
     text: str
     arguments: type[BaseModel]
     options: Mapping[str, str | None]
-    has_yes: bool
-    has_by: bool
-    has_plan: bool
+    has_yes_option: bool
+    has_by_option: bool
+    has_plan_option: bool
 
     @property
     def name(self) -> str:
@@ -71,9 +71,9 @@ class CommandTool:
         return self.command.replace(" ", "_").replace("-", "_")
 
     @property
-    def changes(self) -> bool:
+    def makes_changes(self) -> bool:
         """Whether the command changes something."""
-        return self.command in CHANGES
+        return self.command in WRITE_COMMANDS
 
     def command_line(self, arguments: Mapping[str, Any]) -> list[str]:
         """The words of the command line for a call. Raises ValueError for arguments that do not fit."""
@@ -106,7 +106,7 @@ def _check_values(name: str, values: list[Any]) -> None:
             raise ValueError(f"{name}: holds the character {match[0]!a}, which PostgreSQL cannot store")
 
 
-def tools(app: typer.Typer, commands: tuple[str, ...]) -> list[CommandTool]:
+def build_tools(app: typer.Typer, commands: tuple[str, ...]) -> list[CommandTool]:
     """The tools for these *commands* of *app*."""
     functions = dict(_functions(app))
     return [_tool(command, functions[command]) for command in commands]
@@ -157,7 +157,7 @@ def _condition_type(condition: Condition) -> Any:
     """The type of an argument of the filter. An id or a length of time may be a number."""
     if condition.many:
         return _argument_type(list[str])
-    return str if condition.read is str else StrictInt | StrictFloat | str
+    return str if condition.parse is str else StrictInt | StrictFloat | str
 
 
 def _argument_type(annotation: Any) -> Any:

@@ -72,12 +72,12 @@ def migrate(
     `shard_1` do not collide.
     """
     from supervisor.cli import error_report, output
-    from supervisor.cli.common import load
-    from supervisor.cli.each_database import EachDatabase
+    from supervisor.cli.common import load_settings
+    from supervisor.cli.each_database import MultiDatabaseCommand
     from supervisor.cli.error_report import usage_error
     from supervisor.compatibility import release_of
     from supervisor.db.configured_database import database
-    from supervisor.db.queries.operator import refusals
+    from supervisor.db.queries.operator import translate_database_errors
     from supervisor.db.schema.migrate import MigrationReport, known_version
     from supervisor.db.schema.migrate import migrate as apply
     from supervisor.db.schema.roles import script as role_script
@@ -100,7 +100,7 @@ def migrate(
         release = None if as_release is None else release_of(as_release)
     except ValueError as error:
         raise usage_error("--as-release", str(error)) from None
-    settings = load(several=not as_sql, database_url=database_url, schema=schema)
+    settings = load_settings(several=not as_sql, database_url=database_url, schema=schema)
     prefix = (role_prefix or settings.schema_) if roles else None
     if as_sql:
         sys.stdout.write(schema_script(settings.schema_, since or 0, prefix, settings.database_name, release))
@@ -110,7 +110,7 @@ def migrate(
         return
 
     def migrate_database(db_settings: Settings) -> MigrationReport:
-        with database(db_settings, migrated=False) as url, refusals(db_settings.schema_):
+        with database(db_settings, migrated=False) as url, translate_database_errors(db_settings.schema_):
             try:
                 return apply(
                     url,
@@ -126,7 +126,7 @@ def migrate(
                 return MigrationReport(db_settings.schema_, too_new.found, too_new.found, (), functions_installed=False)
 
     if settings.database_names:
-        databases = EachDatabase(settings, migrate_database)
+        databases = MultiDatabaseCommand(settings, migrate_database)
         databases.run(None if as_json else _show)
         if as_json:
             output.print_json(databases.document(_document))
@@ -159,8 +159,8 @@ def _show(report: MigrationReport) -> None:
     from supervisor.cli import output
     from supervisor.compatibility import kept_by
     from supervisor.db.schema.migrate import known_version
-    from supervisor.db.schema.naming import EARLIER_IDS, EARLIER_IDS_REMEDY
-    from supervisor.runtime.id_ranges import ids_of
+    from supervisor.db.schema.naming import EARLIER_IDS_MESSAGE, EARLIER_IDS_REMEDY
+    from supervisor.runtime.id_ranges import id_range_of
 
     out = output.console()
     for script in report.applied:
@@ -187,7 +187,9 @@ def _show(report: MigrationReport) -> None:
     for role in report.roles:
         out.print(f"granted   {role}")
     if report.named is not None:
-        ids = ids_of(report.named)
+        ids = id_range_of(report.named)
         out.print(f"named     {report.named}: new jobs get ids between {ids[0]} and {ids[-1]}")
     if report.earlier_ids:
-        out.print(f"note      {EARLIER_IDS.format(last=report.earlier_ids)}: {EARLIER_IDS_REMEDY}", style="yellow")
+        out.print(
+            f"note      {EARLIER_IDS_MESSAGE.format(last=report.earlier_ids)}: {EARLIER_IDS_REMEDY}", style="yellow"
+        )

@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
-from supervisor.cli.options import By, DryRun, Json, user_name
+from supervisor.cli.options import AuthorOption, DryRun, Json, user_name
 
 NeedArgument = Annotated[
     str, typer.Argument(metavar="NAME", help="The dependency, as named in needs=.", show_default=False)
@@ -52,7 +52,7 @@ def close(
             "--for", metavar="TIME", help="Duration, such as 30m, 2h or 3d. After that, jobs probe the dependency."
         ),
     ] = "1h",
-    by: By = None,
+    by: AuthorOption = None,
     dry_run: DryRun = False,
     as_json: Json = False,
 ) -> None:

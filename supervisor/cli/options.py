@@ -46,7 +46,7 @@ JobId = Annotated[int, typer.Argument(metavar="ID", help="The job id.", show_def
 Decrypt = Annotated[
     bool, typer.Option("--decrypt", help="Decrypt encrypted values with the keys in SUPERVISOR_PAYLOAD_KEYS.")
 ]
-By = Annotated[
+AuthorOption = Annotated[
     str | None,
     typer.Option(metavar="NAME", help="Name to record as the author (default: your user name).", show_default=False),
 ]

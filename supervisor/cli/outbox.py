@@ -25,11 +25,11 @@ _BATCH_SIZE = 500
 def status(db: DatabaseOptions, as_json: Json = False) -> None:
     """Show the number of pending and parked events, and the state of the relays or of Debezium."""
     from supervisor.cli import debezium, output
-    from supervisor.db.queries.operator import refusals
+    from supervisor.db.queries.operator import translate_database_errors
     from supervisor.outbox.queries import debezium as debezium_sql
     from supervisor.outbox.queries import operator as outbox_sql
 
-    with db.connect() as conn, refusals(db.schema):
+    with db.connect() as conn, translate_database_errors(db.schema):
         state, relays = outbox_sql.state(conn, db.schema), outbox_sql.relays(conn, db.schema)
         connector = debezium_sql.state(conn, db.schema)
     if as_json:
@@ -38,7 +38,7 @@ def status(db: DatabaseOptions, as_json: Json = False) -> None:
     out = output.console()
     if connector:
         out.print(output.cell(debezium.summary(connector)), soft_wrap=True)
-    lag = f", the oldest for {output.length(state.oldest_s)}" if state.pending else ""
+    lag = f", the oldest for {output.format_duration(state.oldest_s)}" if state.pending else ""
     out.print(
         f"{output.count(state.pending)} pending{lag}; {output.count(state.retrying)} of them rejected at least once"
     )
@@ -78,13 +78,13 @@ def list_(
     """
     from supervisor.cli import output
     from supervisor.cli.error_report import usage_error
-    from supervisor.db.queries.operator import refusals
+    from supervisor.db.queries.operator import translate_database_errors
     from supervisor.outbox.queries import operator as outbox_sql
 
     if sent and pending:
         raise usage_error("--sent", "and --pending cannot be used together")
     place = "sent" if sent else "pending" if pending else "parked"
-    with db.connect() as conn, refusals(db.schema):
+    with db.connect() as conn, translate_database_errors(db.schema):
         events = outbox_sql.events(conn, db.schema, place, topic=topic, after=after, limit=limit)
     if as_json:
         output.print_json({"place": place, "events": events})
@@ -159,13 +159,13 @@ def _change_parked_events(
 ) -> None:
     from supervisor.cli import output, plan
     from supervisor.cli.error_report import print_notice, usage_error
-    from supervisor.db.queries.operator import refusals
+    from supervisor.db.queries.operator import translate_database_errors
     from supervisor.outbox.queries import operator as outbox_sql
 
     if select_all == bool(ids) or (topic is not None and not select_all):
         raise usage_error("[ID]...", "or --all is required, but not both; --topic needs --all")
     action: Callable[[SyncConn, str, list[int]], list[int]] = outbox_sql.replay if verb == "replay" else outbox_sql.drop
-    db.load()
+    db.load_settings()
     planned_ids = None if plan_file is None or dry_run else plan.read(plan_file)
 
     def only_planned(event_ids: list[int]) -> list[int]:
@@ -173,7 +173,7 @@ def _change_parked_events(
 
     changed_ids: list[int] = []
     missing: list[int] = []
-    with db.connect(dry_run=dry_run) as conn, refusals(db.schema):
+    with db.connect(dry_run=dry_run) as conn, translate_database_errors(db.schema):
         if ids:
             changed_ids = action(conn, db.schema, only_planned(ids))
             missing = sorted(set(ids) - set(changed_ids))

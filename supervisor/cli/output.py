@@ -22,7 +22,7 @@ from rich.table import Table
 from rich.text import Text
 
 from supervisor.cli.fitted_table import FittedTable
-from supervisor.runtime.formatting import ago, clean, count, first_line, length, rate
+from supervisor.runtime.formatting import ago, clean, count, first_line, format_duration, rate
 
 __all__ = [
     "ago",
@@ -32,13 +32,13 @@ __all__ = [
     "count",
     "exit_on_broken_pipe",
     "first_line",
-    "hanging",
-    "has_width",
-    "length",
+    "format_duration",
+    "has_width_limit",
     "print_json",
     "rate",
     "status_cell",
     "table",
+    "wrap_with_hanging_indent",
 ]
 
 STYLES = {
@@ -78,16 +78,16 @@ def exit_on_broken_pipe() -> NoReturn:
 def console(*, stderr: bool = False) -> Console:
     """A console on stdout or stderr. If that is no terminal, lines are wide and contain no escape codes."""
     stream = sys.stderr if stderr else sys.stdout
-    width = None if has_width(stderr=stderr) else _PIPE_WIDTH
+    width = None if has_width_limit(stderr=stderr) else _PIPE_WIDTH
     return _Console(file=stream, width=width, highlight=False, markup=False, emoji=False)
 
 
-def has_width(*, stderr: bool = False) -> bool:
+def has_width_limit(*, stderr: bool = False) -> bool:
     """Whether lines must fit a screen: the stream is a terminal, or COLUMNS is set."""
     return (sys.stderr if stderr else sys.stdout).isatty() or bool(os.environ.get("COLUMNS"))
 
 
-def hanging(text: str, indent: int, width: int) -> str:
+def wrap_with_hanging_indent(text: str, indent: int, width: int) -> str:
     """*text* in lines for a column that begins at *indent*. Words and `commands` stay whole, so they can be copied."""
     unbreakable = re.sub(r"`[^`]*`", lambda command: command[0].replace(" ", "\0"), text)
     head, *continuations = textwrap.wrap(

@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
-from supervisor.cli.options import By, DryRun, Json, user_name
+from supervisor.cli.options import AuthorOption, DryRun, Json, user_name
 
 KindArgument = Annotated[str, typer.Argument(metavar="KIND", help="The exact name of the kind.", show_default=False)]
 
@@ -31,7 +31,7 @@ def paused(db: DatabaseOptions, as_json: Json = False) -> None:
 def pause(
     db: DatabaseOptions,
     kind: KindArgument,
-    by: By = None,
+    by: AuthorOption = None,
     dry_run: DryRun = False,
     as_json: Json = False,
 ) -> None:

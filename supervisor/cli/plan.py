@@ -20,7 +20,7 @@ def write(path: str, ids: Iterable[int]) -> None:
 def read(path: str) -> frozenset[int]:
     """Read the ids of a plan. An editor or a shell may have saved it in UTF-16, or added empty lines."""
     from supervisor.model.payload import json_text
-    from supervisor.settings.quoting import plain
+    from supervisor.settings.quoting import strip_quotes_and_blanks
 
     try:
         lines = json_text(Path(path).read_bytes()).splitlines()
@@ -29,7 +29,7 @@ def read(path: str) -> frozenset[int]:
     except InvalidJob as error:
         raise usage_error("--plan", f"{path} {error.reason}") from None
     ids = set()
-    for number, line in enumerate(map(plain, lines), 1):
+    for number, line in enumerate(map(strip_quotes_and_blanks, lines), 1):
         if line.isascii() and line.isdigit() and len(line) <= 30:
             ids.add(int(line))
         elif line:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any, cast
 import typer
 
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
-from supervisor.cli.options import By, DryRun, Json, user_name
+from supervisor.cli.options import AuthorOption, DryRun, Json, user_name
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -76,7 +76,7 @@ def list_(db: DatabaseOptions, as_json: Json = False) -> None:
 def pause(
     db: DatabaseOptions,
     queue: QueueArgument,
-    by: By = None,
+    by: AuthorOption = None,
     dry_run: DryRun = False,
     as_json: Json = False,
 ) -> None:

@@ -84,8 +84,8 @@ def consume(
 
 def _serve(role: "Role", **flags: Any) -> None:
     refuse_on_windows("a relay or a consumer")
-    from supervisor.cli.common import exit_now, load
-    from supervisor.cli.error_report import report, report_fault
+    from supervisor.cli.common import exit_now, load_settings
+    from supervisor.cli.error_report import report_error, report_unexpected_error
     from supervisor.db.configured_database import database
     from supervisor.errors import SupervisorError
     from supervisor.runtime import exit_codes
@@ -95,12 +95,12 @@ def _serve(role: "Role", **flags: Any) -> None:
         from supervisor.outbox import standalone
         from supervisor.runtime.systemd import Systemd
 
-        systemd = Systemd.take()
-        settings = load(**flags)
+        systemd = Systemd.take_from_environment()
+        settings = load_settings(**flags)
         with database(settings) as address:
             code = standalone.run(role, settings, address, systemd)
     except SupervisorError as error:
-        code = report(error)
+        code = report_error(error)
     except Exception:
-        code = report_fault()
+        code = report_unexpected_error()
     exit_now(code)

@@ -90,7 +90,7 @@ class _Service:
         """Let *process* run. Returns its exit code, or None if it has ended for a change."""
         ready = False
         while True:
-            ready = ready or process.ready(None)
+            ready = ready or process.wait_until_ready(None)
             if ready and process.wait_until_exited():
                 return process.wait()
             match self._next_event():

@@ -17,7 +17,7 @@ from typing import Annotated, Any
 import typer
 
 from supervisor.cli.env_files import CommandWithEnvFile, GroupWithEnvFile
-from supervisor.cli.error_report import print_notice, report, report_fault
+from supervisor.cli.error_report import print_notice, report_error, report_unexpected_error
 from supervisor.errors import SupervisorError
 from supervisor.runtime import exit_codes
 from supervisor.runtime.platform.this_process import open_standard_streams
@@ -69,7 +69,7 @@ def _root(
 
 
 def new_app() -> typer.Typer:
-    """A command line without commands. Add them, and then call `complete`."""
+    """A command line without commands. Add them, and then call `finalize_commands`."""
     app = typer.Typer(
         name="supervisor",
         cls=_CommandLine,
@@ -86,7 +86,7 @@ def _help_of(function: Callable[..., Any] | None) -> str:
     return "\n\n".join(" ".join(paragraph.split()) for paragraph in (inspect.getdoc(function) or "").split("\n\n"))
 
 
-def complete(app: typer.Typer) -> None:
+def finalize_commands(app: typer.Typer) -> None:
     """Give each command its help, its section of the list of commands, and the option --env-file."""
     section = {name: title for title, names in _SECTIONS.items() for name in names}
     for command in app.registered_commands:
@@ -133,6 +133,6 @@ def run(app: typer.Typer, args: Sequence[str] | None, program: str) -> int:
     except KeyboardInterrupt:
         return exit_codes.INTERRUPTED
     except SupervisorError as error:
-        return report(error)
+        return report_error(error)
     except Exception:
-        return report_fault()
+        return report_unexpected_error()

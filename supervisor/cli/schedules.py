@@ -13,11 +13,11 @@ import typer
 
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.cli.error_report import print_notice, read_option, usage_error
-from supervisor.cli.options import By, DryRun, Json, user_name
+from supervisor.cli.options import AuthorOption, DryRun, Json, user_name
 from supervisor.features.cron.pitfalls import warn_of_schedule
 from supervisor.model.cron import read_timing
 from supervisor.runtime.advice import redirected
-from supervisor.runtime.formatting import length
+from supervisor.runtime.formatting import format_duration
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -78,7 +78,7 @@ def list_(
             output.cell(schedule.name, "bold"),
             output.cell(
                 schedule.cron
-                + (f", jitter {length(schedule.jitter_s)}" if schedule.jitter_s else "")
+                + (f", jitter {format_duration(schedule.jitter_s)}" if schedule.jitter_s else "")
                 + (" (set)" if schedule.set_at else "")
             ),
             output.cell(schedule.tz),
@@ -161,7 +161,7 @@ def remove(db: DatabaseOptions, name: ScheduleArgument, dry_run: DryRun = False,
 def pause(
     db: DatabaseOptions,
     name: ScheduleArgument,
-    by: By = None,
+    by: AuthorOption = None,
     dry_run: DryRun = False,
     as_json: Json = False,
 ) -> None:
@@ -195,7 +195,7 @@ def resume(db: DatabaseOptions, name: ScheduleArgument, dry_run: DryRun = False,
 def run(
     db: DatabaseOptions,
     name: ScheduleArgument,
-    by: By = None,
+    by: AuthorOption = None,
     dry_run: DryRun = False,
     as_json: Json = False,
 ) -> None:
@@ -234,7 +234,7 @@ def set_(
             show_default=False,
         ),
     ] = None,
-    by: By = None,
+    by: AuthorOption = None,
     dry_run: DryRun = False,
     as_json: Json = False,
 ) -> None:
@@ -310,17 +310,17 @@ def _run_and_report(
         paused = current is not None and current.state == "paused"
         text += f"; next: none until it is resumed (otherwise {times})" if paused else f"; next: {times}"
     if current and current.jitter_s:
-        text += f"; its jobs are due up to {length(current.jitter_s)} later"
+        text += f"; its jobs are due up to {format_duration(current.jitter_s)} later"
     output.console().print(text, style="green" if changed else "yellow", markup=False)
 
 
 def _read_schedule(conn: SyncConn, schema: str, name: str) -> Schedule | None:
     """The entry *name*. None if it has been removed meanwhile, or for a producer, who may add entries but read none."""
-    from supervisor.db.queries.operator import StatementRefused, refusals
+    from supervisor.db.queries.operator import StatementRefused, translate_database_errors
     from supervisor.features.cron import queries as schedules_sql
 
     try:
-        with refusals(schema), conn.transaction():
+        with translate_database_errors(schema), conn.transaction():
             return next(
                 (
                     schedule
@@ -359,9 +359,9 @@ def _format_tick(tick: datetime) -> str:
 
 
 def _parse_seconds(option: str, text: str | None) -> float | None:
-    from supervisor.runtime.durations import seconds
+    from supervisor.runtime.durations import parse_seconds
 
-    return None if text is None else read_option(option, text, seconds)
+    return None if text is None else read_option(option, text, parse_seconds)
 
 
 def _format_state(schedule: Schedule) -> str:

@@ -15,7 +15,7 @@ from typing import Annotated, Any
 import typer
 
 from supervisor.cli.error_report import print_notice, read_option, usage_error
-from supervisor.control.selection import CONDITIONS, STATUSES, Selection, from_texts, status_choices
+from supervisor.control.selection import CONDITIONS, STATUSES, Selection, parse_filter_values, status_choices
 from supervisor.errors import InvalidJob
 from supervisor.model.options import OPTIONS
 
@@ -65,7 +65,7 @@ def selection_from_options(
             "--tag", "takes no comma: repeat --tag for jobs that have all tags, or run the command once for each tag"
         )
     with as_usage_error():
-        selection = select(from_texts(texts))
+        selection = select(parse_filter_values(texts))
     if len(tags := selection.conditions.get("tags", ())) > 1:
         print_notice(f"only jobs that have all {len(tags)} tags match: {' and '.join(tags)}")
     return selection
@@ -84,9 +84,9 @@ def as_usage_error() -> Iterator[None]:
 
 def parse_duration(name: str, text: str, max_s: float) -> float:
     """The length of time *text* in seconds, as given to the option *name*."""
-    from supervisor.runtime.durations import seconds
+    from supervisor.runtime.durations import parse_seconds
 
-    value: float = read_option(name, text, seconds)
+    value: float = read_option(name, text, parse_seconds)
     if value > max_s:
         raise usage_error(name, f"is longer than {max_s:g} seconds")
     return value

@@ -77,14 +77,14 @@ def run(
     increasing intervals.
     """
     refuse_on_windows("a supervisor")
-    from supervisor.cli.common import exit_now, load, serve
-    from supervisor.cli.error_report import report, report_fault
+    from supervisor.cli.common import exit_now, load_settings, serve
+    from supervisor.cli.error_report import report_error, report_unexpected_error
     from supervisor.errors import SupervisorError
     from supervisor.runtime import exit_codes
 
     code: int = exit_codes.SOFTWARE
     try:
-        settings = load(
+        settings = load_settings(
             {"drain_timeout_s": RELOAD_DRAIN_S} if reload else {},
             database_url=database_url,
             schema=schema,
@@ -106,7 +106,7 @@ def run(
         )
         code = serve(settings, migrate_first=migrate, reload=reload)
     except SupervisorError as error:
-        code = report(error)
+        code = report_error(error)
     except Exception:
-        code = report_fault()
+        code = report_unexpected_error()
     exit_now(code)

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from rich.console import Console
     from rich.text import Text
 
-    from supervisor.cli.each_database import EachDatabase
+    from supervisor.cli.each_database import MultiDatabaseCommand
     from supervisor.db.queries.status import DeadJob, EndedCounts, ParentRow, QueueDepth
     from supervisor.features.paused_kinds.queries import PausedKind
     from supervisor.settings import Settings
@@ -41,12 +41,12 @@ def status(
 ) -> None:
     """Show the queues, the supervisors with their workers, and the latest dead jobs."""
     from supervisor.cli import output
-    from supervisor.cli.common import load
-    from supervisor.cli.each_database import EachDatabase, database_timeout_s
+    from supervisor.cli.common import load_settings
+    from supervisor.cli.each_database import MultiDatabaseCommand, database_timeout_s
 
     if fresh is None:  # a script acts on the counts, and would not notice their age
         fresh = as_json or not sys.stdout.isatty()
-    settings = load(several=True, database_url=database_url, schema=schema)
+    settings = load_settings(several=True, database_url=database_url, schema=schema)
     if not settings.database_names:
         db_status = _read(settings, dead, fresh)
         if as_json:
@@ -54,7 +54,7 @@ def status(
         else:
             _show(db_status)
         return
-    all_databases = EachDatabase(
+    all_databases = MultiDatabaseCommand(
         settings, lambda database: _read(database, dead, fresh), limit_s=database_timeout_s(settings)
     )
     all_databases.run(None if as_json else _show)
@@ -87,7 +87,7 @@ def _read(settings: Settings, max_dead: int, fresh: bool) -> DatabaseStatus:
         return DatabaseStatus(
             settings.schema_,
             status_sql.depths(conn, settings.schema_, fresh=fresh),
-            status_sql.ended(conn, settings.schema_),
+            status_sql.count_ended(conn, settings.schema_),
             status_sql.parents(conn, settings.schema_),
             [need for need in needs_sql.needs(conn, settings.schema_) if need.away],
             status_sql.recent_dead(conn, settings.schema_, limit=max_dead),
@@ -128,7 +128,7 @@ def _sum(databases: Collection[DatabaseStatus]) -> dict[str, Any]:
     }
 
 
-def _show_sum(all_databases: EachDatabase[DatabaseStatus]) -> None:
+def _show_sum(all_databases: MultiDatabaseCommand[DatabaseStatus]) -> None:
     from supervisor.cli import output
     from supervisor.db.connections.link import is_outage
 
@@ -139,7 +139,7 @@ def _show_sum(all_databases: EachDatabase[DatabaseStatus]) -> None:
         total = _sum(databases)
         due = _format_due([queue for database in databases for queue in database.queues])
         counts = (due if key == "due" else output.count(total[key], key in total["at_least"]) for key in _SUMMED_COUNTS)
-        oldest = output.length(total["oldest_due_s"])
+        oldest = output.format_duration(total["oldest_due_s"])
         table.add_row(output.cell(name, "bold"), state, *counts, oldest, str(total["supervisors"]))
 
     for name in all_databases.names:
@@ -199,7 +199,7 @@ def _show_queues(out: Console, queues: list[QueueDepth], ended: EndedCounts) -> 
         table.add_row(
             output.cell(queue.queue, "bold"),
             _format_due([queue]),
-            output.length(queue.oldest_due_s),
+            output.format_duration(queue.oldest_due_s),
             output.count(queue.scheduled, "scheduled" in capped),
             *((_waiting_cell(queue),) if show_waiting else ()),
             output.cell("?", "yellow")
@@ -211,7 +211,7 @@ def _show_queues(out: Console, queues: list[QueueDepth], ended: EndedCounts) -> 
     if queues:
         out.print(table)
         if age_s := max(queue.counted_s_ago or 0.0 for queue in queues):
-            out.print(f"counted {output.length(age_s)} ago; --fresh counts now", style="dim")
+            out.print(f"counted {output.format_duration(age_s)} ago; --fresh counts now", style="dim")
         if any(queue.running is None or queue.waiting is None for queue in queues):
             out.print("? means that counting took too long; an old transaction may hold back vacuum", style="yellow")
     else:

@@ -86,7 +86,7 @@ def unreceived(
     if as_json:
         output.print_json({"unreceived": [row._asdict() for row in rows]})
         return
-    table = output.table("Unreceived messages", messages_sql.Unreceived._fields, right=("id", "messages"))
+    table = output.table("Unreceived messages", messages_sql.UnreceivedCount._fields, right=("id", "messages"))
     for row in rows:
         table.add_row(*(output.cell(str(field)) for field in row))
     output.console().print(table if rows else "no finished job has unreceived messages")
@@ -131,7 +131,7 @@ def discard(
     """
     from supervisor.cli import output
     from supervisor.db.queries import messages as messages_sql
-    from supervisor.runtime.suggestions import preview_retry
+    from supervisor.runtime.suggestions import retry_preview_command
 
     if message is None:
         with db.connect() as conn:
@@ -159,7 +159,7 @@ def discard(
     if step is not None:
         print_notice(
             "the job has begun other steps since, so it replays the recorded value until that step is repeated. Once "
-            f"the job is dead or cancelled, preview that with: {preview_retry(job_id, step)}"
+            f"the job is dead or cancelled, preview that with: {retry_preview_command(job_id, step)}"
         )
 
 
@@ -191,7 +191,7 @@ def answer(
     if again == (value is not None):
         raise usage_error("--value", "or --again: give one of the two")
     parsed_value = None if value is None else _parse_json_option("--value", value)
-    print_consequences(RetryJobs(), db.load(), [job_id])
+    print_consequences(RetryJobs(), db.load_settings(), [job_id])
     with db.connect() as conn:
         if again:
             answered = answer_step(conn, job_id, step, again=True, schema=db.schema)

@@ -45,8 +45,8 @@ def _show(out: Console, story: Story, status: str) -> None:
     from rich.text import Text
 
     from supervisor.cli import output
-    from supervisor.control.time_spent import summary
-    from supervisor.runtime.formatting import clean, length
+    from supervisor.control.time_spent import totals_by_activity
+    from supervisor.runtime.formatting import clean, format_duration
     from supervisor.runtime.tracebacks import shorten_traceback
 
     title = Text.assemble((f"job {story.id}", "bold"), "  ", output.status_cell(status), "  ", clean(story.kind))
@@ -54,15 +54,15 @@ def _show(out: Console, story: Story, status: str) -> None:
     table = output.table("", ("at", "after", "what happened"), right=("after",), fold=("what happened",))
     for step in story.steps:
         at = "-" if step.at is None else step.at.astimezone().isoformat(" ", "milliseconds")
-        after = "" if step.after_s is None else f"+{length(step.after_s)}"
+        after = "" if step.after_s is None else f"+{format_duration(step.after_s)}"
         text = Text(clean(step.text), style=output.STYLES.get(step.what, ""))
         if step.to_come and step.at is not None:
-            text.append(f" (in {length((step.at - datetime.now(UTC)).total_seconds())})", style="dim")
+            text.append(f" (in {format_duration((step.at - datetime.now(UTC)).total_seconds())})", style="dim")
         for line in (shorten_traceback(step.error or "") or step.value or "").strip().splitlines():
             text.append("\n  " + clean(line), style="dim")
         table.add_row(at, after, text)
     out.print(table)
     if story.periods:
-        out.print(Text(f"Where the time went: {'; '.join(summary(story.periods).values())}."))
+        out.print(Text(f"Where the time went: {'; '.join(totals_by_activity(story.periods).values())}."))
     for sentence in story.unknown:
         out.print(Text(sentence, style="dim"))

@@ -31,7 +31,7 @@ _STYLES = {
 }
 
 
-def read_share(text: str) -> float:
+def parse_canary_share(text: str) -> float:
     """The share that --canary gives, such as 1% or 0.5%."""
     match = re.fullmatch(r"(\d{1,3}(?:\.\d+)?)\s*%", text.strip())
     if match is None or not 0 < float(match[1]) <= 100:
@@ -78,7 +78,7 @@ def rehearse(settings: Settings, jobs: Selection | list[int], count: int, *, as_
         raise typer.Exit(exit_codes.FAILED)
 
 
-def canary(settings: Settings, jobs: Selection | list[int], share: float, *, as_json: bool) -> None:
+def run_canary(settings: Settings, jobs: Selection | list[int], share: float, *, as_json: bool) -> None:
     """Retry a share of the jobs, then larger shares. Stop when they fail again."""
     from supervisor.adapters.psycopg import PsycopgAdapter
     from supervisor.cli import output

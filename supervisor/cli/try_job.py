@@ -22,8 +22,8 @@ from supervisor.cli.options import DatabaseUrl, Json, Schema
 from supervisor.runtime import exit_codes
 
 if TYPE_CHECKING:
-    from supervisor.adapters.django import OtherThreads
-    from supervisor.inline.foreground import Foreground, TryResult
+    from supervisor.adapters.django import ThreadWriteGuard
+    from supervisor.inline.foreground import ForegroundRunner, TryResult
     from supervisor.model.handler import Handler
     from supervisor.settings import Settings
 
@@ -90,12 +90,12 @@ def try_(
     if you quit the debugger.
     """
     from supervisor.cli import output
-    from supervisor.cli.common import load
+    from supervisor.cli.common import load_settings
     from supervisor.cli.enqueue import payload_text
     from supervisor.model.new_job import NewJob
 
     payload = NewJob(kind, payload_text(payload)).payload_json
-    settings = load(database_url=database_url, schema=schema, handlers=handlers)
+    settings = load_settings(database_url=database_url, schema=schema, handlers=handlers)
     signal_values = dict(_parse_named_value("--signal", text) for text in signals or ())
     message_values = [_parse_named_value("--message", text) for text in messages or ()]
     with _stdout_to_stderr() if as_json else nullcontext():
@@ -154,7 +154,7 @@ def _import_handler(kind: str, settings: Settings) -> Handler[...]:
     """Import the handlers, and return that of *kind*."""
     from supervisor.cli.debugging import print_traceback
     from supervisor.errors import HandlersFailed
-    from supervisor.model.finders import find
+    from supervisor.model.finders import find_handler
     from supervisor.model.handler import registry
     from supervisor.runtime.application_log import leave_root_logger
     from supervisor.worker import legacy_overrides
@@ -171,7 +171,7 @@ def _import_handler(kind: str, settings: Settings) -> Handler[...]:
         print_traceback(error.__cause__)
         raise
     legacy_overrides.adopt_logging(settings)
-    if (handler := registry().get(kind) or find(kind)) is not None:
+    if (handler := registry().get(kind) or find_handler(kind)) is not None:
         return handler
     suggestions = difflib.get_close_matches(kind, registry(), n=1)
     hint = f"did you mean {suggestions[0]}?" if suggestions else "name its module with --handlers"
@@ -192,13 +192,13 @@ def _run(
     """How the job has ended, and the error of an on_commit function if one has failed after the commit."""
     from supervisor.cli import debugging
     from supervisor.cli.common import connection
-    from supervisor.inline.foreground import Foreground
+    from supervisor.inline.foreground import ForegroundRunner
 
     with connection(settings) as own_conn, debugging.CtrlC() as ctrl_c:
         threads = None
         try:
             with suppress(_Rollback), _transaction(own_conn) as (conn, threads):
-                foreground = Foreground(
+                foreground = ForegroundRunner(
                     conn,
                     settings.schema_,
                     signals=signals,
@@ -211,9 +211,9 @@ def _run(
                 trial = _run_in_foreground(foreground, handler, payload)
                 if trial.ran.event not in ("waiting", "snoozed"):
                     debugging.print_traceback(trial.ran.exception, debug=post_mortem)
-                if trial.ran.status == "done" and threads is not None and threads.refused is not None:
-                    debugging.print_traceback(threads.refused, debug=post_mortem)
-                    trial = trial.failed(str(threads.refused))
+                if trial.ran.status == "done" and threads is not None and threads.last_write_error is not None:
+                    debugging.print_traceback(threads.last_write_error, debug=post_mortem)
+                    trial = trial.failed(str(threads.last_write_error))
                 if not commit or trial.ran.status != "done":
                     raise _Rollback
                 ctrl_c.ignore()  # from here on, nobody could say whether it has committed
@@ -225,14 +225,14 @@ def _run(
     return trial, None
 
 
-def _run_in_foreground(foreground: Foreground, handler: Handler[...], payload: str) -> TryResult:
+def _run_in_foreground(foreground: ForegroundRunner, handler: Handler[...], payload: str) -> TryResult:
     """Run the job, and report what keeps it from ending."""
     from supervisor.cli import debugging
     from supervisor.inline.foreground import TransactionEnded
     from supervisor.worker.hooks import StartFailed
 
     try:
-        with debugging.quit_interrupts(foreground.current_run):
+        with debugging.treat_quit_as_interrupt(foreground.current_run):
             return foreground.try_job(handler, payload)
     except StartFailed as failed:
         debugging.print_traceback(failed.error)
@@ -247,7 +247,7 @@ def _run_in_foreground(foreground: Foreground, handler: Handler[...], payload: s
 
 
 @contextmanager
-def _transaction(conn: Any) -> Iterator[tuple[Any, OtherThreads | None]]:
+def _transaction(conn: Any) -> Iterator[tuple[Any, ThreadWriteGuard | None]]:
     """Begin a transaction and yield its connection. In a Django project that is Django's, so the ORM is in it too."""
     conf = sys.modules.get("django.conf")
     if conf is not None and conf.settings.configured:
@@ -264,7 +264,7 @@ def _transaction(conn: Any) -> Iterator[tuple[Any, OtherThreads | None]]:
 def _verdict(trial: TryResult) -> tuple[int, str]:
     """The exit code, and how the job has ended in words."""
     from supervisor.inline.foreground import MAX_RUNS
-    from supervisor.runtime.formatting import first_line, length
+    from supervisor.runtime.formatting import first_line, format_duration
 
     last_run = trial.ran
     error = first_line(trial.ran.error, 1000)
@@ -288,7 +288,7 @@ def _verdict(trial: TryResult) -> tuple[int, str]:
     if last_run.event == "unavailable":
         return exit_codes.UNFINISHED, f"would wait for an unavailable dependency: {error}"
     if last_run.event == "snoozed" and not any(wait.error for wait in trial.waits):
-        return exit_codes.UNFINISHED, f"snoozes for {length(last_run.due_in_s)}"
+        return exit_codes.UNFINISHED, f"snoozes for {format_duration(last_run.due_in_s)}"
     waits = []
     for wait in trial.waits:
         if wait.signal is not None:
@@ -297,7 +297,7 @@ def _verdict(trial: TryResult) -> tuple[int, str]:
             waits.append(f"for a message of the topic {wait.name} (--message {wait.name}=JSON sends one)")
         elif wait.left_s is not None:
             detail = f" after {first_line(wait.error)}" if wait.error else ""
-            waits.append(f"{length(wait.left_s)} in step {wait.name}{detail} (--skip-waits skips the wait)")
+            waits.append(f"{format_duration(wait.left_s)} in step {wait.name}{detail} (--skip-waits skips the wait)")
         else:
             waits.append(f"in step {wait.name} for a job that it has not enqueued itself")
     return exit_codes.UNFINISHED, f"would wait {', and '.join(waits)}"

@@ -46,7 +46,7 @@ class Plan:
         self, sizes: Sequence[int], max_bytes: int, on_conflict: str
     ) -> Iterator[tuple[list[int], Reservation | None]]:
         """Yield the positions and the reserved ids of each part. *sizes* has the bytes of each job."""
-        max_jobs = enqueue_sql.PART_JOBS // (_REPLACE_COST if on_conflict == "replace" else 1)
+        max_jobs = enqueue_sql.MAX_PART_JOBS // (_REPLACE_COST if on_conflict == "replace" else 1)
         part: list[int] = []
         part_bytes = 0
         for position in self.order:
@@ -72,7 +72,7 @@ def plan(schema: str, keys: Sequence[str], *, relinks: bool) -> Operation[Plan]:
     if not any(keys):
         return Plan(range(len(keys)), None)
     order = sorted(range(len(keys)), key=keys.__getitem__)  # the same order as the collation "C" in UTF-8
-    return Plan(order, (yield from enqueue_sql.reserve(schema, len(keys), relinks=relinks)))
+    return Plan(order, (yield from enqueue_sql.reserve_ids(schema, len(keys), relinks=relinks)))
 
 
 def unique_keys(jobs: Sequence[NewJob], handler_options: Mapping[str, Any]) -> list[str]:
@@ -93,7 +93,7 @@ def unique_key(job: NewJob, handler_options: Mapping[str, Any]) -> str:
     if job.as_given:
         return job.unique_key or ""
     key: str = job.unique_key or handler_options.get("unique_key") or ""
-    if "{" in key and encryption.keyring() is None:  # with encryption, `readable_keys` has filled it
+    if "{" in key and encryption.keyring() is None:  # with encryption, `fill_keys_before_encryption` has filled it
         key = fill_keys({"unique_key": key}, job.payload_json, handler_options.get("arguments", {}))["unique_key"]
     return key
 
@@ -111,7 +111,7 @@ def option_bytes(job: NewJob) -> int:
     return _OPTION_BYTES + len(job.headers_json) + len(job.unique_key or "") + len(str(job.more))
 
 
-def selected(jobs: Sequence[NewJob], positions: Sequence[int]) -> Sequence[NewJob]:
+def jobs_at(jobs: Sequence[NewJob], positions: Sequence[int]) -> Sequence[NewJob]:
     """The jobs at *positions*."""
     if not isinstance(jobs, SimilarJobs):
         return [jobs[position] for position in positions]

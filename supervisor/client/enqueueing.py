@@ -28,9 +28,9 @@ from itertools import repeat
 from typing import TYPE_CHECKING, Any, Final, Unpack, cast
 
 from supervisor import adapters
-from supervisor.adapters.operation import Block
-from supervisor.client.inheriting import with_inherited
-from supervisor.client.tracing import EnqueueSpan, sending
+from supervisor.adapters.operation import RunAtomically
+from supervisor.client.inheriting import with_inherited_headers
+from supervisor.client.tracing import EnqueueSpan, trace_enqueue
 from supervisor.db.queries import enqueue as enqueue_sql
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob, UniqueConflict
@@ -40,13 +40,13 @@ from supervisor.model.job_options import Enqueued, EnqueuedBatch
 from supervisor.model.new_job import (
     NewJob,
     SimilarJobs,
-    all_sealed,
-    elements,
+    as_similar_jobs,
+    encrypt_jobs,
+    encrypt_payload,
     explain_unknown_option,
     job_options,
-    sealed_payload,
-    similar,
-    variants,
+    json_elements,
+    representative_jobs,
 )
 from supervisor.model.options import EnqueueOptions, JobOptions, OnConflict
 
@@ -202,7 +202,7 @@ def enqueue_batch(
     schema_name = queue_schema(schema)
     conflict_mode = _conflict_mode(on_conflict)
     adapter = adapters.of(conn)
-    *new_jobs, final_job = with_inherited([*new_jobs, final_job])
+    *new_jobs, final_job = with_inherited_headers([*new_jobs, final_job])
 
     def operation() -> Operation[EnqueuedBatch]:
         answers = yield from _enqueue_bulk(adapter, schema_name, new_jobs, final_job, conflict_mode)
@@ -232,7 +232,7 @@ class _Client:
         """Send a job with the options of *like* and with *payload*."""
         schema_name = queue_schema(schema)
         conflict_mode = _conflict_mode(on_conflict)
-        [like] = with_inherited([like])
+        [like] = with_inherited_headers([like])
         return adapters.of(conn).run(_enqueue_one(schema_name, like, payload, conflict_mode))
 
     def many(
@@ -242,7 +242,7 @@ class _Client:
         schema_name = queue_schema(schema)
         conflict_mode = _conflict_mode(on_conflict)
         adapter = adapters.of(conn)
-        return adapter.run(_enqueue_bulk(adapter, schema_name, with_inherited(jobs), None, conflict_mode))
+        return adapter.run(_enqueue_bulk(adapter, schema_name, with_inherited_headers(jobs), None, conflict_mode))
 
 
 def enqueue_operation(adapter: Adapter, schema: str, jobs: Sequence[NewJob]) -> Operation[list[Enqueued]]:
@@ -254,18 +254,20 @@ def enqueue_part_operation(
     adapter: Adapter, schema: str, jobs: Sequence[NewJob], conflict_mode: str, reservation: Reservation | None
 ) -> Operation[list[Enqueued]]:
     """Send one part of a `bulk_parts.Plan`. The caller provides the transaction, and raises for conflicts."""
-    return _enqueue_bulk(adapter, schema, with_inherited(jobs), None, _sql_conflict_mode(conflict_mode), reservation)
+    return _enqueue_bulk(
+        adapter, schema, with_inherited_headers(jobs), None, _sql_conflict_mode(conflict_mode), reservation
+    )
 
 
 def _enqueue_one(schema: str, template: NewJob, payload: JsonText, conflict_mode: str) -> Operation[Enqueued]:
     if not template.as_given:
-        [template] = yield from enqueue_sql.readable_keys(schema, [template])
-    with sending([template]) as span:
-        [traced_job] = span.carried([template])
-        answer = yield from enqueue_sql.one(
-            schema, traced_job, sealed_payload(payload), _sql_conflict_mode(conflict_mode)
+        [template] = yield from enqueue_sql.fill_keys_before_encryption(schema, [template])
+    with trace_enqueue([template]) as span:
+        [traced_job] = span.with_trace_headers([template])
+        answer = yield from enqueue_sql.insert_one(
+            schema, traced_job, encrypt_payload(payload), _sql_conflict_mode(conflict_mode)
         )
-        span.stored([answer])
+        span.record_enqueued([answer])
         job_id, created = answer
         if conflict_mode == "raise" and not created:
             raise UniqueConflict((yield from _stored_key(schema, template)), job_id)
@@ -283,29 +285,35 @@ def _enqueue_bulk(
     """Send *jobs*, and *final_job*, which runs after all of them. The results are in the same order."""
     if not jobs and final_job is None:
         return []
-    jobs = yield from enqueue_sql.readable_keys(schema, jobs)
+    jobs = yield from enqueue_sql.fill_keys_before_encryption(schema, jobs)
     if final_job is not None:
-        [final_job] = yield from enqueue_sql.readable_keys(schema, [final_job])
-    with sending(_with_final_job(variants(jobs), final_job), len(jobs) + (final_job is not None)) as span:
-        jobs, final_job = _with_trace_context(span, all_sealed(jobs), None if final_job is None else final_job.sealed())
+        [final_job] = yield from enqueue_sql.fill_keys_before_encryption(schema, [final_job])
+    with trace_enqueue(
+        _with_final_job(representative_jobs(jobs), final_job), len(jobs) + (final_job is not None)
+    ) as span:
+        jobs, final_job = _with_trace_context(
+            span, encrypt_jobs(jobs), None if final_job is None else final_job.sealed()
+        )
         sql_conflict_mode = _sql_conflict_mode(conflict_mode)
-        max_bytes = min(adapter.part_bytes, enqueue_sql.PART_BYTES)
+        max_bytes = min(adapter.max_part_bytes, enqueue_sql.MAX_PART_BYTES)
         can_copy = (
             final_job is None
             and reservation is None
             and adapter.supports_copy
-            and all(job.plain for job in variants(jobs))
+            and all(job.plain for job in representative_jobs(jobs))
         )
         document = None
-        if len(jobs) <= (COPY_ABOVE if can_copy else enqueue_sql.PART_JOBS):
+        if len(jobs) <= (COPY_ABOVE if can_copy else enqueue_sql.MAX_PART_JOBS):
             document = _bulk_document(jobs, sql_conflict_mode)
             if len(jobs) > 1 and reservation is None and _utf8_size(document) > max_bytes:
                 document = None
         if can_copy and document is None:
-            copied_jobs = yield from enqueue_sql.copied(schema, jobs, _as_created)
+            copied_jobs = yield from enqueue_sql.insert_with_copy(schema, jobs, _as_created)
             if copied_jobs:
                 return copied_jobs
-        if has_prerequisites := any("after" in job.more for job in _with_final_job(variants(jobs), final_job)):
+        if has_prerequisites := any(
+            "after" in job.more for job in _with_final_job(representative_jobs(jobs), final_job)
+        ):
             yield from enqueue_sql.check_prerequisites(schema, jobs, final_job, sql_conflict_mode)
 
         def insert_jobs() -> Operation[list[Enqueued]]:
@@ -313,9 +321,11 @@ def _enqueue_bulk(
                 relinks = has_prerequisites and conflict_mode == "replace"
                 answers = yield from _enqueue_in_parts(schema, jobs, sql_conflict_mode, max_bytes, relinks=relinks)
             else:
-                answers = (yield from enqueue_sql.many(schema, document, reservation)) if jobs else []
+                answers = (yield from enqueue_sql.insert_many(schema, document, reservation)) if jobs else []
             if final_job is not None:
-                final_answer = yield from enqueue_sql.after_all(schema, final_job.element(sql_conflict_mode), answers)
+                final_answer = yield from enqueue_sql.insert_final_job(
+                    schema, final_job.element(sql_conflict_mode), answers
+                )
                 answers.append(final_answer)
             if conflict_mode == "raise":
                 conflicts = [index for index, (_, created) in enumerate(answers) if not created]
@@ -326,7 +336,7 @@ def _enqueue_bulk(
 
         if document is not None and final_job is None and conflict_mode != "raise":
             return (yield from insert_jobs())
-        result: list[Enqueued] = yield Block(insert_jobs())
+        result: list[Enqueued] = yield RunAtomically(insert_jobs())
         return result
 
 
@@ -336,21 +346,21 @@ def _enqueue_in_parts(
     """Send *jobs* in statements of about *max_bytes* bytes. The results are in the order of *jobs*."""
     from supervisor.client import bulk_parts
 
-    kinds = {job.kind for job in variants(jobs) if not job.as_given}
-    readable_options = (yield from enqueue_sql.declared_if_allowed(schema, kinds)) if kinds else {}
+    kinds = {job.kind for job in representative_jobs(jobs) if not job.as_given}
+    readable_options = (yield from enqueue_sql.read_declared_options_if_allowed(schema, kinds)) if kinds else {}
     options_by_kind = readable_options or {}
     plan = yield from bulk_parts.plan(schema, bulk_parts.unique_keys(jobs, options_by_kind), relinks=relinks)
     answers = [(0, False)] * len(jobs)
     for positions, reservation in plan.parts(bulk_parts.sizes(jobs), max_bytes, sql_conflict_mode):
-        document = _bulk_document(bulk_parts.selected(jobs, positions), sql_conflict_mode)
-        part_answers = yield from enqueue_sql.many(schema, document, reservation)
+        document = _bulk_document(bulk_parts.jobs_at(jobs, positions), sql_conflict_mode)
+        part_answers = yield from enqueue_sql.insert_many(schema, document, reservation)
         for position, answer in zip(positions, part_answers, strict=True):
             answers[position] = answer
-    options = (*options_by_kind.values(), *(job.more for job in variants(jobs)))
+    options = (*options_by_kind.values(), *(job.more for job in representative_jobs(jobs)))
     if plan.reservation is not None and (
         readable_options is None or any("fair_key" in job_options for job_options in options)
     ):
-        yield from enqueue_sql.order_turns(schema, plan.reservation)
+        yield from enqueue_sql.reorder_fair_key_jobs(schema, plan.reservation)
     return answers
 
 
@@ -360,7 +370,7 @@ def _stored_key(schema: str, job: NewJob) -> Operation[str]:
 
     if job.unique_key is not None and (job.as_given or "{" not in job.unique_key):
         return job.unique_key
-    options_by_kind = (yield from enqueue_sql.declared_if_allowed(schema, [job.kind])) or {}
+    options_by_kind = (yield from enqueue_sql.read_declared_options_if_allowed(schema, [job.kind])) or {}
     return bulk_parts.unique_key(job, options_by_kind.get(job.kind, {}))
 
 
@@ -385,17 +395,17 @@ def _with_trace_context(
     span: EnqueueSpan, jobs: Sequence[NewJob], final_job: NewJob | None
 ) -> tuple[Sequence[NewJob], NewJob | None]:
     if isinstance(jobs, SimilarJobs) and final_job is None:
-        [first] = span.carried([jobs.first])
+        [first] = span.with_trace_headers([jobs.first])
         return SimilarJobs(first, jobs.payloads, jobs.keys), None
-    traced_jobs = span.carried(_with_final_job(jobs, final_job))
+    traced_jobs = span.with_trace_headers(_with_final_job(jobs, final_job))
     return (traced_jobs, None) if final_job is None else (traced_jobs[:-1], traced_jobs[-1])
 
 
 def _bulk_document(jobs: Sequence[NewJob], sql_conflict_mode: str) -> str:
     """The argument of the SQL function `enqueue_many`."""
-    if len(jobs) >= _MIN_SIMILAR_JOBS and (similar_jobs := similar(jobs)):
+    if len(jobs) >= _MIN_SIMILAR_JOBS and (similar_jobs := as_similar_jobs(jobs)):
         return similar_jobs.document(sql_conflict_mode)
-    return f"[{','.join(elements(jobs, sql_conflict_mode))}]"
+    return f"[{','.join(json_elements(jobs, sql_conflict_mode))}]"
 
 
 def _utf8_size(text: str) -> int:

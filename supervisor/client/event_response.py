@@ -22,7 +22,7 @@ from supervisor.db.queries.streams import checksum
 from supervisor.errors import InvalidJob
 from supervisor.features.results.api import seconds_of
 from supervisor.model.job_options import Enqueued
-from supervisor.model.streams import MAIN, StreamEnd, StreamEvent
+from supervisor.model.streams import DEFAULT_STREAM_NAME, StreamEnd, StreamEvent
 
 if TYPE_CHECKING:
     from supervisor.model.connections import AsyncSource, SyncSource
@@ -53,7 +53,7 @@ class EventResponse(NamedTuple):
 def event_response(
     source: SyncSource | AsyncSource,
     job: Enqueued | int,
-    name: str = MAIN,
+    name: str = DEFAULT_STREAM_NAME,
     *,
     last_event_id: str | None = None,
     open_for: float | timedelta = 5.0,
@@ -114,6 +114,6 @@ def _read_timeouts(seconds: float) -> Iterator[float]:
 
 
 def _as_text(events: list[StreamEvent]) -> list[str]:
-    return streams.as_text(
+    return streams.format_server_sent_events(
         events, lambda event: _END_ID if isinstance(event, StreamEnd) else f"{event.offset}-{checksum(event)}"
     )

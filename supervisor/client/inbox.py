@@ -89,11 +89,11 @@ def inbox(
 
 @contextmanager
 def _inbox_block(adapter: SyncAdapter, schema: str, consumer: str, event_id: str) -> Iterator[bool]:
-    with adapter.block():
+    with adapter.atomic():
         yield adapter.run(inbox_sql.first_seen(schema, consumer, event_id))
 
 
 @asynccontextmanager
 async def _inbox_block_async(adapter: AsyncAdapter, schema: str, consumer: str, event_id: str) -> AsyncIterator[bool]:
-    async with adapter.block():
+    async with adapter.atomic():
         yield await adapter.run(inbox_sql.first_seen(schema, consumer, event_id))

@@ -20,10 +20,10 @@ from contextlib import contextmanager
 from contextvars import Context, ContextVar, copy_context
 from typing import Any, Final
 
-from supervisor.adapters.base import drained_alias
+from supervisor.adapters.base import inline_job_db_alias
 from supervisor.errors import InvalidHook
 from supervisor.model.hooks import Hook, hooks
-from supervisor.model.inherited import inherited_names, of_application
+from supervisor.model.inherited import application_header_names, inherited_names
 from supervisor.model.new_job import NewJob, SimilarJobs
 from supervisor.model.steps import INHERITED_HEADER
 
@@ -50,7 +50,7 @@ def hidden_from_hooks() -> Iterator[None]:
         _test_context.reset(reset_token)
 
 
-def with_inherited(jobs: Sequence[NewJob], parent_json: str | None = None) -> Sequence[NewJob]:
+def with_inherited_headers(jobs: Sequence[NewJob], parent_json: str | None = None) -> Sequence[NewJob]:
     """Return *jobs* with their inherited headers. Raises InvalidJob, InvalidHook, or a hook's own exception.
 
     Args:
@@ -70,7 +70,7 @@ def with_inherited(jobs: Sequence[NewJob], parent_json: str | None = None) -> Se
 def _own_header_names(job: NewJob) -> dict[str, Any]:
     """Map each application header of *job* to None, or return {} if the job already lists its inherited headers."""
     headers = json.loads(job.headers_json)
-    return {} if INHERITED_HEADER in headers else dict.fromkeys(of_application(headers))
+    return {} if INHERITED_HEADER in headers else dict.fromkeys(application_header_names(headers))
 
 
 def _headers_to_inherit(parent_json: str | None) -> dict[str, Any]:
@@ -97,6 +97,6 @@ def _call_hook(hook: Hook) -> object:
         return hook.fn()
     job_context = Context()
     for variable, value in copy_context().items():
-        if variable not in test_context or test_context[variable] is not value or variable is drained_alias:
+        if variable not in test_context or test_context[variable] is not value or variable is inline_job_db_alias:
             job_context.run(variable.set, value)
     return job_context.run(hook.fn)

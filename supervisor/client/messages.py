@@ -17,8 +17,8 @@ from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any
 
 from supervisor import adapters
-from supervisor.client.inheriting import with_inherited
-from supervisor.client.tracing import sending
+from supervisor.client.inheriting import with_inherited_headers
+from supervisor.client.tracing import trace_enqueue
 from supervisor.db.queries import enqueue as enqueue_sql
 from supervisor.db.queries import messages as messages_sql
 from supervisor.db.statements import queue_schema
@@ -97,14 +97,14 @@ def send_or_start(
         raise InvalidJob("unique_key", "is how send_or_start finds the job: give one, or let the handler declare one")
     schema_name = queue_schema(schema)
     text = _encode_message(topic, value)
-    jobs = with_inherited([job])
+    jobs = with_inherited_headers([job])
 
     def operation() -> Operation[Enqueued]:
-        [keyed_job] = yield from enqueue_sql.readable_keys(schema_name, jobs)
-        with sending([keyed_job]) as span:
-            [traced_job] = span.carried([keyed_job.sealed()])
+        [keyed_job] = yield from enqueue_sql.fill_keys_before_encryption(schema_name, jobs)
+        with trace_enqueue([keyed_job]) as span:
+            [traced_job] = span.with_trace_headers([keyed_job.sealed()])
             answer = yield from messages_sql.send_or_start(schema_name, traced_job.element("skip"), topic, text)
-            span.stored([answer])
+            span.record_enqueued([answer])
             return Enqueued(*answer)
 
     return adapters.of(conn).run(operation())
@@ -124,7 +124,7 @@ def hand_on_messages(
         MessageRefused: The job `to` cannot receive messages, as for `send`.
     """
     return adapters.of(conn).run(
-        messages_sql.hand_on(queue_schema(schema), _check_job_id("job", job), _check_job_id("to", to))
+        messages_sql.move_unreceived(queue_schema(schema), _check_job_id("job", job), _check_job_id("to", to))
     )
 
 

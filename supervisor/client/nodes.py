@@ -156,6 +156,6 @@ def _find_node(table: str, tenant: str | None) -> Operation[CitusNode]:
     [placement] = placements
     if placement.host is None:
         raise NodeUnknown(table, "it is distributed by a column. Pass the tenant's value of that column")
-    if tenant is not None and not placement.by_column:
+    if tenant is not None and not placement.is_distributed_by_column:
         raise NodeUnknown(table, "it has no distribution column. Name the table of the tenant's schema, and no tenant")
     return CitusNode(placement.host, placement.port, placement.is_here)

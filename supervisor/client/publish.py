@@ -92,7 +92,7 @@ def publish_many(
     for index, event in enumerate(new_events):
         if not isinstance(event, NewEvent):
             raise InvalidEvent(f"events[{index}]", f"must be a NewEvent, not {type(event).__name__}")
-    documents = _documents(_with_trace_context(new_events), adapter.part_bytes)
+    documents = _documents(_with_trace_context(new_events), adapter.max_part_bytes)
 
     def operation() -> Operation[list[Published]]:
         return [_as_published(answer) for answer in (yield from publish_sql.add_events(schema_name, documents))]

@@ -31,7 +31,7 @@ from supervisor.features.results.queries import is_pool
 from supervisor.model.job_options import Enqueued, check_int
 from supervisor.model.payload import check_key
 from supervisor.model.steps import MAX_STEP_NAME_BYTES
-from supervisor.model.streams import MAIN, Chunk, PartKept, StreamEnd, StreamEvent, TakenBack
+from supervisor.model.streams import DEFAULT_STREAM_NAME, Chunk, PartKept, StreamEnd, StreamEvent, TakenBack
 
 if TYPE_CHECKING:
     from supervisor.model.connections import AsyncSource, SyncSource
@@ -48,7 +48,7 @@ _EVENT_NAMES: Final = {Chunk: "chunk", PartKept: "kept", TakenBack: "taken_back"
 def stream_of(
     source: Results,
     job: Enqueued | int,
-    name: str = MAIN,
+    name: str = DEFAULT_STREAM_NAME,
     *,
     after: int = 0,
     timeout: float | timedelta | None = None,
@@ -58,7 +58,7 @@ def stream_of(
 def stream_of(
     source: SyncSource,
     job: Enqueued | int,
-    name: str = MAIN,
+    name: str = DEFAULT_STREAM_NAME,
     *,
     after: int = 0,
     timeout: float | timedelta | None = None,
@@ -68,7 +68,7 @@ def stream_of(
 def stream_of(
     source: AsyncSource,
     job: Enqueued | int,
-    name: str = MAIN,
+    name: str = DEFAULT_STREAM_NAME,
     *,
     after: int = 0,
     timeout: float | timedelta | None = None,
@@ -77,7 +77,7 @@ def stream_of(
 def stream_of(
     source: SyncSource | AsyncSource,
     job: Enqueued | int,
-    name: str = MAIN,
+    name: str = DEFAULT_STREAM_NAME,
     *,
     after: int = 0,
     timeout: float | timedelta | None = None,
@@ -125,7 +125,7 @@ def stream_of(
 def server_sent_events(
     source: SyncSource | AsyncSource,
     job: Enqueued | int,
-    name: str = MAIN,
+    name: str = DEFAULT_STREAM_NAME,
     *,
     last_event_id: str | None = None,
     schema: str | None = None,
@@ -158,7 +158,7 @@ def server_sent_events(
         if isinstance(error, InvalidJob):
             raise error
 
-    return read(source, reader, repeat(max_silence_s()), as_text, on_missing)
+    return read(source, reader, repeat(max_silence_s()), format_server_sent_events, on_missing)
 
 
 def max_silence_s(max_s: float = math.inf) -> float:
@@ -166,7 +166,7 @@ def max_silence_s(max_s: float = math.inf) -> float:
     return min(max_s, _KEEP_ALIVE_S)
 
 
-def as_text(
+def format_server_sent_events(
     events: list[StreamEvent], event_id: Callable[[StreamEvent], object] = lambda event: event.offset
 ) -> list[str]:
     """*events* as server-sent events, or a comment if there are none."""
@@ -245,7 +245,7 @@ def read(
 def _fill(conn: object, reader: StreamReader, seconds: float) -> Any:
     conn_adapter = adapters.of(conn)
     adapter = conn_adapter.listener or conn_adapter
-    return adapter.run(streams_sql.fill(adapter, reader, seconds))
+    return adapter.run(streams_sql.fetch_events(adapter, reader, seconds))
 
 
 def _fill_over_pool(pool: Any, reader: StreamReader, seconds: float) -> None:

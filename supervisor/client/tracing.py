@@ -73,20 +73,20 @@ class EnqueueSpan:
     ) -> None:
         return None
 
-    def carried(self, jobs: Sequence[NewJob]) -> Sequence[NewJob]:
+    def with_trace_headers(self, jobs: Sequence[NewJob]) -> Sequence[NewJob]:
         """*jobs* with the trace context in their headers."""
         for headers in _header_providers:
             jobs = _with_headers(jobs, headers())
         return jobs
 
-    def stored(self, answers: Sequence[tuple[int, bool]]) -> None:
+    def record_enqueued(self, answers: Sequence[tuple[int, bool]]) -> None:
         """Record that the database has stored the jobs. Each of *answers* is (id, created)."""
 
 
 _UNTRACED: Final = EnqueueSpan()
 
 
-def sending(jobs: Sequence[NewJob], count: int = 1) -> EnqueueSpan:
+def trace_enqueue(jobs: Sequence[NewJob], count: int = 1) -> EnqueueSpan:
     """The span around the enqueueing of *count* jobs. It is the current span meanwhile.
 
     In a process that does not trace, the returned object does nothing.
@@ -154,10 +154,10 @@ class _TracedEnqueueSpan(EnqueueSpan):
         except Exception:  # a span processor failed, but the enqueue is done
             return
 
-    def carried(self, jobs: Sequence[NewJob]) -> Sequence[NewJob]:
-        return _with_headers(super().carried(jobs), _carrier())
+    def with_trace_headers(self, jobs: Sequence[NewJob]) -> Sequence[NewJob]:
+        return _with_headers(super().with_trace_headers(jobs), _carrier())
 
-    def stored(self, answers: Sequence[tuple[int, bool]]) -> None:
+    def record_enqueued(self, answers: Sequence[tuple[int, bool]]) -> None:
         if len(answers) == 1:
             self._span.set_attribute(MESSAGE_ID, str(answers[0][0]))
             self._span.set_attribute(CREATED, answers[0][1])

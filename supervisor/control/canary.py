@@ -55,7 +55,9 @@ class Canary:
         """Check the retried jobs, and retry the next ones if it is time."""
         if self._round_ids:
             snoozes_count = yield from as_0_2.is_expected(schema)
-            good, failed = yield from commands.retried(schema, self._round_ids, snoozes_count=snoozes_count)
+            good, failed = yield from commands.count_retry_outcomes(
+                schema, self._round_ids, snoozes_count=snoozes_count
+            )
             if sum(self._earlier_counts) + good + failed != self.good + self.failed:
                 self._last_progress_at = time.monotonic()
             self.good, self.failed = self._earlier_counts[0] + good, self._earlier_counts[1] + failed
@@ -65,7 +67,7 @@ class Canary:
             if good + failed < len(self._round_ids):
                 return
             # Jobs of earlier rounds that counted as good while they waited in a step may have failed since.
-            _, earlier_failed = yield from commands.retried(schema, self._earlier_ids)
+            _, earlier_failed = yield from commands.count_retry_outcomes(schema, self._earlier_ids)
             self.failed = max(earlier_failed, self._earlier_counts[1]) + failed
             self.good = self.retried - self.failed
             if self.failed > _MAX_FAILED_SHARE * self.retried:

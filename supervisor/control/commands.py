@@ -25,38 +25,42 @@ from supervisor.db.schema.constants import GATES
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation, Rows
-    from supervisor.db.queries.job_commands import Moved
+    from supervisor.db.queries.job_commands import RescheduledJob
 
 
 @dataclass(slots=True)
-class Answer:
+class JobCommandResult:
     """The result of a command so far.
 
     Attributes:
         done: How many jobs it has changed.
-        asked: How many jobs it has asked to stop. They are running, except for those that are `recorded`.
-        left: Jobs that it found but skipped.
+        asked_to_stop: How many jobs it has asked to stop. They are running, except for those that are
+            `cancellations_recorded`.
+        skipped: Jobs that it found but skipped.
         missing: Jobs that do not exist or have the wrong status.
-        moved: The jobs that were rescheduled.
-        added: Matching jobs enqueued after a delete by tag began, such as the failure handlers of deleted jobs.
-        recorded: How many held workflows have had their cancellation recorded.
+        rescheduled: The jobs that were rescheduled.
+        enqueued_meanwhile: Matching jobs enqueued after a delete by tag began, such as the failure handlers of deleted
+            jobs.
+        cancellations_recorded: How many held workflows have had their cancellation recorded.
         orphans: How many child jobs it has left out, because their workflow has been compensated.
     """
 
     done: int = 0
-    asked: int = 0
-    left: list[int] = field(default_factory=list)
+    asked_to_stop: int = 0
+    skipped: list[int] = field(default_factory=list)
     missing: list[int] = field(default_factory=list)
-    moved: dict[int, Moved] = field(default_factory=dict)
-    added: list[int] = field(default_factory=list)
-    recorded: int = 0
+    rescheduled: dict[int, RescheduledJob] = field(default_factory=dict)
+    enqueued_meanwhile: list[int] = field(default_factory=list)
+    cancellations_recorded: int = 0
     orphans: int = 0
 
-    def add_batch(self, batch: list[int], done: Collection[int], left: Collection[int] = (), asked: int = 0) -> None:
-        """Add the result of *batch*. *asked* of the jobs *done* were only asked to stop."""
-        self.done += len(done) - asked
-        self.asked += asked
-        self.left += left
+    def add_batch(
+        self, batch: list[int], done: Collection[int], left: Collection[int] = (), asked_to_stop: int = 0
+    ) -> None:
+        """Add the result of *batch*. *asked_to_stop* of the jobs *done* were only asked to stop."""
+        self.done += len(done) - asked_to_stop
+        self.asked_to_stop += asked_to_stop
+        self.skipped += left
         self.missing += sorted(set(batch).difference(done, left))
 
 
@@ -66,7 +70,7 @@ class JobCommand(ABC):
     Attributes:
         name: Its name on the command line. Pages use the first word of it.
         verb: As in "retry 41 jobs?".
-        past: As in "Retried: 41". In lower case, it is the name of that count in JSON.
+        past_tense: As in "Retried: 41". In lower case, it is the name of that count in JSON.
         result_phrase: As in "41 jobs requeued".
         effect: What it does to the jobs, for an operator who is asked to confirm.
         statuses: The statuses of the jobs that it can change.
@@ -77,13 +81,13 @@ class JobCommand(ABC):
         permission: The action in the name of Django's permission for it.
         cascade_status: The status that it sets, if the change cascades to related jobs such as child jobs.
         ends_jobs: It can unblock jobs that wait for the jobs that it changes.
-        spares_running: It finds running jobs, but skips them.
+        skips_running: It finds running jobs, but skips them.
         affects_steps: It can reverse, repeat or bring forward the steps of workflows, which `consequences` finds.
     """
 
     name: ClassVar[str]
     verb: ClassVar[str]
-    past: ClassVar[str]
+    past_tense: ClassVar[str]
     result_phrase: ClassVar[str]
     effect: ClassVar[str]
     statuses: ClassVar[tuple[str, ...]]
@@ -94,7 +98,7 @@ class JobCommand(ABC):
     permission: ClassVar[str] = "change"
     cascade_status: ClassVar[str | None] = None
     ends_jobs: ClassVar[bool] = False
-    spares_running: ClassVar[bool] = False
+    skips_running: ClassVar[bool] = False
     affects_steps: ClassVar[bool] = False
 
     @classmethod
@@ -108,7 +112,7 @@ class JobCommand(ABC):
 
     def consequences(self, schema: str, batch: list[int]) -> Operation[Rows]:
         """Read which steps the command would reverse, repeat or bring forward, for consequences.py."""
-        return job_commands.consequences(schema, self.name, batch)
+        return job_commands.affected_steps(schema, self.name, batch)
 
     def changes_matches(self, selection: Selection) -> bool:
         """Whether processing one batch can change which of the remaining jobs match the filter."""
@@ -121,24 +125,24 @@ class JobCommand(ABC):
         )
         return Selection(tuple(statuses), only_ids=tuple(sorted(set(ids))), with_held=selection.with_held)
 
-    def narrowed(self, schema: str, selection: Selection) -> Operation[Selection]:
+    def narrow_selection(self, schema: str, selection: Selection) -> Operation[Selection]:
         """Return *selection* without the jobs that the options leave out, for callers that do not `apply` it."""
         yield from ()
         return selection
 
     @abstractmethod
-    def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
+    def apply(self, schema: str, batch: list[int], answer: JobCommandResult) -> Operation[None]:
         """Change the jobs of *batch*, and note the result in *answer*."""
 
     def carry_out(
         self,
         schema: str,
         jobs: Selection | list[int],
-        start: paging.Place | None = None,
-        on_batch: Callable[[Answer, int], object] | None = None,
-    ) -> Operation[Answer]:
+        start: paging.BatchCursor | None = None,
+        on_batch: Callable[[JobCommandResult, int], object] | None = None,
+    ) -> Operation[JobCommandResult]:
         """Apply the command to *jobs*. After each batch, *on_batch* gets the answer so far and the batch size."""
-        answer = Answer()
+        answer = JobCommandResult()
         unprocessed = set[int]()
         parts: list[Selection] | list[list[int]]
         if isinstance(jobs, Selection):
@@ -163,13 +167,13 @@ class JobCommand(ABC):
             yield from paging.batches(schema, part, apply_batch, start)
         cascaded = yield from self.changed_by_cascade(schema, unprocessed)
         answer.done += len(cascaded)
-        answer.left = sorted(set(answer.left))  # both rounds may have seen the same job
+        answer.skipped = sorted(set(answer.skipped))  # both rounds may have seen the same job
         # With a filter, it is no error if a job ends before its batch.
         answer.missing = [] if isinstance(jobs, Selection) else sorted(set(answer.missing).difference(cascaded))
         return answer
 
     def parts(
-        self, schema: str, selection: Selection, start: paging.Place | None, *, always_list: bool = False
+        self, schema: str, selection: Selection, start: paging.BatchCursor | None, *, always_list: bool = False
     ) -> Operation[list[Selection]]:
         """List the matching jobs, and divide them into parts that must be processed in order.
 
@@ -205,7 +209,7 @@ class JobCommand(ABC):
         return (yield from paging.count(schema, cascaded, kept=None)).ids
 
 
-def _waiting_for_jobs(schema: str, selection: Selection, start: paging.Place | None) -> Operation[list[int]]:
+def _waiting_for_jobs(schema: str, selection: Selection, start: paging.BatchCursor | None) -> Operation[list[int]]:
     """Return the jobs of *selection* that another job could unblock, each ordered before the jobs that it waits for.
 
     A job at a gate waits for older jobs, or for jobs that have passed that gate. A workflow that gathers is older than

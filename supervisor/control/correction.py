@@ -16,15 +16,15 @@ from collections.abc import Callable, Collection, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from supervisor import adapters
-from supervisor.adapters.operation import Block
+from supervisor.adapters.operation import RunAtomically
 from supervisor.control.jobs import ids_of
-from supervisor.db.queries.correction import command
+from supervisor.db.queries.correction import run_edit_statement
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob, PayloadInvalid
 from supervisor.features.cron.api import MAX_BY_BYTES
 from supervisor.model.batch import BatchSignature
 from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
-from supervisor.model.finders import find
+from supervisor.model.finders import find_handler
 from supervisor.model.handler import registry
 from supervisor.model.job_options import Enqueued
 from supervisor.model.options import OPTIONS
@@ -112,7 +112,7 @@ def check_with_handler(kind: str, kept: Mapping[str, Any], new: Mapping[str, Any
 
     Raises InvalidJob if the handler rejects them in combination with the *kept* ones.
     """
-    if (handler := registry().get(kind) or find(kind)) is None:
+    if (handler := registry().get(kind) or find_handler(kind)) is None:
         return None
     new = _place_task_arguments(handler.arguments, kept, new)
     try:
@@ -199,15 +199,15 @@ class Correction:
 
     def carry_out(self, schema: str, check: HandlerCheck = check_with_handler) -> Operation[Corrected]:
         """Edit the job atomically. *check* can replace `check_with_handler`."""
-        result: Corrected = yield Block(self._apply(schema, check))
+        result: Corrected = yield RunAtomically(self._apply(schema, check))
         return result
 
     def _apply(self, schema: str, check: HandlerCheck) -> Operation[Corrected]:
         statement, params = "correct_job", {"arguments": "{}", "remove": json.dumps(self._remove)}
         checked_here = False
         if self._edits_payload:
-            kind, stored, key_arguments = yield from command(schema, "job_to_correct", id=self._id)
-            plaintext = encryption.open_(stored)
+            kind, stored, key_arguments = yield from run_edit_statement(schema, "job_to_correct", id=self._id)
+            plaintext = encryption.unseal(stored)
             before = json.loads(plaintext)
             after = {name: value for name, value in before.items() if name not in self._remove}
             new = dict(self._arguments)
@@ -224,12 +224,14 @@ class Correction:
             if plaintext != stored and (ring := encryption.keyring()) is not None:
                 statement = "store_correction"
                 params = {
-                    "payload": ring.seal(encode(after), encryption.key_of(json.loads(stored))),
+                    "payload": ring.seal(encode(after), encryption.key_id_of(json.loads(stored))),
                     "changed": json.dumps(sorted({name for name, _ in _json_items(before) ^ _json_items(after)})),
                     "before": json.dumps(_redact(before, json.loads(key_arguments))),
                     "after": json.dumps(_redact(after, json.loads(key_arguments))),
                 }
-        status, changed, checked, steps = yield from command(schema, statement, **params, **self._common_params)
+        status, changed, checked, steps = yield from run_edit_statement(
+            schema, statement, **params, **self._common_params
+        )
         return Corrected(status, changed, checked or checked_here, tuple(steps))
 
 

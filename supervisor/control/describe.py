@@ -68,6 +68,8 @@ def describe(
     if row is None:
         return None
     steps = operator_sql.job_steps(conn, schema, job_id, limit=max_steps, chars=max_chars)
-    follow_ups = {} if row["follow_up"] is None else operator_sql.job_names(conn, schema, [row["follow_up"]])
+    follow_ups = (
+        {} if row["follow_up"] is None else operator_sql.job_kinds_and_statuses(conn, schema, [row["follow_up"]])
+    )
     kind = next((related["kind"] for related in follow_ups.values()), None)
-    return JobDescription(row, steps, messages_sql.waiting(conn, schema, job_id, chars=max_chars), kind)
+    return JobDescription(row, steps, messages_sql.read_mailbox(conn, schema, job_id, chars=max_chars), kind)

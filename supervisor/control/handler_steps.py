@@ -117,7 +117,7 @@ def _handler_step(row: Mapping[str, Any], step: Mapping[str, Any]) -> HandlerSte
         state, text = "waits", _wait_text(step)
     elif step["state"] == "begun" and step["until"] and row["status"] == "queued":
         suffix = f", after {first_line(error)}" if error else ""
-        state, text = "waits", f"its next attempt, until {utc(step['until'])}{suffix}"
+        state, text = "waits", f"its next attempt, until {format_utc(step['until'])}{suffix}"
     elif step["state"] == "begun":
         is_in_doubt = row["reason"] == "in_doubt" or not error
         stopped_state = "in doubt" if is_in_doubt else "failed"
@@ -161,7 +161,7 @@ def _handler_step(row: Mapping[str, Any], step: Mapping[str, Any]) -> HandlerSte
 
 def _wait_text(step: Mapping[str, Any]) -> str:
     """What a step waits for, in words."""
-    deadline = utc(step["until"]) if step["until"] else ""
+    deadline = format_utc(step["until"]) if step["until"] else ""
     if step["signal"]:
         return f"the signal {step['signal']!r}" + (f", until {deadline}" if deadline else "")
     if step["kind"] == "message":
@@ -182,6 +182,6 @@ def _failure_text(step: Mapping[str, Any]) -> str:
     )
 
 
-def utc(moment: datetime) -> str:
+def format_utc(moment: datetime) -> str:
     """Format a time for the event history."""
     return f"{moment.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"

@@ -13,7 +13,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.control import paging
-from supervisor.control.commands import Answer, JobCommand
+from supervisor.control.commands import JobCommand, JobCommandResult
 from supervisor.control.selection import STATUSES, Selection
 from supervisor.db.queries import job_commands as commands
 from supervisor.errors import InvalidJob
@@ -21,7 +21,7 @@ from supervisor.errors import InvalidJob
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation, Rows
 
-CHOICES: Final = {"keep": "Keep the dependent work", "repeat": "Repeat the dependent work"}
+DEPENDENT_WORK_CHOICES: Final = {"keep": "Keep the dependent work", "repeat": "Repeat the dependent work"}
 """What a retry can do with work that may depend on a compensated step, and the label of each button."""
 _STABLE_CONDITIONS: Final = frozenset({"queue", "kind", "tags", "older_than", "payload_contains"})
 
@@ -35,7 +35,7 @@ class RetryJobs(JobCommand):
     """
 
     name = verb = "retry"
-    past = "Retried"
+    past_tense = "Retried"
     result_phrase = "requeued"
     effect = "The jobs are requeued, and their attempt counts are reset."
     statuses = ("dead", "cancelled")
@@ -52,7 +52,7 @@ class RetryJobs(JobCommand):
     skip_orphans: bool = False  # leave out the child jobs of compensated workflows that are not retried too
 
     def __post_init__(self) -> None:
-        if self.dependent not in (None, *CHOICES):
+        if self.dependent not in (None, *DEPENDENT_WORK_CHOICES):
             raise InvalidJob("dependent", "must be keep or repeat")
 
     @classmethod
@@ -65,14 +65,14 @@ class RetryJobs(JobCommand):
         return replace(selection, statuses=("dead",))
 
     @property
-    def start(self) -> commands.Start:
+    def start(self) -> commands.RestartPoint:
         """The options that decide where a workflow begins again."""
-        return commands.Start(self.from_step, self.from_start, self.new_keys, self.dependent)
+        return commands.RestartPoint(self.from_step, self.from_start, self.new_keys, self.dependent)
 
     def consequences(self, schema: str, batch: list[int]) -> Operation[Rows]:
-        return commands.consequences(schema, self.name, batch, **self.start._asdict(), skip_orphans=self.skip_orphans)
+        return commands.affected_steps(schema, self.name, batch, **self.start._asdict(), skip_orphans=self.skip_orphans)
 
-    def narrowed(self, schema: str, selection: Selection) -> Operation[Selection]:
+    def narrow_selection(self, schema: str, selection: Selection) -> Operation[Selection]:
         if not self.skip_orphans:
             return selection
         ids = (yield from paging.count(schema, selection, kept=None)).ids
@@ -84,21 +84,21 @@ class RetryJobs(JobCommand):
         retried_ids = set(ids)
 
         def drop_orphans(batch: list[int]) -> Operation[None]:
-            rows = yield from commands.orphans(schema, batch, self.start)
+            rows = yield from commands.orphaned_child_jobs(schema, batch, self.start)
             if outside_workflows := retried_ids.intersection(workflow for _, workflow in rows).difference(batch):
-                rows = yield from commands.orphans(schema, [*outside_workflows, *batch], self.start)
+                rows = yield from commands.orphaned_child_jobs(schema, [*outside_workflows, *batch], self.start)
             retried_ids.difference_update(job_id for job_id, _ in rows)
 
         yield from paging.batches(schema, ids, drop_orphans)
         return set(ids) - retried_ids
 
-    def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
+    def apply(self, schema: str, batch: list[int], answer: JobCommandResult) -> Operation[None]:
         if self.skip_orphans:
             orphans = yield from self.orphans_among(schema, batch)
             answer.orphans += len(orphans)
             batch = [job_id for job_id in batch if job_id not in orphans]
         if self.all_or_none:
-            answer.add_batch(batch, (yield from commands.put_back(schema, batch, self.start)))
+            answer.add_batch(batch, (yield from commands.retry_all_or_none(schema, batch, self.start)))
         else:
             answer.add_batch(batch, *(yield from commands.retry(schema, batch, self.start)))
 
@@ -112,7 +112,7 @@ class CancelJobs(JobCommand):
     """
 
     name = verb = "cancel"
-    past = "Cancelled"
+    past_tense = "Cancelled"
     result_phrase = "cancelled"
     effect = "Queued jobs are cancelled at once, and running ones are asked to stop. You can retry a cancelled job."
     statuses = ("queued", "running")
@@ -131,10 +131,10 @@ class CancelJobs(JobCommand):
     def changes_matches(self, selection: Selection) -> bool:
         return "waiting" in selection.statuses or not {"waits_for", "need"}.isdisjoint(selection.conditions)
 
-    def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
+    def apply(self, schema: str, batch: list[int], answer: JobCommandResult) -> Operation[None]:
         outcomes = yield from commands.cancel(schema, batch, kill_s=self.kill_s)
-        answer.add_batch(batch, outcomes, asked=sum(outcome != "cancelled" for outcome in outcomes.values()))
-        answer.recorded += sum(outcome == "recorded" for outcome in outcomes.values())
+        answer.add_batch(batch, outcomes, asked_to_stop=sum(outcome != "cancelled" for outcome in outcomes.values()))
+        answer.cancellations_recorded += sum(outcome == "recorded" for outcome in outcomes.values())
 
 
 class CompensateJobs(JobCommand):
@@ -145,7 +145,7 @@ class CompensateJobs(JobCommand):
     """
 
     name = verb = "compensate"
-    past = "Compensated"
+    past_tense = "Compensated"
     result_phrase = "handed over for compensation"
     effect = "The finished steps of the workflows are reversed, and their child jobs are cancelled."
     statuses = ("dead",)
@@ -156,7 +156,7 @@ class CompensateJobs(JobCommand):
     def select(cls, values: Mapping[str, Any], *, any_name: bool = False) -> Selection:
         return super().select({**values, "compensation": values.get("compensation") or "held"}, any_name=any_name)
 
-    def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
+    def apply(self, schema: str, batch: list[int], answer: JobCommandResult) -> Operation[None]:
         answer.add_batch(batch, [row[0] for row in (yield from commands.call(schema, "compensate_job", batch))])
 
 
@@ -165,7 +165,7 @@ class RescheduleJobs(JobCommand):
     """Change when queued jobs are due. Sleeping workflows wake up at the new time. Running jobs are skipped."""
 
     name = verb = "reschedule"
-    past = "Rescheduled"
+    past_tense = "Rescheduled"
     result_phrase = "rescheduled"
     effect = "The jobs become due now, or at the time that you give. Sleeping workflows wake up at that time."
     statuses = ("queued",)
@@ -176,11 +176,13 @@ class RescheduleJobs(JobCommand):
     delay_s: float | None = None
 
     def consequences(self, schema: str, batch: list[int]) -> Operation[Rows]:
-        return commands.consequences(schema, self.name, batch, at=self.at and self.at.isoformat(), delay_s=self.delay_s)
+        return commands.affected_steps(
+            schema, self.name, batch, at=self.at and self.at.isoformat(), delay_s=self.delay_s
+        )
 
-    def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
+    def apply(self, schema: str, batch: list[int], answer: JobCommandResult) -> Operation[None]:
         moved = yield from commands.reschedule(schema, batch, at=self.at, delay_s=self.delay_s)
-        answer.moved |= moved
+        answer.rescheduled |= moved
         answer.add_batch(batch, moved)
 
 
@@ -189,7 +191,7 @@ class ReleaseOrder(JobCommand):
 
     name = "release-order"
     verb = "release the keys of"
-    past = "Released"
+    past_tense = "Released"
     result_phrase = "released: the next job with the same ordering key can run"
     effect = "The next job with each ordering key will run, even though the job before it is dead."
     statuses = ("dead",)
@@ -201,7 +203,7 @@ class ReleaseOrder(JobCommand):
         selection = super().select(values, any_name=any_name)
         return replace(selection, conditions={**selection.conditions, "holds_order": True})
 
-    def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
+    def apply(self, schema: str, batch: list[int], answer: JobCommandResult) -> Operation[None]:
         answer.add_batch(batch, [row[0] for row in (yield from commands.call(schema, "release_order", batch))])
 
 
@@ -212,7 +214,7 @@ class DeleteJobs(JobCommand):
     """
 
     name = verb = permission = "delete"
-    past = "Deleted"
+    past_tense = "Deleted"
     result_phrase = "deleted"
     effect = (
         "The jobs are erased with their payloads, steps, logs, results and errors. Running jobs are skipped. If a "
@@ -221,12 +223,12 @@ class DeleteJobs(JobCommand):
     statuses = STATUSES
     ineligible_phrase = "not in the queue or its history"
     skip_reason = "still running; cancel first, and delete again after the run has stopped"
-    final = ends_jobs = spares_running = affects_steps = True
+    final = ends_jobs = skips_running = affects_steps = True
 
     def check(self, schema: str, selection: Selection) -> Operation[None]:
         if "payload_contains" not in selection.conditions:
             return
-        if encrypted_ids := (yield from paging.count(schema, selection.unreadable(), max_count=0, kept=1)).ids:
+        if encrypted_ids := (yield from paging.count(schema, selection.encrypted_only(), max_count=0, kept=1)).ids:
             raise InvalidJob(
                 "payload_contains",
                 f"cannot search encrypted payloads, such as that of job {encrypted_ids[0]}, so jobs would be missed: "
@@ -246,9 +248,9 @@ class DeleteJobs(JobCommand):
         self,
         schema: str,
         jobs: Selection | list[int],
-        start: paging.Place | None = None,
-        on_batch: Callable[[Answer, int], object] | None = None,
-    ) -> Operation[Answer]:
+        start: paging.BatchCursor | None = None,
+        on_batch: Callable[[JobCommandResult, int], object] | None = None,
+    ) -> Operation[JobCommandResult]:
         if (
             isinstance(jobs, list)
             or "tags" not in jobs.conditions
@@ -257,20 +259,20 @@ class DeleteJobs(JobCommand):
         ):
             return (yield from super().carry_out(schema, jobs, start, on_batch))
         # Jobs that a deleted job has started inherit its tags, so one round can make more jobs match.
-        start = start or (yield from paging.begin(schema))
+        start = start or (yield from paging.initial_cursor(schema))
         done = 0
 
-        def report_total(answer: Answer, size: int) -> None:
+        def report_total(answer: JobCommandResult, size: int) -> None:
             if on_batch is not None:
                 on_batch(replace(answer, done=done + answer.done), size)
 
         while (answer := (yield from super().carry_out(schema, jobs, start, report_total))).done:
             done += answer.done
-        current_place = yield from paging.begin(schema)
+        current_place = yield from paging.initial_cursor(schema)
         added = yield from paging.count(schema, jobs, current_place._replace(after=start.upto), kept=None)
-        return replace(answer, done=done, added=added.ids)
+        return replace(answer, done=done, enqueued_meanwhile=added.ids)
 
-    def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
+    def apply(self, schema: str, batch: list[int], answer: JobCommandResult) -> Operation[None]:
         def erase(ids: list[int]) -> Operation[None]:
             rows = yield from commands.call(schema, "delete_job", ids)
             answer.add_batch(ids, [row[0] for row in rows if row[1]], [row[0] for row in rows if not row[1]])

@@ -32,7 +32,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeAlias, Ty
 
 from supervisor import adapters
 from supervisor.control import paging
-from supervisor.control.commands import Answer, JobCommand
+from supervisor.control.commands import JobCommand, JobCommandResult
 from supervisor.control.job_commands import (
     CancelJobs,
     CompensateJobs,
@@ -156,9 +156,9 @@ def cancel_jobs(
         InvalidJob: An argument is invalid, or you passed neither jobs nor a filter. Raised before any SQL is sent.
         SchemaMissing: The database has not been migrated.
     """
-    command = CancelJobs(check_seconds("grace", grace, MAX_GRACE_S, zero=True) if force else None)
+    command = CancelJobs(check_seconds("grace", grace, MAX_GRACE_S, allow_zero=True) if force else None)
     return _run_command(
-        conn, schema, command, jobs, filters, dry_run, lambda answer: Cancelled(answer.done, answer.asked)
+        conn, schema, command, jobs, filters, dry_run, lambda answer: Cancelled(answer.done, answer.asked_to_stop)
     )
 
 
@@ -217,7 +217,7 @@ def retry_jobs(
         skip_orphans=skip_orphans,
     )
     return _run_command(
-        conn, schema, command, jobs, filters, dry_run, lambda answer: Retried(answer.done, len(answer.left))
+        conn, schema, command, jobs, filters, dry_run, lambda answer: Retried(answer.done, len(answer.skipped))
     )
 
 
@@ -253,10 +253,10 @@ def reschedule_jobs(
         raise InvalidJob("run_at", "and in_ cannot be used together")
     if run_at is not None:
         run_at = datetime.fromisoformat(check_run_at(run_at))
-    command = RescheduleJobs(run_at, None if in_ is None else check_seconds("in_", in_, MAX_DELAY_S, zero=True))
+    command = RescheduleJobs(run_at, None if in_ is None else check_seconds("in_", in_, MAX_DELAY_S, allow_zero=True))
 
-    def result(answer: Answer) -> Rescheduled:
-        return Rescheduled(answer.done, sum(moved_job.may_keep_waiting for moved_job in answer.moved.values()))
+    def result(answer: JobCommandResult) -> Rescheduled:
+        return Rescheduled(answer.done, sum(moved_job.may_keep_waiting for moved_job in answer.rescheduled.values()))
 
     return _run_command(conn, schema, command, jobs, filters, dry_run, result)
 
@@ -341,7 +341,7 @@ def delete_jobs(
         jobs,
         filters,
         dry_run,
-        lambda answer: Deleted(answer.done, answer.asked + len(answer.left)),
+        lambda answer: Deleted(answer.done, answer.asked_to_stop + len(answer.skipped)),
     )
 
 
@@ -398,7 +398,7 @@ def answer_step(
     check_key("step", step)
     if again == (value is not _NOT_GIVEN):
         raise InvalidJob("value", "or again=True must be given, but not both")
-    text = None if again else encode_value(value, field="value", max_bytes=MAX_STEP_BYTES, nul=True)
+    text = None if again else encode_value(value, field="value", max_bytes=MAX_STEP_BYTES, allow_nul=True)
     return adapters.of(conn).run(commands.answer_step(schema_name, job_id, step, text))
 
 
@@ -409,7 +409,7 @@ def _run_command(
     jobs: JobsOrIds | None,
     filters: Mapping[str, Any],
     dry_run: bool,
-    make_result: Callable[[Answer], T],
+    make_result: Callable[[JobCommandResult], T],
 ) -> T | Coroutine[Any, Any, T]:
     """Run *command* for the Python API. A dry run counts running jobs as `asked`, and the others as `done`."""
     schema_name = queue_schema(schema)
@@ -421,7 +421,7 @@ def _run_command(
     target = command.select(values) if jobs is None else ids_of(jobs)
 
     def operation() -> Operation[T]:
-        answer = Answer()
+        answer = JobCommandResult()
         if isinstance(target, list):
             yield from command.apply(schema_name, target, answer)  # in one statement: all of them or none
         elif not dry_run:
@@ -429,12 +429,14 @@ def _run_command(
         else:
             yield from command.check(schema_name, target)
             other_statuses = tuple(status for status in target.statuses if status != "running")
-            affected = replace((yield from command.narrowed(schema_name, target)), statuses=other_statuses)
+            affected = replace((yield from command.narrow_selection(schema_name, target)), statuses=other_statuses)
             answer.done = (yield from paging.count(schema_name, replace(affected, with_held=False))).total
             if target.with_held:
-                answer.asked = max(0, (yield from paging.count(schema_name, affected)).total - answer.done)
+                answer.asked_to_stop = max(0, (yield from paging.count(schema_name, affected)).total - answer.done)
             if "running" in target.statuses:
-                answer.asked += (yield from paging.count(schema_name, replace(target, statuses=("running",)))).total
+                answer.asked_to_stop += (
+                    yield from paging.count(schema_name, replace(target, statuses=("running",)))
+                ).total
         return make_result(answer)
 
     return adapters.of(conn).run(operation())

@@ -96,7 +96,7 @@ def _fill_page(
 ) -> Operation[tuple[list[JobRow], int | None, int]]:
     """Read from *edge* on until the page is full. Return its rows, the new edge, and how many jobs were read."""
     started_at = time.monotonic()
-    window = _FIRST_WINDOW if selection.narrow else limit + 1
+    window = _FIRST_WINDOW if selection.is_selective else limit + 1
     rows: list[JobRow] = []
     rows_read = 0
     while True:
@@ -105,8 +105,8 @@ def _fill_page(
             schema, selection.document(), after=after, upto=upto, window=window, limit=limit + 1 - len(rows), whole=True
         )
         rows = rows + scan.rows
-        edge = scan.edge
-        rows_read += scan.looked
+        edge = scan.last_scanned_id
+        rows_read += scan.rows_read
         if len(rows) > limit:
             return rows[:limit], rows[limit - 1].id, rows_read
         if edge is None or (budget_s is not None and time.monotonic() - started_at >= budget_s):
@@ -114,7 +114,7 @@ def _fill_page(
         window = min(_max_window(selection), max(_FIRST_WINDOW, window * _WINDOW_GROWTH))
 
 
-def latest(schema: str, selection: Selection, limit: int) -> Operation[list[int]]:
+def latest_ids(schema: str, selection: Selection, limit: int) -> Operation[list[int]]:
     """The ids of the *limit* latest jobs that match."""
     ids: list[int] = []
     upto = None
@@ -123,15 +123,15 @@ def latest(schema: str, selection: Selection, limit: int) -> Operation[list[int]
             schema, selection.document(), after=None, upto=upto, window=_max_window(selection), limit=limit - len(ids)
         )
         ids += scan.ids
-        if scan.edge is None or len(ids) == limit:
+        if scan.last_scanned_id is None or len(ids) == limit:
             return ids
-        upto = scan.edge - 1
+        upto = scan.last_scanned_id - 1
 
 
 def window_start(schema: str, selection: Selection, upto: int, window: int) -> Operation[int]:
     """The lowest id of a range up to *upto* in which no table of *selection* has more than *window* jobs, or 0."""
     scan = yield from finding.find(schema, selection.document(), after=None, upto=upto, window=window)
-    return scan.edge or 0
+    return scan.last_scanned_id or 0
 
 
 def running(schema: str, selection: Selection, *, limit: int) -> Operation[JobPage]:
@@ -147,7 +147,7 @@ def running(schema: str, selection: Selection, *, limit: int) -> Operation[JobPa
     return JobPage(rows[:limit], None, None, rows_read, len(rows) > limit)
 
 
-class Place(NamedTuple):
+class BatchCursor(NamedTuple):
     """A cursor for a command that processes all matching jobs.
 
     Attributes:
@@ -164,15 +164,15 @@ class Place(NamedTuple):
     after: int = 0
 
 
-def begin(schema: str, *, timed: bool = False) -> Operation[Place]:
+def initial_cursor(schema: str, *, timed: bool = False) -> Operation[BatchCursor]:
     """Return the initial cursor for a command that begins now. It has an `at` only if *timed* is set."""
     upto, now = yield from finding.last_id(schema)
-    return Place(upto, now if timed else None)
+    return BatchCursor(upto, now if timed else None)
 
 
 def next_batch(
-    schema: str, selection: Selection, place: Place, *, window: int | None = None, limit: int | None = BATCH
-) -> Operation[tuple[list[int], Place | None]]:
+    schema: str, selection: Selection, place: BatchCursor, *, window: int | None = None, limit: int | None = BATCH
+) -> Operation[tuple[list[int], BatchCursor | None]]:
     """Return the next matching ids (possibly none) and the cursor after them, which is None at the end.
 
     One call reads up to *window* rows of each table, and returns up to *limit* ids.
@@ -190,8 +190,8 @@ def next_batch(
     scan = yield from finding.find(
         schema, document, after=place.after, upto=place.upto, only_ids=only_ids, window=window, limit=limit
     )
-    if scan.edge is not None and scan.edge < place.upto:
-        return scan.ids, place._replace(after=scan.edge)
+    if scan.last_scanned_id is not None and scan.last_scanned_id < place.upto:
+        return scan.ids, place._replace(after=scan.last_scanned_id)
     return scan.ids, place._replace(round=1, after=0) if queued_first else None
 
 
@@ -199,21 +199,21 @@ def batches(
     schema: str,
     jobs: Selection | list[int],
     process_batch: Callable[[list[int]], Operation[None]],
-    start: Place | None = None,
+    start: BatchCursor | None = None,
 ) -> Operation[None]:
     """Call *process_batch* for each batch of *jobs*: ids, or all jobs that match from the place *start* on."""
     if isinstance(jobs, list):
         for offset in range(0, len(jobs), BATCH):
             yield from process_batch(jobs[offset : offset + BATCH])
         return
-    place: Place | None = start or (yield from begin(schema))
+    place: BatchCursor | None = start or (yield from initial_cursor(schema))
     while place is not None:
         ids, place = yield from next_batch(schema, jobs, place)
         if ids:
             yield from process_batch(ids)
 
 
-class Counted(NamedTuple):
+class MatchCount(NamedTuple):
     """How many jobs match, the first ids of them, and whether counting stopped early."""
 
     total: int
@@ -224,37 +224,37 @@ class Counted(NamedTuple):
 def count(
     schema: str,
     selection: Selection,
-    start: Place | None = None,
+    start: BatchCursor | None = None,
     *,
     max_count: int | None = None,
     budget_s: float | None = None,
     kept: int | None = 0,
-) -> Operation[Counted]:
+) -> Operation[MatchCount]:
     """Count the jobs that match. Stop above *max_count*, or after *budget_s*. Keep *kept* ids; None: all."""
     started_at = time.monotonic()
     total, kept_ids = 0, list[int]()
-    place: Place | None = (start or (yield from begin(schema)))._replace(round=1)
+    place: BatchCursor | None = (start or (yield from initial_cursor(schema)))._replace(round=1)
     while place is not None:
         ids, place = yield from next_batch(schema, selection, place, limit=None)
         total += len(ids)
         kept_ids += ids if kept is None else ids[: kept - len(kept_ids)]
         if max_count is not None and total > max_count:
-            return Counted(max_count, kept_ids, True)
+            return MatchCount(max_count, kept_ids, True)
         if budget_s is not None and time.monotonic() - started_at >= budget_s:
             break
-    return Counted(total, kept_ids, place is not None)
+    return MatchCount(total, kept_ids, place is not None)
 
 
 def count_statuses(
     schema: str, selection: Selection, statuses: Iterable[str], *, max_count: int, budget_s: float
-) -> Operation[tuple[dict[str, Counted], int]]:
+) -> Operation[tuple[dict[str, MatchCount], int]]:
     """Count the jobs that *selection* would list with each of *statuses*. Also return how many jobs were read.
 
     The statuses take turns, newest jobs first, so that a large one leaves time for the others. Each gets one turn
     however long that takes. A count stops above *max_count*, or after *budget_s*.
     """
     deadline = time.monotonic() + budget_s
-    counts: dict[str, Counted] = {}
+    counts: dict[str, MatchCount] = {}
     turns = deque[tuple[str, int | None, int]]((status, None, _FIRST_WINDOW) for status in statuses)
     rows_read = 0
     while turns and (turns[0][0] not in counts or time.monotonic() < deadline):
@@ -265,9 +265,9 @@ def count_statuses(
             window = len(only_ids) + 1
         document = replace(selection, statuses=(status,)).document()
         scan = yield from finding.find(schema, document, after=None, upto=upto, only_ids=only_ids, window=window)
-        rows_read += scan.looked
+        rows_read += scan.rows_read
         total = len(scan.ids) + (counts[status].total if status in counts else 0)
-        counts[status] = Counted(min(total, max_count), [], total > max_count or scan.edge is not None)
-        if scan.edge is not None and total <= max_count:
-            turns.append((status, scan.edge - 1, min(_max_window(selection), window * _WINDOW_GROWTH)))
+        counts[status] = MatchCount(min(total, max_count), [], total > max_count or scan.last_scanned_id is not None)
+        if scan.last_scanned_id is not None and total <= max_count:
+            turns.append((status, scan.last_scanned_id - 1, min(_max_window(selection), window * _WINDOW_GROWTH)))
     return counts, rows_read

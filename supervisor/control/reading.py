@@ -25,12 +25,12 @@ from supervisor.control import paging
 from supervisor.control.handler_steps import steps_of
 from supervisor.control.jobs import ids_of
 from supervisor.control.selection import JobFilter, select, with_filter
-from supervisor.db.queries.details import details
-from supervisor.db.sending import moment
+from supervisor.db.queries.details import fetch_job_details
+from supervisor.db.sending import parse_timestamp
 from supervisor.db.statements import queue_schema
 from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.job_options import Enqueued, check_int
-from supervisor.runtime.encryption import open_
+from supervisor.runtime.encryption import unseal
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
@@ -39,7 +39,7 @@ MAX_LISTED: Final = 1_000
 
 
 def _decode(text: str | None) -> Any:
-    return None if text is None else json.loads(open_(text))
+    return None if text is None else json.loads(unseal(text))
 
 
 @dataclass(frozen=True, slots=True)
@@ -218,7 +218,7 @@ def get_job(
     schema_name, ids = queue_schema(schema), ids_of([job])
 
     def operation() -> Operation[JobInfo | None]:
-        return next(map(_job_info, (yield from details(schema_name, ids))), None)
+        return next(map(_job_info, (yield from fetch_job_details(schema_name, ids))), None)
 
     return adapters.of(conn).run(operation())
 
@@ -254,7 +254,7 @@ def list_jobs(
     def operation() -> Operation[JobList]:
         page = yield from paging.page(schema_name, selection, before=before, limit=limit)
         status_by_id = {row.id: row.status for row in page.rows}
-        jobs = map(_job_info, (yield from details(schema_name, list(status_by_id))))
+        jobs = map(_job_info, (yield from fetch_job_details(schema_name, list(status_by_id))))
         # A job's status may have changed between the two statements.
         return JobList(
             tuple(job for job in jobs if job.status in (status_by_id[job.id], *selection.statuses)), page.older
@@ -267,7 +267,7 @@ def _job_info(row: Mapping[str, Any]) -> JobInfo:
     entries = row["errors"] if isinstance(row["errors"], list) else []
     converted: dict[str, Any] = {
         "errors": tuple(
-            ErrorInfo(moment(entry.get("at")), entry.get("event", ""), entry.get("attempt"), entry["error"])
+            ErrorInfo(parse_timestamp(entry.get("at")), entry.get("event", ""), entry.get("attempt"), entry["error"])
             for entry in entries
             if isinstance(entry, dict) and entry.get("error")  # the others are commands of operators
         ),

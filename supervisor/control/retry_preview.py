@@ -43,9 +43,9 @@ class RepeatedStep(NamedTuple):
         return f"{title} {verb}, with {'a new' if self.new_key else 'the same'} idempotency key"
 
 
-def committed(schema: str, ids: list[int]) -> Operation[list[int]]:
+def jobs_with_committed_transaction(schema: str, ids: list[int]) -> Operation[list[int]]:
     """Return the jobs that a retry skips, because it would repeat their committed transaction."""
-    return commands.committed(schema, ids)
+    return commands.find_committed_jobs(schema, ids)
 
 
 def is_compensating(conn: SyncConn, schema: str, job_id: int) -> bool:
@@ -55,7 +55,7 @@ def is_compensating(conn: SyncConn, schema: str, job_id: int) -> bool:
         return False
     return any(
         follow_up["finished_at"] is None
-        for follow_up in operator_sql.job_names(conn, schema, [row["follow_up"]]).values()
+        for follow_up in operator_sql.job_kinds_and_statuses(conn, schema, [row["follow_up"]]).values()
     )
 
 
@@ -76,7 +76,7 @@ def obstacles(conn: SyncConn, schema: str, job_id: int) -> Obstacles:
     if row is None or row["status"] not in ("dead", "cancelled"):
         return Obstacles()
     follow_up_id = row["follow_up"]
-    follow_ups = {} if follow_up_id is None else operator_sql.job_names(conn, schema, [follow_up_id])
+    follow_ups = {} if follow_up_id is None else operator_sql.job_kinds_and_statuses(conn, schema, [follow_up_id])
     steps = operator_sql.job_steps(conn, schema, job_id, chars=1)
     unanswered = steps_of(
         {**row, "steps": [step for step in steps if step["needs_answer"] and step["state"] == "begun"]}
@@ -105,6 +105,6 @@ def preview(
 ) -> Operation[list[RepeatedStep]]:
     """The steps that a retry with these options would run again, in their order. Nothing is changed."""
     rows = yield from commands.repeated_steps(
-        schema, job_id, commands.Start(from_step, from_start, new_keys, dependent)
+        schema, job_id, commands.RestartPoint(from_step, from_start, new_keys, dependent)
     )
     return [RepeatedStep(*row) for row in rows]

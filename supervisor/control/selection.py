@@ -19,18 +19,18 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias, TypedD
 
 from supervisor.control import as_0_2
 from supervisor.control.text_search import build_search
-from supervisor.db.queries.failures import check_failure
+from supervisor.db.queries.failures import check_failure_id
 from supervisor.db.schema.constants import GATES
 from supervisor.errors import InvalidJob
 from supervisor.model.job_options import check_seconds
 from supervisor.model.options import check_tags
 from supervisor.model.payload import check_key, check_name, check_text, encode_value
-from supervisor.model.steps import WAITS
-from supervisor.runtime.durations import seconds
+from supervisor.model.steps import WAIT_STEP_KINDS
+from supervisor.runtime.durations import parse_seconds
 
 StatusWord: TypeAlias = Literal["queued", "scheduled", "waiting", "running", "done", "dead", "cancelled"]
 STATUSES: Final = ("queued", "running", "done", "dead", "cancelled")
-WAIT_REASONS: Final = (*WAITS, *GATES)
+WAIT_REASONS: Final = (*WAIT_STEP_KINDS, *GATES)
 _MAX_BYTES: Final = 100_000
 _MAX_AGE_S: Final = 100 * 366 * 86_400.0
 
@@ -44,7 +44,7 @@ class Condition(NamedTuple):
         help: What it does, as a sentence.
         check: Takes the condition's name and a value. Returns JSON data for the SQL, or raises InvalidJob.
         metavar: The kind of value, in capitals.
-        read: Parses text that a user has typed, or raises ValueError.
+        parse: Parses text that a user has typed, or raises ValueError.
         many: It takes several values, and `check` gets a list. In a text, commas separate them.
         slow: Testing it reads a long text of each job.
         address: Its name in the dashboard's URLs, if that differs.
@@ -53,7 +53,7 @@ class Condition(NamedTuple):
     help: str
     check: Callable[[str, Any], object]
     metavar: str = "TEXT"
-    read: Callable[[str], object] = str
+    parse: Callable[[str], object] = str
     many: bool = False
     slow: bool = False
     address: str | None = None
@@ -65,7 +65,7 @@ class Condition(NamedTuple):
 
 
 def _check_age(name: str, value: object) -> float:
-    return check_seconds(name, value, _MAX_AGE_S, zero=True)
+    return check_seconds(name, value, _MAX_AGE_S, allow_zero=True)
 
 
 def _check_search_text(name: str, value: object) -> str:
@@ -152,7 +152,7 @@ class JobFilter(TypedDict, total=False):
     ]
     parent: Annotated[int | None, Condition("Only child jobs of the job with this id.", _check_id, "ID", _read_id)]
     failure: Annotated[
-        str | None, Condition("Only jobs with this failure (supervisor jobs failures).", check_failure, "ID")
+        str | None, Condition("Only jobs with this failure (supervisor jobs failures).", check_failure_id, "ID")
     ]
     compensation: Annotated[
         Literal["held"] | None,
@@ -164,7 +164,7 @@ class JobFilter(TypedDict, total=False):
             "Only jobs enqueued longer ago than this. In a command, write 90 (seconds), 10m, 6h or 2d.",
             _check_age,
             "LENGTH",
-            seconds,
+            parse_seconds,
         ),
     ]
     within: Annotated[
@@ -173,7 +173,7 @@ class JobFilter(TypedDict, total=False):
             "Only jobs that finished within this time, and unfinished jobs that were enqueued within it.",
             _check_age,
             "LENGTH",
-            seconds,
+            parse_seconds,
             address="range",
         ),
     ]
@@ -225,7 +225,7 @@ class Selection:
     with_held: bool = False
 
     @property
-    def narrow(self) -> bool:
+    def is_selective(self) -> bool:
         """Whether it may match so few jobs that many rows must be read for a page."""
         return bool(self.conditions) or {"queued", "dead", "done"}.isdisjoint(self.statuses)
 
@@ -234,7 +234,7 @@ class Selection:
         """Whether testing a job takes long."""
         return any(condition.slow for name, condition in CONDITIONS.items() if name in self.conditions)
 
-    def unreadable(self) -> "Selection":
+    def encrypted_only(self) -> "Selection":
         """The jobs that meet the other conditions, but whose payloads cannot be searched because they are encrypted."""
         return replace(self, conditions={**self.conditions, "payload_contains": {"encrypted": True}})
 
@@ -290,16 +290,16 @@ def select(values: Mapping[str, Any], statuses: tuple[str, ...] = STATUSES, *, a
     return Selection(chosen_statuses, conditions)
 
 
-def from_texts(texts: Mapping[str, str | list[str] | None]) -> dict[str, Any]:
+def parse_filter_values(texts: Mapping[str, str | list[str] | None]) -> dict[str, Any]:
     """Parse filter values that a user has typed. Raises InvalidJob."""
     values: dict[str, Any] = {}
     for name, text in present_conditions(texts).items():
         condition = CONDITIONS[name]
         try:
             if not condition.many:
-                values[name] = condition.read(text)
+                values[name] = condition.parse(text)
             elif parts := [text] if isinstance(text, str) else text:
-                values[name] = [condition.read(word.strip()) for part in parts for word in part.split(",")]
+                values[name] = [condition.parse(word.strip()) for part in parts for word in part.split(",")]
         except (ValueError, OverflowError) as error:
             raise InvalidJob(name, str(error)) from None
     return values

@@ -77,7 +77,7 @@ def _check_key(conn: SyncConn, schema: str, row: Mapping[str, Any], value: objec
     keys_in_use = {
         key for parent in status_sql.parents(conn, schema) if parent.alive for key in parent.detail.get("keys") or ()
     }
-    if (job_key := encryption.key_of(row["payload"])) is not None:
+    if (job_key := encryption.key_id_of(row["payload"])) is not None:
         keys_in_use = keys_in_use or {job_key}
     ring = encryption.keyring()
     if keys_in_use and (value is not None if ring is None else ring.ids[0] not in keys_in_use):

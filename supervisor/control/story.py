@@ -23,11 +23,11 @@ from datetime import datetime
 from typing import Any, Final
 
 from supervisor.control import time_spent
-from supervisor.control.handler_steps import HandlerStep, steps_of, utc
+from supervisor.control.handler_steps import HandlerStep, format_utc, steps_of
 from supervisor.control.time_spent import Period, RecordedRun
 from supervisor.model.steps import COMPENSATION_SUFFIX
 from supervisor.model.transitions import RUN_ENDS
-from supervisor.runtime.formatting import length
+from supervisor.runtime.formatting import format_duration
 from supervisor.runtime.tracebacks import with_full_errors
 
 KEPT_ENTRIES: Final = 10  # the SQL function `append_event` keeps as many
@@ -35,7 +35,7 @@ _IMMEDIATE_S: Final = 1.0
 _NOT_STARTED: Final = ("unknown", "expired", "released", "held")  # outcomes for which no handler was called
 _NEVER_YEAR: Final = 9999  # a run_at in this year means "no due time"
 
-_RUN_TEXTS: Final = {str(event): end.story for event, end in RUN_ENDS.items()}
+_RUN_TEXTS: Final = {str(event): end.history_text for event, end in RUN_ENDS.items()}
 _COMMAND_TEXTS: Final = {
     "retried": "retried by an operator ({by}) after it was {status}: attempt and crash counts were reset",
     "asked": "a retry by an operator ({by}) ran nothing: choose whether to keep or repeat the dependent work",
@@ -266,7 +266,7 @@ def _entry_event(entry: Mapping[str, Any]) -> Step:
         fields["by"] = f"{entry['who']}, as {fields['by']}"
     for name in ("was", "to"):
         if (moment := time_of(entry.get(name))) is not None:
-            fields[name] = utc(moment)
+            fields[name] = format_utc(moment)
     sentence = _RUN_TEXTS.get(event) or _COMMAND_TEXTS.get(event)
     if event == "dead" and str(entry.get("error")).partition(":")[0] != "Cancel":  # the handler did not ask for this
         sentence = "attempt {attempt} failed with an error that is not retried automatically"
@@ -308,7 +308,7 @@ def _correction_text(entry: Mapping[str, Any], author: str) -> str:
 
 def _step_event(step: HandlerStep) -> Step:
     """The event for a step that its handler has begun (docs/durable.md)."""
-    took = "" if step.took_s is None else f" after {length(step.took_s)}"
+    took = "" if step.took_s is None else f" after {format_duration(step.took_s)}"
     tries = f", {step.failures} {'attempt' if step.failures == 1 else 'attempts'} failed" if step.failures else ""
     if step.waits:
         return Step(step.began_at, "waiting", f"waiting in step {step.title} for {step.text}", jobs=step.jobs)
@@ -360,9 +360,9 @@ def _final_events(row: Mapping[str, Any]) -> Iterator[Step]:
     if at is None:
         return
     if status == "done":
-        took = f" after {length((at - row['started_at']).total_seconds())}" if row["started_at"] else ""
+        took = f" after {format_duration((at - row['started_at']).total_seconds())}" if row["started_at"] else ""
         if row["claims"] > 1:
-            took += f", {length((at - row['created_at']).total_seconds())} since it was enqueued"
+            took += f", {format_duration((at - row['created_at']).total_seconds())} since it was enqueued"
         yield Step(at, "done", f"done{took}", attempt=row["attempts"], run=row["claims"])
     elif status == "cancelled":
         yield Step(at, "cancelled", _CANCELLED_TEXTS.get(row["reason"] or "", "removed from its queue"))

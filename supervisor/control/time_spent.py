@@ -15,7 +15,7 @@ from datetime import datetime
 from typing import Any, Final, NamedTuple
 
 from supervisor.control.handler_steps import HandlerStep
-from supervisor.runtime.formatting import length
+from supervisor.runtime.formatting import format_duration
 
 ACTIVITIES: Final = {
     "ended": "dead or cancelled",
@@ -124,16 +124,20 @@ def divide_time(known_periods: Iterable[Period], began: datetime, ended: datetim
     return tuple(periods)
 
 
-def summary(periods: Sequence[Period]) -> dict[str, str]:
+def totals_by_activity(periods: Sequence[Period]) -> dict[str, str]:
     """The formatted total of each activity, longest first. Totals below both 50 ms and 1% are omitted."""
     seconds: dict[str, float] = {}
     for period in periods:
         seconds[period.activity] = seconds.get(period.activity, 0.0) + period.seconds
     min_shown_s = min(0.05, sum(seconds.values()) / 100)
     longest_first = sorted(seconds.items(), key=lambda pair: -pair[1])
-    return {name: f"{fine_length(total)} {ACTIVITIES[name]}" for name, total in longest_first if total >= min_shown_s}
+    return {
+        name: f"{format_precise_duration(total)} {ACTIVITIES[name]}"
+        for name, total in longest_first
+        if total >= min_shown_s
+    }
 
 
-def fine_length(seconds: float) -> str:
+def format_precise_duration(seconds: float) -> str:
     """A duration, in milliseconds if it is below a second."""
-    return f"{max(seconds, 0) * 1000:.0f} ms" if seconds < 1 else length(seconds)
+    return f"{max(seconds, 0) * 1000:.0f} ms" if seconds < 1 else format_duration(seconds)

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING
 
 from supervisor.dashboard.users import DashboardUser, UserSource
 from supervisor.errors import SettingsInvalid
-from supervisor.runtime.package import extra_command
+from supervisor.runtime.package import install_extra_command
 
 if TYPE_CHECKING:
     from supervisor.dashboard.app import Dashboard
@@ -44,7 +44,7 @@ def missing_packages(*, server: bool = True) -> list[str]:
 def require_packages(*, server: bool = True) -> None:
     """Raise SettingsInvalid if a package that the dashboard requires is missing. The error says how to install it."""
     if missing := missing_packages(server=server):
-        raise SettingsInvalid([f"the dashboard needs {', '.join(missing)}: run {extra_command('dashboard')}"])
+        raise SettingsInvalid([f"the dashboard needs {', '.join(missing)}: run {install_extra_command('dashboard')}"])
 
 
 def dashboard_app(

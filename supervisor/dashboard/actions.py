@@ -25,7 +25,7 @@ from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.dashboard.trials import Trials
 from supervisor.db.connections.dashboard_pool import Conn, acting_user
-from supervisor.db.queries.failures import check_failure
+from supervisor.db.queries.failures import check_failure_id
 from supervisor.errors import InvalidJob, InvalidQueue, InvalidSchedule, MessageRefused
 from supervisor.features.cron.api import pause_schedule, resume_schedule, run_schedule
 from supervisor.features.needs.api import close_need, open_need
@@ -34,7 +34,7 @@ from supervisor.features.paused_kinds.queries import has_handler
 from supervisor.features.queue_limits.api import pause_queue, read_rate, resume_queue, set_queue, unset_queue
 from supervisor.model.payload import parse_json
 from supervisor.outbox.queries import operator as outbox_sql
-from supervisor.runtime.durations import SECONDS
+from supervisor.runtime.durations import SECONDS_PER_UNIT
 from supervisor.runtime.log import get_logger
 
 JOB_COMMANDS: Final = {command.name.partition("-")[0]: command for command in job_commands.COMMANDS}
@@ -97,14 +97,14 @@ class ActionResult:
     def __add__(self, other: ActionResult) -> ActionResult:
         return ActionResult(self.command, *map(sum, zip(astuple(self)[1:], astuple(other)[1:], strict=True)))
 
-    def query(self) -> dict[str, int | str]:
+    def to_query_params(self) -> dict[str, int | str]:
         """The result as parameters for the address of the next page."""
         numbers = {name: getattr(self, name) for name in _COUNTS}
         return {"said": self.command, **{name: number for name, number in numbers.items() if number}}
 
     @classmethod
-    def read(cls, params: QueryParams) -> ActionResult | None:
-        """What `query` has written, or None."""
+    def from_query_params(cls, params: QueryParams) -> ActionResult | None:
+        """What `to_query_params` has written, or None."""
         job_actions = (*COMMANDS, *FAILURE_COMMANDS)
         queue_actions = (*QUEUE_COMMANDS, *_ALL_QUEUES_TEXTS, *_KIND_TEXTS)
         if params.get("said") not in (*job_actions, *queue_actions, *_SCHEDULE_TEXTS, *_NEED_TEXTS, *EVENT_COMMANDS):
@@ -203,13 +203,15 @@ def job_command(command: str, fields: Mapping[str, str]) -> JobCommand:
     if command not in (*JOB_COMMANDS, "force"):
         raise RequestRefused(400, f"The command must be one of {', '.join(COMMANDS)}.")
     if command == "retry":
-        return retry(fields)
+        return retry_command(fields)
     if command == "reschedule":
         return job_commands.RescheduleJobs(**parse_due_time(fields))
     return job_commands.CancelJobs(FORCE_GRACE_S) if command == "force" else JOB_COMMANDS[command]()
 
 
-async def carry_out(answers: SharedAnswers, command: str, ids: list[int], fields: Mapping[str, str]) -> ActionResult:
+async def run_job_action(
+    answers: SharedAnswers, command: str, ids: list[int], fields: Mapping[str, str]
+) -> ActionResult:
     """Carry out *command* on the jobs of *ids*. Raises RequestRefused for what cannot be done."""
     if command == "answer":
         result = await _answer_step(answers, ids, fields)
@@ -224,16 +226,18 @@ async def carry_out(answers: SharedAnswers, command: str, ids: list[int], fields
         result = await _send_message(answers, ids, fields)
     else:
         bulk_command = job_command(command, fields)
-        answer = await answers.send(lambda schema: bulk_command.carry_out(schema, ids))
-        waiting = sum(moved_job.may_keep_waiting for moved_job in answer.moved.values())
-        result = ActionResult(command, answer.done, answer.asked, len(answer.left), len(answer.missing), waiting)
-        result = replace(result, recorded=answer.recorded, orphans=answer.orphans)
+        answer = await answers.run_and_commit(lambda schema: bulk_command.carry_out(schema, ids))
+        waiting = sum(moved_job.may_keep_waiting for moved_job in answer.rescheduled.values())
+        result = ActionResult(
+            command, answer.done, answer.asked_to_stop, len(answer.skipped), len(answer.missing), waiting
+        )
+        result = replace(result, recorded=answer.cancellations_recorded, orphans=answer.orphans)
     answers.invalidate()
     log_action("dashboard.order", order=command, job_ids=list(ids)[:20], done=result.done, asked=result.asked)
     return result
 
 
-def retry(fields: Mapping[str, str]) -> JobCommand:
+def retry_command(fields: Mapping[str, str]) -> JobCommand:
     """A retry, which may begin again at `from_step` or `from_start`, and then perhaps with `new_keys`."""
     from_step = parameters.text(fields, "from_step", exact=True)
     from_start, new_keys = (parameters.choice(fields, name, ("1",)) is not None for name in ("from_start", "new_keys"))
@@ -242,14 +246,14 @@ def retry(fields: Mapping[str, str]) -> JobCommand:
     if new_keys and not (from_step or from_start):
         raise RequestRefused(400, "new_keys requires from_step or from_start, to select the steps to repeat.")
     skip_orphans = parameters.choice(fields, "skip_orphans", ("1",)) is not None
-    dependent = parameters.choice(fields, "dependent", job_commands.CHOICES)
+    dependent = parameters.choice(fields, "dependent", job_commands.DEPENDENT_WORK_CHOICES)
     return job_commands.RetryJobs(
         from_step, from_start, new_keys=new_keys, dependent=dependent, skip_orphans=skip_orphans
     )
 
 
 def failure_retry_fields(fields: Mapping[str, str]) -> dict[str, str]:
-    """The fields of `retry` for all jobs of a failure."""
+    """The fields of `retry_command` for all jobs of a failure."""
     return {"dependent": fields.get("dependent", ""), "skip_orphans": "1"}
 
 
@@ -260,7 +264,7 @@ async def _answer_step(answers: SharedAnswers, ids: Sequence[int], fields: Mappi
         raise RequestRefused(400, "Select one job and one of its steps.")
     outcome: dict[str, Any] = {"again": True} if fields.get("again") else {"value": json_value(fields.get("value", ""))}
     try:
-        answered = await answers.pool.command(
+        answered = await answers.pool.run_and_commit(
             lambda conn, schema: ids[0] > 0 and jobs.answer_step(conn, ids[0], step, **outcome, schema=schema)
         )
     except InvalidJob as error:
@@ -277,7 +281,7 @@ async def _send_signal(answers: SharedAnswers, ids: Sequence[int], fields: Mappi
         raise RequestRefused(400, "Select one job and one of its signals.")
     value = json_value(fields.get("value", "").strip() or "null")
     try:
-        is_first = await answers.pool.command(signals.send_awaited, ids[0], name, value)
+        is_first = await answers.pool.run_and_commit(signals.send_awaited, ids[0], name, value)
     except InvalidJob as error:
         if error.field != "signal":
             raise RequestRefused(400, f"The {error.field} {error.reason}.") from None
@@ -292,7 +296,7 @@ async def _send_message(answers: SharedAnswers, ids: Sequence[int], fields: Mapp
         raise RequestRefused(400, "Select one job and a topic.")
     value = json_value(fields.get("value", "").strip() or "null")
     try:
-        await answers.pool.command(signals.send_message, ids[0], topic, value)
+        await answers.pool.run_and_commit(signals.send_message, ids[0], topic, value)
     except MessageRefused as error:
         raise RequestRefused(409, f"Nothing was sent: {error}.") from None
     except InvalidJob as error:
@@ -314,12 +318,12 @@ def json_value(text: str) -> object:
 def failure_of(fields: Mapping[str, str]) -> str:
     """The id of the failure that a form names. Raises RequestRefused."""
     try:
-        return check_failure("failure", fields.get("failure"))
+        return check_failure_id("failure", fields.get("failure"))
     except InvalidJob as error:
         raise RequestRefused(400, f"The failure {error.reason}.") from None
 
 
-async def carry_out_on_failure(answers: SharedAnswers, trials: Trials, fields: Mapping[str, str]) -> ActionResult:
+async def run_failure_action(answers: SharedAnswers, trials: Trials, fields: Mapping[str, str]) -> ActionResult:
     """Retry all dead jobs of a failure, or try some first. Raises RequestRefused for what cannot be done."""
     command = fields.get("order", "")
     if command not in FAILURE_COMMANDS:
@@ -335,18 +339,18 @@ async def carry_out_on_failure(answers: SharedAnswers, trials: Trials, fields: M
     result = ActionResult("retry")
     async for ids, _ in answers.batches(job_commands.RetryJobs.select({"failure": failure})):
         if ids:
-            result += await carry_out(answers, "retry", ids, failure_retry_fields(fields))
+            result += await run_job_action(answers, "retry", ids, failure_retry_fields(fields))
     log_action("dashboard.order", order="retry", failure=failure, done=result.done, asked=0)
     return replace(result, missing=0)
 
 
-async def carry_out_on_queue(answers: SharedAnswers, fields: Mapping[str, str], author: str) -> ActionResult:
+async def run_queue_action(answers: SharedAnswers, fields: Mapping[str, str], author: str) -> ActionResult:
     """Carry out what a form of the queues page says. Raises RequestRefused for what cannot be done."""
     command, queue = fields.get("order", ""), fields.get("queue", "")
     if not queue or "\0" in queue:
         raise RequestRefused(400, "No queue was chosen.")
     try:
-        await answers.pool.command(_queue_action(command, queue, fields, author))
+        await answers.pool.run_and_commit(_queue_action(command, queue, fields, author))
     except InvalidQueue as error:
         raise RequestRefused(400, f"{error.field}: {error.reason}".capitalize() + ".") from None
     answers.invalidate()
@@ -377,16 +381,16 @@ def _queue_action(command: str, queue: str, fields: Mapping[str, str], author: s
             raise RequestRefused(400, f"The command must be one of {', '.join(QUEUE_COMMANDS)}.")
 
 
-async def carry_out_on_kind(answers: SharedAnswers, fields: Mapping[str, str], author: str) -> ActionResult:
+async def run_kind_action(answers: SharedAnswers, fields: Mapping[str, str], author: str) -> ActionResult:
     """Pause or resume a kind. Raises RequestRefused for what cannot be done."""
     command, kind, unknown = fields.get("order", ""), fields.get("kind", ""), False
     try:
         match command:
             case "pause_kind":
-                await answers.pool.command(lambda conn, schema: pause_kind(conn, kind, by=author, schema=schema))
+                await answers.pool.run_and_commit(lambda conn, schema: pause_kind(conn, kind, by=author, schema=schema))
                 unknown = await answers.pool.run_read_only(has_handler, kind) is False
             case "resume_kind":
-                await answers.pool.command(lambda conn, schema: resume_kind(conn, kind, schema=schema))
+                await answers.pool.run_and_commit(lambda conn, schema: resume_kind(conn, kind, schema=schema))
             case _:
                 raise RequestRefused(400, f"The command must be one of {', '.join(_KIND_TEXTS)}.")
     except InvalidJob as error:
@@ -396,15 +400,15 @@ async def carry_out_on_kind(answers: SharedAnswers, fields: Mapping[str, str], a
     return ActionResult(command, missing=int(unknown))
 
 
-async def carry_out_on_need(answers: SharedAnswers, fields: Mapping[str, str], author: str) -> ActionResult:
+async def run_need_action(answers: SharedAnswers, fields: Mapping[str, str], author: str) -> ActionResult:
     """Hold the jobs that need something, or let them run. Raises RequestRefused for what cannot be done."""
     command, need = fields.get("order", ""), fields.get("need", "")
     try:
         match command:
             case "open_need":
-                await answers.pool.command(lambda conn, schema: open_need(conn, need, schema=schema))
+                await answers.pool.run_and_commit(lambda conn, schema: open_need(conn, need, schema=schema))
             case "close_need":
-                await answers.pool.command(lambda conn, schema: close_need(conn, need, by=author, schema=schema))
+                await answers.pool.run_and_commit(lambda conn, schema: close_need(conn, need, by=author, schema=schema))
             case _:
                 raise RequestRefused(400, f"The command must be one of {', '.join(_NEED_TEXTS)}.")
     except InvalidJob as error:
@@ -414,18 +418,20 @@ async def carry_out_on_need(answers: SharedAnswers, fields: Mapping[str, str], a
     return ActionResult(command)
 
 
-async def carry_out_on_schedule(answers: SharedAnswers, fields: Mapping[str, str], author: str) -> ActionResult:
+async def run_schedule_action(answers: SharedAnswers, fields: Mapping[str, str], author: str) -> ActionResult:
     """Carry out what a form of the schedules page says. Raises RequestRefused for what cannot be done."""
     command, name = SCHEDULE_COMMANDS.get(fields.get("order", "")), fields.get("name", "")
     added = True
     try:
         match command:
             case "pause_schedule":
-                await answers.pool.command(lambda conn, schema: pause_schedule(conn, name, by=author, schema=schema))
+                await answers.pool.run_and_commit(
+                    lambda conn, schema: pause_schedule(conn, name, by=author, schema=schema)
+                )
             case "resume_schedule":
-                await answers.pool.command(lambda conn, schema: resume_schedule(conn, name, schema=schema))
+                await answers.pool.run_and_commit(lambda conn, schema: resume_schedule(conn, name, schema=schema))
             case "run_schedule":
-                _, added = await answers.pool.command(
+                _, added = await answers.pool.run_and_commit(
                     lambda conn, schema: run_schedule(conn, name, by=author, schema=schema)
                 )
             case _:
@@ -437,12 +443,12 @@ async def carry_out_on_schedule(answers: SharedAnswers, fields: Mapping[str, str
     return ActionResult(command, taken=int(not added))
 
 
-async def carry_out_on_events(answers: SharedAnswers, command: str, ids: Sequence[int]) -> ActionResult:
+async def run_event_action(answers: SharedAnswers, command: str, ids: Sequence[int]) -> ActionResult:
     """Carry out *command* on the parked events of *ids*. Raises RequestRefused for what cannot be done."""
     action = EVENT_COMMANDS.get(command)
     if action is None:
         raise RequestRefused(400, f"The command must be one of {', '.join(EVENT_COMMANDS)}.")
-    changed_ids = await answers.pool.command(action, ids)
+    changed_ids = await answers.pool.run_and_commit(action, ids)
     answers.invalidate()
     log_action("dashboard.event_order", order=command, event_ids=list(ids)[:20], done=len(changed_ids))
     return ActionResult(command, done=len(changed_ids), missing=len(ids) - len(changed_ids))
@@ -474,7 +480,7 @@ def parse_due_time(fields: Mapping[str, str]) -> dict[str, Any]:
         return {"at": moment if moment.tzinfo else moment.replace(tzinfo=UTC)}
     if delay:
         try:
-            seconds = float(delay) * SECONDS[fields.get("unit", "s")]
+            seconds = float(delay) * SECONDS_PER_UNIT[fields.get("unit", "s")]
         except (ValueError, KeyError):
             raise RequestRefused(400, "The delay must be a number, its unit one of s, min, h, d.") from None
         if not 0 <= seconds <= _MAX_DELAY_S:

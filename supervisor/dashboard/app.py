@@ -23,10 +23,17 @@ from supervisor.dashboard import csrf, forms
 from supervisor.dashboard.access import AccessGuard
 from supervisor.dashboard.actions import ActionResult
 from supervisor.dashboard.database_view import DatabaseView
-from supervisor.dashboard.error_pages import RequestRefused, problem
+from supervisor.dashboard.error_pages import RequestRefused, page_for_error
 from supervisor.dashboard.headers import SecurityHeaders
 from supervisor.dashboard.navigation import DATABASES, NAV, database_path
-from supervisor.dashboard.render import TOP, Page, as_html, as_json, top, wants_json
+from supervisor.dashboard.render import (
+    DASHBOARD_ROOT_SCOPE_KEY,
+    Page,
+    as_html,
+    as_json,
+    dashboard_root_path,
+    wants_json,
+)
 from supervisor.dashboard.routes import Endpoint, routes
 from supervisor.dashboard.users import DashboardUser, UserSource, user_of
 from supervisor.db import statements
@@ -89,7 +96,7 @@ class Dashboard:
             return
         _strip_doubled_root(scope)
         request = Request(scope, receive)
-        scope[TOP] = _root(request)
+        scope[DASHBOARD_ROOT_SCOPE_KEY] = _root(request)
         refusal = self._refusal(request) or await self._identify(request)
         context_token = acting_user.set(_user(request).name)
         try:
@@ -117,7 +124,7 @@ class Dashboard:
                 "The Host header of this request is not an allowed host. If a proxy serves the dashboard under "
                 "another name, set SUPERVISOR_DASHBOARD_ALLOWED_HOSTS to that name."
             )
-            return self.answer(request, problem(RequestRefused(403, text)), here="")
+            return self.answer(request, page_for_error(RequestRefused(403, text)), here="")
         path = _relative_path(request)
         if path.startswith("/static/") or path == "/login" or self.guard.is_authenticated(request):
             return None
@@ -127,7 +134,9 @@ class Dashboard:
             return_path = path + (f"?{request.url.query}" if request.url.query else "")
             return RedirectResponse(f"{_root(request)}/login?{urlencode({'to': return_path})}", 303)
         response = self.answer(
-            request, problem(RequestRefused(401, "Log in first: this request has no valid token or password.")), here=""
+            request,
+            page_for_error(RequestRefused(401, "Log in first: this request has no valid token or password.")),
+            here="",
         )
         response.headers["www-authenticate"] = self.guard.challenge
         return response
@@ -167,7 +176,7 @@ class Dashboard:
                 raise
             except Exception as error:
                 log.error("dashboard.fault", path=_relative_path(request), exc_info=error)
-                return self.answer(request, problem(error), here="")
+                return self.answer(request, page_for_error(error), here="")
 
         return guarded_endpoint
 
@@ -175,7 +184,7 @@ class Dashboard:
         """*page* as HTML or JSON, whichever the request asks for. *here* names its entry in the navigation."""
         if wants_json(request):
             return as_json(page.data, page.status)
-        result = ActionResult.read(request.query_params)
+        result = ActionResult.from_query_params(request.query_params)
         is_authorized = self.guard.is_allowed_host(request) and self.guard.is_authenticated(request)
         common: Mapping[str, Any] = {
             "here": here,
@@ -195,7 +204,7 @@ class Dashboard:
 
     def _database_menu(self, request: Request, here: str) -> dict[str, Any]:
         """Which database a page is about, and the same page of each other one."""
-        paths = {name: top(request) + database_path(name) for name in self._views if name is not None}
+        paths = {name: dashboard_root_path(request) + database_path(name) for name in self._views if name is not None}
         if not paths:
             return {"database": self.settings.database_name, "switch": {}}
         current = next((name for name, path in paths.items() if path == _root(request)), None)
@@ -206,7 +215,7 @@ class Dashboard:
     async def _error_response(self, request: Request, error: Exception) -> Response:
         if isinstance(error, SupervisorError):
             self._log_throttle.emit(log.warning, "dashboard.trouble", reason=str(error), path=_relative_path(request))
-        response = self.answer(request, problem(error), here="")
+        response = self.answer(request, page_for_error(error), here="")
         if isinstance(error, HTTPException) and error.headers:
             response.headers.update(error.headers)
         return response

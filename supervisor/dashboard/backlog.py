@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from supervisor.db.queries.backlog import BacklogSample, BacklogSize
 from supervisor.db.queries.status import QueueDepth
-from supervisor.runtime.formatting import count, length
+from supervisor.runtime.formatting import count, format_duration
 
 _MIN_TREND_S: Final = 20.0
 _MAX_LATEST_SAMPLE_AGE_S: Final = 180.0
@@ -24,7 +24,7 @@ class _Trend(NamedTuple):
 
 
 def format_backlog_size(size: BacklogSize | Mapping[str, Any]) -> str:
-    """A backlog as 2,580, as about 50,000, or as 10,000+. A mapping is what `described` returns."""
+    """A backlog as 2,580, as about 50,000, or as 10,000+. A mapping is what `describe_backlog` returns."""
     jobs, margin, at_least = size if isinstance(size, BacklogSize) else map(size.__getitem__, BacklogSize._fields)
     if at_least or not margin:
         return count(jobs, at_least)
@@ -36,7 +36,9 @@ def _rounded(number: float) -> int:
     return int(float(f"{number:.2g}"))
 
 
-def described(depths: Sequence[QueueDepth], name: str, history: Sequence[BacklogSample], points: int) -> dict[str, Any]:
+def describe_backlog(
+    depths: Sequence[QueueDepth], name: str, history: Sequence[BacklogSample], points: int
+) -> dict[str, Any]:
     """The backlog of *depths* together, which has this *name* in a *history* of minutes."""
     size = BacklogSize.of(*depths)
     age_s = max((depth.counted_s_ago or 0.0 for depth in depths), default=0.0)
@@ -50,7 +52,7 @@ def described(depths: Sequence[QueueDepth], name: str, history: Sequence[Backlog
     if any(paused):
         phrases.append("paused" if all(paused) else "partly paused")
     elif empty_in_s is not None:
-        phrases.append(f"empty in about {length(max(1, round(empty_in_s / 60)) * 60)} at that rate")
+        phrases.append(f"empty in about {format_duration(max(1, round(empty_in_s / 60)) * 60)} at that rate")
     return {
         **size._asdict(),
         "per_minute": trend and 60 * trend.per_s,
@@ -94,7 +96,7 @@ def _trend(size: BacklogSize, age_s: float, name: str, history: Sequence[Backlog
 
 
 def _format_trend(trend: _Trend, size: BacklogSize) -> str:
-    period = f"over the last {length(trend.over_s if trend.over_s < 60 else round(trend.over_s / 60) * 60)}"
+    period = f"over the last {format_duration(trend.over_s if trend.over_s < 60 else round(trend.over_s / 60) * 60)}"
     if not trend.per_s:
         return f"{'no measurable change' if size.margin else 'unchanged'} {period}"
     rate = count(max(1, _rounded(abs(60 * trend.per_s))))

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 from supervisor.db.queries.status import QueueDepth
 from supervisor.features.queue_limits.queries import QueueSettings
-from supervisor.model.bottleneck import WAITS_FOR_PROCESS, Bottleneck
+from supervisor.model.bottleneck import EXTRA_WORKER_SHORTAGE_TEXTS, Bottleneck
 from supervisor.settings.values import ALL_QUEUES
 
 _MIN_BACKLOG_AGE_S: Final = 5.0
@@ -44,7 +44,7 @@ _WORKER_CAUSES: Final = {
         "connections", "database connections", "raise SUPERVISOR_POOL_MAX, or the limit of the pooler or the server"
     ),
     Bottleneck.MAIN_THREAD: Cause("slots", "one job at a time in each worker", "raise SUPERVISOR_PROCESSES"),
-    **{bottleneck: Cause(bottleneck.name.lower(), *texts) for bottleneck, texts in WAITS_FOR_PROCESS.items()},
+    **{bottleneck: Cause(bottleneck.name.lower(), *texts) for bottleneck, texts in EXTRA_WORKER_SHORTAGE_TEXTS.items()},
 }
 _CAUSES_BY_NAME: Final = {bottleneck.name.lower(): cause for bottleneck, cause in _WORKER_CAUSES.items()}
 
@@ -55,7 +55,7 @@ def cause_of(
     """What limits the backlog of a queue. None if the queue keeps up or is paused, or if the cause is unknown.
 
     Args:
-        supervisors: As `worker_reports.fleet` returns them.
+        supervisors: As `worker_reports.read_supervisors` returns them.
         ended_in_minute: How many of the queue's runs ended in the last complete minute.
     """
     live_supervisors = [supervisor for supervisor in supervisors if supervisor["alive"]]

@@ -13,21 +13,21 @@ from urllib.parse import quote_plus
 
 from supervisor.control.correction import Corrected, Correction
 from supervisor.dashboard.error_pages import RequestRefused
-from supervisor.dashboard.render import pretty
+from supervisor.dashboard.render import pretty_json
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.db.queries import operator as operator_sql
 from supervisor.errors import CannotDecrypt, InvalidJob
 from supervisor.model.payload import parse_json
-from supervisor.runtime.encryption import key_of
+from supervisor.runtime.encryption import key_id_of
 
 _MAX_BYTES: Final = 32 * 1024  # half of what a form may have
 
 
-def editable(payload: object) -> dict[str, str] | None:
+def edit_form_fields(payload: object) -> dict[str, str] | None:
     """The fields `payload` and `opened` for a job's form. None if there are no arguments that a form can show."""
-    if not payload or not isinstance(payload, dict) or key_of(payload):
+    if not payload or not isinstance(payload, dict) or key_id_of(payload):
         return None
-    if len(text := pretty(payload)) > _MAX_BYTES or len(quote_plus(text)) > _MAX_BYTES:
+    if len(text := pretty_json(payload)) > _MAX_BYTES or len(quote_plus(text)) > _MAX_BYTES:
         return None
     return {"payload": text, "opened": hashlib.sha256(text.encode()).hexdigest()}
 
@@ -58,7 +58,7 @@ async def correct(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[st
             from_step=fields.get("from_step") or None,
             by=by or "the dashboard",
         )
-        return await answers.send(correction.carry_out)
+        return await answers.run_and_commit(correction.carry_out)
     except InvalidJob as error:
         status = 409 if error.field == "job" else 400
         raise RequestRefused(status, f"Nothing was changed. {error.field}: {error.reason}.") from None
@@ -72,7 +72,7 @@ async def _edits(answers: SharedAnswers, job_id: int, fields: Mapping[str, str])
     if not isinstance(after, dict):
         raise InvalidJob("arguments", 'must be a JSON object, such as {"to": "ann@example.com"}')
     row = await answers.pool.run_read_only(operator_sql.show_job, job_id, max_bytes=_MAX_BYTES)
-    current_form = editable(row and row["payload"])
+    current_form = edit_form_fields(row and row["payload"])
     if row is None or current_form is None or current_form["opened"] != fields["opened"]:
         raise InvalidJob("job", "its arguments have changed since you opened the form. Open the job again")
     before: dict[str, Any] = row["payload"]

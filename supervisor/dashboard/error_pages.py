@@ -12,7 +12,7 @@ from typing import Any
 from starlette.exceptions import HTTPException
 
 from supervisor.dashboard.render import Page
-from supervisor.db.connections.link import TIMEOUTS
+from supervisor.db.connections.link import TIMEOUT_SQLSTATES
 from supervisor.db.queries.operator import StatementRefused
 from supervisor.errors import DatabaseUnavailable, SchemaMissing, SettingsInvalid, SupervisorError
 from supervisor.runtime.secrets import mask
@@ -28,7 +28,7 @@ class RequestRefused(HTTPException):
 _TITLES = {400: "Invalid request", 403: "Refused", 404: "Not found", 405: "Wrong method", 409: "Not done"}
 
 
-def problem(error: Exception) -> Page:
+def page_for_error(error: Exception) -> Page:
     """The page for *error*."""
     if isinstance(error, HTTPException):
         text = error.detail if error.status_code != 405 else "This URL does not support that HTTP method."
@@ -38,7 +38,7 @@ def problem(error: Exception) -> Page:
     if isinstance(error, DatabaseUnavailable):
         commit_warning = " The last command may have taken effect: check before you repeat it." if error.unsure else ""
         return _page(503, "The database does not answer", mask(error.reason) + "." + commit_warning, auto_refresh=True)
-    if isinstance(error, StatementRefused) and error.sqlstate in TIMEOUTS:
+    if isinstance(error, StatementRefused) and error.sqlstate in TIMEOUT_SQLSTATES:
         text = "The query took longer than a page allows, and was cancelled. Use a narrower filter, or try again."
         return _page(503, "That took too long", text, auto_refresh=True)
     if isinstance(error, StatementRefused) and error.sqlstate == "25006":

@@ -64,7 +64,7 @@ def tree(schema: str, job_id: int) -> Operation[Member]:
     return root
 
 
-def fate(schema: str, row: Mapping[str, Any]) -> Operation[dict[str, Any] | None]:
+def replacing_or_compensated_ancestor(schema: str, row: Mapping[str, Any]) -> Operation[dict[str, Any] | None]:
     """Return the ancestor that has replaced the job of *row* or has been compensated, if there is one."""
-    rows = yield from queries.workflow_fate(schema, row["id"])
+    rows = yield from queries.replacing_or_compensated_ancestors(schema, row["id"])
     return {"workflow": rows[-1][0], "fate": rows[-1][1]} if rows else None

@@ -37,7 +37,7 @@ async def count_matches(
     answers: SharedAnswers, selection: Selection, statuses: Sequence[str], page: paging.JobPage, budget_s: float
 ) -> dict[str, str]:
     """The number of jobs with each of *statuses* that meet the conditions of *selection*, whose page is *page*."""
-    counts: dict[str, paging.Counted] = {}
+    counts: dict[str, paging.MatchCount] = {}
     # The history is counted separately, so that the other counts are there even if it is slow or locked.
     for group in (
         [status for status in statuses if status != "done"],
@@ -55,24 +55,24 @@ async def may_match(answers: SharedAnswers, selection: Selection) -> bool:
 
 async def _count_statuses(
     answers: SharedAnswers, selection: Selection, statuses: list[str], budget_s: float
-) -> dict[str, paging.Counted]:
+) -> dict[str, paging.MatchCount]:
     name = f"matches {statuses} {selection.conditions}"
     counting = partial(
         paging.count_statuses, selection=selection, statuses=statuses, max_count=MAX_COUNTED, budget_s=budget_s
     )
     try:
-        answer = await answers.shared_if_ready(name, _COSTLY_TTL_S, partial(answers.read, counting), _WAIT_S)
+        answer = await answers.read_cached_if_ready(name, _COSTLY_TTL_S, partial(answers.read, counting), _WAIT_S)
     except (DatabaseUnavailable, StatementRefused):  # the list has been read, and shows these counts as unknown
         answer = None
     if answer is None:
-        return dict.fromkeys(statuses, paging.Counted(0, [], more=True))
+        return dict.fromkeys(statuses, paging.MatchCount(0, [], more=True))
     counts, rows_read = answer
     if rows_read < _COSTLY_ROWS:
         answers.invalidate(name)  # a small database shows each change at once
     return counts
 
 
-def _format_count(status: str, counted: paging.Counted, selection: Selection, page: paging.JobPage) -> str:
+def _format_count(status: str, counted: paging.MatchCount, selection: Selection, page: paging.JobPage) -> str:
     """A count that agrees with the list, which may be newer or have searched further."""
     is_only_status = selection.statuses == (status,)
     on_page = sum(is_only_status or row.status == status for row in page.rows)
@@ -90,7 +90,7 @@ async def queue_counts(answers: SharedAnswers, filters: Mapping[str, str | None]
         return {}
     queue = filters["queue"]
     await answers.report_viewer()
-    queues = await answers.shared("counts", _COUNTS_TTL_S, lambda: read_queue_overview(answers))
+    queues = await answers.read_cached("counts", _COUNTS_TTL_S, lambda: read_queue_overview(answers))
     depths = [depth for depth in queues.depths if queue in (None, depth.queue)]
     counts = {"queued": f"{backlog.format_backlog_size(BacklogSize.of(*depths))} due"}
     for status in ("scheduled", "waiting", "running", "dead"):
@@ -100,8 +100,8 @@ async def queue_counts(answers: SharedAnswers, filters: Mapping[str, str | None]
         counts["running"] = count(
             sum(worker["running"] for supervisor in queues.supervisors for worker in supervisor["workers"])
         )
-        if ended := await answers.shared_if_ready(
-            "ended", _ENDED_TTL_S, partial(answers.pool.run_read_only, status_sql.ended), _WAIT_S
+        if ended := await answers.read_cached_if_ready(
+            "ended", _ENDED_TTL_S, partial(answers.pool.run_read_only, status_sql.count_ended), _WAIT_S
         ):
             counts |= {name: count(getattr(ended, name), name in ended.at_least) for name in ("done", "cancelled")}
     return counts

@@ -10,8 +10,8 @@ from typing import Final, NamedTuple
 
 from supervisor.dashboard.backlog import format_backlog_size
 from supervisor.db.queries.backlog import BacklogSize
-from supervisor.db.queries.run_stats import Stats, Times
-from supervisor.runtime.formatting import length
+from supervisor.db.queries.run_stats import DurationHistogram, Stats
+from supervisor.runtime.formatting import format_duration
 
 _DAY_S: Final = 86_400
 _TICKS_S: Final = (300, 900, 7_200, 21_600, 2 * _DAY_S, 7 * _DAY_S)
@@ -31,19 +31,19 @@ class Plot(NamedTuple):
 def duration(seconds: float | None) -> str:
     """A duration that may be far below a second."""
     if seconds is None or seconds >= 0.9995:
-        return length(seconds).replace(".0 s", " s")
+        return format_duration(seconds).replace(".0 s", " s")
     return f"{seconds * 1000:.0f} ms" if seconds >= 0.00095 else "< 1 ms"
 
 
-def within(times: Times, percent: int) -> str:
+def within(times: DurationHistogram, percent: int) -> str:
     """The time that *percent* of the durations do not exceed, as exactly as the buckets know it."""
-    bound = times.within_s(percent)
+    bound = times.percentile_bound_s(percent)
     if bound == inf:
         return f"> {duration(_last_bound(times))}"
     return "-" if bound is None else f"≤ {duration(bound)}"
 
 
-def _last_bound(times: Times) -> float:
+def _last_bound(times: DurationHistogram) -> float:
     return max(bound for bound in times.buckets if bound != inf)
 
 
@@ -59,7 +59,7 @@ def ticks(start_s: int, seconds: int) -> list[tuple[float, int, str]]:
 
 def run_ends_plot(periods: Sequence[Stats], ends: Sequence[str]) -> Plot:
     """Stacked bars: how many runs of each period had each of *ends*."""
-    counts = [{end: period.ends.get(end, 0) for end in ends} for period in periods]
+    counts = [{end: period.outcome_counts.get(end, 0) for end in ends} for period in periods]
     readings = [", ".join(f"{n:,} {end}" for end, n in by_outcome.items() if n) or "none" for by_outcome in counts]
     return _bars(counts, ends, readings)
 
@@ -89,12 +89,12 @@ def _abbreviate(count: int) -> str:
     return next((f"{count / size:g}{unit}" for size, unit in ((10**6, "M"), (10**3, "k")) if count >= size), str(count))
 
 
-def times_plot(periods: Sequence[Times]) -> Plot:
+def times_plot(periods: Sequence[DurationHistogram]) -> Plot:
     """The mean as a line, in front of an area up to the 95th percentile. The scale is logarithmic."""
     values = {
         x: (mean, _last_bound(period) if bound == inf else bound)
         for x, period in enumerate(periods)
-        if (mean := period.mean_s) is not None and (bound := period.within_s(95)) is not None
+        if (mean := period.mean_s) is not None and (bound := period.percentile_bound_s(95)) is not None
     }
     plotted_s = [seconds for pair in values.values() for seconds in pair] or [1]
     low = max((level for level in _LEVELS_S if level < min(plotted_s)), default=_LEVELS_S[0])

@@ -2,7 +2,7 @@
 
 from typing import Final, NamedTuple
 
-from supervisor.db.queries.run_stats import MINUTE_S, QUARTER_S, SIX_HOURS_S
+from supervisor.db.queries.run_stats import MINUTE_S, QUARTER_HOUR_S, SIX_HOURS_S
 
 
 class ChartRange(NamedTuple):
@@ -22,8 +22,8 @@ class ChartRange(NamedTuple):
 RANGES: Final = {
     "15m": ChartRange("15 minutes", MINUTE_S, 15, 15),
     "1h": ChartRange("hour", MINUTE_S, 60, 30),
-    "6h": ChartRange("6 hours", QUARTER_S, 24, 24),
-    "24h": ChartRange("24 hours", QUARTER_S, 96, 24),
+    "6h": ChartRange("6 hours", QUARTER_HOUR_S, 24, 24),
+    "24h": ChartRange("24 hours", QUARTER_HOUR_S, 96, 24),
     "7d": ChartRange("7 days", SIX_HOURS_S, 28, 28),
     "30d": ChartRange("30 days", SIX_HOURS_S, 120, 30),
 }

@@ -31,8 +31,8 @@ from supervisor.runtime import formatting
 from supervisor.runtime.tracebacks import shorten_traceback
 
 _DIRECTION_CHANGES: Final = re.compile("[\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069]")
-TOP: Final = "supervisor.top"
-"""The key of the ASGI scope that `top` reads."""
+DASHBOARD_ROOT_SCOPE_KEY: Final = "supervisor.top"
+"""The key of the ASGI scope that `dashboard_root_path` reads."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +43,7 @@ class Page:
         template: The template for the HTML.
         title: The title of the page and of the browser's window.
         data: The data of the page. The JSON response contains exactly this.
-        hints: Values that only the template needs.
+        extra_context: Values that only the template needs.
         refresh_s: The browser reloads the page after this many seconds. None never reloads it.
         status: The HTTP status.
     """
@@ -51,14 +51,14 @@ class Page:
     template: str
     title: str
     data: Mapping[str, Any]
-    hints: Mapping[str, Any] = field(default_factory=dict)
+    extra_context: Mapping[str, Any] = field(default_factory=dict)
     refresh_s: float | None = None
     status: int = 200
 
 
-def top(request: Request) -> str:
+def dashboard_root_path(request: Request) -> str:
     """The root path of the whole dashboard. Among several databases, the pages of each have a root below it."""
-    return str(request.scope[TOP])
+    return str(request.scope[DASHBOARD_ROOT_SCOPE_KEY])
 
 
 def wants_json(request: Request) -> bool:
@@ -93,7 +93,7 @@ def as_html(request: Request, page: Page, common: Mapping[str, Any], key: bytes)
         .render(
             {
                 "href": href,
-                "top": top(request),
+                "top": dashboard_root_path(request),
                 "nav": NAV,
                 "template": page.template,
                 "title": page.title,
@@ -103,7 +103,7 @@ def as_html(request: Request, page: Page, common: Mapping[str, Any], key: bytes)
                 "now": datetime.now(UTC),
                 **common,
                 **page.data,
-                **page.hints,
+                **page.extra_context,
             }
         )
     )
@@ -119,7 +119,7 @@ def set_cookie(request: Request, response: Response, name: str, value: str, max_
         name,
         value,
         max_age=max_age,
-        path=top(request) or "/",
+        path=dashboard_root_path(request) or "/",
         secure=request.url.scheme == "https",
         httponly=True,
         samesite="strict",
@@ -139,7 +139,7 @@ def environment() -> Environment:
     )
     env.filters.update(
         ago=formatting.ago,
-        span=formatting.length,
+        span=formatting.format_duration,
         size=formatting.size,
         first_line=formatting.first_line,
         traceback=shorten_traceback,
@@ -147,12 +147,12 @@ def environment() -> Environment:
         duration=plots.duration,
         within=plots.within,
         ident=ident,
-        pretty=pretty,
+        pretty=pretty_json,
         stamp=stamp,
         iso=lambda at: at.astimezone(UTC).isoformat(timespec="milliseconds"),
     )
     env.globals.update(spark=spark, count=formatting.count, ranges=RANGES, conditions=CONDITIONS)
-    env.globals.update(shown=lambda job: job_columns.shown(job if isinstance(job, dict) else asdict(job)))
+    env.globals.update(shown=lambda job: job_columns.added_column_texts(job if isinstance(job, dict) else asdict(job)))
     return env
 
 
@@ -174,7 +174,7 @@ def ident(name: str) -> str:
     return hashlib.sha256(name.encode()).hexdigest()[:16]
 
 
-def pretty(value: object) -> str:
+def pretty_json(value: object) -> str:
     """*value* as indented JSON."""
     try:
         # Unlike `dumps` from Python 3.14 on, this stops at the recursion limit, before it has indented gigabytes.

@@ -60,7 +60,7 @@ from supervisor.dashboard.pages import (
     sending,
 )
 from supervisor.dashboard.render import Page, as_json, set_cookie, wants_json
-from supervisor.runtime.id_ranges import DEFAULT, ids_of
+from supervisor.runtime.id_ranges import DEFAULT, id_range_of
 
 PageEndpoint = Callable[[Request], Awaitable[Page]]
 Endpoint = Callable[[Request], Awaitable[Response]]
@@ -182,16 +182,16 @@ def _job_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint:
                 return dashboard.answer(request, sending.confirmation_page(ids[0], fields), here="jobs")
             if fields.get("ask") and (confirm_page := await confirmation.page_for_jobs(view.answers, ids, form_items)):
                 return dashboard.answer(request, confirm_page, here="jobs")
-            result = await actions.carry_out(view.answers, fields.get("order", ""), ids, fields)
+            result = await actions.run_job_action(view.answers, fields.get("order", ""), ids, fields)
         except RequestRefused as refusal:
             if wants_json(request) or len(ids) > 1 or fields.get("order") not in _COMMANDS_WITH_INPUT:
                 raise
             return dashboard.answer(request, await job.refusal_page(view.answers, ids[0], fields, refusal), here="jobs")
         if wants_json(request):
-            return as_json({"text": result.text(), **result.query()}, 200 if result.good else 409)
+            return as_json({"text": result.text(), **result.to_query_params()}, 200 if result.good else 409)
         return_query = fields.get("back")
         if return_query is None:
-            return _redirect(request, f"/jobs/{ids[0]}", result.query())
+            return _redirect(request, f"/jobs/{ids[0]}", result.to_query_params())
         return _redirect_to_list(request, "/jobs", return_query, result)
 
     return endpoint
@@ -207,7 +207,7 @@ def _find_job(lines: Mapping[str, databases.DatabaseLine]) -> Endpoint:
         job_id = request.path_params.get("id", parameters.number(request.query_params, "id"))
         if job_id is None:
             return _redirect(request, "/", {})
-        if (name := next((name for name in lines if job_id in ids_of(name)), None)) is None:
+        if (name := next((name for name in lines if job_id in id_range_of(name)), None)) is None:
             raise RequestRefused(
                 404,
                 f"The id {job_id} is not in the id range of any database. For an older job, choose its database first.",
@@ -236,16 +236,16 @@ def _all_jobs_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpo
         page = await all_jobs.run_next_part(view.answers, await _all_fields(dashboard, request))
         if page.data["next"] or wants_json(request):
             return dashboard.answer(request, page, here="jobs")
-        return _redirect(request, "/jobs", {**page.data["filter"], **page.hints["so_far"].query()})
+        return _redirect(request, "/jobs", {**page.data["filter"], **page.extra_context["so_far"].to_query_params()})
 
     return endpoint
 
 
 def _all_queues_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
-        result = await all_queues.carry_out(view.answers, await _all_fields(dashboard, request), actions.actor())
+        result = await all_queues.pause_or_resume(view.answers, await _all_fields(dashboard, request), actions.actor())
         if wants_json(request):
-            return as_json({"text": result.text(), **result.query()})
+            return as_json({"text": result.text(), **result.to_query_params()})
         return _redirect_to_list(request, "/queues", request.url.query, result)
 
     return endpoint
@@ -258,9 +258,9 @@ def _failure_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoi
             confirm_page := await confirmation.page_for_failure(view.answers, fields, request.url.query)
         ):
             return dashboard.answer(request, confirm_page, here="failures")
-        result = await actions.carry_out_on_failure(view.answers, view.trials, fields)
+        result = await actions.run_failure_action(view.answers, view.trials, fields)
         if wants_json(request):
-            return as_json({"text": result.text(), **result.query()}, 200 if result.good else 409)
+            return as_json({"text": result.text(), **result.to_query_params()}, 200 if result.good else 409)
         return _redirect_to_list(request, "/failures", request.url.query, result)
 
     return endpoint
@@ -269,9 +269,9 @@ def _failure_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoi
 def _queue_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         fields = dict(await dashboard.command_form(request))
-        result = await actions.carry_out_on_queue(view.answers, fields, actions.actor())
+        result = await actions.run_queue_action(view.answers, fields, actions.actor())
         if wants_json(request):
-            return as_json({"text": result.text(), **result.query()})
+            return as_json({"text": result.text(), **result.to_query_params()})
         return _redirect_to_list(request, "/queues", request.url.query, result)
 
     return endpoint
@@ -280,10 +280,10 @@ def _queue_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint
 def _kind_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         fields = dict(await dashboard.command_form(request))
-        result = await actions.carry_out_on_kind(view.answers, fields, actions.actor())
+        result = await actions.run_kind_action(view.answers, fields, actions.actor())
         if wants_json(request):
-            return as_json({"text": result.text(), **result.query()})
-        return _redirect(request, "/queues", result.query())
+            return as_json({"text": result.text(), **result.to_query_params()})
+        return _redirect(request, "/queues", result.to_query_params())
 
     return endpoint
 
@@ -291,10 +291,10 @@ def _kind_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint:
 def _need_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         fields = dict(await dashboard.command_form(request))
-        result = await actions.carry_out_on_need(view.answers, fields, actions.actor())
+        result = await actions.run_need_action(view.answers, fields, actions.actor())
         if wants_json(request):
-            return as_json({"text": result.text(), **result.query()})
-        return _redirect(request, "/queues", result.query())
+            return as_json({"text": result.text(), **result.to_query_params()})
+        return _redirect(request, "/queues", result.to_query_params())
 
     return endpoint
 
@@ -302,10 +302,10 @@ def _need_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint:
 def _schedule_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         fields = dict(await dashboard.command_form(request))
-        result = await actions.carry_out_on_schedule(view.answers, fields, actions.actor())
+        result = await actions.run_schedule_action(view.answers, fields, actions.actor())
         if wants_json(request):
-            return as_json({"text": result.text(), **result.query()})
-        return _redirect(request, "/schedules", result.query())
+            return as_json({"text": result.text(), **result.to_query_params()})
+        return _redirect(request, "/schedules", result.to_query_params())
 
     return endpoint
 
@@ -314,10 +314,10 @@ def _event_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint
     async def endpoint(request: Request) -> Response:
         form_items = await dashboard.command_form(request)
         ids = actions.parse_ids([value for name, value in form_items if name == "id"], "event")
-        result = await actions.carry_out_on_events(view.answers, dict(form_items).get("order", ""), ids)
+        result = await actions.run_event_action(view.answers, dict(form_items).get("order", ""), ids)
         if wants_json(request):
-            return as_json({"text": result.text(), **result.query()}, 200 if result.good else 409)
-        return _redirect(request, "/outbox", result.query())
+            return as_json({"text": result.text(), **result.to_query_params()}, 200 if result.good else 409)
+        return _redirect(request, "/outbox", result.to_query_params())
 
     return endpoint
 
@@ -370,7 +370,7 @@ def _safe_local_path(target: str) -> str:
 def _redirect_to_list(request: Request, path: str, query: str, result: actions.ActionResult) -> RedirectResponse:
     """Lead back to a list. Only its filters are kept: a forged form could otherwise put anything into the address."""
     filters = [pair for pair in parse_qsl(query[:_MAX_RETURN_URL_CHARS]) if pair[0] in _FILTERS]
-    return _redirect(request, path, [*filters, *result.query().items()])
+    return _redirect(request, path, [*filters, *result.to_query_params().items()])
 
 
 def _redirect(

@@ -49,7 +49,7 @@ class SharedAnswers:
         self._reported_at = 0.0
         self._log_throttle = LogThrottle()
 
-    async def shared(self, name: str, ttl_s: float, query: Callable[[], Awaitable[T]]) -> T:
+    async def read_cached(self, name: str, ttl_s: float, query: Callable[[], Awaitable[T]]) -> T:
         """The result of *query*, or the shared one of this *name* if it is at most *ttl_s* seconds old."""
         expires_at, task = self._answers.get(name, (0.0, None))
         if task is None or (task.done() and (time.monotonic() >= expires_at or task.exception() is not None)):
@@ -69,13 +69,13 @@ class SharedAnswers:
             name: answer for name, answer in self._answers.items() if now < answer[0] or not answer[1].done()
         }
 
-    async def shared_if_ready(
+    async def read_cached_if_ready(
         self, name: str, ttl_s: float, query: Callable[[], Awaitable[T]], wait_s: float
     ) -> T | None:
-        """Like `shared`, for a slow query: None if there is no result within *wait_s* seconds. The query goes on."""
+        """Like `read_cached`, for a slow query: None without a result within *wait_s* seconds. The query goes on."""
         try:
             async with asyncio.timeout(wait_s):
-                return await self.shared(name, ttl_s, query)
+                return await self.read_cached(name, ttl_s, query)
         except TimeoutError:
             return None
 
@@ -115,22 +115,22 @@ class SharedAnswers:
                 return answer
             rows = await self.read(partial(single_statement, statement))
 
-    async def send(self, make_operation: Callable[[str], Operation[T]]) -> T:
+    async def run_and_commit(self, make_operation: Callable[[str], Operation[T]]) -> T:
         """Run the operation that *make_operation* returns for the schema, and commit it."""
-        return await self.pool.command(lambda conn, schema: PsycopgAdapter(conn).run(make_operation(schema)))
+        return await self.pool.run_and_commit(lambda conn, schema: PsycopgAdapter(conn).run(make_operation(schema)))
 
     async def batches(
-        self, selection: Selection, start: paging.Place | None = None, window: int | None = None
-    ) -> AsyncIterator[tuple[list[int], paging.Place | None]]:
+        self, selection: Selection, start: paging.BatchCursor | None = None, window: int | None = None
+    ) -> AsyncIterator[tuple[list[int], paging.BatchCursor | None]]:
         """The ids of each batch of *selection*, and the place after it. No connection is held between batches."""
-        place: paging.Place | None = start or await self.read(paging.begin)
+        place: paging.BatchCursor | None = start or await self.read(paging.initial_cursor)
         while place is not None:
             ids, place = await self.read(partial(paging.next_batch, selection=selection, place=place, window=window))
             yield ids, place
 
     async def stuck_jobs(self) -> list[stuck_sql.StuckJob]:
         """The running jobs that seem to be stuck, as of some seconds ago."""
-        return await self.shared("stuck", _STUCK_TTL_S, lambda: self.pool.run_read_only(stuck_sql.stuck_jobs))
+        return await self.read_cached("stuck", _STUCK_TTL_S, lambda: self.pool.run_read_only(stuck_sql.stuck_jobs))
 
     def invalidate(self, *names: str) -> None:
         """Drop the results of these *names*, or all, so that the next page shows what a command has changed."""

@@ -9,7 +9,7 @@ from functools import lru_cache
 
 from markupsafe import Markup, escape
 
-from supervisor.runtime.formatting import length
+from supervisor.runtime.formatting import format_duration
 
 _WIDTH, _HEIGHT = 120, 28
 
@@ -38,7 +38,7 @@ def _render(counts: tuple[int, ...], kind: str, label: str, minutes: int) -> Mar
         f"{label}: {counts[-1] if counts else 0:,} in the current minute, {peak:,} at most in {len(counts)} minutes"
     )
     if minutes > 1:
-        description = f"{label}: at most {peak:,} in {length(60 * minutes)}"
+        description = f"{label}: at most {peak:,} in {format_duration(60 * minutes)}"
     return Markup(
         '<svg class="spark {kind}" viewBox="0 0 {width} {height}" preserveAspectRatio="none" role="img" '
         'aria-label="{description}"><title>{description}</title>'

@@ -8,7 +8,7 @@ from typing import Final
 
 from markupsafe import Markup
 
-from supervisor.control.time_spent import ACTIVITIES, Period, fine_length
+from supervisor.control.time_spent import ACTIVITIES, Period, format_precise_duration
 
 _MIN_WIDTH_PERCENT: Final = 0.6  # so that a step of milliseconds shows beside a wait of days
 _RECT: Final = Markup('<rect class="in-{}" x="{:.2f}%" width="{:.2f}%" height="100%"><title>{} {}</title></rect>')
@@ -26,6 +26,6 @@ def bars(lifetime: Sequence[Period], *periods: Period) -> Markup:
         )
         if start <= end and period.activity != "unknown":
             width = max(end - start, _MIN_WIDTH_PERCENT if len(periods) == 1 else 0)
-            tooltip = fine_length(period.seconds), ACTIVITIES[period.activity]
+            tooltip = format_precise_duration(period.seconds), ACTIVITIES[period.activity]
             rects.append(_RECT.format(period.activity, min(start, 100 - width), width, *tooltip))
     return Markup('<svg class="time" aria-hidden="true">{}</svg>').format(Markup().join(rects)) if rects else Markup()

@@ -121,7 +121,7 @@ class Trials:
     async def _retry(self, failure: str, trial: Trial) -> None:
         canary = Canary(await self._ids(failure), _CANARY_SHARE)
         while True:
-            await self._answers.send(canary.advance)
+            await self._answers.run_and_commit(canary.advance)
             trial.text, trial.is_ok = canary.text, canary.state != "stopped"
             if canary.state != "running":
                 return

@@ -18,12 +18,12 @@ _GONE_AFTER_S: Final = 300.0
 _FRESH_REPORT_S: Final = 3.0
 
 
-def fleet(conn: Conn, schema: str) -> list[dict[str, Any]]:
+def read_supervisors(conn: Conn, schema: str) -> list[dict[str, Any]]:
     """Every supervisor with its workers, the running ones first. Workers without a supervisor come last."""
     rows = dashboard_sql.workers(conn, schema)
     reports = [(row, _sanitize_report(row.doing)) for row in rows]
     ids = [job["id"] for _, report in reports for job in report["jobs"]][:_MAX_JOBS_LOOKED_UP]
-    names = dashboard_sql.named(conn, schema, ids)
+    names = dashboard_sql.job_summaries(conn, schema, ids)
     workers: dict[int | None, list[dict[str, Any]]] = {}
     for row, report in reports:
         workers.setdefault(row.parent, []).append(_worker(row, report, names))

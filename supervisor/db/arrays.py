@@ -1,7 +1,7 @@
 """Formats PostgreSQL arrays for use as statement parameters.
 
 The `raw_` functions spare `ServiceConnection.fetch` from encoding a literal that was just decoded. psycopg would send
-their bytes as a `bytea`, so pass parameters for it through `as_texts`.
+their bytes as a `bytea`, so pass parameters for it through `decode_raw_literals`.
 """
 
 import re
@@ -50,13 +50,13 @@ def raw_quoted(values: Iterable[str | None]) -> bytes | str:
     return "{" + ",".join(escaped) + "}"
 
 
-def raw_documents(values: Iterable[object]) -> bytes:
+def raw_json_array(values: Iterable[object]) -> bytes:
     """An array literal of *values* as JSON texts, in UTF-8. None is null."""
     # JSON text has no control characters, so JSON quotes it as an array does.
     return b"{%b}" % to_json([None if value is None else to_json(value) for value in values])[1:-1]
 
 
-def as_texts(parameters: Mapping[str, object]) -> dict[str, object]:
+def decode_raw_literals(parameters: Mapping[str, object]) -> dict[str, object]:
     """*parameters* with their raw literals decoded."""
     return {name: value.decode() if type(value) is bytes else value for name, value in parameters.items()}
 

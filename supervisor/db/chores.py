@@ -19,7 +19,7 @@ from typing import Final, TypeVar
 from psycopg import AsyncConnection
 
 from supervisor.db.connections.link import DatabaseError, first_line
-from supervisor.db.connections.shared_links import Caller
+from supervisor.db.connections.shared_links import AnyLink
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import metrics
 from supervisor.runtime.log import get_logger
@@ -39,7 +39,7 @@ log = get_logger("upkeep")
 class Chore:
     """One maintenance task, whose pieces have at most *max_size* items."""
 
-    def __init__(self, name: str, link: Caller, max_size: int) -> None:
+    def __init__(self, name: str, link: AnyLink, max_size: int) -> None:
         self.name = name
         self.size = max_size
         """The size of the next piece."""
@@ -49,14 +49,14 @@ class Chore:
         self._max_size = max_size
         self._last_duration_s = 0.0
         self._behind_since: float | None = None
-        self._lag_gauge = metrics().upkeep_late.labels(name)
+        self._lag_gauge = metrics().maintenance_lag_seconds.labels(name)
 
     @property
     def pause_s(self) -> float:
         """The pause after the last piece."""
         return max(_MIN_PAUSE_S, min(self._last_duration_s, _TOO_SLOW_S) / 4)
 
-    async def piece(
+    async def run_piece(
         self,
         work: Callable[[AsyncConnection, int], Awaitable[T]],
         set_aside: Callable[[AsyncConnection], Awaitable[str | None]] | None = None,

@@ -15,7 +15,7 @@ from datetime import datetime
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final
 
-from supervisor.adapters.operation import Block, Copy, Statement, sqlstate
+from supervisor.adapters.operation import Copy, RunAtomically, Statement, sqlstate
 from supervisor.db.arrays import quoted
 from supervisor.db.statements import render, statement
 from supervisor.errors import SchemaMissing
@@ -34,13 +34,13 @@ _NAMED_PARAMETER: Final = re.compile(r"%\((\w+)\)s")
 
 def ask(schema: str, name: str, /, **arguments: Any) -> Operation[Rows]:
     """Send the statement or call the function *name*, and return its rows. Arrays are passed as texts: `{1,2}`."""
-    text, names = positional(name, schema)
+    text, names = positional_statement(name, schema)
     return _execute(schema, Statement(text, tuple([arguments[parameter] for parameter in names])))
 
 
 def ask_prepared(schema: str, name: str, /, **arguments: Any) -> Operation[Rows]:
     """Do what `ask` does, with a statement that is worth preparing."""
-    text, names = positional(name, schema)
+    text, names = positional_statement(name, schema)
     return _execute(schema, Statement(text, tuple([arguments[parameter] for parameter in names]), is_frequent=True))
 
 
@@ -54,7 +54,7 @@ def retry_on_deadlock(statement: Callable[[], Operation[Rows]]) -> Operation[Row
     attempts = 0
     while True:
         try:
-            rows: Rows = yield Block(statement())
+            rows: Rows = yield RunAtomically(statement())
             return rows
         except Exception as error:
             attempts += 1
@@ -67,7 +67,7 @@ def copy(schema: str, text: str, pieces: Iterable[str]) -> Operation[None]:
     return _execute(schema, Copy(render(text, schema), pieces))
 
 
-def moment(text: str | None) -> datetime | None:
+def parse_timestamp(text: str | None) -> datetime | None:
     """Read a point in time that the statement returns as text, by `to_json(...) #>> '{}'`.
 
     The form of a timestamptz would depend on the caller's session, codecs and library.
@@ -90,7 +90,7 @@ def _execute(schema: str, instruction: Statement | Copy) -> Operation[Any]:
 
 
 @cache
-def positional(name: str, schema: str) -> tuple[str, tuple[str, ...]]:
+def positional_statement(name: str, schema: str) -> tuple[str, tuple[str, ...]]:
     """The statement with positional parameters, and the names of the parameters in this order."""
     text = statement(name, schema).decode()
     return _NAMED_PARAMETER.sub("%s", text), tuple(_NAMED_PARAMETER.findall(text))

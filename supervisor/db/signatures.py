@@ -42,13 +42,13 @@ class SqlSignature(NamedTuple):
         return f"select {', '.join(self.columns)} from {call}" if self.columns else f"select {call}"
 
 
-def heads(script: str) -> Iterator[tuple[str, str]]:
+def find_raw_signatures(script: str) -> Iterator[tuple[str, str]]:
     """The name of each function that *script* defines, with the unparsed text between its name and its body."""
     return ((match[1], match[2]) for match in _DEFINITION.finditer(script))
 
 
 def parse(function: str, head: str) -> SqlSignature:
-    """The signature in a *head* that `heads` has found."""
+    """The signature in a *head* that `find_raw_signatures` has found."""
     lists = _LISTS.match(_COMMENT_OR_STRING.sub("", head))
     if lists is None:
         raise RuntimeError(f"cannot parse the signature of the SQL function {function}")

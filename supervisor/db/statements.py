@@ -108,7 +108,7 @@ def statement(name: str, schema: str) -> bytes:
 
 def signature(function: str) -> signatures.SqlSignature:
     """Return the current overload of *function*. Those kept for earlier releases have fewer parameters."""
-    overloads = [signatures.parse(function, head) for head in function_heads()[function]]
+    overloads = [signatures.parse(function, head) for head in raw_signatures_by_function()[function]]
     return max(overloads, key=lambda overload: len(overload.parameters))
 
 
@@ -118,16 +118,16 @@ def preload() -> None:
     Later the files may already belong to another release, or the process may have no file descriptor left.
     """
     texts()
-    function_heads()
+    raw_signatures_by_function()
 
 
 @cache
-def function_heads() -> dict[str, list[str]]:
+def raw_signatures_by_function() -> dict[str, list[str]]:
     """The unparsed signatures of every SQL function. All files are read at the first call."""
     heads: dict[str, list[str]] = {}
     files, _ = function_files.unexpanded()  # blocks are used only in the bodies of functions
     for _, text in files:
-        for function, head in signatures.heads(text):
+        for function, head in signatures.find_raw_signatures(text):
             heads.setdefault(function, []).append(head)
     return heads
 

@@ -44,24 +44,27 @@ class CrashStage:
         number = int(holder.name.rpartition("/")[2])
         started_at = time.monotonic()
         pid = self._service.kill_worker(number)
-        self._report.acted_late |= not self._db.living([slow_id])
+        self._report.acted_late |= not self._db.count_unfinished([slow_id])
         self._screen.note(f"killed worker {number} (pid {pid}) with {len(holder.unstarted)} jobs unstarted")
-        self._setup.until(
-            lambda: not self._db.held_by(holder.session, holder.unstarted), "the dead worker's jobs are queued again"
+        self._setup.wait_until(
+            lambda: not self._db.count_held_by(holder.session, holder.unstarted),
+            "the dead worker's jobs are queued again",
         )
         requeued_s = time.monotonic() - started_at
-        replaced_s = self._setup.until(lambda: self._service.ready_after_s(number, started_at), "a new worker is ready")
-        self._setup.ended(ids, "the dead worker's jobs are done")
+        replaced_s = self._setup.wait_until(
+            lambda: self._service.ready_after_s(number, started_at), "a new worker is ready"
+        )
+        self._setup.wait_until_finished(ids, "the dead worker's jobs are done")
         report = self._report
         outcomes = {job.id: job for job in self._db.outcomes(ids)}
-        report.at_least(4, "killed_held", "unstarted jobs that the killed worker held", 1, len(holder.unstarted))
-        report.took(4, "killed_back_s", "time until these jobs were queued again", requeued_s)
-        report.took(4, "killed_replaced_s", "time until a new worker was ready", replaced_s)
+        report.expect_at_least(4, "killed_held", "unstarted jobs that the killed worker held", 1, len(holder.unstarted))
+        report.add_duration(4, "killed_back_s", "time until these jobs were queued again", requeued_s)
+        report.add_duration(4, "killed_replaced_s", "time until a new worker was ready", replaced_s)
         uncharged_count = sum(
             (outcomes[job_id].status, outcomes[job_id].attempts, outcomes[job_id].crashes) == ("done", 1, 0)
             for job_id in holder.unstarted
         )
-        report.equal(
+        report.expect_equal(
             4,
             "killed_unspent",
             "unstarted jobs done at attempt 1, without a crash",
@@ -69,7 +72,7 @@ class CrashStage:
             uncharged_count,
         )
         slow_outcome = (outcomes[slow_id].status, outcomes[slow_id].attempts, outcomes[slow_id].crashes)
-        report.equal(
+        report.expect_equal(
             4, "killed_culprit", "the running job: status, attempts, crashes", "done, 1, 1", _join_values(slow_outcome)
         )
 
@@ -83,38 +86,42 @@ class CrashStage:
         for attempt in range(_MAX_ATTEMPTS):
             if len(holder.unstarted) >= (BATCH - 1 if attempt < _FULL_BATCH_ATTEMPTS else 1):
                 break
-            self._setup.ended(ids, "a batch is done")
+            self._setup.wait_until_finished(ids, "a batch is done")
             holder, ids = self._start_slow_batch()
         return holder, ids
 
     def _start_slow_batch(self) -> tuple[SessionJobs, list[int]]:
         self._setup.warm_up()
         ids = self._setup.enqueue(["slow"] + ["email"] * (BATCH - 1))
-        return self._setup.until(lambda: self._db.holder(ids[0]), "a worker runs the slow job"), ids
+        return self._setup.wait_until(lambda: self._db.session_running(ids[0]), "a worker runs the slow job"), ids
 
     def _abandon_a_session(self) -> None:
         started_at = time.monotonic()
         session, ids = asyncio.run(self._claim_and_die())
         claimed_at = time.monotonic()
         self._screen.note(f"simulated a lost worker with {len(ids)} jobs")
-        self._setup.until(lambda: not self._db.held_by(session, ids), "the lost worker's jobs are queued again")
+        self._setup.wait_until(
+            lambda: not self._db.count_held_by(session, ids), "the lost worker's jobs are queued again"
+        )
         requeued_at = time.monotonic()
-        self._setup.ended(ids, "the lost worker's jobs are done")
+        self._setup.wait_until_finished(ids, "the lost worker's jobs are done")
         report = self._report
-        report.equal(4, "abandoned_held", "jobs that the lost worker held", BATCH, len(ids))
+        report.expect_equal(4, "abandoned_held", "jobs that the lost worker held", BATCH, len(ids))
         # The lease runs from a moment between `began` and `claimed`. So the jobs must stay for a whole lease after
         # `began`.
-        report.took(
+        report.add_duration(
             4,
             "abandoned_kept_s",
             "time they stayed claimed (the lease is 400 ms)",
             requeued_at - started_at,
             min_s=LEASE_S,
         )
-        report.took(4, "abandoned_back_s", "time until they were queued again", requeued_at - claimed_at)
+        report.add_duration(4, "abandoned_back_s", "time until they were queued again", requeued_at - claimed_at)
         outcomes = self._db.outcomes(ids)
         charged_count = sum((job.status, job.attempts, job.crashes) == ("done", 1, 1) for job in outcomes)
-        report.equal(4, "abandoned_done", "its jobs done at attempt 1, each with one crash", BATCH, charged_count)
+        report.expect_equal(
+            4, "abandoned_done", "its jobs done at attempt 1, each with one crash", BATCH, charged_count
+        )
 
     async def _claim_and_die(self) -> tuple[int, list[int]]:
         """Enqueue and claim a batch in one transaction, in a session whose lease is never renewed."""

@@ -16,14 +16,14 @@ class Figure:
     ok: bool
 
     @property
-    def shown_expected(self) -> str:
+    def expected_text(self) -> str:
         """The expected value as text."""
         if isinstance(self.expected, dict):
             return f"at least {_format_duration(self.expected['min'])}" if self.expected["min"] else ""
         return str(self.expected)
 
     @property
-    def shown_measured(self) -> str:
+    def measured_text(self) -> str:
         """The measured value as text."""
         return _format_duration(self.measured) if isinstance(self.measured, float) else str(self.measured)
 
@@ -49,15 +49,15 @@ class DemoReport:
         """Whether all figures were measured and are as expected."""
         return self.failure is None and all(figure.ok for figure in self.figures)
 
-    def equal(self, stage: int, key: str, label: str, expected: Any, measured: Any) -> None:
+    def expect_equal(self, stage: int, key: str, label: str, expected: Any, measured: Any) -> None:
         """Add a figure that must equal *expected*."""
         self.figures.append(Figure(stage, key, label, expected, measured, expected == measured))
 
-    def at_least(self, stage: int, key: str, label: str, minimum: int, measured: int) -> None:
+    def expect_at_least(self, stage: int, key: str, label: str, minimum: int, measured: int) -> None:
         """Add a count that must not be below *minimum*."""
         self.figures.append(Figure(stage, key, label, f"{minimum} or more", measured, measured >= minimum))
 
-    def took(self, stage: int, key: str, label: str, measured: float | None, *, min_s: float = 0.0) -> None:
+    def add_duration(self, stage: int, key: str, label: str, measured: float | None, *, min_s: float = 0.0) -> None:
         """Add a time in seconds. It is wrong below *min_s*, but never for being long: the machine may be busy."""
         rounded_s = None if measured is None else round(measured, 4)
         is_ok = measured is not None and measured >= min_s

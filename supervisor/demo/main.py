@@ -11,7 +11,7 @@ from rich.console import Console
 from supervisor.db.queries.demo import lab_database
 from supervisor.demo.figures import DemoReport
 from supervisor.demo.screen import Screen, show_report
-from supervisor.demo.service_process import DemoFailed, LabService
+from supervisor.demo.service_process import DemoFailed, DemoService
 from supervisor.demo.setup import LEASE_S, SETTINGS, Setup
 from supervisor.demo.stages import Stages
 
@@ -20,7 +20,7 @@ _LEASES_S: Final = (LEASE_S, 2.0, 10.0)
 _MAX_RUNS: Final = len(_LEASES_S)
 
 
-def run_lab(database_url: str, console: Console) -> DemoReport:
+def run_demo_stages(database_url: str, console: Console) -> DemoReport:
     """Run the demo on the database at *database_url*, and show it on *console*.
 
     Raises:
@@ -48,7 +48,7 @@ def _run_once(database_url: str, console: Console, run: int) -> DemoReport:
     report = DemoReport(run=run, lease_s=_LEASES_S[run - 1])
     started_at = time.monotonic()
     with lab_database(database_url) as db:
-        service = LabService(
+        service = DemoService(
             {
                 **SETTINGS,
                 "lease_s": report.lease_s,
@@ -62,7 +62,7 @@ def _run_once(database_url: str, console: Console, run: int) -> DemoReport:
                 in_order = (
                     stages.start,
                     stages.enqueue,
-                    stages.clear,
+                    stages.wait_for_jobs,
                     stages.check_outcomes,
                     stages.crash,
                     stages.stop,

@@ -118,8 +118,8 @@ def show_report(console: Console, report: DemoReport) -> None:
         table.add_row(
             "" if figure.stage == previous_stage else str(figure.stage),
             figure.label,
-            figure.shown_expected,
-            Text(figure.shown_measured, style="" if figure.ok else "bold red"),
+            figure.expected_text,
+            Text(figure.measured_text, style="" if figure.ok else "bold red"),
             Text("✓", style="green") if figure.ok else Text("✗", style="bold red"),
         )
         previous_stage = figure.stage

@@ -17,7 +17,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from supervisor.errors import SupervisorError
-from supervisor.runtime.package import shipped_files
+from supervisor.runtime.package import shipped_files_dir
 
 _LAST_LINES = 15
 _LATE_RENEWAL_EVENTS = ("lease.fencing", "session.closed")
@@ -27,7 +27,7 @@ class DemoFailed(SupervisorError):
     """The demo could not continue. The text says what it waited for, with the last warnings of the service's log."""
 
 
-class LabService:
+class DemoService:
     """A running service. *settings* become its environment variables."""
 
     def __init__(self, settings: Mapping[str, object]) -> None:
@@ -45,7 +45,7 @@ class LabService:
         settings_env["SUPERVISOR_RUN_DIR"] = self._run_dir.name
         self._process = subprocess.Popen(
             [sys.executable, "-m", "pg_supervisor", "run"],
-            cwd=shipped_files(),  # handlers/lab.py is there
+            cwd=shipped_files_dir(),  # handlers/lab.py is there
             env={**inherited_env, **settings_env},
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,

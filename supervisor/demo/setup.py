@@ -12,7 +12,7 @@ from supervisor.client.enqueueing import enqueue_many
 from supervisor.db.queries.demo import SCHEMA, LabDatabase
 from supervisor.demo.figures import DemoReport
 from supervisor.demo.screen import Screen
-from supervisor.demo.service_process import DemoFailed, LabService
+from supervisor.demo.service_process import DemoFailed, DemoService
 from supervisor.model.new_job import NewJob
 
 T = TypeVar("T")
@@ -52,21 +52,21 @@ class Setup:
     """The database, the service, the screen and the report."""
 
     db: LabDatabase
-    service: LabService
+    service: DemoService
     screen: Screen
     report: DemoReport
 
     def warm_up(self) -> None:
         """Run short jobs on every worker, so that each claims whole batches again."""
         ids = self.enqueue(["email"] * _WARM_UP_JOBS)
-        self.ended(ids, "short jobs are done")
+        self.wait_until_finished(ids, "short jobs are done")
 
     def enqueue(self, kinds: Sequence[str]) -> list[int]:
         """Enqueue one job for each of *kinds* in one batch, and return their ids."""
         with self.db.connection.transaction():
             return [job.id for job in enqueue_many(self.db.connection, new_jobs(kinds), schema=SCHEMA)]
 
-    def ended(self, ids: Sequence[int], description: str, *, show_progress: bool = False) -> None:
+    def wait_until_finished(self, ids: Sequence[int], description: str, *, show_progress: bool = False) -> None:
         """Wait until none of the jobs is queued or running.
 
         Each job that ends renews the deadline, unless the lease is too short for this machine: another run does better.
@@ -75,15 +75,15 @@ class Setup:
 
         def has_progressed() -> bool:
             nonlocal remaining
-            previous, remaining = remaining, self.db.living(ids)
+            previous, remaining = remaining, self.db.count_unfinished(ids)
             if show_progress:
                 self.screen.note(f"{len(ids) - remaining} of {len(ids)}", len(ids) - remaining, len(ids))
             return not remaining or (remaining < previous and not self.service.renewed_late)
 
-        while self.until(has_progressed, description) and remaining:
+        while self.wait_until(has_progressed, description) and remaining:
             time.sleep(_POLL_EVERY_S)
 
-    def until(
+    def wait_until(
         self, condition: Callable[[], T | None], description: str, *, alive: bool = True, within_s: float = DEADLINE_S
     ) -> T:
         """Wait until *condition* returns a true value, and return it.

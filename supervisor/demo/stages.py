@@ -32,7 +32,7 @@ class Stages:
 
     def start(self) -> None:
         """Wait until all workers are ready."""
-        self._setup.until(lambda: self._service.ready, "the supervisor is ready", within_s=START_DEADLINE_S)
+        self._setup.wait_until(lambda: self._service.ready, "the supervisor is ready", within_s=START_DEADLINE_S)
 
     def enqueue(self) -> None:
         """Stage 1: add the jobs."""
@@ -43,24 +43,24 @@ class Stages:
         for kind, job_id in zip(kinds, self._all_ids, strict=True):
             self._ids_by_kind.setdefault(kind, []).append(job_id)
         report = self._report
-        report.equal(1, "enqueued", "jobs enqueued in one batch", JOBS, len(set(self._all_ids)))
-        report.took(1, "enqueue_s", "time for the batch", duration_s)
+        report.expect_equal(1, "enqueued", "jobs enqueued in one batch", JOBS, len(set(self._all_ids)))
+        report.add_duration(1, "enqueue_s", "time for the batch", duration_s)
 
-    def clear(self) -> None:
+    def wait_for_jobs(self) -> None:
         """Stage 2: wait until every job has ended."""
         started_at = time.monotonic()
-        self._setup.ended(self._all_ids, f"{JOBS} jobs have finished", show_progress=True)
+        self._setup.wait_until_finished(self._all_ids, f"{JOBS} jobs have finished", show_progress=True)
         duration_s = time.monotonic() - started_at
         statuses = self._db.statuses()
-        calls = self._db.calls(self._all_ids)
+        calls = self._db.count_handler_calls(self._all_ids)
         report = self._report
-        report.took(2, "cleared_s", "time until all had finished (the slow one takes 900 ms)", duration_s)
-        report.equal(2, "done", "jobs done", JOBS - KINDS["broken"], statuses.get("done", 0))
-        report.equal(2, "dead", "jobs dead", KINDS["broken"], statuses.get("dead", 0))
-        report.equal(
+        report.add_duration(2, "cleared_s", "time until all had finished (the slow one takes 900 ms)", duration_s)
+        report.expect_equal(2, "done", "jobs done", JOBS - KINDS["broken"], statuses.get("done", 0))
+        report.expect_equal(2, "dead", "jobs dead", KINDS["broken"], statuses.get("dead", 0))
+        report.expect_equal(
             2, "unfinished", "jobs queued or running", 0, statuses.get("queued", 0) + statuses.get("running", 0)
         )
-        report.equal(2, "handler_calls", "handler calls, counted by the handlers", CALLS, calls)
+        report.expect_equal(2, "handler_calls", "handler calls, counted by the handlers", CALLS, calls)
 
     def check_outcomes(self) -> None:
         """Stage 3: check what became of the special jobs."""
@@ -68,19 +68,23 @@ class Stages:
         flaky, broken, slow = (db.outcomes(self._ids_by_kind[kind]) for kind in ("flaky", "broken", "slow"))
         flaky_ok = sum((job.status, job.attempts) == ("done", 2) for job in flaky)
         broken_ok = sum((job.status, job.attempts, job.reason) == ("dead", 3, "attempts") for job in broken)
-        report.equal(3, "flaky_done_at_2", "flaky jobs (they fail once) done at attempt 2", KINDS["flaky"], flaky_ok)
-        report.equal(3, "broken_dead_at_3", "broken jobs dead after 3 attempts", KINDS["broken"], broken_ok)
+        report.expect_equal(
+            3, "flaky_done_at_2", "flaky jobs (they fail once) done at attempt 2", KINDS["flaky"], flaky_ok
+        )
+        report.expect_equal(3, "broken_dead_at_3", "broken jobs dead after 3 attempts", KINDS["broken"], broken_ok)
         errors_kept = sum("always fails" in (job.error or "") for job in broken)
-        report.equal(3, "broken_errors_kept", "broken jobs with their error kept", KINDS["broken"], errors_kept)
+        report.expect_equal(3, "broken_errors_kept", "broken jobs with their error kept", KINDS["broken"], errors_kept)
         label = f"attempts of the slow job (900 ms with a {report.lease_s * 1000:.0f} ms lease)"
-        report.equal(3, "slow_attempts", label, 1, slow[0].attempts)
-        report.equal(3, "slow_calls", "handler calls of the slow job", 1, db.calls(self._ids_by_kind["slow"]))
+        report.expect_equal(3, "slow_attempts", label, 1, slow[0].attempts)
+        report.expect_equal(
+            3, "slow_calls", "handler calls of the slow job", 1, db.count_handler_calls(self._ids_by_kind["slow"])
+        )
         # The delay is base * 2^attempts, times a random factor from 0.5 to 1.5. Then the job waits behind the others.
         for attempt in (1, 2):
             label = f"shortest wait before attempt {attempt + 1} of the broken jobs"
             minimum = RETRY_BASE_S * 2**attempt * 0.5
             shortest_s = db.shortest_retry_s("broken", attempt)
-            report.took(3, f"retry_{attempt}_least_s", label, shortest_s, min_s=minimum)
+            report.add_duration(3, f"retry_{attempt}_least_s", label, shortest_s, min_s=minimum)
 
     def crash(self) -> None:
         """Stage 4: kill a worker, and abandon a session."""
@@ -91,29 +95,29 @@ class Stages:
         self._setup.warm_up()
         enqueued_at = time.monotonic()
         ids = self._setup.enqueue(["slow"] * WORKERS * BATCH)
-        self._setup.until(lambda: len(self._db.callers(ids)) == WORKERS, "each worker runs a slow job")
-        claimed_count = self._db.claimed(ids) - WORKERS
+        self._setup.wait_until(lambda: len(self._db.handler_pids(ids)) == WORKERS, "each worker runs a slow job")
+        claimed_count = self._db.count_claimed(ids) - WORKERS
         started_at = time.monotonic()
         remaining_s = max(0.0, SLOW_S - self._db.since_last_first_call_s(ids))
         self._service.terminate()
         self._report.acted_late |= time.monotonic() - enqueued_at > SLOW_S / 2
-        self._setup.until(lambda: self._service.exit_code is not None, "the supervisor has exited", alive=False)
+        self._setup.wait_until(lambda: self._service.exit_code is not None, "the supervisor has exited", alive=False)
         duration_s = time.monotonic() - started_at
         report = self._report
         outcomes = self._db.outcomes(ids)
-        report.took(
+        report.add_duration(
             5, "exit_s", f"time from SIGTERM to exit (the slow jobs needed {remaining_s * 1000:.0f} ms more)",
             duration_s, min_s=max(0.0, remaining_s - 0.1),
         )  # fmt: skip
-        report.equal(5, "exit_code", "exit code", 0, self._service.exit_code)
-        report.equal(
+        report.expect_equal(5, "exit_code", "exit code", 0, self._service.exit_code)
+        report.expect_equal(
             5, "finished", "running jobs that finished", WORKERS, sum(job.status == "done" for job in outcomes)
         )
-        report.equal(5, "running", "jobs left running", 0, self._db.statuses().get("running", 0))
+        report.expect_equal(5, "running", "jobs left running", 0, self._db.statuses().get("running", 0))
         queued = sum((job.status, job.attempts, job.crashes) == ("queued", 0, 0) for job in outcomes)
         label = f"unstarted jobs ({claimed_count} of them claimed) still queued, without an attempt"
-        report.equal(5, "queued", label, WORKERS * (BATCH - 1), queued)
-        report.equal(5, "stop_calls", "handler calls", WORKERS, self._db.calls(ids))
+        report.expect_equal(5, "queued", label, WORKERS * (BATCH - 1), queued)
+        report.expect_equal(5, "stop_calls", "handler calls", WORKERS, self._db.count_handler_calls(ids))
 
 
 def _mixed_kinds() -> list[str]:

@@ -37,8 +37,8 @@ from supervisor import adapters
 from supervisor.control import consequences, filter_choices, paging
 from supervisor.control.commands import JobCommand
 from supervisor.control.describe import describe
-from supervisor.control.job_commands import CHOICES, COMMANDS, RetryJobs
-from supervisor.control.selection import CONDITIONS, from_texts, select
+from supervisor.control.job_commands import COMMANDS, DEPENDENT_WORK_CHOICES, RetryJobs
+from supervisor.control.selection import CONDITIONS, parse_filter_values, select
 from supervisor.control.story import display_status, tell
 from supervisor.db.queries import operator, status
 from supervisor.db.schema import job_columns
@@ -49,8 +49,8 @@ from supervisor.django.models import Job, Queue, Schedule
 from supervisor.errors import InvalidJob, SupervisorError
 from supervisor.features.cron import api as schedule_commands
 from supervisor.features.queue_limits import api as queue_commands
-from supervisor.runtime.encryption import key_of
-from supervisor.runtime.formatting import clean, first_line, length, rate
+from supervisor.runtime.encryption import key_id_of
+from supervisor.runtime.formatting import clean, first_line, format_duration, rate
 from supervisor.runtime.tracebacks import shorten_traceback
 
 if TYPE_CHECKING:
@@ -185,11 +185,13 @@ class JobListFilter(admin.ListFilter):
                 return queryset
             return queryset.filter(pk__gte=admin_search.window_start(MOST_COUNTED + 1))
         try:
-            selection = select(from_texts(texts), any_name=True)
+            selection = select(parse_filter_values(texts), any_name=True)
         except InvalidJob as error:
             messages.error(request, f"{error.field.replace('_', ' ')} {error.reason}")
             return queryset.none()
-        ids: Any = adapters.of(queue_connection()).run(paging.latest(queue_schema(None), selection, MOST_COUNTED + 1))
+        ids: Any = adapters.of(queue_connection()).run(
+            paging.latest_ids(queue_schema(None), selection, MOST_COUNTED + 1)
+        )
         if len(ids) > MOST_COUNTED:
             messages.warning(
                 request,
@@ -225,7 +227,7 @@ class JobAdmin(QueueAdminBase):
     @admin.display(description="more")
     def more(self, job: Job) -> str:
         """The columns that the model has no fields for."""
-        columns = job_columns.shown(vars(job))
+        columns = job_columns.added_column_texts(vars(job))
         return clean("; ".join(f"{name.replace('_', ' ')}: {', '.join(texts)}" for name, texts in columns.items()))
 
     @admin.display(description="kind")
@@ -295,7 +297,7 @@ class JobAdmin(QueueAdminBase):
         operation = _build_command(request, kind).carry_out(
             queue_schema(None),
             sorted(job.pk for job in selected_jobs),
-            on_batch=lambda progress, _: changed_counts.append(progress.done + progress.asked),
+            on_batch=lambda progress, _: changed_counts.append(progress.done + progress.asked_to_stop),
         )
         try:
             answer: Any = adapters.of(queue_connection()).run(operation)
@@ -304,10 +306,10 @@ class JobAdmin(QueueAdminBase):
                 request, f"Stopped after {changed_counts[-1]:,} of the jobs: {clean(error)}", messages.ERROR
             )
             return None
-        unchanged_ids = {*answer.left, *answer.missing}
+        unchanged_ids = {*answer.skipped, *answer.missing}
         reasons = ", or ".join(filter(None, (kind.ineligible_phrase, kind.skip_reason)))
         skipped_label = _SKIPPED_LABELS.get(kind.name, f"Skipped ({reasons})")
-        self.command(request, selected_jobs, lambda job: job.pk not in unchanged_ids, kind.past, skipped_label)
+        self.command(request, selected_jobs, lambda job: job.pk not in unchanged_ids, kind.past_tense, skipped_label)
         return None
 
     def question(self, request: HttpRequest, jobs: Iterable[Any], kind: type[JobCommand]) -> HttpResponse | None:
@@ -326,7 +328,9 @@ class JobAdmin(QueueAdminBase):
             "title": f"{kind.verb.capitalize()} {len(ids):,} of the jobs?",
             "effect": kind.effect,
             "final": kind.final,
-            "choices": CHOICES if preview.has_choice and request.POST.get("_dependent") not in CHOICES else {},
+            "choices": DEPENDENT_WORK_CHOICES
+            if preview.has_choice and request.POST.get("_dependent") not in DEPENDENT_WORK_CHOICES
+            else {},
             "consequences": [clean(line) for line in preview.lines],
             "fields": [(name, value) for name in request.POST for value in request.POST.getlist(name)],
             "upto": max(ids, default=0),
@@ -393,7 +397,11 @@ class JobAdmin(QueueAdminBase):
 def _build_command(request: HttpRequest, command_class: type[JobCommand]) -> JobCommand:
     """The command, with the operator's choice about dependent work."""
     choice = request.POST.get("_dependent")
-    return RetryJobs(dependent=choice) if command_class is RetryJobs and choice in CHOICES else command_class()
+    return (
+        RetryJobs(dependent=choice)
+        if command_class is RetryJobs and choice in DEPENDENT_WORK_CHOICES
+        else command_class()
+    )
 
 
 def _label(command_class: type[JobCommand], jobs: str) -> str:
@@ -432,7 +440,7 @@ def _format_json(job: Job, column: str) -> str:
     text = Job.objects.using(queue_alias()).filter(pk=job.pk).values_list(beginning, flat=True).first() or "null"
     with suppress(RecursionError, ValueError):
         value = json.loads(text)
-        if (key_id := key_of(value)) is not None:
+        if (key_id := key_id_of(value)) is not None:
             return f"encrypted with key {clean(key_id)}"
         text = json.dumps(value, indent=2, ensure_ascii=False, allow_nan=False)
     if len(text) > _MAX_JSON_BYTES:
@@ -550,7 +558,7 @@ class QueueAdmin(QueueAdminBase):
                 "title": "Queues",
                 "opts": self.opts,
                 "may_change": self.has_change_permission(request),
-                "counted_ago": length(max(ages)) if ages else "",
+                "counted_ago": format_duration(max(ages)) if ages else "",
                 "queues": [
                     {
                         "name": depth.queue,
@@ -559,7 +567,7 @@ class QueueAdmin(QueueAdminBase):
                         "numbers": [
                             _format_count(depth, name) for name in ("due", "running", "scheduled", "waiting", "dead")
                         ],
-                        "oldest": length(depth.oldest_due_s) if depth.oldest_due_s else "",
+                        "oldest": format_duration(depth.oldest_due_s) if depth.oldest_due_s else "",
                         "limits": _format_limits(depth),
                     }
                     for depth in depths

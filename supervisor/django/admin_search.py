@@ -44,7 +44,7 @@ def candidates(jobs: QuerySet[Any], term: str, limit: int) -> list[int]:
     """Ids that include the *limit* latest of *jobs* that match *term*."""
     adapter = adapters.of(queue_connection())
     schema = queue_schema(None)
-    by_key: Any = adapter.run(paging.latest(schema, Selection(STATUSES, {"key": term}), limit))
+    by_key: Any = adapter.run(paging.latest_ids(schema, Selection(STATUSES, {"key": term}), limit))
     choices: Any = adapter.run(filter_choices.choices(schema))
     kinds = choices["kind"]
     may_match = len(kinds) == filter_choices.MAX_NAMES or any(term.upper() in kind.upper() for kind in kinds)

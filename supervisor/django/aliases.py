@@ -15,7 +15,7 @@ from typing import Final
 
 from django.db import DEFAULT_DB_ALIAS, connections
 
-from supervisor.adapters.django import address
+from supervisor.adapters.django import conninfo_of
 from supervisor.db.queries.database_identity import DatabaseFacts, identify
 from supervisor.db.statements import queue_schema
 from supervisor.django.database import LABEL, allows_queue, database_name, has_tenant_databases, queue_alias
@@ -47,7 +47,9 @@ def queues() -> list[str]:
         database = databases[alias]
         counts_as_queue = has_tenants if database is None else not database.standby and (has_tenants or database.in_use)
         if alias == usual_alias or counts_as_queue:
-            alias_by_database.setdefault(_database_key(alias) if database is None else database.identity.place, alias)
+            alias_by_database.setdefault(
+                _database_key(alias) if database is None else database.identity.physical_database_id, alias
+            )
     return list(alias_by_database.values())
 
 
@@ -83,7 +85,7 @@ def find_sharing_problem(alias: str) -> str | None:
     if (
         database
         and default
-        and database.identity.place == default.identity.place
+        and database.identity.physical_database_id == default.identity.physical_database_id
         and database.schemas != default.schemas
     ):
         return _describe_sharing(alias, DEFAULT_DB_ALIAS)
@@ -98,7 +100,7 @@ def _describe_sharing(alias: str, other_alias: str) -> str:
 
 
 def _identify_databases(aliases: list[str]) -> dict[str, DatabaseFacts | None]:
-    addresses = [address(connections[alias]) for alias in aliases]
+    addresses = [conninfo_of(connections[alias]) for alias in aliases]
     with ThreadPoolExecutor(_MAX_THREADS) as pool:
         return dict(zip(aliases, pool.map(partial(identify, schema=queue_schema(None)), addresses), strict=True))
 

@@ -23,11 +23,11 @@ class SupervisorConfig(AppConfig):
 
     def __init__(self, app_name: str, app_module: Any) -> None:
         super().__init__(app_name, app_module)
-        from supervisor.django.settings import current_settings, export, settings_at_setup
+        from supervisor.django.settings import current_settings, export_settings_to_environment, settings_at_setup
         from supervisor.django.settings_changes import copy_containers
 
         settings_at_setup.update(copy_containers(current_settings()))
-        export()  # before the models are imported: the name of the schema is part of their tables' names
+        export_settings_to_environment()  # before importing the models, whose table names include the schema
 
     def ready(self) -> None:
         """Register the system checks, and what is to follow each `migrate`, `flush`, request and connect."""
@@ -35,14 +35,14 @@ class SupervisorConfig(AppConfig):
         from supervisor.django.schema import after_migrate, empty_queue
         from supervisor.django.surrounding import note_request
         from supervisor.patches.django_flush import after_flush
-        from supervisor.patches.django_nesting import number_blocks
+        from supervisor.patches.django_nesting import track_atomic_block_order
 
         checks.register(check_queue)
         checks.register(check_schema, checks.Tags.database)
         post_migrate.connect(after_migrate, sender=self)
         request_started.connect(note_request)
         request_finished.connect(note_request)
-        connection_created.connect(number_blocks)
+        connection_created.connect(track_atomic_block_order)
         for connection in connections.all(initialized_only=True):
-            number_blocks(connection)
+            track_atomic_block_order(connection)
         after_flush(empty_queue)

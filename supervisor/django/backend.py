@@ -39,13 +39,13 @@ from supervisor.django.interface import (
     normalize_json,
 )
 from supervisor.django.interface import Task as AnyTask
-from supervisor.django.one_database import refuse_task_in
+from supervisor.django.one_database import check_task_database
 from supervisor.django.results import jobs_of, new_result, read, result_id, task_of
 from supervisor.django.surrounding import enqueue_alias
 from supervisor.errors import InvalidJob
 from supervisor.model.keys import arguments_of_call, fill_keys, key_templates
 from supervisor.model.new_job import NewJob, job_options
-from supervisor.model.options import combined
+from supervisor.model.options import merge_handler_and_job_options
 from supervisor.model.payload import encode
 
 
@@ -85,7 +85,7 @@ class Backend(BaseTaskBackend):
         payload, options = self._payload_and_options(task, args, kwargs)
         try:
             database = enqueue_alias()
-            refuse_task_in(database)
+            check_task_database(database)
             _check_parents(task, database)
             job = enqueue(connections[database], task.module_path, payload, **options)
         except InvalidJob as error:
@@ -169,7 +169,12 @@ class Backend(BaseTaskBackend):
         run_at = task.run_after
         if run_at is not None and not settings.USE_TZ and timezone.is_naive(run_at):
             run_at = timezone.make_aware(run_at)
-        return {**combined(options, {}), "queue": task.queue_name, "priority": -task.priority, "run_at": run_at}
+        return {
+            **merge_handler_and_job_options(options, {}),
+            "queue": task.queue_name,
+            "priority": -task.priority,
+            "run_at": run_at,
+        }
 
 
 def _job_id(result: TaskResult[..., Any]) -> int:

@@ -35,7 +35,7 @@ from django.core.checks import CheckMessage, Error, Warning
 from django.db import connections
 
 from supervisor.adapters.django import compare_databases
-from supervisor.db.schema.migrate import Installed, check_version
+from supervisor.db.schema.migrate import InstalledSchema, check_version
 from supervisor.db.statements import queue_schema, statement
 from supervisor.django import settings
 from supervisor.django.aliases import SHARING_REMEDY, find_sharing_problem, sharing_problem_in_settings
@@ -167,7 +167,7 @@ def _check_zones() -> list[CheckMessage]:
 def check_address() -> list[CheckMessage]:
     """Check that the service is on the database to which the project adds its jobs."""
     connection = connections[worker_database() or queue_alias()]
-    if connection.vendor != "postgresql" or not settings.names_database():
+    if connection.vendor != "postgresql" or not settings.has_own_database_url():
         return []
     from supervisor.settings import Settings
 
@@ -259,7 +259,7 @@ def _check_version(alias: str) -> list[CheckMessage]:
         cursor.execute(statement("version", schema).decode())
         row = cursor.fetchone()
     try:
-        check_version(Installed(*row) if row else Installed(None), schema)
+        check_version(InstalledSchema(*row) if row else InstalledSchema(None), schema)
     except SchemaMissing:
         return [
             Warning(

@@ -21,7 +21,7 @@ from django.apps import apps
 from django.db import DEFAULT_DB_ALIAS, connections, router
 
 from supervisor import adapters
-from supervisor.adapters.base import drained_alias
+from supervisor.adapters.base import inline_job_db_alias
 from supervisor.db.queries import tasks as tasks_sql
 from supervisor.db.statements import queue_schema
 from supervisor.runtime.id_ranges import check_database_name
@@ -48,7 +48,7 @@ def worker_database() -> str | None:
     Call this from your database router. The alias is the one passed to the supervisor with `--database ALIAS`. During
     `drain`, it is the alias of the connection passed to `drain`.
     """
-    alias = drained_alias.get() or os.environ.get(NAME_VARIABLE)
+    alias = inline_job_db_alias.get() or os.environ.get(NAME_VARIABLE)
     if not alias or alias in connections:
         return alias or None
     return next((candidate for candidate in connections if database_name(candidate) == alias), None)
@@ -81,7 +81,7 @@ def _ask_routers(alias: str) -> list[str | None]:
     routed_aliases = []
     try:
         for candidate in (alias, DEFAULT_DB_ALIAS):
-            drained_alias.set(candidate)
+            inline_job_db_alias.set(candidate)
             routed_aliases.append(alias_from_routers())
     except Exception:  # this router demands a tenant, so the worker's database is not enough for it
         return []

@@ -35,7 +35,7 @@ from typing import (
 
 from supervisor.django import backport, immediate, interface
 from supervisor.django.context import TaskContext
-from supervisor.model.options import OPTIONS, DeclaredOptions, Where, overridden
+from supervisor.model.options import OPTIONS, DeclaredOptions, OptionScope, merge_options
 
 if TYPE_CHECKING:
     from supervisor.model.backoff import Backoff, BackoffFunction
@@ -104,7 +104,9 @@ class TaskOptions(UsingOptions, total=False):
 JOB_OPTIONS: Final = frozenset(UsingOptions.__annotations__)
 """The options that a job is enqueued with."""
 TASK_OPTIONS: Final = frozenset(TaskOptions.__annotations__)
-HANDLER_OPTIONS: Final = TASK_OPTIONS - {name for name, option in OPTIONS.items() if Where.HANDLER not in option.where}
+HANDLER_OPTIONS: Final = TASK_OPTIONS - {
+    name for name, option in OPTIONS.items() if OptionScope.HANDLER not in option.scope
+}
 """The options that a worker must know before it runs the task."""
 DEFAULTS: Final[Mapping[str, Any]] = {"max_attempts": 1, "result_for": 86_400}
 """As with Django's own backends, a task that raises an exception has failed, and its result can be read."""
@@ -143,7 +145,7 @@ class Task(DjangoTask[P, R]):
         check_names(options, JOB_OPTIONS, "using()")
         django_options = {"priority": priority, "queue_name": queue_name, "run_after": run_after, "backend": backend}
         changes: dict[str, Any] = {name: value for name, value in django_options.items() if value is not None}
-        return replace(self, options=overridden(self.options, options), **changes)
+        return replace(self, options=merge_options(self.options, options), **changes)
 
     def new_job(self, *args: P.args, **kwargs: P.kwargs) -> NewJob:
         """Describe a job without enqueueing it, for `job.gather` or `enqueue_many`. Raises InvalidTask."""
@@ -268,4 +270,4 @@ def options_of(task: interface.Task[..., Any]) -> dict[str, Any]:
     backend = task.get_backend()
     # Other backends have other options.
     backend_options = backend.options if issubclass(backend.task_class, Task) else {}
-    return overridden({**DEFAULTS, **backend_options}, getattr(task, "options", {}))
+    return merge_options({**DEFAULTS, **backend_options}, getattr(task, "options", {}))

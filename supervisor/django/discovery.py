@@ -32,7 +32,7 @@ from django.utils.module_loading import module_has_submodule
 from supervisor.django.broken_modules import loses_handlers
 from supervisor.django.tasks_release import why_no_tasks
 from supervisor.errors import HandlersFailed, SupervisorError
-from supervisor.model.finders import advisers, finders
+from supervisor.model.finders import finders, settings_checks
 from supervisor.runtime.log import get_logger
 from supervisor.worker.handler_import import failed_imports, import_handlers
 
@@ -142,7 +142,7 @@ def declare_celery_tasks() -> None:
 
 def _report_guess(reason: str) -> None:
     log.warning("celery.setting", check="guess", reason=reason)
-    advisers.append(lambda _: [("guess", reason)])
+    settings_checks.append(lambda _: [("guess", reason)])
 
 
 @lru_cache(maxsize=1000)  # each job of a kind that is no task would search again

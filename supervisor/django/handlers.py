@@ -8,7 +8,7 @@ import django
 from django.apps import apps
 
 from supervisor.django.discovery import declare_celery_tasks, declare_tasks, import_tasks, import_urls, log_skipped
-from supervisor.model.finders import advisers
+from supervisor.model.finders import settings_checks
 from supervisor.worker.starting import gevent_check
 
 if not apps.ready:
@@ -16,8 +16,8 @@ if not apps.ready:
 _skipped = import_tasks()
 for _error in _skipped:
     log_skipped(_error)
-advisers.append(lambda _: [("module", f"{failure.module}: {failure.__cause__!r}") for failure in _skipped])
-with gevent_check.declined():
+settings_checks.append(lambda _: [("module", f"{failure.module}: {failure.__cause__!r}") for failure in _skipped])
+with gevent_check.suppress_patch_all():
     import_urls()
 declare_tasks()
 declare_celery_tasks()

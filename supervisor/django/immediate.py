@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any, NoReturn
 
 from supervisor.model.job import Job
-from supervisor.model.run_services import Lend
+from supervisor.model.run_services import LibraryTransactionFactory
 from supervisor.worker.frameworks import atomic_blocks
 
 
@@ -39,7 +39,7 @@ class ImmediateServices:
         """Never."""
         return False
 
-    def transaction(self, lend: Lend | None = None) -> Any:
+    def transaction(self, lend: LibraryTransactionFactory | None = None) -> Any:
         """Nothing is to be finished in the transaction of a library. Others need the queue."""
         return self._raise_unsupported("job.transaction()") if lend is None else lend()
 

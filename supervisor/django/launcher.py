@@ -67,7 +67,7 @@ class _Launched(NamedTuple):
 _changes_after_setup: list[Change] = []
 
 
-def hand_over() -> None:
+def pass_settings_to_children() -> None:
     """In the command: let the processes that it starts get this process's settings."""
     source = _source()
     base = _outline_in_subprocess(source) if source.module else None

@@ -8,13 +8,13 @@ from django.db import connections
 from supervisor.errors import NotExactlyOnce
 from supervisor.model.job import Job
 
-open_block: Final[ContextVar[tuple[Job, str] | None]] = ContextVar("job_atomic", default=None)
+current_atomic_block: Final[ContextVar[tuple[Job, str] | None]] = ContextVar("job_atomic", default=None)
 """The job and the alias of the block around the caller."""
 
 
-def refuse_task_in(other_alias: str) -> None:
+def check_task_database(other_alias: str) -> None:
     """Raise NotExactlyOnce if the caller is in `job_atomic`, and that is not of the database *other_alias*."""
-    if (block := open_block.get()) and block[1] != other_alias and connections[block[1]].in_atomic_block:
+    if (block := current_atomic_block.get()) and block[1] != other_alias and connections[block[1]].in_atomic_block:
         raise other_database_error(*block, other_alias)
 
 

@@ -32,7 +32,7 @@ from supervisor import errors
 from supervisor.django.database import allows_queue, has_queue, needs_alias_in_ids, queue_alias
 from supervisor.django.interface import Task, TaskError, TaskResult, TaskResultStatus
 from supervisor.model.outcome import CLASS_PREFIX, TIMEOUT_PREFIX, TRACEBACK_HEADER
-from supervisor.model.steps import WAITS
+from supervisor.model.steps import WAIT_STEP_KINDS
 from supervisor.patches.django_internals import set_return_value
 from supervisor.runtime.tracebacks import KEPT_START_CHARS
 
@@ -80,7 +80,7 @@ def task_of(kind: str) -> Task[..., Any] | None:
 
 def read(job: Mapping[str, Any], task: Task[..., Any], backend: str, database: str) -> TaskResult[..., Any]:
     """The result of *task* whose job is *job*, a document of the statement `task_job`."""
-    in_step = job["waits_for"] in WAITS
+    in_step = job["waits_for"] in WAIT_STEP_KINDS
     is_deferred = not in_step and job["attempts"] == 0 and job["run_at"] > job["created_at"]
     stored_task = _copy_task(
         task,

@@ -26,7 +26,7 @@ from supervisor.django.interface import Task, TaskError, TaskResult, TaskResultS
 from supervisor.django.results import new_result
 from supervisor.errors import InvalidResult
 from supervisor.model.handler import Handler, Job, handler, registry
-from supervisor.model.keys import arguments_of_call, forward
+from supervisor.model.keys import arguments_of_call, set_wrapped_arguments
 from supervisor.model.outcome import Outcome, errors_in
 from supervisor.model.retry_on import apply_retry_rules
 from supervisor.model.transitions import JobEvent
@@ -41,7 +41,7 @@ def declare(task: Task[..., Any]) -> Handler[Any]:
     options = {name: value for name, value in options_of(task).items() if name in HANDLER_OPTIONS}
     run = _async_function(task) if iscoroutinefunction(task.func) else _function(task)
     run.__module__, run.__name__, run.__qualname__ = task.func.__module__, task.name, task.func.__qualname__
-    forward(run, arguments_of_call(task.func, task.takes_context))
+    set_wrapped_arguments(run, arguments_of_call(task.func, task.takes_context))
     task_handler: Handler[Any] = handler(task.module_path, queue=task.queue_name, priority=-task.priority, **options)(
         run
     )
@@ -114,7 +114,7 @@ def _is_final_failure(job: Job, error: BaseException) -> bool:
         return False
     handler = registry()[job.kind]
     outcome = apply_retry_rules(Outcome.from_exception(error), error, handler.retry_on, job.attempt)
-    if (outcome.event, outcome.reason) == (JobEvent.FAILED, "error") and handler.needs.lacked("{}", error):
+    if (outcome.event, outcome.reason) == (JobEvent.FAILED, "error") and handler.needs.unavailable_need("{}", error):
         return False
     return outcome.event == JobEvent.DEAD or (outcome.event == JobEvent.FAILED and job.attempt >= job.max_attempts)
 

@@ -26,10 +26,10 @@ from django.db.migrations.exceptions import IrreversibleError
 from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.operations.base import Operation
 
-from supervisor.adapters.django import address
-from supervisor.db.queries.operator import connect, refusals
+from supervisor.adapters.django import conninfo_of
+from supervisor.db.queries.operator import connect, translate_database_errors
 from supervisor.db.schema import citus, migrate, naming
-from supervisor.db.schema.test_databases import forget_all
+from supervisor.db.schema.test_databases import delete_all_queue_data
 from supervisor.db.statements import queue_schema
 from supervisor.django.database import LABEL, allows_queue, database_name, needs_alias_in_ids
 from supervisor.errors import DatabaseUnavailable, SchemaTooNew, SettingsInvalid
@@ -42,8 +42,8 @@ _TIMEOUT_S: Final = 10.0
 def install(alias: str) -> migrate.MigrationReport:
     """Create the schema in the database *alias*, or upgrade it. Raises SchemaTooNew, SettingsInvalid."""
     schema = queue_schema(None)
-    with refusals(schema):
-        return migrate.migrate(address(connections[alias]), schema, database_name=_id_range_name(alias, schema))
+    with translate_database_errors(schema):
+        return migrate.migrate(conninfo_of(connections[alias]), schema, database_name=_id_range_name(alias, schema))
 
 
 def _id_range_name(alias: str, schema: str) -> str | None:
@@ -56,7 +56,10 @@ def _id_range_name(alias: str, schema: str) -> str | None:
         return name
     # Many projects migrate their only database by a second alias, which bypasses a pooler.
     with suppress(DatabaseUnavailable):  # this one answers, so one that does not is another database
-        if allows_queue(DEFAULT_DB_ALIAS) and _identity(DEFAULT_DB_ALIAS, schema).place == identity.place:
+        if (
+            allows_queue(DEFAULT_DB_ALIAS)
+            and _identity(DEFAULT_DB_ALIAS, schema).physical_database_id == identity.physical_database_id
+        ):
             return None
     for other_alias in filter(allows_queue, connections):
         try:
@@ -68,7 +71,7 @@ def _id_range_name(alias: str, schema: str) -> str | None:
 
 def _identity(alias: str, schema: str) -> naming.DatabaseIdentity:
     timeouts = {"statement_timeout_s": _TIMEOUT_S, "connect_timeout_s": _TIMEOUT_S}
-    with connect(address(connections[alias]), schema, name=None, **timeouts) as conn:
+    with connect(conninfo_of(connections[alias]), schema, name=None, **timeouts) as conn:
         return naming.identity(conn, schema)
 
 
@@ -89,7 +92,7 @@ def after_migrate(sender: AppConfig, using: str, verbosity: int = 1, **kwargs: A
 def empty_queue(alias: str) -> None:
     """Delete what the application has put into the queue, if that is in the database *alias*."""
     if allows_queue(alias) and _schema_exists(alias):
-        forget_all(address(connections[alias]), queue_schema(None))
+        delete_all_queue_data(conninfo_of(connections[alias]), queue_schema(None))
 
 
 def _schema_exists(alias: str) -> bool:
@@ -140,7 +143,7 @@ class InstallSchema(Operation):
                     f"the queue still has jobs ({count}): let them run, or cancel them "
                     "(`manage.py supervisor jobs cancel --status queued`), then migrate again"
                 )
-            cursor.execute(citus.removal(schema))
+            cursor.execute(citus.drop_queue_sql(schema))
 
     def describe(self) -> str:
         """What Django shows in its plan."""

@@ -16,8 +16,8 @@ from django.conf import settings
 PREFIX: Final = "SUPERVISOR_"  # not imported from supervisor.settings, which web processes do not need
 
 
-exported: Final[set[str]] = set()
-"""The variables that `export` has set in this process."""
+exported_variables: Final[set[str]] = set()
+"""The variables that `export_settings_to_environment` has set in this process."""
 settings_at_setup: Final[dict[str, Any]] = {}
 """All of Django's settings as they were before the apps could change them."""
 
@@ -34,15 +34,15 @@ def supervisor_settings() -> dict[str, str]:
     return {name: _text(value) for name in names if (value := getattr(settings, name)) is not None}
 
 
-def export() -> None:
+def export_settings_to_environment() -> None:
     """Make the settings of settings.py the defaults of the environment variables."""
     for name, text in supervisor_settings().items():
         if f"{name}_FILE" not in os.environ and name not in os.environ:
             os.environ[name] = text
-            exported.add(name)
+            exported_variables.add(name)
 
 
-def names_database() -> bool:
+def has_own_database_url() -> bool:
     """Whether the service has an address of its own, and does not take that of the project."""
     return any(
         f"{PREFIX}{name}{suffix}" in os.environ for name in ("DATABASE_URL", "DATABASES") for suffix in ("", "_FILE")

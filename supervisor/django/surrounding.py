@@ -186,7 +186,7 @@ def _is_queue_incidental(alias: str) -> bool:
 
 def _expects_release_0_3(alias: str) -> bool:
     """Whether the project is known to expect that release, which lets the task wait in *alias*."""
-    if (release := compatibility.chosen()) is not None:
+    if (release := compatibility.release_from_environment()) is not None:
         return release.removesuffix(compatibility.VIA_0_4) == "0.3"
     return bool(adapters.of(connections[alias]).run(tasks_sql.may_be_of_0_3(queue_schema(None))))
 

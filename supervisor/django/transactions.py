@@ -21,14 +21,14 @@ from typing import Any
 from django.db import connections, transaction
 
 from supervisor.adapters.django import own_transaction
-from supervisor.adapters.exactly_once import may_end_early, tolerates_mismatch
+from supervisor.adapters.exactly_once import allows_settings_mismatch, may_end_transaction_early
 from supervisor.django.database import queue_alias, worker_database
-from supervisor.django.one_database import open_block, other_database_error
+from supervisor.django.one_database import current_atomic_block, other_database_error
 from supervisor.errors import NotExactlyOnce
 from supervisor.model.job import Job
-from supervisor.model.run_services import InStep
+from supervisor.model.run_services import TransactionInStep
 from supervisor.patches.django_internals import is_test_block
-from supervisor.patches.sql_text import ends_transaction, text_of, writes
+from supervisor.patches.sql_text import ends_transaction, may_modify_data, text_of
 
 
 @contextmanager
@@ -59,7 +59,7 @@ def job_atomic(job: Job, *, read_committed: bool = False) -> Iterator[None]:
             partial(_open_transaction, job, alias, read_committed, in_test=job.services.in_test)
         )
         stack.enter_context(block)
-        if isinstance(block, InStep):
+        if isinstance(block, TransactionInStep):
             transaction.on_commit(block.has_committed, using=alias)  # before those of the block, which may raise
             if was_open:  # by an earlier block of the step
                 stack.enter_context(transaction.atomic(using=alias))
@@ -67,7 +67,7 @@ def job_atomic(job: Job, *, read_committed: bool = False) -> Iterator[None]:
         for other_conn in connections.all():
             if other_conn.alias != alias:
                 stack.enter_context(other_conn.execute_wrapper(partial(_refuse_writes, job, alias)))
-        stack.callback(open_block.reset, open_block.set((job, alias)))
+        stack.callback(current_atomic_block.reset, current_atomic_block.set((job, alias)))
         yield
         _raise_if_needs_rollback(job, alias)
 
@@ -97,7 +97,7 @@ def _raise_if_needs_rollback(job: Job, alias: str) -> None:
 
 
 def _refuse_transaction_end(job: Job, execute: Callable[..., Any], sql: Any, *args: Any) -> Any:
-    if ends_transaction(text_of(sql, args[-1]["connection"].connection)) and not may_end_early(job.kind):
+    if ends_transaction(text_of(sql, args[-1]["connection"].connection)) and not may_end_transaction_early(job.kind):
         raise NotExactlyOnce(
             job.id,
             "a statement in job_atomic would end its transaction before the job has finished",
@@ -108,6 +108,6 @@ def _refuse_transaction_end(job: Job, execute: Callable[..., Any], sql: Any, *ar
 
 def _refuse_writes(job: Job, alias: str, execute: Callable[..., Any], sql: Any, *args: Any) -> Any:
     other_conn = args[-1]["connection"]
-    if writes(text_of(sql, other_conn.connection)) and not tolerates_mismatch(job.kind):
+    if may_modify_data(text_of(sql, other_conn.connection)) and not allows_settings_mismatch(job.kind):
         raise other_database_error(job, alias, other_conn.alias)
     return execute(sql, *args)

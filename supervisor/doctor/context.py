@@ -27,8 +27,8 @@ class Thresholds:
         late_s: Supervisors clean up expired leases and the like. What is this late is reported.
         paused_s: A queue that has been paused for longer is reported.
         waited_s: It is a problem if a due job waits for longer and no supervisor runs.
-        sample: The most rows read per lane.
-        gates: The most rows read of jobs with gates, and of links to parents.
+        max_rows_per_lane: The most rows read per lane.
+        max_gate_rows: The most rows read of jobs with gates, and of links to parents.
         dead_rows, dead_share: A table with this many dead rows, and this share of them, is reported if it has not been
             vacuumed for vacuum_s.
         bloat_bytes, bloat_share: An index with more unneeded space is reported.
@@ -36,7 +36,7 @@ class Thresholds:
         skew_s: A larger difference between the clocks of this host and the server is reported.
         notices: A notification queue that is filled to this share is reported.
         ids: A sequence that has used more than this share of its numbers is reported.
-        strays: The most jobs counted in the history's default partition.
+        max_default_partition_rows: The most jobs counted in the history's default partition.
     """
 
     statement_timeout_s: float = 5.0
@@ -46,8 +46,8 @@ class Thresholds:
     late_s: float = 300.0
     waited_s: float = 60.0
     paused_s: float = 3 * 86_400.0
-    sample: int = 1000
-    gates: int = 10_000
+    max_rows_per_lane: int = 1000
+    max_gate_rows: int = 10_000
     dead_rows: int = 50_000
     dead_share: float = 0.5
     vacuum_s: float = 900.0
@@ -57,7 +57,7 @@ class Thresholds:
     skew_s: float = 2.0
     notices: float = 0.25
     ids: float = 0.5
-    strays: int = 1000
+    max_default_partition_rows: int = 1000
 
 
 @dataclass(slots=True)

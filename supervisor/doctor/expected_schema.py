@@ -37,7 +37,7 @@ class ExpectedSchema:
 
 
 @cache
-def shipped() -> ExpectedSchema:
+def load_expected_schema() -> ExpectedSchema:
     """The storage parameters and indexes after all migrations."""
     schema = ExpectedSchema({"migration": {}})
     schema.indexes["migration_pkey"] = _primary_key("migration", "version")

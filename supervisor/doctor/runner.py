@@ -12,7 +12,7 @@ from enum import Enum
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from supervisor.db.connections.link import TIMEOUTS, DatabaseError, await_or_close, first_line
+from supervisor.db.connections.link import TIMEOUT_SQLSTATES, DatabaseError, await_or_close, first_line
 from supervisor.db.queries.doctor import DoctorQueries
 from supervisor.db.queries.worker import Connection
 from supervisor.doctor.checks import (
@@ -34,7 +34,7 @@ from supervisor.doctor.checks import (
 )
 from supervisor.doctor.context import Context, Thresholds
 from supervisor.doctor.report import Finding, Level, Report, Verdict, note, problem, warning
-from supervisor.runtime.address_setting import address_setting
+from supervisor.runtime.address_setting import url_setting_name
 from supervisor.runtime.database_faults import fault_of, remedy_for
 from supervisor.runtime.formatting import clean
 from supervisor.runtime.platform.cgroup import ROOT
@@ -181,7 +181,7 @@ def _unreachable_verdict(reason: str) -> Verdict:
     return problem(
         f"the database cannot be reached: {reason}",
         remedy_for(fault_of(reason))
-        or f"check that the server is up, that {address_setting()} is right, and that no firewall blocks this host",
+        or f"check that the server is up, that {url_setting_name()} is right, and that no firewall blocks this host",
     )
 
 
@@ -192,7 +192,7 @@ def _error_verdict(error: DatabaseError) -> Verdict:
             f"could not be checked: {reason}",
             "run the doctor as a role with that privilege, such as the owner of the schema",
         )
-    if error.sqlstate in TIMEOUTS:
+    if error.sqlstate in TIMEOUT_SQLSTATES:
         return warning(
             f"could not be checked in time: {reason}",
             "find out what keeps the server busy; another session may be holding a lock",

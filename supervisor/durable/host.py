@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from supervisor.model.hooks import StartHook
     from supervisor.model.new_job import NewJob
     from supervisor.model.outcome import Outcome
-    from supervisor.model.run_services import Lend
+    from supervisor.model.run_services import LibraryTransactionFactory
 
 T = TypeVar("T")
 
@@ -127,7 +127,7 @@ class Store(Protocol):
         """Whether the worker is about to exit."""
         ...
 
-    def holds(self) -> bool:
+    def has_valid_leases(self) -> bool:
         """Whether the worker is certain that its leases are still valid."""
         ...
 
@@ -162,11 +162,15 @@ class Host(Protocol):
         """Whether `span` records anything."""
         ...
 
-    def transaction(self, run: HostedRun, note: Callable[[], StepNote], lend: Lend | None) -> Commit:
+    def transaction(
+        self, run: HostedRun, note: Callable[[], StepNote], lend: LibraryTransactionFactory | None
+    ) -> Commit:
         """Return a transaction whose last statement stores `note()`, on a pooled connection or one from *lend*."""
         ...
 
-    def in_its_thread(self, function: Callable[..., Any], around: Callable[..., Any]) -> Callable[..., Any] | None:
+    def wrap_threaded_function(
+        self, function: Callable[..., Any], around: Callable[..., Any]
+    ) -> Callable[..., Any] | None:
         """If async *function* only runs a sync function in a thread, return a variant that calls `around(sync)`."""
         ...
 
@@ -182,7 +186,7 @@ class Host(Protocol):
         """Return a context manager that gets the process killed if it runs well past *deadline* (monotonic)."""
         ...
 
-    def thread_ends(self) -> None:
+    def on_thread_exit(self) -> None:
         """Report that the calling thread, which runs a branch, is about to exit."""
         ...
 

@@ -18,7 +18,7 @@ from supervisor.durable.branches.conductor import Conductor
 from supervisor.durable.branches.tree import Branch, Tree, follow, running
 from supervisor.durable.calls.mistakes import Mistakes
 from supervisor.durable.calls.steps import WorkerSteps
-from supervisor.model.steps import UNDONE_HEADER, inside_workflow
+from supervisor.model.steps import COMPENSATED_STEPS_HEADER, inside_workflow
 
 if TYPE_CHECKING:
     from supervisor.durable.host import Host, HostedRun
@@ -63,7 +63,9 @@ class Root:
     def _must_load_first(self) -> bool:
         """Whether the recorded steps must be loaded before the handler starts: for `job.version`, or a new key."""
         job, handler = self._run.job, self._run.handler
-        return UNDONE_HEADER in job.headers or (job.token > 1 and handler is not None and (handler.version or 1) > 1)
+        return COMPENSATED_STEPS_HEADER in job.headers or (
+            job.token > 1 and handler is not None and (handler.version or 1) > 1
+        )
 
     @property
     def _ended_without_loading(self) -> bool:
@@ -78,7 +80,7 @@ class Root:
         conductor = self.steps.conductor
         await conductor.load()
         if self.mistakes is not None and conductor.loaded and (skipped := conductor.journal.skipped()):
-            await self.mistakes.skipped(skipped)
+            await self.mistakes.report_skipped_steps(skipped)
 
     def _reading(self) -> Awaitable[None] | None:
         """Return what to await at the end of the run, if a query is still in flight."""
@@ -133,7 +135,7 @@ class Root:
                 if (final_error := await self._end(self._steps, error, task)) is error:
                     raise
             else:
-                if self._steps is None or ending.is_over(self._steps):
+                if self._steps is None or ending.needs_no_cleanup(self._steps):
                     return value
                 if (final_error := await self._end(self._steps, None, task)) is None:
                     return value
@@ -149,11 +151,11 @@ class Root:
                 await pending_query
 
     async def _end(self, steps: WorkerSteps, error: BaseException | None, task: asyncio.Task[Any]) -> Any:
-        for _ in range(steps.conductor.unwinding.root_cancels):
+        for _ in range(steps.conductor.unwinding.root_cancel_count):
             task.uncancel()  # otherwise a middleware's timeout would mistake these cancellations for its own
         return await ending.end(steps, error, self.mistakes)
 
-    def called(self, call: Callable[[], Any]) -> Any:
+    def call_handler(self, call: Callable[[], Any]) -> Any:
         """Call a synchronous handler in the current thread. If the handler returns an awaitable, so does this."""
         tree, root = self._tree, self._tree.root
         self._begin()
@@ -185,7 +187,7 @@ class Root:
                 if self._ended_without_loading:
                     self._wait_in_thread(self._report_skipped)
                     return value
-                if self._steps is None or ending.is_over(self._steps):
+                if self._steps is None or ending.needs_no_cleanup(self._steps):
                     return value
                 if (final_error := self._steps.conductor.finish(ending.end(self._steps, None, self.mistakes))) is None:
                     return value
@@ -216,7 +218,7 @@ class Root:
         """
         if self._steps is not None:
             self._steps.forget_values()
-        if self._tree.others or not (self._steps is None or self._steps.conductor.let_go()):
+        if self._tree.others or not (self._steps is None or self._steps.conductor.break_cycles()):
             return False
         self._tree.root_key, self.mistakes = _NO_THREAD, None
         return True

@@ -28,7 +28,7 @@ from supervisor.db.statements import queue_schema
 from supervisor.features.follow_ups import model as follow_up_rules
 from supervisor.features.follow_ups import queries as follow_ups_sql
 from supervisor.inline import own_loop
-from supervisor.inline.job_services import OnConnection, on_connection
+from supervisor.inline.job_services import ConnectionStore, services_on_connection
 from supervisor.inline.perform import InlineRun
 from supervisor.inline.ran import Ran
 from supervisor.model.backoff import Backoff
@@ -150,7 +150,7 @@ def drain(
     adapter = adapters.of(conn)
     if queue is not None:
         check_name("queue", queue)
-    seconds = check_seconds("ahead", ahead, MAX_DELAY_S, zero=True)
+    seconds = check_seconds("ahead", ahead, MAX_DELAY_S, allow_zero=True)
     check_int("limit", limit, 1, 1_000_000)
     ran = carry_out(adapter, _drain_actions(Runs(conn, adapter, schema_name, queue), seconds, limit))
     if isinstance(ran, list) and (other_conn := adapter.diverted_to()) is not None:
@@ -204,11 +204,11 @@ class Runs:
         self.queue = queue
         self.session = secrets.randbits(63)
         self.release = compatibility.LATEST
-        self._steps: OnConnection | None = None
+        self._steps: ConnectionStore | None = None
 
     def start(self) -> Actions[None]:
         """Open the session under which the jobs run."""
-        self.release = yield testing_sql.start(self.schema, self.session)
+        self.release = yield testing_sql.open_session(self.schema, self.session)
 
     def declare_follow_ups(self) -> Actions[None]:
         """Tell the database the failure handler of each kind, as a service does when it starts."""
@@ -219,13 +219,13 @@ class Runs:
 
     def end(self) -> Actions[None]:
         """Close the session."""
-        yield testing_sql.end(self.schema, self.session)
+        yield testing_sql.close_session(self.schema, self.session)
 
     def shared_services(self, job: ClaimedJob) -> SharedServices:
         """The surroundings of the next run of *job*."""
         if self._steps is None:
-            self._steps = OnConnection(self.adapter, self.conn, self.schema, self.session)
-        return on_connection(self._steps, lambda: self.session)
+            self._steps = ConnectionStore(self.adapter, self.conn, self.schema, self.session)
+        return services_on_connection(self._steps, lambda: self.session)
 
     def inline_run(self, job: ClaimedJob) -> InlineRun:
         """The next run of *job*."""
@@ -242,7 +242,7 @@ class Runs:
     def run(self, job: ClaimedJob) -> Actions[Ran]:
         """Run *job*, which this session has claimed, and store how the run ended."""
         schema, session = self.schema, self.session
-        has_savepoint: bool = yield testing_sql.guard(self.adapter)
+        has_savepoint: bool = yield testing_sql.set_handler_savepoint(self.adapter)
         inline_run = self.inline_run(job)
         with (
             self.adapter.kept_open() if has_savepoint else nullcontext(),
@@ -253,7 +253,7 @@ class Runs:
         self.ended(inline_run)
         writes_kept: bool = True
         if has_savepoint:
-            writes_kept = yield testing_sql.unguard(self.adapter)
+            writes_kept = yield testing_sql.end_handler_savepoint(self.adapter)
         run = inline_run.run
         done = run.finished or (run.outcome is not None and run.outcome.event == JobEvent.DONE)
         settled: SettledJob | None = None
@@ -263,7 +263,7 @@ class Runs:
         elif done and writes_kept:
             outcome = Outcome.done()
             stored = run.finished and not run.has_unstored_result
-            if stored or (yield testing_sql.finish(schema, session, run.ack(), *run.kept())):
+            if stored or (yield testing_sql.finish(schema, session, run.ack(), *run.result_and_retention())):
                 settled = SettledJob(job.id, "done", None)
         else:
             run.outcome = _ABORTED if done else run.outcome

@@ -37,7 +37,7 @@ from supervisor.model.new_job import NewJob
 from supervisor.model.streams import Chunk
 from supervisor.runtime import log
 from supervisor.runtime.causes import is_debugger_quit
-from supervisor.runtime.formatting import length
+from supervisor.runtime.formatting import format_duration
 
 if TYPE_CHECKING:
     from supervisor.db.queries.foreground import StepWait
@@ -103,7 +103,7 @@ class TryResult:
         return replace(self, ran=replace(self.ran, event="failed", status="queued", reason="error", error=error))
 
 
-class Foreground(Runs):
+class ForegroundRunner(Runs):
     """Runs one job as far as it gets in one attempt.
 
     Args:
@@ -156,7 +156,7 @@ class Foreground(Runs):
         log.bind(dict)
         if run.stop_reason == "cancel" or quits_debugger(inline_run.exception):
             raise KeyboardInterrupt
-        if line := stalls.overdue(run, run.ended):
+        if line := stalls.describe_overdue_run(run, run.ended):
             self._report(line)
 
     def try_job(self, handler: Handler[...], payload: str) -> TryResult:
@@ -164,15 +164,18 @@ class Foreground(Runs):
         adapter = self.adapter
         assert isinstance(adapter, SyncAdapter)
         adapter.run(foreground_sql.disable_timeouts())
-        adapter.run(commits_sql.never_commit())
-        adapter.run(foreground_sql.mark())
+        adapter.run(commits_sql.forbid_commit())
+        adapter.run(foreground_sql.set_savepoint())
         driver = adapter.driver
         try:
-            with refusing_transaction_end(driver), stalls.reported(driver, self.schema, self.current_run, self._report):
+            with (
+                refusing_transaction_end(driver),
+                stalls.reporting_stalls(driver, self.schema, self.current_run, self._report),
+            ):
                 tried = cast("TryResult", carry_out(adapter, self._enqueue_and_run(handler, payload)))
         except Exception as error:
-            adapter.take_rollback_mark()
-            if not driver.closed and not adapter.run(foreground_sql.back_to_mark()):
+            adapter.pop_needs_rollback()
+            if not driver.closed and not adapter.run(foreground_sql.roll_back_to_savepoint()):
                 raise TransactionEnded from error
             raise
         adapter.run(commits_sql.allow_commit())
@@ -199,7 +202,7 @@ class Foreground(Runs):
             reader = streams_sql.StreamReader(self.schema, job_id, name, 0)
             values = []
             while not reader.ended:
-                yield streams_sql.fill(self.adapter, reader, 0)
+                yield streams_sql.fetch_events(self.adapter, reader, 0)
                 if not (events := reader.take()):
                     break
                 values += [event.value for event in events if isinstance(event, Chunk)]
@@ -244,8 +247,8 @@ class Foreground(Runs):
             return False
         if first.error:
             self._report(f"step {first.name} has failed, and is tried again: {first.error.splitlines()[0]}")
-        self._report(f"{'skipping' if self._skip_waits else 'waiting'} {length(left_s)} in step {first.name}")
+        self._report(f"{'skipping' if self._skip_waits else 'waiting'} {format_duration(left_s)} in step {first.name}")
         if not self._skip_waits:
             time.sleep(left_s)
-        yield foreground_sql.skip(self.schema, job_id, left_s if self._skip_waits else 0.0)
+        yield foreground_sql.advance_time(self.schema, job_id, left_s if self._skip_waits else 0.0)
         return True

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-provided: Final[dict[StartHook[Any], Any]] = {}
+start_value_overrides: Final[dict[StartHook[Any], Any]] = {}
 """The values that tests have given instead of those of start hooks."""
 
 
@@ -35,13 +35,13 @@ def provide(hook: StartHook[T], value: T) -> Iterator[T]:
         with provide(http, FakeClient()):
             run(fetch, url="https://example.org")
     """
-    previous = provided.copy()
-    provided[hook] = value
+    previous = start_value_overrides.copy()
+    start_value_overrides[hook] = value
     try:
         yield value
     finally:
-        provided.clear()
-        provided.update(previous)
+        start_value_overrides.clear()
+        start_value_overrides.update(previous)
 
 
 def hooks_needed_for(handler: Handler[...]) -> Hooks:
@@ -72,7 +72,7 @@ def _with_dependencies(starts: Iterable[StartHook[Any]]) -> set[Hook]:
     stack = list(starts)
     while stack:
         hook = stack.pop()
-        if hook not in needed and hook not in provided:
+        if hook not in needed and hook not in start_value_overrides:
             needed.add(hook)
             stack += hook.takes.values()
     return needed

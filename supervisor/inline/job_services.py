@@ -1,7 +1,7 @@
 """What a handler gets from a test instead of from a worker: where its steps are stored, and its transactions.
 
     InMemoryStore  `run`: steps are kept until the run ends, and what a job waits for never comes
-    OnConnection   `drain`: steps are rows, written on the caller's connection by the service's functions
+    ConnectionStore   `drain`: steps are rows, written on the caller's connection by the service's functions
 
 Always true: durable/ decides what a run does with its steps, in both cases. On the caller's connection, a step
 stays stored if its run fails later, as in the service, where each step is committed.
@@ -58,12 +58,12 @@ class NeedsPsycopg(RuntimeError):
     """The connection of the test cannot be lent to a handler."""
 
 
-def without_database(steps: InMemoryStore) -> SharedServices:
+def services_without_database(steps: InMemoryStore) -> SharedServices:
     """The surroundings of one run without a database."""
     return SharedServices(Transactions(steps, "", 0, lambda: 0), _ignore_progress, steps, registry())
 
 
-def on_connection(steps: OnConnection, session: Callable[[], int]) -> SharedServices:
+def services_on_connection(steps: ConnectionStore, session: Callable[[], int]) -> SharedServices:
     """The surroundings of a run whose steps and transactions are on the caller's connection."""
     return SharedServices(
         Transactions(steps, steps.schema, testing_sql.KEEP_ALL, session), _ignore_progress, steps, registry()
@@ -86,7 +86,7 @@ class InlineStore:
 
     def finish(self, work: Awaitable[T]) -> T:
         """Await *work* for a plain handler: on the caller's event loop, or on one beside it."""
-        return self._side_loop.finish(work) if self.loop is None else finish_on(self.loop, work)
+        return self._side_loop.run_blocking(work) if self.loop is None else finish_on(self.loop, work)
 
     def await_for_thread(self, work: Awaitable[T]) -> T:
         """Await the user's *work* for a plain handler: on the caller's event loop, or in one of its own."""
@@ -100,7 +100,7 @@ class InlineStore:
         """Never."""
         return False
 
-    def holds(self) -> bool:
+    def has_valid_leases(self) -> bool:
         """Always."""
         return True
 
@@ -167,7 +167,7 @@ class InMemoryStore(InlineStore):
         raise RuntimeError(_NO_DATABASE)
 
 
-class OnConnection(InlineStore):
+class ConnectionStore(InlineStore):
     """Steps and transactions of handlers on the connection of a drain. Make it in the event loop of the drain, if any.
 
     Always true: one branch uses the connection at a time. Others wait for the end of a transaction, so a rollback
@@ -188,7 +188,7 @@ class OnConnection(InlineStore):
     async def store(self, run: HostedRun, notes: Sequence[StepNote]) -> None:
         """Store *notes*. Raises LeaseLost."""
         if any(note.error for note in notes):
-            await self._use_connection(lambda: self._adapter.run(testing_sql.undo_if_marked(self._adapter)))
+            await self._use_connection(lambda: self._adapter.run(testing_sql.undo_if_needs_rollback(self._adapter)))
         if not await self._run_and_keep(testing_sql.store_steps(self.schema, self._session, notes)):
             raise LeaseLost(run.job.id)
 
@@ -222,7 +222,7 @@ class OnConnection(InlineStore):
 
     async def write_streams(self, run: HostedRun, changes: Sequence[StreamChange]) -> None:
         """Store what *run* has written to streams. Raises LeaseLost."""
-        await self._use_connection(lambda: self._adapter.run(testing_sql.undo_if_marked(self._adapter)))
+        await self._use_connection(lambda: self._adapter.run(testing_sql.undo_if_needs_rollback(self._adapter)))
         if not await self._run_and_keep(streams_sql.write_streams(self.schema, self._session, *run.key, changes)):
             raise LeaseLost(run.job.id)
 
@@ -260,7 +260,7 @@ class OnConnection(InlineStore):
         if self.loop is not None:
             conn = self._adapter.driver
         else:
-            conn = await own_loop.outside(lambda: self._adapter.driver)
+            conn = await own_loop.call_outside_loop(lambda: self._adapter.driver)
         if psycopg.adapt(conn) is None:
             raise NeedsPsycopg(
                 "a transaction of the job, or a compensation, needs a psycopg connection, but this connection uses "
@@ -277,7 +277,7 @@ class OnConnection(InlineStore):
 
         def run_and_keep() -> Operation[T]:
             answer = yield from operation
-            yield from testing_sql.guard_again(self._adapter)
+            yield from testing_sql.renew_handler_savepoint(self._adapter)
             return answer
 
         answer: T = await self._use_connection(lambda: self._adapter.run(run_and_keep()))
@@ -290,7 +290,7 @@ class OnConnection(InlineStore):
 
         async with self._turn():
             with _as_engine():
-                return await (own_loop.outside(work_as_engine) if self.loop is None else work())
+                return await (own_loop.call_outside_loop(work_as_engine) if self.loop is None else work())
 
     @asynccontextmanager
     async def _turn(self) -> AsyncIterator[None]:

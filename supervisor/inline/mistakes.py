@@ -16,7 +16,7 @@ from typing import Final
 
 from supervisor.model.annotations import inspect_signature
 from supervisor.model.handler import Handler
-from supervisor.model.sources import JOB_TYPES, name_of, named_by, sources_of
+from supervisor.model.sources import JOB_TYPES, name_of, resolve_global, sources_of
 from supervisor.model.steps import AGENT_NOT_STRICT, USE_RUN_AGENT
 
 _STEP_METHODS: Final = ("step", "step_transaction")
@@ -75,7 +75,7 @@ class _Source:
         return any(name_of(child) in self._job_names for node in nodes for child in ast.walk(node))
 
     def _resolve_global(self, node: ast.AST) -> object:
-        return named_by(node, self._function)
+        return resolve_global(node, self._function)
 
     def step_names(self, parsed_modules: set[str]) -> Iterator[str]:
         """The present and former names of its steps, as patterns. The steps of *parsed_modules* are known."""

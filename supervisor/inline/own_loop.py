@@ -2,13 +2,13 @@
 
     run(work)              awaits *work* in an event loop of its own, and returns its result
     await outside(call)    in such *work*: calls *call* in the same thread, while the loop stands still
-    SideLoop.finish(work)  the same as `run`, but all such work shares one event loop, and any thread may call it
+    SideLoop.run_blocking(work)  the same as `run`, but all such work shares one event loop, and any thread may call it
 
 In a program that uses Django, its own bridge does both (asgiref). Then the ORM in async code uses the connection of the
 calling thread too, as in Django's async tests, and sees the transaction of the test.
 
-Always true: `outside` calls nothing inside of an event loop. Django refuses its connection there, and other libraries
-would block the loop.
+Always true: `call_outside_loop` calls nothing inside of an event loop. Django refuses its connection there, and other
+libraries would block the loop.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ def _has_loop() -> bool:
     return True
 
 
-async def outside(call: Callable[[], T]) -> T:
+async def call_outside_loop(call: Callable[[], T]) -> T:
     """Call *call* while the event loop that `run` has started stands still."""
     calls = _calls.get()
     if calls is None:
@@ -86,7 +86,7 @@ async def outside(call: Callable[[], T]) -> T:
 class SideLoop:
     """An event loop in a thread of its own, which is started when it is first needed.
 
-    What its work wants done `outside` is done by a thread that waits in `finish`: if it can, the one that made this.
+    A thread that waits in `run_blocking` serves `call_outside_loop`: if possible, the thread that created this loop.
     """
 
     def __init__(self) -> None:
@@ -96,7 +96,7 @@ class SideLoop:
         self._waiting_threads: set[int] = set()
         self._running: tuple[asyncio.AbstractEventLoop, threading.Thread] | None = None
 
-    def finish(self, work: Awaitable[T]) -> T:
+    def run_blocking(self, work: Awaitable[T]) -> T:
         """Await *work*, while the calling thread waits."""
 
         async def body() -> T:
@@ -141,7 +141,7 @@ class SideLoop:
             self._changed.notify_all()
 
     def close(self) -> None:
-        """End the thread, if there is one. A later `finish` starts another."""
+        """End the thread, if there is one. A later `run_blocking` starts another."""
         running, self._running = self._running, None
         if running is not None:
             loop, thread = running

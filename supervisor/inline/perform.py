@@ -21,15 +21,15 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, cast
 from supervisor.client.inheriting import hidden_from_hooks, parent_headers
 from supervisor.errors import InvalidHandler, UnknownKind, WorkflowWarning
 from supervisor.inline import own_loop
-from supervisor.inline.hooks import hooks_needed_for, provided
+from supervisor.inline.hooks import hooks_needed_for, start_value_overrides
 from supervisor.inline.mistakes import cautions_in, mistakes_in
-from supervisor.model.batch import outcomes
-from supervisor.model.finders import find
+from supervisor.model.batch import split_batch_result
+from supervisor.model.finders import find_handler
 from supervisor.model.handler import Handler, registry
 from supervisor.model.inherited import shared_batch_headers
 from supervisor.model.outcome import Outcome
 from supervisor.model.progress_timeout import progress_timeout_of
-from supervisor.worker.hooks import RunningHooks, SyncCaller, directly, in_one_context
+from supervisor.worker.hooks import RunningHooks, SyncCaller, call_on_loop, in_one_context
 from supervisor.worker.job_services import WorkerRunServices
 from supervisor.worker.run import Run
 from supervisor.worker.running.invoke import failure_of, job_of, outcome_of_error, reject_generator
@@ -89,7 +89,7 @@ class InlineRun:
         self._cancel = cancel
         self._drained = drained
         self._shared = shared
-        shared.hooks.start_values.update(provided)
+        shared.hooks.start_values.update(start_value_overrides)
 
     def perform(self) -> None:
         """Run the handler now. An `async def` handler runs in an event loop of its own."""
@@ -100,7 +100,7 @@ class InlineRun:
             if handler.is_async:
                 own_loop.run(self._await(handler))
             elif self._needs_hooks(handler):
-                own_loop.run(self._call_within_hooks(handler, own_loop.outside))
+                own_loop.run(self._call_within_hooks(handler, own_loop.call_outside_loop))
             else:
                 self._call(handler)
         self._report_mistakes(handler)
@@ -151,7 +151,7 @@ class InlineRun:
 
     def _prepare(self) -> Handler[...] | None:
         run, job = self.run, self.run.job
-        handler = registry().get(job.kind) or find(job.kind)
+        handler = registry().get(job.kind) or find_handler(job.kind)
         run.started = time.monotonic()
         if handler is None:
             error = UnknownKind(job.kind)
@@ -172,7 +172,7 @@ class InlineRun:
         run = self.run
         timeout, progress_timeout = self.timeouts_of(handler)
         run.started = time.monotonic()
-        run.limit(timeout, progress_timeout)
+        run.set_deadline(timeout, progress_timeout)
         run.context = job_of(run.job, None if timeout is None else run.started + timeout, self._services)
 
     def _call(self, handler: Handler[...]) -> None:
@@ -240,12 +240,12 @@ class InlineRun:
         job = self.run.context
         assert job is not None  # `_begin` has made it
         try:
-            self.value = await hooks.wrap(job, call)
+            self.value = await hooks.call_with_middleware(job, call)
             outcome = self.run.returned(self.value)
         except BaseException as error:
             failure = failure_of(self.run, self._record_error(error), error)
             if failure is not None:
-                await hooks.report(job, failure)
+                await hooks.call_error_hooks(job, failure)
         else:
             self._record_outcome(outcome)
 
@@ -260,11 +260,11 @@ class InlineRun:
         async def timed(hooks: RunningHooks) -> None:
             self._begin(handler)
             if run.deadline < math.inf:
-                run.at_deadline(loop, run.stop, "timeout")
+                run.call_at_deadline(loop, run.stop, "timeout")
             await self._call_in_middleware(hooks, call)
 
         with _one_thread() as self._shared.hooks.in_handler_thread:
-            async with self._hooks_of(handler, directly) as hooks:
+            async with self._hooks_of(handler, call_on_loop) as hooks:
                 await self._wait_for_task(loop.create_task(timed(hooks)))
 
     async def _wait_for_task(self, task: asyncio.Task[None]) -> None:
@@ -301,7 +301,7 @@ def _single_result(handler: Handler[...], value: Any) -> Any:
     """What *handler* has returned for the only job of its call."""
     if handler.batch is None:
         return value
-    [result] = outcomes(value, 1)
+    [result] = split_batch_result(value, 1)
     if isinstance(result, BaseException):
         raise result
     return result

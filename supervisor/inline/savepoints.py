@@ -15,36 +15,36 @@ from contextlib import asynccontextmanager, contextmanager, nullcontext
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
-from supervisor.adapters.exactly_once import may_end_early
+from supervisor.adapters.exactly_once import may_end_transaction_early
 from supervisor.adapters.psycopg import (
     PsycopgAdapter,
     PsycopgAsyncAdapter,
     accepts_statements,
     as_sync_or_async,
     async_transaction,
-    is_direct_query_for,
+    direct_connection_query_for,
     is_idle,
     read_missing_settings,
 )
 from supervisor.db.connections.lasting import state_persists_in_run
 from supervisor.db.queries import commits as commits_sql
 from supervisor.patches.sql_text import custom_settings, ends_transaction, text_of
-from supervisor.patches.statement_hook import Sending, watched
+from supervisor.patches.statement_hook import StatementGenerator, watching_statements
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation, Statement
-    from supervisor.db.queries.commits import BeforeBlock
+    from supervisor.db.queries.commits import SessionSnapshot
 
 
 class Savepoints:
     """The transactions of handlers on one connection. Outside of a transaction of the caller they are real ones.
 
     Attributes:
-        refused: The last error that a commit would have raised.
+        commit_error: The last error that a commit would have raised.
     """
 
     def __init__(self) -> None:
-        self.refused: Exception | None = None
+        self.commit_error: Exception | None = None
         self._function_settings: set[str] | None = None
         self._settings: dict[str, str] | None = None  # of the open block
 
@@ -67,7 +67,7 @@ class Savepoints:
         finally:
             if snapshot is not None and accepts_statements(conn):
                 with conn.transaction():
-                    adapter.run(self._reset(snapshot, is_direct_query_for(conn) if is_top_level else None))
+                    adapter.run(self._reset(snapshot, direct_connection_query_for(conn) if is_top_level else None))
 
     @asynccontextmanager
     async def async_block(self, conn: Any) -> AsyncIterator[None]:
@@ -88,7 +88,9 @@ class Savepoints:
         finally:
             if snapshot is not None and accepts_statements(conn):
                 async with async_transaction(conn):
-                    await adapter.run(self._reset(snapshot, is_direct_query_for(conn) if is_top_level else None))
+                    await adapter.run(
+                        self._reset(snapshot, direct_connection_query_for(conn) if is_top_level else None)
+                    )
 
     @contextmanager
     def for_handler(self, conn: Any, *, is_async: bool) -> Iterator[Any]:
@@ -113,7 +115,7 @@ class Savepoints:
             yield handler_conn
 
     @contextmanager
-    def _open(self, conn: Any, snapshot: BeforeBlock) -> Iterator[None]:
+    def _open(self, conn: Any, snapshot: SessionSnapshot) -> Iterator[None]:
         self._settings = snapshot.settings
         try:
             with refusing_transaction_end(conn, snapshot.settings, is_own=is_idle(conn)):
@@ -121,22 +123,22 @@ class Savepoints:
         finally:
             self._settings = None
 
-    def _reset(self, snapshot: BeforeBlock, session_statement: Statement | None) -> Operation[None]:
+    def _reset(self, snapshot: SessionSnapshot, session_statement: Statement | None) -> Operation[None]:
         if session_statement is not None:
             yield from commits_sql.after_commit(snapshot, session_statement)
         yield from commits_sql.unlock(snapshot)
 
-    def _begin(self) -> Operation[BeforeBlock]:
+    def _begin(self) -> Operation[SessionSnapshot]:
         if self._function_settings is None:
-            sources = yield from commits_sql.setters()
+            sources = yield from commits_sql.setter_function_sources()
             self._function_settings = {name for source in sources for name in _settings_in(source)}
-        return (yield from commits_sql.note(self._function_settings))
+        return (yield from commits_sql.capture_session_state(self._function_settings))
 
-    def _end(self, snapshot: BeforeBlock) -> Operation[None]:
+    def _end(self, snapshot: SessionSnapshot) -> Operation[None]:
         try:
             yield from commits_sql.emulate_commit(snapshot)
         except Exception as error:
-            self.refused = error
+            self.commit_error = error
             raise
 
 
@@ -157,9 +159,9 @@ def refusing_transaction_end(
         is_own: Whether the transaction is only that of the block.
     """
 
-    def check(statement: Any, params: Any) -> Sending | None:
+    def check(statement: Any, params: Any) -> StatementGenerator | None:
         text = "" if statement is None else text_of(statement, conn)
-        if ends_transaction(text) and not (is_own and may_end_early(None)):
+        if ends_transaction(text) and not (is_own and may_end_transaction_early(None)):
             raise RuntimeError(
                 "a statement with COMMIT or ROLLBACK was not sent: it would end the transaction in which the whole job "
                 "runs here. In a worker it would end the job's transaction too early. Remove it: the end of a block "
@@ -168,5 +170,5 @@ def refusing_transaction_end(
         names = custom_settings(text, params)
         return read_missing_settings(conn, names, settings) if settings is not None and names else None
 
-    with watched(conn, check):
+    with watching_statements(conn, check):
         yield

@@ -16,12 +16,12 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
-from supervisor.adapters.psycopg import PsycopgAdapter, address_of
+from supervisor.adapters.psycopg import PsycopgAdapter, conninfo_of
 from supervisor.db.queries import foreground as foreground_sql
 from supervisor.db.queries import operator as operator_sql
 from supervisor.errors import SupervisorError
 from supervisor.patches.stacks import in_debugger
-from supervisor.runtime.formatting import first_line, length
+from supervisor.runtime.formatting import first_line, format_duration
 
 if TYPE_CHECKING:
     from supervisor.db.queries.foreground import LockWait
@@ -30,21 +30,24 @@ if TYPE_CHECKING:
 _POLL_S: Final = 1.0
 
 
-def overdue(run: Run, until: float) -> str | None:
+def describe_overdue_run(run: Run, until: float) -> str | None:
     """A line about a run that a worker would have stopped before *until*."""
     limit_s = run.job.timeout_s or (run.handler.timeout if run.handler else None)
     if limit_s is None or until - run.started <= limit_s:
         return None
-    return f"{run.job.kind} has taken {length(until - run.started)}: a worker would have stopped it after {limit_s:g} s"
+    return (
+        f"{run.job.kind} has taken {format_duration(until - run.started)}: "
+        f"a worker would have stopped it after {limit_s:g} s"
+    )
 
 
 @contextmanager
-def reported(
+def reporting_stalls(
     driver: Any, schema: str, current_run: Callable[[], Run | None], report: Callable[[str], None]
 ) -> Iterator[None]:
     """Watch the transaction of the psycopg connection *driver*, and the *current_run*. Each stall is told once."""
-    address = address_of(driver)
-    pid = PsycopgAdapter(driver).run(foreground_sql.backend())
+    address = conninfo_of(driver)
+    pid = PsycopgAdapter(driver).run(foreground_sql.get_backend_pid())
     finished = threading.Event()
 
     def poll(adapter: PsycopgAdapter) -> None:
@@ -52,7 +55,9 @@ def reported(
         previous_waits: list[LockWait] = []
         while not finished.is_set():
             run = current_run()
-            overdue_message = run and run.handler and run.outcome is None and overdue(run, time.monotonic())
+            overdue_message = (
+                run and run.handler and run.outcome is None and describe_overdue_run(run, time.monotonic())
+            )
             if run and overdue_message and run.key not in already_reported and not in_debugger():
                 already_reported.add(run.key)
                 report(overdue_message)

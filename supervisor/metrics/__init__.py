@@ -17,7 +17,14 @@ Elsewhere: serving the page (runtime/health_server.py); reading the values from 
 from supervisor.metrics.accumulators import BatchedCounter, BatchedHistogram
 from supervisor.metrics.counters import Metrics, metrics
 from supervisor.metrics.gauges import Gauges
-from supervisor.metrics.labels import MAX_LABELS, OTHER, bounded_label, known_labels, learned_label, register_labels
+from supervisor.metrics.labels import (
+    MAX_LABELS,
+    OTHER,
+    bounded_dynamic_label,
+    bounded_label,
+    known_labels,
+    register_labels,
+)
 from supervisor.metrics.page import CONTENT_TYPE, render, totals
 from supervisor.metrics.process_files import (
     FORK_SERVER,
@@ -39,11 +46,11 @@ __all__ = [
     "BatchedHistogram",
     "Gauges",
     "Metrics",
+    "bounded_dynamic_label",
     "bounded_label",
     "clear_gauges",
     "forget",
     "known_labels",
-    "learned_label",
     "make_directory",
     "metrics",
     "register_labels",

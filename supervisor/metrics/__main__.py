@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from supervisor.metrics.counters import MetricDescription, Metrics
-from supervisor.metrics.gauges import FACTS
+from supervisor.metrics.gauges import GAUGE_DESCRIPTIONS
 from supervisor.metrics.labels import MAX_LABELS
 
 _HEAD = f"""# Metrics
@@ -58,8 +58,8 @@ def document() -> str:
     return "\n".join(
         [
             _HEAD,
-            *_table("Processes", Metrics().described),
-            *_table("Supervisor, queues and database", FACTS.values()),
+            *_table("Processes", Metrics().descriptions),
+            *_table("Supervisor, queues and database", GAUGE_DESCRIPTIONS.values()),
         ]
     )
 

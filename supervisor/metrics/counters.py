@@ -9,9 +9,9 @@ from prometheus_client import Counter, Gauge, Histogram
 
 RUN_SECONDS: Final = (0.005, 0.02, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300, 1800)
 WAIT_SECONDS: Final = (0.005, 0.02, 0.05, 0.1, 0.25, 0.5, 1, 5, 15, 60, 300, 1800, 7200)
-TRIP_SECONDS: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1, 5, 30)
+ROUND_TRIP_BUCKETS: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1, 5, 30)
 LAG_SECONDS: Final = (0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1, 5)
-BATCH_SIZES: Final = (0, 1, 2, 5, 10, 20, 50, 100, 200, 500)
+BATCH_SIZE_BUCKETS: Final = (0, 1, 2, 5, 10, 20, 50, 100, 200, 500)
 
 
 class MetricDescription(NamedTuple):
@@ -27,18 +27,18 @@ class Metrics:
     """The service's own metrics. Get them from `metrics()`, after `setup`. Without `setup`, no page shows them."""
 
     def __init__(self) -> None:
-        self.described: list[MetricDescription] = []
+        self.descriptions: list[MetricDescription] = []
 
         def counter(name: str, text: str, *labels: str) -> Counter:
-            self.described.append(MetricDescription(f"supervisor_{name}", "counter", text, labels))
+            self.descriptions.append(MetricDescription(f"supervisor_{name}", "counter", text, labels))
             return Counter(f"supervisor_{name}", text, labels, registry=None)
 
         def gauge(name: str, text: str, *labels: str) -> Gauge:
-            self.described.append(MetricDescription(f"supervisor_{name}", "gauge", text, labels))
+            self.descriptions.append(MetricDescription(f"supervisor_{name}", "gauge", text, labels))
             return Gauge(f"supervisor_{name}", text, labels, registry=None, multiprocess_mode="livesum")
 
         def histogram(name: str, text: str, buckets: tuple[float, ...], *labels: str) -> Histogram:
-            self.described.append(MetricDescription(f"supervisor_{name}", "histogram", text, labels))
+            self.descriptions.append(MetricDescription(f"supervisor_{name}", "histogram", text, labels))
             return Histogram(f"supervisor_{name}", text, labels, registry=None, buckets=buckets)
 
         self.jobs = counter(
@@ -77,21 +77,21 @@ class Metrics:
         self.wake_seconds = histogram(
             "wake_seconds",
             "Time from a worker being woken until it started the first job that it found.",
-            TRIP_SECONDS,
+            ROUND_TRIP_BUCKETS,
         )
         self.unknown_kinds = counter(
             "unknown_kinds_total", "Jobs returned to the queue because the worker has no handler for their kind."
         )
         self.claims = counter("claims_total", "SQL statements sent to claim jobs.")
-        self.claim_batch = histogram("claim_batch", "Jobs per claim.", BATCH_SIZES)
+        self.claim_batch = histogram("claim_batch", "Jobs per claim.", BATCH_SIZE_BUCKETS)
         self.claim_seconds = histogram(
             "claim_seconds",
             "Round-trip time of a statement that claims jobs. The same statement can also store results.",
-            TRIP_SECONDS,
+            ROUND_TRIP_BUCKETS,
         )
-        self.ack_batch = histogram("ack_batch", "Results stored per statement.", BATCH_SIZES)
+        self.ack_batch = histogram("ack_batch", "Results stored per statement.", BATCH_SIZE_BUCKETS)
         self.ack_seconds = histogram(
-            "ack_seconds", "Time from the end of a run until its result was stored.", TRIP_SECONDS
+            "ack_seconds", "Time from the end of a run until its result was stored.", ROUND_TRIP_BUCKETS
         )
         self.leases_lost = counter("leases_lost_total", "Results discarded because the job's lease had expired.")
         self.released = counter(
@@ -179,7 +179,7 @@ class Metrics:
             "another session was waiting for a lock). Failed and abandoned rebuilds are retried.",
             "outcome",
         )
-        self.upkeep_late = gauge(
+        self.maintenance_lag_seconds = gauge(
             "upkeep_late_seconds",
             "How long a maintenance task of this supervisor has been behind, because it fails or has too much work. "
             "The task named gates unblocks waiting jobs. Each of the other tasks deletes one type of old rows.",

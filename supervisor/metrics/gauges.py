@@ -23,7 +23,7 @@ from prometheus_client.registry import Collector
 
 from supervisor.metrics.counters import MetricDescription
 
-Values = Mapping[str, Mapping[tuple[str, ...], float]]
+GaugeValues = Mapping[str, Mapping[tuple[str, ...], float]]
 """For each metric, by its name without the prefix: a value for each combination of labels."""
 
 _SUPERVISOR_GAUGES: Final = (
@@ -270,7 +270,7 @@ _DATABASE_GAUGES: Final = (
     ("database_connections_limit", "Maximum number of connections that the database server accepts."),
 )
 #: The description of each gauge, by its name without the prefix.
-FACTS: Final[Mapping[str, MetricDescription]] = {
+GAUGE_DESCRIPTIONS: Final[Mapping[str, MetricDescription]] = {
     name: MetricDescription(f"supervisor_{name}", "gauge", text, labels[0] if labels else ())
     for name, text, *labels in (*_SUPERVISOR_GAUGES, *_DATABASE_GAUGES)
 }
@@ -281,14 +281,14 @@ class Gauges(Collector):
 
     def __init__(self, *, now: Callable[[], float] = time.monotonic) -> None:
         self._now = now
-        self._groups: Mapping[str, tuple[float, Values]] = {}
-        self._callbacks: list[Callable[[], Values]] = []
+        self._groups: Mapping[str, tuple[float, GaugeValues]] = {}
+        self._callbacks: list[Callable[[], GaugeValues]] = []
 
-    def put(self, group: str, values: Values, *, good_for_s: float) -> None:
+    def put(self, group: str, values: GaugeValues, *, good_for_s: float) -> None:
         """Replace the values of *group* with *values*. The page shows them for *good_for_s* seconds at most."""
         self._groups = {**self._groups, group: (self._now() + good_for_s, values)}
 
-    def add_collector(self, callback: Callable[[], Values]) -> None:
+    def add_collector(self, callback: Callable[[], GaugeValues]) -> None:
         """Call *callback* each time the page is made. It must be fast, and safe to call from another thread."""
         self._callbacks.append(callback)
 
@@ -300,7 +300,7 @@ class Gauges(Collector):
         valid_groups = [values for expires_at, values in self._groups.values() if now < expires_at]
         for values in (*(callback() for callback in self._callbacks), *valid_groups):
             for name, rows in values.items():
-                description = FACTS[name]
+                description = GAUGE_DESCRIPTIONS[name]
                 family = GaugeMetricFamily(description.name, description.help, labels=description.labels)
                 for labels, value in rows.items():
                     family.add_metric(labels, value)

@@ -67,6 +67,6 @@ def known_labels(name: str) -> tuple[str, ...]:
     return _labels.known(name)
 
 
-def learned_label(name: str, value: str) -> str:
+def bounded_dynamic_label(name: str, value: str) -> str:
     """*value* if it is among the first `MAX_LEARNED` for label *name* in this process, else "other". For gauges."""
     return _labels.learned(name, value)

@@ -20,7 +20,7 @@ from prometheus_client.multiprocess import MultiProcessCollector
 from prometheus_client.process_collector import ProcessCollector
 from prometheus_client.registry import Collector
 
-from supervisor.patches.prometheus import accumulated
+from supervisor.patches.prometheus import with_cumulative_buckets
 from supervisor.runtime.platform import has_proc, this_process
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
@@ -65,7 +65,7 @@ def _sums(directory: str | os.PathLike[str]) -> Iterable[Metric]:
             if metric is None:
                 metric = metrics[name] = Metric(name, text, metric_type)
             metric.add_sample(sample, tuple(sorted(labels.items())), value)  # type: ignore[arg-type]
-    return accumulated(metrics)
+    return with_cumulative_buckets(metrics)
 
 
 def _entries(file: str) -> list[tuple[str, float]]:

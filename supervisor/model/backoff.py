@@ -8,8 +8,8 @@ together:
 The database computes the delay when it records the failure, using its own clock (db/schema/functions/010_backoff.sql,
 which takes JITTER from here). `Backoff` has the same formula.
 
-A handler may supply a function of the attempt number instead, which `evaluate` calls in the worker. If that function
-raises or returns an invalid delay, the default backoff applies.
+A handler may supply a function of the attempt number instead, which `evaluate_backoff` calls in the worker. If that
+function raises or returns an invalid delay, the default backoff applies.
 
 Always true: a delay is finite and not negative, for any attempt number.
 """
@@ -74,7 +74,7 @@ def jitter_range(seconds: float) -> tuple[float, float]:
     return seconds * (1 - JITTER), seconds * (1 + JITTER)
 
 
-def evaluate(function: BackoffFunction, attempt: int) -> tuple[float | None, str | None]:
+def evaluate_backoff(function: BackoffFunction, attempt: int) -> tuple[float | None, str | None]:
     """Call a handler's backoff function for the delay after *attempt* (counted from 1). Never raises.
 
     Returns:

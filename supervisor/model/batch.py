@@ -34,11 +34,11 @@ from pydantic import BaseModel, RootModel
 
 from supervisor.errors import InvalidHandler, InvalidJob, PayloadInvalid
 from supervisor.model.annotations import inspect_signature
-from supervisor.model.hooks import StartHook, provided_to
+from supervisor.model.hooks import StartHook, start_hooks_by_parameter
 from supervisor.model.job import Job
 from supervisor.model.payload import JsonText
 from supervisor.model.run_services import JobTransaction
-from supervisor.model.signature import Signature, annotations_of, read
+from supervisor.model.signature import Signature, annotations_of, read_signature
 from supervisor.runtime import encryption
 
 T = TypeVar("T")
@@ -87,7 +87,7 @@ class Batch(list[T]):
         return services.batch_transaction()
 
 
-def outcomes(return_value: object, count: int) -> Sequence[object]:
+def split_batch_result(return_value: object, count: int) -> Sequence[object]:
     """Return the result or exception of each of *count* jobs, given the batch handler's return value.
 
     Raises:
@@ -129,7 +129,7 @@ class BatchSignature(Signature):
             for name in typing.get_type_hints(item)
         }
 
-    def given(self, args: Sequence[object], kwargs: Mapping[str, object]) -> Any:
+    def arguments_by_name(self, args: Sequence[object], kwargs: Mapping[str, object]) -> Any:
         """Return the item from the arguments of an enqueue call."""
         if len(args) != 1 or kwargs:
             raise InvalidJob("payload", f"{self.kind} takes one item by position")
@@ -151,7 +151,7 @@ class BatchSignature(Signature):
         """Decode the payload *text* into an item. Raises PayloadInvalid or UnknownArguments."""
         decoded = text if isinstance(text, str) else text.decode()
         if decoded.startswith(encryption.START):
-            decoded = encryption.open_(decoded)
+            decoded = encryption.unseal(decoded)
         try:
             return self.item_signature.bind(f"{_ITEM_PREFIX}{decoded}}}", None)["item"]
         except PayloadInvalid as error:
@@ -179,16 +179,17 @@ def signature_of(kind: str, fn: Callable[..., object], batch: object) -> Signatu
     if batch is not None:
         return _read_batch(kind, fn, batch)
     try:
-        return read(kind, fn)
+        return read_signature(kind, fn)
     except InvalidHandler:
         if any(
-            typing.get_origin(annotation) is Batch for annotation in annotations_of(kind, fn, provided_to(fn)).values()
+            typing.get_origin(annotation) is Batch
+            for annotation in annotations_of(kind, fn, start_hooks_by_parameter(fn)).values()
         ):
             raise InvalidHandler(kind, "takes a Batch: say how many jobs it may have, as in batch=100") from None
         raise
 
 
-def headers_of_batch(kind: str, batch: int | None, batch_by: object) -> tuple[str, ...] | None:
+def check_batch_by(kind: str, batch: int | None, batch_by: object) -> tuple[str, ...] | None:
     """Validate *batch_by* and return its header names. Raises InvalidHandler."""
     if batch_by is None:
         return None
@@ -205,7 +206,7 @@ def headers_of_batch(kind: str, batch: int | None, batch_by: object) -> tuple[st
 def _read_batch(kind: str, fn: Callable[..., object], size: object) -> BatchSignature:
     if isinstance(size, bool) or not isinstance(size, int) or not 1 <= size <= MAX_BATCH:
         raise InvalidHandler(kind, f"batch must be a number from 1 to {MAX_BATCH:,}")
-    provided = provided_to(fn)
+    provided = start_hooks_by_parameter(fn)
     parameters = [name for name in inspect_signature(fn).parameters if name not in provided]
     annotations = annotations_of(kind, fn, provided)
     if len(parameters) != 1 or typing.get_origin(annotations.get(parameters[0])) is not Batch:
@@ -221,7 +222,7 @@ def _read_batch(kind: str, fn: Callable[..., object], size: object) -> BatchSign
 
     one.__annotations__ = {"item": item}
     one.__module__ = fn.__module__
-    item_signature = read(kind, one)
+    item_signature = read_signature(kind, one)
     field_values = {field.name: getattr(item_signature, field.name) for field in dataclasses.fields(item_signature)}
     return BatchSignature(
         **{**field_values, "provided": provided}, parameter=parameters[0], item_signature=item_signature

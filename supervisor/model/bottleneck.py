@@ -27,7 +27,7 @@ class Bottleneck(IntEnum):
     SUSPECTS = 12
 
 
-WAITS_FOR_PROCESS: Final = {
+EXTRA_WORKER_SHORTAGE_TEXTS: Final = {
     Bottleneck.EXTRA_WORKERS: ("processes for isolated jobs", "raise SUPERVISOR_ISOLATED_WORKERS"),
     Bottleneck.MAX_PROCESSES: ("the max_processes of a handler", "raise that option, or add supervisors"),
     Bottleneck.MEMORY: (

@@ -26,8 +26,8 @@ from supervisor.errors import InvalidJob
 from supervisor.model.job_options import Enqueued
 from supervisor.model.keys import fill_keys, fill_keys_many, key_templates
 from supervisor.model.new_job import UNDECLARED_PRIORITY, NewJob, SimilarJobs, explain_unknown_option, job_options
-from supervisor.model.options import EnqueueOptions, combined
-from supervisor.model.payload import EMPTY, JsonText
+from supervisor.model.options import EnqueueOptions, merge_handler_and_job_options
+from supervisor.model.payload import EMPTY_JSON_OBJECT, JsonText
 
 if TYPE_CHECKING:
     from supervisor.model.connections import AsyncUserConn, UserConn
@@ -121,7 +121,7 @@ class BoundHandler(Generic[P]):
         """
         signature = self._owner.signature
         try:
-            payload = signature.encode(signature.given(args, kwargs))
+            payload = signature.encode(signature.arguments_by_name(args, kwargs))
         except InvalidJob as error:
             if conn is not None:
                 _get_enqueuer().check(conn)  # it may be meant as the first argument of the handler
@@ -168,7 +168,7 @@ class BoundHandler(Generic[P]):
         """
         signature = self._owner.signature
         try:
-            return self._build_job(signature.encode(signature.given(args, kwargs)))
+            return self._build_job(signature.encode(signature.arguments_by_name(args, kwargs)))
         except InvalidJob as error:
             self._reject_option(error, kwargs, "new_job(...)")
             raise
@@ -197,9 +197,11 @@ class BoundHandler(Generic[P]):
         """Validate the options, and cache a template job that has everything except the payload."""
         owner = self._owner
         # The handler's timeout is not stored, so the worker applies the one that is declared when the job runs.
-        options = combined({**owner.settled, "unique_key": owner.unique_key, **owner.more}, job_options(self._options))
+        options = merge_handler_and_job_options(
+            {**owner.settled, "unique_key": owner.unique_key, **owner.more}, job_options(self._options)
+        )
         try:
-            template = NewJob(owner.kind, EMPTY, **options)
+            template = NewJob(owner.kind, EMPTY_JSON_OBJECT, **options)
         except TypeError as error:
             explain_unknown_option(error, options)
             raise

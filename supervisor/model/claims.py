@@ -116,7 +116,7 @@ class DueJobs(NamedTuple):
     is_limited: bool = False
     expiring: Sequence[bool] = ()
     mark: Mark = Mark()
-    more: bool = False  # the scan stopped at its row limit
+    hit_row_limit: bool = False  # the scan stopped at its row limit
 
 
 class WorkAnswer(NamedTuple):
@@ -134,7 +134,7 @@ class WorkAnswer(NamedTuple):
     blocked: bool = False  # due jobs are waiting for a permit of their queue: claim again soon
     left: bool = False  # permits were free for more due jobs than *hands* allowed
     bytes: int = 0  # the size of the large payloads of *jobs*
-    unloaded: tuple[ClaimedJob, ...] = ()  # claimed beyond CLAIM_BYTES; the caller must release them
+    jobs_over_byte_limit: tuple[ClaimedJob, ...] = ()  # claimed beyond CLAIM_BYTES; the caller must release them
     starts_recorded: bool = False  # *jobs* need no further record before they start (worker/running/start_recorder.py)
 
 

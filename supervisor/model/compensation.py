@@ -50,7 +50,7 @@ class Compensation:
         try:
             if not inspect.isroutine(inspect.unwrap(function)) or function.__name__ == "<lambda>":
                 raise Unstorable("it must be a function, not a lambda, a partial or another object")
-            declared = signature.read(workflow.kind, function)
+            declared = signature.read_signature(workflow.kind, function)
             ReturnCodec(function)  # validates the return type
             self.result_name = next((parameter for parameter in declared.positional[:1] if parameter != "item"), None)
             if unknown := sorted(declared.required - {self.result_name, "item", *arguments}):

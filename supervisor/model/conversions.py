@@ -39,13 +39,13 @@ def _plain_form(cls: type) -> str | None:
     return next(filter(None, forms), None)
 
 
-def fetched_type(annotation: Any) -> Any:
-    """Return the annotation for what `fetched` makes of a value. Only the result of a Django task changes its type."""
+def type_without_lazy_objects(annotation: Any) -> Any:
+    """Return the type of a value after `resolve_lazy_objects`. Only the result of a Django task changes its type."""
     cls = get_origin(annotation) or annotation
     return str if isinstance(cls, type) and _plain_form(cls) == "id" else annotation
 
 
-def fetched(value: Any) -> Any:
+def resolve_lazy_objects(value: Any) -> Any:
     """Return *value* without the lazy objects of ORMs. This may run a query, so call it where the value was made.
 
     A value that cannot be fetched is returned as it is, and is then refused as a result that cannot be stored. Raising
@@ -78,18 +78,22 @@ def _fetched(value: Any, depth: int) -> Any:
     return value
 
 
-def is_equal(value: Any, other: Any) -> bool:
+def has_same_data(value: Any, other: Any) -> bool:
     """Return whether *other* has all the data of *value*, although perhaps in other classes."""
     if isinstance(value, BaseModel) or dataclasses.is_dataclass(value):
         names = type(value).model_fields if isinstance(value, BaseModel) else value.__dataclass_fields__
         return type(other) is type(value) and all(
-            is_equal(getattr(value, name), getattr(other, name)) for name in names
+            has_same_data(getattr(value, name), getattr(other, name)) for name in names
         )
     if isinstance(value, Mapping):
         same_keys = isinstance(other, Mapping) and value.keys() == other.keys()
-        return same_keys and all(is_equal(member, other[key]) for key, member in value.items())
+        return same_keys and all(has_same_data(member, other[key]) for key, member in value.items())
     if isinstance(value, list | tuple | deque | Set | ValuesView | range):
         if isinstance(other, str | bytes | Mapping) or not isinstance(other, Collection) or len(value) != len(other):
             return False
-        return all(member in other for member in value) if isinstance(other, Set) else all(map(is_equal, value, other))
+        return (
+            all(member in other for member in value)
+            if isinstance(other, Set)
+            else all(map(has_same_data, value, other))
+        )
     return bool(value == other) and isinstance(value, bool) == isinstance(other, bool)

@@ -15,15 +15,22 @@ from typing import Any, Final, Literal, NamedTuple
 
 from supervisor.errors import InvalidSchedule
 from supervisor.features.cron.intervals import check_jitter, interval_text
-from supervisor.features.cron.pitfalls import year_field
-from supervisor.features.cron.timetable import FORM, SKIP_AFTER_S, Due, Timetable, check_zone, misleading_step
+from supervisor.features.cron.pitfalls import year_field_warning
+from supervisor.features.cron.timetable import (
+    CRON_FIELDS_HELP,
+    SKIP_AFTER_S,
+    DueTicks,
+    Timetable,
+    check_zone,
+    misleading_step,
+)
 
 __all__ = [
     "MAX_MISSED",
     "SKIP_AFTER_S",
     "Cron",
     "CronEntry",
-    "Due",
+    "DueTicks",
     "Timetable",
     "check_missed",
     "check_zone",
@@ -116,7 +123,7 @@ class Cron:
         check_missed(self.missed)
         check_jitter(self.jitter)
         object.__setattr__(self, "_typed", original)
-        object.__setattr__(self, "_year", year_field(original))
+        object.__setattr__(self, "_year", year_field_warning(original))
         if (reason := misleading_step(expression)) is not None:
             warnings.warn(f"cron {self.expression!r} {reason}", RuntimeWarning, stacklevel=3)
 
@@ -178,7 +185,7 @@ def read_line(line: Any, zone: str | None = None) -> tuple[Any, str | None]:
         reason += ": use the option every" if nickname.startswith("@every") else ""
         nicknames = ", ".join(_NICKNAMES)
         raise InvalidSchedule(
-            "cron", f"{nickname.split()[0][:20]} {reason}; known are {nicknames}, or five fields: {FORM}"
+            "cron", f"{nickname.split()[0][:20]} {reason}; known are {nicknames}, or five fields: {CRON_FIELDS_HELP}"
         )
     return re.sub(r"(?<!\S)\?(?!\S)", "*", line), zone
 

@@ -26,7 +26,7 @@ from supervisor.features.cron.pitfalls import warn_of_schedule
 from supervisor.features.needs.model import Needs
 from supervisor.model.annotations import inspect_signature
 from supervisor.model.backoff import Backoff, BackoffFunction
-from supervisor.model.batch import headers_of_batch, signature_of
+from supervisor.model.batch import check_batch_by, signature_of
 from supervisor.model.bound_handler import BoundHandler
 from supervisor.model.cron import Cron, CronEntry, check_missed
 from supervisor.model.ended import Ended
@@ -48,13 +48,13 @@ from supervisor.model.options import (
     EnqueueOptions,
     check_extra_options,
     check_option_values,
-    combined,
+    merge_handler_and_job_options,
 )
 from supervisor.model.parameters import parameters_of
 from supervisor.model.payload import JsonText, check_key, check_name, check_text
-from supervisor.model.replay import REPLAYS, Replay, default_replay
+from supervisor.model.replay import REPLAY_MODES, Replay, default_replay
 from supervisor.model.retry_on import RetryOn, check_retry_on
-from supervisor.model.return_values import DEFAULT_MAX_BYTES, MAX_KEPT_S, MAX_RESULT_BYTES, Returns
+from supervisor.model.return_values import DEFAULT_MAX_BYTES, MAX_RESULT_BYTES, MAX_RESULT_RETENTION_S, ResultEncoder
 from supervisor.model.signature import Signature
 from supervisor.model.task_rules import TaskRules
 from supervisor.runtime.advice import warn
@@ -141,7 +141,7 @@ class Handler(BoundHandler[P]):
     more: Mapping[str, Any]
     signature: Signature
     arguments: Arguments
-    returns: Returns | None
+    returns: ResultEncoder | None
     cron: tuple[Cron, ...]
     entries: tuple[CronEntry, ...]
     batch: int | None
@@ -221,7 +221,9 @@ class Handler(BoundHandler[P]):
                 None if progress_timeout is None else _check_option("progress_timeout", progress_timeout)
             )
             self.own_kill_after = (
-                None if kill_after is None else check_seconds("kill_after", kill_after, _MAX_KILL_AFTER_S, zero=True)
+                None
+                if kill_after is None
+                else check_seconds("kill_after", kill_after, _MAX_KILL_AFTER_S, allow_zero=True)
             )
             self.kill_after = _DEFAULT_KILL_AFTER_S if self.own_kill_after is None else self.own_kill_after
             self.unique_key = None if unique_key is None else check_key("unique_key", unique_key)
@@ -230,7 +232,7 @@ class Handler(BoundHandler[P]):
             self.max_processes = None if max_processes is None else check_int("max_processes", max_processes, 1, 1024)
             self.more = check_option_values(more)
             # A key requires its limits. Limits without a key are allowed, because each job may supply the key.
-            job_options = combined(self.more, {"unique_key": unique_key})
+            job_options = merge_handler_and_job_options(self.more, {"unique_key": unique_key})
             del job_options["unique_key"]
             check_extra_options(job_options, unique_key)
         except InvalidJob as error:
@@ -243,7 +245,7 @@ class Handler(BoundHandler[P]):
         except ValueError as error:
             raise InvalidHandler(kind, str(error)) from None
         self.batch = batch
-        self.batch_by = headers_of_batch(kind, batch, batch_by)
+        self.batch_by = check_batch_by(kind, batch, batch_by)
         if batch is None and "batch_window" in self.more:
             raise InvalidHandler(kind, "batch_window needs batch: say how many jobs a call may have, as in batch=100")
         self.rehearse = rehearse
@@ -251,7 +253,7 @@ class Handler(BoundHandler[P]):
         self.on_failure = on_failure
         self.alert = None if on_failure is None else _follow_up_of(kind, "on_failure", on_failure)
         self.signature = signature_of(kind, fn, batch)
-        if replay not in (None, *REPLAYS):
+        if replay not in (None, *REPLAY_MODES):
             raise InvalidHandler(kind, f"replay must be 'strict' or 'inferred', not {replay!r}")
         if not isinstance(steps, bool | None):
             raise InvalidHandler(kind, f"steps must be True or False, not {steps!r}")
@@ -375,7 +377,7 @@ class Handler(BoundHandler[P]):
 
     def encode(self, /, *args: P.args, **kwargs: P.kwargs) -> JsonText:
         """Return the JSON payload for these arguments. Raises InvalidJob if an argument is invalid."""
-        return self.signature.encode(self.signature.given(args, kwargs))
+        return self.signature.encode(self.signature.arguments_by_name(args, kwargs))
 
     def bind(
         self,
@@ -417,15 +419,17 @@ def _check_option(name: str, value: object) -> Any:
     return OPTIONS[name].type.check(name, value)
 
 
-def _returns(kind: str, fn: Callable[..., Any], result_for: object, max_bytes: object, *, each: bool) -> Returns | None:
+def _returns(
+    kind: str, fn: Callable[..., Any], result_for: object, max_bytes: object, *, each: bool
+) -> ResultEncoder | None:
     if result_for is None:
         return None
     try:
-        kept_s = check_seconds("result_for", result_for, MAX_KEPT_S)
+        kept_s = check_seconds("result_for", result_for, MAX_RESULT_RETENTION_S)
         limit = check_int("max_result_bytes", max_bytes, 1, MAX_RESULT_BYTES)
     except InvalidJob as error:
         raise InvalidHandler(kind, f"{error.field}: {error.reason}") from None
-    return Returns(kind, fn, kept_s=kept_s, max_bytes=limit, each=each)
+    return ResultEncoder(kind, fn, retention_s=kept_s, max_bytes=limit, per_batch_item=each)
 
 
 def _follow_up_of(kind: str, option: str, failure_handler: Handler[...]) -> dict[str, Any]:

@@ -20,7 +20,7 @@ from typing import Any, Literal
 from pydantic import BaseModel, ConfigDict, Field, field_validator, model_validator
 
 from supervisor.model.outcome import Cancel
-from supervisor.model.steps import MAX_ENDED_BYTES
+from supervisor.model.steps import MAX_FOLLOW_UP_PAYLOAD_BYTES
 from supervisor.runtime import encryption
 
 
@@ -142,7 +142,8 @@ class Ended(BaseModel):
         """
         if self.kept_steps is None:
             raise Cancel(
-                f"the payload and the steps of job {self.id} had more than {MAX_ENDED_BYTES >> 20} MiB, so its steps "
+                f"the payload and the steps of job {self.id} had more than {MAX_FOLLOW_UP_PAYLOAD_BYTES >> 20} MiB, "
+                "so its steps "
                 f"were not passed to this job: read them with get_job(conn, {self.id})"
             )
         return self.kept_steps
@@ -162,6 +163,6 @@ def _decode_stored(data: Any, field: str) -> Any:
 
 
 def _decrypt(value: Any) -> Any:
-    if encryption.key_of(value) is None:
+    if encryption.key_id_of(value) is None:
         return value
-    return json.loads(encryption.open_(json.dumps({name: value[name] for name in ("key_id", "encrypted")})))
+    return json.loads(encryption.unseal(json.dumps({name: value[name] for name in ("key_id", "encrypted")})))

@@ -45,7 +45,7 @@ from supervisor.model.cron import Cron
 from supervisor.model.declared_handler import Handler
 from supervisor.model.job import Job
 from supervisor.model.options import (
-    DECLARED,
+    DECLARABLE_OPTIONS,
     DEFAULT_MAX_ATTEMPTS,
     DEFAULT_MAX_CRASHES,
     DEFAULT_PRIORITY,
@@ -261,7 +261,7 @@ def handler(
     Raises:
         InvalidHandler: The function or an option is invalid, or another function is already registered for this kind.
     """
-    if unknown := [name for name in more if name not in DECLARED]:
+    if unknown := [name for name in more if name not in DECLARABLE_OPTIONS]:
         raise TypeError(f"handler() got an unexpected keyword argument {unknown[0]!r}")
     if callable(kind):
         raise InvalidHandler(getattr(kind, "__name__", "?"), 'give it a name: @handler("some.kind")')
@@ -315,7 +315,7 @@ def handler(
 def _expand_options(signature: inspect.Signature) -> inspect.Signature:
     """Replace `**more` in *signature* with the options in DECLARED, so that `help()` and completion show them."""
     *parameters, var_keyword = signature.parameters.values()
-    options = [inspect.Parameter(name, var_keyword.KEYWORD_ONLY, default=None) for name in DECLARED]
+    options = [inspect.Parameter(name, var_keyword.KEYWORD_ONLY, default=None) for name in DECLARABLE_OPTIONS]
     return signature.replace(parameters=[*parameters, *options])
 
 

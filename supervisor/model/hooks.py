@@ -93,7 +93,7 @@ class Hook:
             raise InvalidHook(repr(fn), f"must be a function, not {with_article(type(fn).__name__)}")
         self.fn = fn
         self.name = f"{getattr(fn, '__module__', '?')}.{getattr(fn, '__qualname__', repr(fn))}"
-        self.takes = provided_to(fn)
+        self.takes = start_hooks_by_parameter(fn)
         parameters = inspect_signature(fn).parameters.values()
         by_position = [
             parameter
@@ -349,7 +349,7 @@ def on_enqueue(fn: EnqueueFunction) -> EnqueueFunction:
     return fn
 
 
-def provided_to(fn: Callable[..., Any]) -> Mapping[str, StartHook[Any]]:
+def start_hooks_by_parameter(fn: Callable[..., Any]) -> Mapping[str, StartHook[Any]]:
     """Return the start hooks whose values *fn* takes, by parameter."""
     parameters = inspect_signature(fn).parameters.values()
     return {

@@ -37,7 +37,7 @@ def inherited_names(headers: Mapping[str, Any]) -> list[str]:
     raise InvalidJob(f"headers.{INHERITED_HEADER}", "must be a list of names, or a text with commas between them")
 
 
-def of_application(headers: Mapping[str, Any]) -> list[str]:
+def application_header_names(headers: Mapping[str, Any]) -> list[str]:
     """The names of *headers*, without those that the queue and tracers add."""
     return [name for name in headers if name not in _TRACE_AND_CRON_HEADERS and not name.startswith("supervisor-")]
 
@@ -56,7 +56,7 @@ def batch_key(headers: str, batch_by: Sequence[str] | None, *, has_hook: bool) -
     except InvalidJob:  # an invalid list, stored through SQL: any header could be meant
         return headers
     if has_hook:
-        names += of_application(job_headers)
+        names += application_header_names(job_headers)
     if batch_by is not None:
         names = [*batch_by] if all(job_headers.get(name) is not None for name in batch_by) else [*batch_by, *names]
     shared_headers = {name: job_headers[name] for name in names if job_headers.get(name) is not None}

@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, TypeVarTuple, U
 
 from supervisor.model.run_services import JobTransaction, RunServices, Steps, StepTransaction
 from supervisor.model.steps import FIND_AFTER_S
-from supervisor.model.streams import MAIN, StreamWriter
+from supervisor.model.streams import DEFAULT_STREAM_NAME, StreamWriter
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Coroutine, Iterable, Sequence
@@ -648,7 +648,7 @@ class Job:
         """
         return self._steps().key(name, item)
 
-    def stream(self, name: str = MAIN) -> StreamWriter:
+    def stream(self, name: str = DEFAULT_STREAM_NAME) -> StreamWriter:
         """Return a writer that streams a step's output to clients. Call this inside the step's function.
 
         Clients read the stream with `supervisor.stream_of`. A stream continues across waits and `restart`. See

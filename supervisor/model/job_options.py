@@ -25,7 +25,7 @@ _MAX_ID: Final = 2**63 - 1
 _waiter: Callable[..., Any] | None = None
 
 
-def install_waiter(waiter: Callable[..., Any]) -> None:
+def install_result_waiter(waiter: Callable[..., Any]) -> None:
     """Register the implementation of `Enqueued.result`. Called once by features/results/api.py, a higher layer."""
     global _waiter
     _waiter = waiter
@@ -71,7 +71,7 @@ class EnqueuedBatch(NamedTuple):
     then: Enqueued
 
 
-def parents(value: object, maximum: int | None = MAX_PARENTS) -> list[int]:
+def check_prerequisite_ids(value: object, maximum: int | None = MAX_PARENTS) -> list[int]:
     """Return the distinct ids of the prerequisite jobs in *value*. Raises InvalidJob for more than *maximum*."""
     if isinstance(value, str | Enqueued) or not isinstance(value, Iterable):
         raise InvalidJob("after", f"must be several jobs, as in after=[job], not {type(value).__name__}")
@@ -95,14 +95,20 @@ def check_int(name: str, value: object, minimum: int, maximum: int) -> int:
 def check_timeout(name: str, value: object, maximum: float) -> float:
     """Return a timeout in seconds. A negative *value*, as computed from a past deadline, becomes 0."""
     seconds = value.total_seconds() if isinstance(value, timedelta) else value
-    return 0.0 if isinstance(seconds, int | float) and seconds < 0 else check_seconds(name, value, maximum, zero=True)
+    return (
+        0.0
+        if isinstance(seconds, int | float) and seconds < 0
+        else check_seconds(name, value, maximum, allow_zero=True)
+    )
 
 
-def check_seconds(name: str, value: object, maximum: float, *, zero: bool = False) -> float:
-    """Return *value*, seconds or a timedelta, as seconds up to *maximum*. 0 is allowed only if *zero* is true."""
+def check_seconds(name: str, value: object, maximum: float, *, allow_zero: bool = False) -> float:
+    """Return *value*, seconds or a timedelta, as seconds up to *maximum*. 0 is allowed only if *allow_zero* is true."""
     seconds = value.total_seconds() if isinstance(value, timedelta) else value
     if isinstance(seconds, bool) or not isinstance(seconds, int | float):
         raise InvalidJob(name, f"must be seconds or a timedelta, not {type(value).__name__}")
-    if not math.isfinite(seconds) or seconds > maximum or seconds < 0 or (seconds == 0 and not zero):
-        raise InvalidJob(name, f"must be {'0 or more' if zero else 'more than 0'} and at most {maximum:,.0f} seconds")
+    if not math.isfinite(seconds) or seconds > maximum or seconds < 0 or (seconds == 0 and not allow_zero):
+        raise InvalidJob(
+            name, f"must be {'0 or more' if allow_zero else 'more than 0'} and at most {maximum:,.0f} seconds"
+        )
     return float(seconds)

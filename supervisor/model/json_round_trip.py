@@ -5,9 +5,9 @@
 Serialization can lose data silently. A union is parsed as its first matching member. A secret is written as asterisks.
 A model drops the fields that a subclass has added. The keys of an untyped dict become strings.
 
-Always true: `change` returns None only if the value is read back equal, or in a documented form. Those forms apply to
-untyped values (Any, a bare dict or list): dates, times, UUIDs, decimals, paths and the like arrive as strings, enums as
-their value, models and dataclasses as mappings, and tuples and sets as lists. No message quotes a value.
+Always true: `find_difference` returns None only if the value is read back equal, or in a documented form. Those forms
+apply to untyped values (Any, a bare dict or list): dates, times, UUIDs, decimals, paths and the like arrive as strings,
+enums as their value, models and dataclasses as mappings, and tuples and sets as lists. No message quotes a value.
 
 Elsewhere: encoding and decoding (signature.py); which JSON can be stored (payload.py).
 """
@@ -39,7 +39,7 @@ _MASKED_REASON: Final = (
 )
 
 
-def change(sent: object, received: object, annotation: object) -> tuple[str, str] | None:
+def find_difference(sent: object, received: object, annotation: object) -> tuple[str, str] | None:
     """Return where and how *received* differs from *sent*. *annotation* is the declared type of the parameter or field.
 
     Returns:
@@ -48,8 +48,8 @@ def change(sent: object, received: object, annotation: object) -> tuple[str, str
     return _change(sent, received, _is_untyped(annotation))
 
 
-def secret_in(value: object, depth: int = 32) -> tuple[str, str] | None:
-    """Return where *value* has a secret, and the reason for refusing it, as `change` does. None if it has none."""
+def find_secret(value: object, depth: int = 32) -> tuple[str, str] | None:
+    """Return where *value* has a secret, and why it is refused, as `find_difference` does. None if it has none."""
     if isinstance(value, _SECRETS):
         return "", _MASKED_REASON
     parts: list[tuple[str, object]] = []
@@ -60,13 +60,13 @@ def secret_in(value: object, depth: int = 32) -> tuple[str, str] | None:
     elif isinstance(value, _LISTS):
         parts = [(f"[{index}]", member) for index, member in enumerate(value)]
     for path, member in parts if depth else ():
-        if (problem := secret_in(member, depth - 1)) is not None:
+        if (problem := find_secret(member, depth - 1)) is not None:
             return path + problem[0], problem[1]
     return None
 
 
 def _change(sent: object, received: object, untyped: bool) -> tuple[str, str] | None:
-    """Like `change`. *untyped* says whether the declared type accepts any value here."""
+    """Like `find_difference`. *untyped* says whether the declared type accepts any value here."""
     fields = _fields(sent)
     if fields is not None:
         return _change_in_fields(sent, fields, received, untyped)
@@ -121,7 +121,7 @@ def _change_in_fields(
     for name, annotation in fields.items():
         if not hasattr(received, name):
             return f".{name}", f"is not a field of {type(received).__name__}, the declared type, and would be lost"
-        problem = change(getattr(sent, name), getattr(received, name), annotation)
+        problem = find_difference(getattr(sent, name), getattr(received, name), annotation)
         if problem is not None:
             return f".{name}{problem[0]}", problem[1]
     return None

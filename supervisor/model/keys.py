@@ -64,7 +64,7 @@ def fill_keys(keys: Mapping[str, Any], payload: str, arguments: Arguments) -> di
     }
 
 
-def unfilled(keys: Mapping[str, str], payload: str, arguments: Arguments) -> list[tuple[str, str]]:
+def unmatched_placeholders(keys: Mapping[str, str], payload: str, arguments: Arguments) -> list[tuple[str, str]]:
     """Return (option, name) for each placeholder in *keys* that matches no argument, so that `fill_keys` keeps it."""
     placeholders = [(option, name) for option, key in keys.items() for name, _ in _PLACEHOLDER.findall(key)]
     values = json.loads(payload, parse_float=Decimal) if placeholders else {}
@@ -159,7 +159,7 @@ def arguments_of_call(target: Callable[..., Any], skipped: int) -> Arguments:
     return arguments
 
 
-def forward(fn: Callable[..., Any], arguments: Arguments) -> None:
+def set_wrapped_arguments(fn: Callable[..., Any], arguments: Arguments) -> None:
     """Make the key templates of the handler *fn* refer to the *arguments* of the function that it wraps."""
     setattr(fn, _ARGUMENTS_ATTRIBUTE, arguments)
 

@@ -17,7 +17,7 @@ from typing import Any, Final
 from pydantic import BaseModel
 
 _SCALARS: Final = frozenset({str, int, float, bool, type(None)})
-PLAIN_DATA: Final = (
+PLAIN_DATA_HINT: Final = (
     "Return plain data, such as an id, a dataclass or a pydantic model. For an ORM object, return its id, and load it "
     "again in the step that needs it"
 )
@@ -51,7 +51,7 @@ def first_type_change(value: Any, restored: Any, path: str = "the value", *, in_
     """Describe the first type change between *value* and its round trip *restored*. An int may become a float."""
     cls, restored_cls = type(value), type(restored)
     if hasattr(cls, "_sa_class_manager"):  # it may be a dataclass or a pydantic model, but would lose its session
-        return f"{path} is an ORM object. {PLAIN_DATA}"
+        return f"{path} is an ORM object. {PLAIN_DATA_HINT}"
     if cls is not restored_cls and (cls, restored_cls) != (int, float):
         return (
             f"{path} is of type {cls.__name__}, and would come back as {restored_cls.__name__} in a replay. Declare "

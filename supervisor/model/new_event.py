@@ -21,7 +21,15 @@ from uuid import UUID
 
 from supervisor.errors import InvalidEvent, InvalidJob
 from supervisor.model.inherited import inherited_names
-from supervisor.model.payload import EMPTY, JsonText, check_json, check_key, check_name, encode, encode_headers
+from supervisor.model.payload import (
+    EMPTY_JSON_OBJECT,
+    JsonText,
+    check_json,
+    check_key,
+    check_name,
+    encode,
+    encode_headers,
+)
 from supervisor.model.steps import INHERITED_HEADER
 
 MAX_TOPIC_BYTES: Final = 255
@@ -102,7 +110,7 @@ class NewEvent:
 
     def with_headers(self, more: Mapping[str, str]) -> NewEvent:
         """Return a copy with *more* headers. Return self if one of them is already set, or they cannot be stored."""
-        own_headers = {} if self.headers_json == EMPTY else json.loads(self.headers_json)
+        own_headers = {} if self.headers_json == EMPTY_JSON_OBJECT else json.loads(self.headers_json)
         if any(name in own_headers for name in more):
             return self
         try:
@@ -118,7 +126,7 @@ class NewEvent:
         parts = [f'"topic":{json.dumps(self.topic)}', f'"payload":{self.payload_json}']
         if self.key is not None:
             parts.append(f'"key":{json.dumps(self.key)}')
-        if self.headers_json != EMPTY:
+        if self.headers_json != EMPTY_JSON_OBJECT:
             parts.append(f'"headers":{self.headers_json}')
         if self.event_id_text is not None:
             parts.append(f'"event_id":"{self.event_id_text}"')
@@ -127,7 +135,7 @@ class NewEvent:
 
 def _payload_json(payload: Mapping[str, Any] | str | None) -> JsonText:
     if payload is None:
-        return EMPTY
+        return EMPTY_JSON_OBJECT
     return check_json(payload) if isinstance(payload, str) else encode(payload)
 
 

@@ -38,8 +38,16 @@ from supervisor.model.options import (
     UsualText,
     check_extra_options,
 )
-from supervisor.model.options import MAX_TRIES as MAX_TRIES
-from supervisor.model.payload import EMPTY, JsonText, check_json, check_key, check_name, encode, encode_headers
+from supervisor.model.options import MAX_ATTEMPTS_LIMIT as MAX_ATTEMPTS_LIMIT
+from supervisor.model.payload import (
+    EMPTY_JSON_OBJECT,
+    JsonText,
+    check_json,
+    check_key,
+    check_name,
+    encode,
+    encode_headers,
+)
 from supervisor.model.payload_bulk import Columns
 from supervisor.model.steps import INHERITED_HEADER
 from supervisor.runtime import encryption
@@ -94,8 +102,8 @@ class NewJob(JobFields, Generic[Result_co]):
         check_name("kind", self.kind)
         check_name("queue", self.queue)
         check_int("priority", self.priority, MIN_PRIORITY, MAX_PRIORITY)
-        check_int("max_attempts", self.max_attempts, 1, MAX_TRIES)
-        check_int("max_crashes", self.max_crashes, 0, MAX_TRIES)
+        check_int("max_attempts", self.max_attempts, 1, MAX_ATTEMPTS_LIMIT)
+        check_int("max_crashes", self.max_crashes, 0, MAX_ATTEMPTS_LIMIT)
         if self.unique_key is not None:
             check_key("unique_key", self.unique_key)
         if self.run_at is not None and self.in_ is not None:
@@ -106,7 +114,9 @@ class NewJob(JobFields, Generic[Result_co]):
         if self.headers:
             inherited_names(self.headers)
         set_field(self, "run_at_text", None if self.run_at is None else check_run_at(self.run_at))
-        set_field(self, "delay_s", None if self.in_ is None else check_seconds("in_", self.in_, MAX_DELAY_S, zero=True))
+        set_field(
+            self, "delay_s", None if self.in_ is None else check_seconds("in_", self.in_, MAX_DELAY_S, allow_zero=True)
+        )
         set_field(
             self, "timeout_s", None if self.timeout is None else check_seconds("timeout", self.timeout, MAX_TIMEOUT_S)
         )
@@ -137,7 +147,7 @@ class NewJob(JobFields, Generic[Result_co]):
 
     def with_headers(self, more: Mapping[str, str]) -> NewJob:
         """Return a copy with *more* headers. Return self if one of them is already set, or they cannot be stored."""
-        own_headers = {} if self.headers_json == EMPTY else json.loads(self.headers_json)
+        own_headers = {} if self.headers_json == EMPTY_JSON_OBJECT else json.loads(self.headers_json)
         if any(name in own_headers for name in more):
             return self
         try:
@@ -153,7 +163,7 @@ class NewJob(JobFields, Generic[Result_co]):
 
         Raises InvalidJob if they cannot be stored.
         """
-        own_headers = {} if self.headers_json == EMPTY else json.loads(self.headers_json)
+        own_headers = {} if self.headers_json == EMPTY_JSON_OBJECT else json.loads(self.headers_json)
         merged = {name: value for name, value in headers.items() if value is not None} | own_headers
         listed_names = inherited_names(own_headers)
         if not (names := [name for name in merged if name in headers or name in listed_names]):
@@ -164,7 +174,7 @@ class NewJob(JobFields, Generic[Result_co]):
 
     def with_header(self, name: str, value: str | float) -> NewJob:
         """Return a copy with the header *name* set. Raises InvalidJob if the headers cannot be stored."""
-        own_headers = {} if self.headers_json == EMPTY else json.loads(self.headers_json)
+        own_headers = {} if self.headers_json == EMPTY_JSON_OBJECT else json.loads(self.headers_json)
         job = self._copy()
         object.__setattr__(job, "headers_json", encode_headers({**own_headers, name: value}))
         return job
@@ -214,7 +224,7 @@ class NewJob(JobFields, Generic[Result_co]):
 
     def sealed(self) -> NewJob:
         """Return this job as it is stored: with an encrypted payload if this process has keys."""
-        return self if encryption.keyring() is None else self.with_payload(sealed_payload(self.payload_json))
+        return self if encryption.keyring() is None else self.with_payload(encrypt_payload(self.payload_json))
 
     def element(self, on_conflict: str) -> str:
         """Return this job as an element of the JSON array for `enqueue_many`, without parsing the payload again."""
@@ -224,7 +234,7 @@ class NewJob(JobFields, Generic[Result_co]):
         """Return the text of `element` up to the payload."""
         fields = {"kind": self.kind, **self.chosen(on_conflict)}
         options = json.dumps(fields, ensure_ascii=False, separators=(",", ":"))
-        headers = "" if self.headers_json == EMPTY else f',"headers":{self.headers_json}'
+        headers = "" if self.headers_json == EMPTY_JSON_OBJECT else f',"headers":{self.headers_json}'
         return f'{options[:-1]}{headers},"payload":'
 
     def chosen(self, on_conflict: str) -> dict[str, object]:
@@ -282,14 +292,14 @@ class SimilarJobs(Sequence[NewJob]):
         """Return the jobs in the compact format of the SQL function `enqueue_many`: `like` and `each`."""
         keys = "".join(f',"{name}":{json.dumps(keys, ensure_ascii=False)}' for name, keys in self.keys.items())
         shared_head = self.first.element_head(on_conflict)
-        return f'{{"like":{shared_head}{EMPTY}}},"each":{{"payload":[{",".join(self.texts())}]{keys}}}}}'
+        return f'{{"like":{shared_head}{EMPTY_JSON_OBJECT}}},"each":{{"payload":[{",".join(self.texts())}]{keys}}}}}'
 
     def texts(self) -> Iterator[str]:
         """Yield the payloads as plain text, for callers that need no JsonText."""
         return self.payloads.texts() if isinstance(self.payloads, Columns) else iter(self.payloads)
 
 
-def similar(jobs: Sequence[NewJob]) -> SimilarJobs | None:
+def as_similar_jobs(jobs: Sequence[NewJob]) -> SimilarJobs | None:
     """Return *jobs*, at least one, as SimilarJobs. Return None if they differ in more than payloads and keys."""
     if isinstance(jobs, SimilarJobs):
         return jobs
@@ -311,17 +321,17 @@ def similar(jobs: Sequence[NewJob]) -> SimilarJobs | None:
     return SimilarJobs(first, [job.payload_json for job in jobs], keys)
 
 
-def variants(jobs: Sequence[NewJob]) -> Sequence[NewJob]:
+def representative_jobs(jobs: Sequence[NewJob]) -> Sequence[NewJob]:
     """Return a subset of *jobs* that covers every option in use, to avoid iterating over SimilarJobs."""
     return (jobs.first,) if isinstance(jobs, SimilarJobs) else jobs
 
 
-def sealed_payload(payload: JsonText) -> JsonText:
+def encrypt_payload(payload: JsonText) -> JsonText:
     """Return *payload* as it is stored: encrypted if this process has keys."""
     return payload if encryption.keyring() is None else JsonText(encryption.seal(payload))
 
 
-def all_sealed(jobs: Sequence[NewJob]) -> Sequence[NewJob]:
+def encrypt_jobs(jobs: Sequence[NewJob]) -> Sequence[NewJob]:
     """Return *jobs* as they are stored: with encrypted payloads if this process has keys."""
     if encryption.keyring() is None:
         return jobs
@@ -330,7 +340,7 @@ def all_sealed(jobs: Sequence[NewJob]) -> Sequence[NewJob]:
     return [job.sealed() for job in jobs]
 
 
-def elements(jobs: Sequence[NewJob], on_conflict: str) -> Iterable[str]:
+def json_elements(jobs: Sequence[NewJob], on_conflict: str) -> Iterable[str]:
     """Return the element of each job."""
     if not isinstance(jobs, SimilarJobs) or jobs.keys:
         return [job.element(on_conflict) for job in jobs]
@@ -347,7 +357,7 @@ _NO_EXTRA_OPTIONS: Final = (None,) * len(EXTRA_OPTIONS)
 
 def _payload_json(payload: Mapping[str, Any] | str | None) -> JsonText:
     if payload is None:
-        return EMPTY
+        return EMPTY_JSON_OBJECT
     return check_json(payload) if isinstance(payload, str) else encode(payload)
 
 

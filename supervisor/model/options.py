@@ -21,7 +21,14 @@ from enum import Flag, auto
 from typing import Any, Final, Literal, NamedTuple, TypeAlias, TypedDict, TypeGuard, get_args
 
 from supervisor.errors import InvalidJob
-from supervisor.model.job_options import MAX_DELAY_S, Enqueued, Seconds, check_int, check_seconds, parents
+from supervisor.model.job_options import (
+    MAX_DELAY_S,
+    Enqueued,
+    Seconds,
+    check_int,
+    check_prerequisite_ids,
+    check_seconds,
+)
 from supervisor.model.payload import check_key, check_name
 
 OnConflict: TypeAlias = Literal["skip", "replace", "raise"]
@@ -31,7 +38,7 @@ State: TypeAlias = Literal["queued", "running", "done", "dead", "cancelled"]
 
 MIN_PRIORITY: Final = -100
 MAX_PRIORITY: Final = 100
-MAX_TRIES: Final = 2**31 - 1  # the range of their columns
+MAX_ATTEMPTS_LIMIT: Final = 2**31 - 1  # the range of their columns
 MAX_TIMEOUT_S: Final = 366 * 86_400.0
 MAX_RATE: Final = 1_000_000  # of jobs; with a rate_cost the limit may be higher
 MAX_STARTS_PER_S: Final = 5000  # of a rate_key
@@ -58,7 +65,7 @@ DEFAULT_MAX_ATTEMPTS: Final = UsualNumber(20)
 DEFAULT_MAX_CRASHES: Final = UsualNumber(3)
 
 
-class Where(Flag):
+class OptionScope(Flag):
     """Where an option may be set besides SQL: on one JOB (in Python or the CLI), on a SCHEDULE, or on a HANDLER."""
 
     JOB = auto()
@@ -96,7 +103,7 @@ class Option(NamedTuple):
     name: str
     type: OptionType
     help: str
-    where: Where = Where.JOB | Where.SCHEDULE | Where.HANDLER
+    scope: OptionScope = OptionScope.JOB | OptionScope.SCHEDULE | OptionScope.HANDLER
     key: str | None = None
     default: str = "null"
     keyword: str | None = None
@@ -168,18 +175,20 @@ _TABLE: Final = (
     Option("queue", OptionType("text", check_name), f"The job's queue{_DEFAULT_HELP}"),
     Option("priority", _integer(MIN_PRIORITY, MAX_PRIORITY),
            f"-100 to 100; a smaller number runs sooner{_DEFAULT_HELP}"),
-    Option("run_at", OptionType("timestamptz"), "Run the job at this time: 2030-01-31T09:00:00+01:00.", Where.JOB,
+    Option("run_at", OptionType("timestamptz"), "Run the job at this time: 2030-01-31T09:00:00+01:00.", OptionScope.JOB,
            flag="at"),
-    Option("delay", OptionType("interval"), "Run the job after this time: 90 (seconds), 10s, 5m, 1h30m, 2d.", Where.JOB,
-           keyword="in_", flag="in"),
-    Option("max_attempts", _integer(1, MAX_TRIES), f"The job is dead after this many failed attempts{_DEFAULT_HELP}"),
-    Option("max_crashes", _integer(0, MAX_TRIES),
+    Option("delay", OptionType("interval"), "Run the job after this time: 90 (seconds), 10s, 5m, 1h30m, 2d.",
+           OptionScope.JOB, keyword="in_", flag="in"),
+    Option("max_attempts", _integer(1, MAX_ATTEMPTS_LIMIT),
+           f"The job is dead after this many failed attempts{_DEFAULT_HELP}"),
+    Option("max_crashes", _integer(0, MAX_ATTEMPTS_LIMIT),
            f"The job is dead after this many crashes; with 0, no crash is retried{_DEFAULT_HELP}"),
     Option("timeout", _duration(MAX_TIMEOUT_S), f"How long one run may take{_DEFAULT_HELP}"),
     Option("unique_key", _KEY, "Prevent duplicates: at most one job holds this key at a time."),
-    Option("on_conflict", _one_of(OnConflict), "What to do if another job holds the key.", Where.JOB, default="'skip'"),
+    Option("on_conflict", _one_of(OnConflict), "What to do if another job holds the key.", OptionScope.JOB,
+           default="'skip'"),
     Option("headers", OptionType("jsonb"), "A header to store with the job; repeatable.",
-           Where.JOB | Where.SCHEDULE, default="'{}'", flag="header"),
+           OptionScope.JOB | OptionScope.SCHEDULE, default="'{}'", flag="header"),
     Option("ordering_key", _KEY, "Jobs with the same key run one at a time, in order."),
     Option("on_dead", _one_of(OnDead), "If this job is dead, run the next job with its ordering key, or block it.",
            key="ordering_key"),
@@ -189,10 +198,10 @@ _TABLE: Final = (
     Option("rate_key", _KEY, "Jobs with the same key share a limit on how many start in a period."),
     Option("rate_limit", _integer(1, 10**9), "How many jobs of the rate key may start in a period.", key="rate_key"),
     Option("rate_period", _duration(366 * 86_400.0, 1), "The period of the rate limit.", key="rate_key"),
-    Option("after", OptionType("bigint[]", lambda _, value: parents(value)),
-           "A job that must be done before this one starts; repeatable.", Where.JOB),
-    Option("after_failed", _one_of(AfterFailed), "What to do if a job in --after is dead or cancelled.", Where.JOB,
-           default="'hold'"),
+    Option("after", OptionType("bigint[]", lambda _, value: check_prerequisite_ids(value)),
+           "A job that must be done before this one starts; repeatable.", OptionScope.JOB),
+    Option("after_failed", _one_of(AfterFailed), "What to do if a job in --after is dead or cancelled.",
+           OptionScope.JOB, default="'hold'"),
     Option("unique_for", _duration(MAX_DELAY_S),
            "Hold the key for this long after the enqueue, even if the job is done.",
            key="unique_key"),
@@ -204,7 +213,7 @@ _TABLE: Final = (
     Option("fair_key", _KEY, "Share the queue fairly between jobs with different keys, such as tenants."),
     Option("fair_weight", _integer(1, 10), "The fair key's share of the queue, relative to other keys (default: 1).",
            key="fair_key"),
-    Option("as_given", OptionType("boolean"), "", Where(0), default="false"),
+    Option("as_given", OptionType("boolean"), "", OptionScope(0), default="false"),
     Option("tags", OptionType("text[]", check_tags), "A label for finding the job later; repeatable.", flag="tag"),
     Option("finish_within", _duration(MAX_DELAY_S), "The job is dead if it is not done this long after it is due."),
     Option("progress_timeout", _duration(MAX_TIMEOUT_S), f"How long a run may go without progress{_DEFAULT_HELP}"),
@@ -224,12 +233,14 @@ OPTION_DEFAULTS: Final[Mapping[str, UsualText | UsualNumber]] = {
     "max_crashes": DEFAULT_MAX_CRASHES,
 }
 #: The options that the fast paths for inserting jobs support.
-PLAIN: Final = ("queue", "priority", "run_at", "delay", "max_attempts", "max_crashes", "timeout", "headers")
+BASIC_OPTIONS: Final = ("queue", "priority", "run_at", "delay", "max_attempts", "max_crashes", "timeout", "headers")
 #: The other options, such as keys, limits and deadlines. They are validated only for jobs that set one.
-EXTRA_OPTIONS: Final = tuple(name for name in OPTIONS if name not in (*PLAIN, "unique_key", "on_conflict", "as_given"))
+EXTRA_OPTIONS: Final = tuple(
+    name for name in OPTIONS if name not in (*BASIC_OPTIONS, "unique_key", "on_conflict", "as_given")
+)
 #: Those of EXTRA_OPTIONS that a handler may declare for storing with its jobs. Workers apply its timeouts themselves.
-DECLARED: Final = tuple(
-    name for name in EXTRA_OPTIONS if Where.HANDLER in OPTIONS[name].where and name != "progress_timeout"
+DECLARABLE_OPTIONS: Final = tuple(
+    name for name in EXTRA_OPTIONS if OptionScope.HANDLER in OPTIONS[name].scope and name != "progress_timeout"
 )
 #: The key options. These and the tags may be templates.
 KEYS: Final = tuple(option.name for option in _TABLE if option.type is _KEY)
@@ -286,7 +297,7 @@ def check_option_values(options: Mapping[str, Any]) -> dict[str, Any]:
     return validated
 
 
-def overridden(earlier: Mapping[str, Any], later: Mapping[str, Any]) -> dict[str, Any]:
+def merge_options(earlier: Mapping[str, Any], later: Mapping[str, Any]) -> dict[str, Any]:
     """Merge *later* into *earlier*. Only tags accumulate. Invalid tags are kept, so that validation rejects them."""
     merged = {**earlier, **later}
     if (first := earlier.get("tags")) is not None and "tags" in later:
@@ -298,9 +309,9 @@ def overridden(earlier: Mapping[str, Any], later: Mapping[str, Any]) -> dict[str
     return merged
 
 
-def combined(handler_options: Mapping[str, Any], job_options: Mapping[str, Any]) -> dict[str, Any]:
+def merge_handler_and_job_options(handler_options: Mapping[str, Any], job_options: Mapping[str, Any]) -> dict[str, Any]:
     """Merge *handler_options* with *job_options*. Drop those of the handler whose key the job lacks."""
-    merged = overridden(handler_options, job_options)
+    merged = merge_options(handler_options, job_options)
     return {
         name: value
         for name, value in merged.items()

@@ -57,9 +57,9 @@ from supervisor.errors import (
 from supervisor.model.backoff import Backoff, BackoffFunction
 from supervisor.model.steps import Waiting
 from supervisor.model.transitions import JobEvent
-from supervisor.runtime.causes import is_debugger_quit, leaf_errors, shown_before, with_causes
+from supervisor.runtime.causes import cause_or_context, is_debugger_quit, leaf_errors, with_causes
 from supervisor.runtime.secrets import mask
-from supervisor.runtime.suggestions import preview_retry
+from supervisor.runtime.suggestions import retry_preview_command
 from supervisor.runtime.tracebacks import cut_middle, is_application_file, shorten_traceback
 
 #: The maximum size of a stored error text, in UTF-8 bytes.
@@ -88,7 +88,7 @@ REJECTED: Final = "rejected"
 DIVERGED_PREFIX: Final = "~"
 
 #: The error of a run that may have timed out because of another job.
-FROZEN: Final = "a timeout passed while one of several jobs had frozen its worker"
+WORKER_FROZEN_ERROR: Final = "a timeout passed while one of several jobs had frozen its worker"
 #: The error of a run that was interrupted because its worker was recycled.
 RECYCLED: Final = (
     f"{RECYCLED_PREFIX} its worker had reached a limit and was recycled. From the third time in a row, this "
@@ -318,7 +318,7 @@ class Outcome:
     diverged: bool = False
 
     @property
-    def sent_reason(self) -> str | None:
+    def sql_reason(self) -> str | None:
         """The reason as `move_jobs` takes it in SQL."""
         return f"{DIVERGED_PREFIX}{self.reason}" if self.diverged else self.reason
 
@@ -338,7 +338,7 @@ class Outcome:
         return cls(JobEvent.HELD, reason="need", need=need)
 
     @classmethod
-    def kept(cls) -> Outcome:
+    def done_with_result(cls) -> Outcome:
         """The handler returned a result, which must be stored together with the outcome."""
         return _KEPT
 
@@ -348,17 +348,17 @@ class Outcome:
         return cls(JobEvent.FAILED, _error_text(exc), delay, "error")
 
     @classmethod
-    def handled(cls, exc: BaseException, step: str, job_id: int) -> Outcome:
+    def raised_after_handled_step(cls, exc: BaseException, step: str, job_id: int) -> Outcome:
         """The handler caught the error of *step* and acted on it, and then raised *exc*."""
-        return cls(JobEvent.DEAD, _error_text(exc), None, "handled").after_handling(step, job_id)
+        return cls(JobEvent.DEAD, _error_text(exc), None, "handled").with_handled_step_note(step, job_id)
 
-    def after_handling(self, step: str, job_id: int) -> Outcome:
+    def with_handled_step_note(self, step: str, job_id: int) -> Outcome:
         """This outcome, with an error that also says why a plain retry does not repeat the failed *step*."""
         headline, _, details = (self.error or "").partition("\n")
         explanation = (
             f"  no retry: the handler has acted on the error of step {step!r}, so that step stays failed. It ran "
             "another step after the error, which may have reversed earlier work, such as a payment. If it is safe "
-            f"to run the failed step again, preview the retry with: {preview_retry(job_id, step)}"
+            f"to run the failed step again, preview the retry with: {retry_preview_command(job_id, step)}"
         )
         return replace(self, error=_storable_text("\n".join(filter(None, [headline, explanation, details]))))
 
@@ -387,7 +387,7 @@ class Outcome:
         message = f"{TIMEOUT_PREFIX} no call of job.progress() for {seconds:g} s (the job's progress_timeout)"
         return cls(JobEvent.FAILED, message, None, "timeout")
 
-    def at(self, stack: str) -> Outcome:
+    def with_stack(self, stack: str) -> Outcome:
         """Return this outcome with *stack*, captured when the run was stopped, in place of a traceback."""
         if not stack or self.error is None:
             return self
@@ -470,7 +470,7 @@ def _error_text(exc: BaseException) -> str:
 
 def _describe_causes(exc: BaseException) -> list[str]:
     """Describe the nearest causes of *exc* and its root cause, with the members of those that are groups."""
-    _, *causes = with_causes(exc, shown_before, depth=_MAX_CHAIN_DEPTH)
+    _, *causes = with_causes(exc, cause_or_context, depth=_MAX_CHAIN_DEPTH)
     lines = []
     for cause in causes[:-1][: _MAX_CAUSES - 1] + causes[-1:]:
         if cause is causes[-1]:
@@ -492,7 +492,7 @@ def _describe_members(label: str, errors: list[BaseException]) -> list[str]:
     lines = []
     for member in errors[:_MAX_MEMBERS]:
         lines += describe(label, member)
-        _, *causes = with_causes(member, shown_before, depth=_MAX_CHAIN_DEPTH)
+        _, *causes = with_causes(member, cause_or_context, depth=_MAX_CHAIN_DEPTH)
         if causes:
             lines += _omitted_causes(len(causes) - 1) + describe("  caused by", causes[-1])
     omitted = len(errors) - _MAX_MEMBERS

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final, Literal
 
-outlived: Final[ContextVar[str | None]] = ContextVar("supervisor_outlived", default=None)
+outlive_scope: Final[ContextVar[str | None]] = ContextVar("supervisor_outlived", default=None)
 
 
 @contextmanager
@@ -30,8 +30,8 @@ def outlive(what: Literal["run", "worker"]) -> Iterator[None]:
     """
     if what not in ("run", "worker"):
         raise ValueError(f'outlive({what!r}): a subprocess can outlive the "run" or the "worker"')
-    token = outlived.set(what)
+    token = outlive_scope.set(what)
     try:
         yield
     finally:
-        outlived.reset(token)
+        outlive_scope.reset(token)

@@ -73,16 +73,16 @@ def encode(payload: Mapping[str, Any], *, field: str = "payload", max_bytes: int
     return encode_value(payload, field=field, max_bytes=max_bytes)
 
 
-def encode_value(value: Any, *, field: str, max_bytes: int, nul: bool = False) -> JsonText:
+def encode_value(value: Any, *, field: str, max_bytes: int, allow_nul: bool = False) -> JsonText:
     """Like `encode`, but for any JSON value, not only a mapping.
 
     Args:
-        nul: Allow NUL in strings, and keep large floats. The column must be of type json, and no statement may
+        allow_nul: Allow NUL in strings, and keep large floats. The column must be of type json, and no statement may
             inspect the value.
     """
     if type(value) is not dict or not _is_simple(value):
         try:
-            value = _plain(value, 1, nul)
+            value = _plain(value, 1, allow_nul)
         except _Refused as error:
             raise InvalidJob(field + "".join(reversed(error.path)), error.reason) from None
     data = to_json(value)
@@ -99,9 +99,9 @@ def encode_typed(value: Any, *, field: str, max_bytes: int) -> JsonText:
     except InvalidJob as refusal:
         from pydantic_core import to_jsonable_python
 
-        from supervisor.model.json_round_trip import secret_in
+        from supervisor.model.json_round_trip import find_secret
 
-        if (secret := secret_in(value)) is not None:
+        if (secret := find_secret(value)) is not None:
             raise InvalidJob(field + secret[0], secret[1]) from None
         try:
             plain = to_jsonable_python(value, by_alias=True, bytes_mode="base64")
@@ -134,7 +134,7 @@ def encode_flat(payload: dict[str, Any], types: Mapping[str, Collection[type]]) 
 
 def encode_headers(headers: Mapping[str, Any] | None) -> JsonText:
     """Return the JSON text of *headers*, 64 KiB at most. None becomes an empty object."""
-    return EMPTY if headers is None else encode(headers, field="headers", max_bytes=MAX_HEADERS_BYTES)
+    return EMPTY_JSON_OBJECT if headers is None else encode(headers, field="headers", max_bytes=MAX_HEADERS_BYTES)
 
 
 def json_text(data: bytes, field: str = "payload") -> str:
@@ -317,4 +317,4 @@ def _plain_other(value: Any, depth: int, nul: bool) -> Any:
     raise _Refused(f"is a {type(value).__name__}, which has no JSON form{hint}")
 
 
-EMPTY: Final = JsonText("{}")
+EMPTY_JSON_OBJECT: Final = JsonText("{}")

@@ -29,7 +29,7 @@ _MAX_INT: Final = 2**SIMPLE_INT_BITS - 1
 
 
 class Columns(Sequence[JsonText]):
-    """The JSON texts of payloads that all have the same names. Made by `columns`."""
+    """The JSON texts of payloads that all have the same names. Made by `as_columnar_payloads`."""
 
     __slots__ = ("_names", "_values")
 
@@ -70,7 +70,9 @@ class Columns(Sequence[JsonText]):
         return "{" + ",".join(f"{name}:%s" for name in names) + "}"
 
 
-def columns(payloads: Sequence[Mapping[str, Any]], types: Mapping[str, Collection[type]]) -> Columns | None:
+def as_columnar_payloads(
+    payloads: Sequence[Mapping[str, Any]], types: Mapping[str, Collection[type]]
+) -> Columns | None:
     """Return *payloads* as Columns, or None if one of them needs full validation or has different keys.
 
     Args:

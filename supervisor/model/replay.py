@@ -9,7 +9,7 @@ from typing import Final, Literal, TypeAlias, get_args
 from supervisor.errors import SettingsInvalid
 
 Replay: TypeAlias = Literal["inferred", "strict"]
-REPLAYS: Final = get_args(Replay)
+REPLAY_MODES: Final = get_args(Replay)
 VARIABLE: Final = "SUPERVISOR_REPLAY"
 
 _process_default: Replay | None = None
@@ -24,6 +24,6 @@ def use(replay: Replay) -> None:
 def default_replay() -> str:
     """Return the mode for handlers that declare none. Tests have no settings, so they use the environment."""
     replay = _process_default or os.environ.get(VARIABLE, "").strip() or "inferred"
-    if replay not in REPLAYS:
+    if replay not in REPLAY_MODES:
         raise SettingsInvalid([f"{VARIABLE}: must be 'inferred' or 'strict', not {replay!r}"])
     return replay

@@ -18,7 +18,7 @@ from dataclasses import replace
 from types import MappingProxyType
 from typing import TypeAlias
 
-from supervisor.model.backoff import Backoff, BackoffFunction, evaluate
+from supervisor.model.backoff import Backoff, BackoffFunction, evaluate_backoff
 from supervisor.model.outcome import Cancel, InDoubt, Outcome, Retry, Snooze, Unavailable
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.causes import leaf_errors
@@ -83,4 +83,4 @@ def _matching_backoffs(error: BaseException, rules: RetryOn) -> Iterator[Backoff
 def _delay_s(backoff: Backoff | BackoffFunction | None, attempt: int) -> float:
     if isinstance(backoff, Backoff):
         return backoff.upper(attempt)
-    return 0.0 if backoff is None else evaluate(backoff, attempt)[0] or 0.0
+    return 0.0 if backoff is None else evaluate_backoff(backoff, attempt)[0] or 0.0

@@ -2,7 +2,7 @@
 
     return value --pydantic, by the annotation--> plain values --payload.py--> JSON text --pydantic--> return value
 
-`ReturnCodec` works for any function. `Returns` adds the limits and errors for a handler's stored results.
+`ReturnCodec` works for any function. `ResultEncoder` adds the limits and errors for a handler's stored results.
 
 Always true: an accepted value is stored and read back equal. Errors never quote a value. Without an annotation, a value
 is serialized by its own type, as pydantic does for `Any`, and is read back as plain JSON.
@@ -26,7 +26,7 @@ from pydantic_core import PydanticSerializationError, to_json
 
 from supervisor.errors import InvalidHandler, InvalidJob, InvalidResult
 from supervisor.model.annotations import raw_annotations_of
-from supervisor.model.conversions import fetched, fetched_type, is_equal
+from supervisor.model.conversions import has_same_data, resolve_lazy_objects, type_without_lazy_objects
 from supervisor.model.large_floats import accept_large_floats
 from supervisor.model.losses import first_loss, first_type_change, is_same_plain_data
 from supervisor.model.payload import SIMPLE_INT_BITS, JsonText, encode_value
@@ -34,7 +34,7 @@ from supervisor.runtime.formatting import with_article
 
 DEFAULT_MAX_BYTES: Final = 64 * 1024
 MAX_RESULT_BYTES: Final = 8 * 1024 * 1024
-MAX_KEPT_S: Final = 366 * 86_400.0
+MAX_RESULT_RETENTION_S: Final = 366 * 86_400.0
 
 _CONFIG: Final = ConfigDict(ser_json_bytes="base64", val_json_bytes="base64", ser_json_inf_nan="constants")
 
@@ -57,8 +57,8 @@ class ReturnCodec:
         Unstorable: The return annotation cannot be read, or has no JSON form.
     """
 
-    def __init__(self, fn: Callable[..., object], *, each: bool = False) -> None:
-        annotation = _entry_type(_return_annotation(fn)) if each else _return_annotation(fn)
+    def __init__(self, fn: Callable[..., object], *, per_batch_item: bool = False) -> None:
+        annotation = _entry_type(_return_annotation(fn)) if per_batch_item else _return_annotation(fn)
         try:
             try:
                 self._adapter = TypeAdapter[Any](annotation, config=_CONFIG)
@@ -99,7 +99,7 @@ class ReturnCodec:
         except Exception as error:  # serializers are the user's code
             raise Unstorable(f"writing it as JSON raised {type(error).__name__}") from error
         try:
-            return encode_value(plain, field=field, max_bytes=max_bytes, nul=nul)
+            return encode_value(plain, field=field, max_bytes=max_bytes, allow_nul=nul)
         except InvalidJob as error:
             raise Unstorable(f"{error.field} {error.reason}") from None
 
@@ -109,7 +109,7 @@ class ReturnCodec:
             declared = self._adapter.validate_python(value)
             plain = self._adapter.dump_python(declared, mode="json", by_alias=True, warnings=False)
             restored = self._validate_json(to_json(plain).decode(), by_alias=True, by_name=True)
-            if is_equal(value, restored) and _has_same_containers(declared, restored):
+            if has_same_data(value, restored) and _has_same_containers(declared, restored):
                 return restored
         except Exception as error:  # validators and serializers are the user's code
             raise Unfit(f"converting it raised {type(error).__name__}") from None
@@ -141,22 +141,22 @@ class ChildResult(NamedTuple):
     loss: str | None = None
 
 
-class Returns:
+class ResultEncoder:
     """How the results of one handler are written.
 
     Attributes:
-        kept_s: How long each result is kept, in seconds.
+        retention_s: How long each result is kept, in seconds.
         max_bytes: The most bytes that a result may have as JSON text.
     """
 
     def __init__(
-        self, kind: str, fn: Callable[..., object], *, kept_s: float, max_bytes: int, each: bool = False
+        self, kind: str, fn: Callable[..., object], *, retention_s: float, max_bytes: int, per_batch_item: bool = False
     ) -> None:
         self.kind = kind
-        self.kept_s = kept_s
+        self.retention_s = retention_s
         self.max_bytes = max_bytes
         try:
-            self._codec = ReturnCodec(fn, each=each)
+            self._codec = ReturnCodec(fn, per_batch_item=per_batch_item)
         except Unstorable as error:
             raise InvalidHandler(kind, f"result_for: {error}") from error
 
@@ -204,7 +204,7 @@ class Returns:
             return self._codec.encode(value, field="result", max_bytes=self.max_bytes), value
         except Unstorable as error:
             with suppress(Unstorable):
-                converted = self._codec.converted(fetched(value))
+                converted = self._codec.converted(resolve_lazy_objects(value))
                 return self._codec.encode(converted, field="result", max_bytes=self.max_bytes), converted
             raise InvalidResult(self.kind, str(error)) from error.__cause__
 
@@ -213,13 +213,13 @@ class Returns:
         return self._codec.decode(text)
 
 
-def returns_nothing(fn: Callable[..., object], *, each: bool = False) -> bool:
-    """Whether the return annotation of *fn* allows only None. *each* is as for `ReturnCodec`."""
+def returns_nothing(fn: Callable[..., object], *, per_batch_item: bool = False) -> bool:
+    """Whether the return annotation of *fn* allows only None. *per_batch_item* is as for `ReturnCodec`."""
     try:
         annotation = _return_annotation(fn)
     except Unstorable:
         return False
-    return annotation is NoneType or (each and _entry_type(annotation) in (None, NoneType))
+    return annotation is NoneType or (per_batch_item and _entry_type(annotation) in (None, NoneType))
 
 
 def _return_annotation(fn: Callable[..., object]) -> Any:
@@ -242,7 +242,7 @@ def _return_annotation(fn: Callable[..., object]) -> Any:
         ) from error
     except (TypeError, SyntaxError) as error:
         raise Unstorable(f"its return type cannot be read: {error}") from error
-    return fetched_type(_without_coroutines(hints["return"]))
+    return type_without_lazy_objects(_without_coroutines(hints["return"]))
 
 
 def _without_coroutines(annotation: Any) -> Any:

@@ -55,7 +55,7 @@ class StepTransaction(JobTransaction, Protocol):
     value: Any
 
 
-class InStep(ABC):
+class TransactionInStep(ABC):
     """A `JobTransaction` inside a step. Leaving its block does not commit yet."""
 
     @abstractmethod
@@ -113,7 +113,7 @@ class Steps(Protocol):
     def version(self) -> int: ...
 
 
-Lend: TypeAlias = Callable[[], AbstractContextManager[Any]]
+LibraryTransactionFactory: TypeAlias = Callable[[], AbstractContextManager[Any]]
 """Begins a transaction in a library such as Django, and yields its psycopg connection. Leaving the block commits."""
 
 
@@ -144,7 +144,7 @@ class RunServices(Protocol):
         """Whether the run's transactions will be rolled back in any case, as in a dry run."""
         ...
 
-    def transaction(self, lend: Lend | None = None) -> JobTransaction:
+    def transaction(self, lend: LibraryTransactionFactory | None = None) -> JobTransaction:
         """Return a new transaction that finishes the job. The handler uses `with` or `async with`.
 
         It uses a connection from the worker's pool, or the one that *lend* yields.

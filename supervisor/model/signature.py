@@ -27,13 +27,13 @@ from pydantic.errors import PydanticSchemaGenerationError
 
 from supervisor.errors import CannotDecrypt, InvalidHandler, InvalidJob, PayloadInvalid, UnknownArguments
 from supervisor.model.annotations import inspect_signature, raw_annotations_of
-from supervisor.model.hooks import StartHook, provided_to
+from supervisor.model.hooks import StartHook, start_hooks_by_parameter
 from supervisor.model.job import Job
 from supervisor.model.job_views import AsyncJob, SyncJob
-from supervisor.model.json_round_trip import change
+from supervisor.model.json_round_trip import find_difference
 from supervisor.model.large_floats import accept_large_floats
 from supervisor.model.payload import JsonText, encode, encode_flat
-from supervisor.model.payload_bulk import columns
+from supervisor.model.payload_bulk import as_columnar_payloads
 from supervisor.runtime import encryption
 
 if TYPE_CHECKING:
@@ -107,7 +107,7 @@ class Signature:
         defaults = {name: self.model.model_fields[field].default for name, field in self.fields.items()}
         return {name: None if name in self.required else default for name, default in defaults.items()}
 
-    def given(self, args: Sequence[object], kwargs: Mapping[str, object]) -> dict[str, object]:
+    def arguments_by_name(self, args: Sequence[object], kwargs: Mapping[str, object]) -> dict[str, object]:
         """Return the arguments of a call by name, as Python would assign them. The worker adds the Job later."""
         if len(args) > len(self.positional):
             raise InvalidJob(
@@ -151,7 +151,7 @@ class Signature:
         for name in values:
             field = self.fields[name]
             annotation = self.model.model_fields[field].annotation
-            problem = change(getattr(validated, field), getattr(restored, field), annotation)
+            problem = find_difference(getattr(validated, field), getattr(restored, field), annotation)
             if problem is not None:
                 raise InvalidJob(f"payload.{name}{problem[0]}", problem[1])
         return text
@@ -160,7 +160,7 @@ class Signature:
         """Like `encode`, for one or more *payloads*. All are validated now, but flat ones are serialized lazily."""
         first = payloads[0]
         if type(first) is dict and self.required <= first.keys():
-            plain = columns(payloads, self.plain)  # on success, no name is unknown or missing
+            plain = as_columnar_payloads(payloads, self.plain)  # on success, no name is unknown or missing
             if plain is not None:
                 return plain
         return [self.encode(payload) for payload in payloads]
@@ -179,7 +179,7 @@ class Signature:
             CannotDecrypt: The payload is encrypted, and this process does not have the key.
         """
         if isinstance(text, str) and text.startswith(encryption.START):
-            text = encryption.open_(text)
+            text = encryption.unseal(text)
         try:
             values = self.read_json(text).__dict__
         except ValidationError as error:
@@ -206,9 +206,9 @@ class Signature:
         return values  # type: ignore[no-any-return]
 
 
-def read(kind: str, fn: Callable[..., object]) -> Signature:
+def read_signature(kind: str, fn: Callable[..., object]) -> Signature:
     """Return the signature of *fn*. Raises InvalidHandler if its parameters cannot be a payload."""
-    provided = provided_to(fn)
+    provided = start_hooks_by_parameter(fn)
     annotations = annotations_of(kind, fn, provided)
     definitions: dict[str, Any] = {}
     fields: dict[str, str] = {}

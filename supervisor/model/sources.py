@@ -34,14 +34,14 @@ def sources_of(function: Callable[..., Any]) -> Iterator[tuple[FunctionType, ast
         except (OSError, SyntaxError):  # it has no file, or is a lambda in the middle of a statement
             continue
         yield candidate, tree
-        pending += [named_by(node, candidate) for node in ast.walk(tree)]
+        pending += [resolve_global(node, candidate) for node in ast.walk(tree)]
 
 
 @cache
 def fixed_step_names(workflow: Callable[..., Any]) -> frozenset[str]:
     """The literals and global constants that *workflow* and its helpers pass to `step` or `step_transaction`."""
     names = (
-        name.value if isinstance(name, ast.Constant) else named_by(name, function)
+        name.value if isinstance(name, ast.Constant) else resolve_global(name, function)
         for function, tree in sources_of(workflow)
         for call in ast.walk(tree)
         if isinstance(call, ast.Call) and name_of(call.func) in ("step", "step_transaction")
@@ -50,9 +50,9 @@ def fixed_step_names(workflow: Callable[..., Any]) -> frozenset[str]:
     return frozenset(name for name in names if isinstance(name, str))
 
 
-def named_by(node: ast.AST, function: FunctionType) -> object:
+def resolve_global(node: ast.AST, function: FunctionType) -> object:
     """The global of *function*, or the member of a module, that *node* names. None if it names neither."""
-    if isinstance(node, ast.Attribute) and type(module := named_by(node.value, function)) is ModuleType:
+    if isinstance(node, ast.Attribute) and type(module := resolve_global(node.value, function)) is ModuleType:
         return vars(module).get(node.attr)
     return function.__globals__.get(node.id) if isinstance(node, ast.Name) else None
 

@@ -16,9 +16,9 @@ from supervisor.runtime.causes import leaf_errors
 
 T = TypeVar("T")
 
-WAITS: Final = ("sleep", "signal", "jobs", "message")
+WAIT_STEP_KINDS: Final = ("sleep", "signal", "jobs", "message")
 """The kinds of steps in which a job waits."""
-STEP_KINDS: Final = ("step", "transaction", *WAITS)
+STEP_KINDS: Final = ("step", "transaction", *WAIT_STEP_KINDS)
 MAX_STEP_NAME_BYTES: Final = 512
 MAX_STEP_BYTES: Final = 1024 * 1024
 MAX_SERIES_STEP_BYTES: Final = 16 * 1024 * 1024
@@ -35,28 +35,28 @@ ROUND_HEADER: Final = "supervisor-round"
 """The header that counts a job's calls of `job.restart`."""
 INHERITED_HEADER: Final = "supervisor-inherited"
 """The header that lists the headers which the job's children inherit."""
-ALERT_HEADER: Final = "supervisor-alert"
+ON_FAILURE_JOB_HEADER: Final = "supervisor-alert"
 """On a job that has been dead: the id of its latest `on_failure` job."""
-ALERT_OF_HEADER: Final = "supervisor-alert-of"
+ON_FAILURE_SOURCE_JOB_HEADER: Final = "supervisor-alert-of"
 """On an `on_failure` job: the id of the dead job."""
-FOLLOWS_HEADER: Final = "supervisor-follows"
+FOLLOW_UP_SOURCE_JOB_HEADER: Final = "supervisor-follows"
 """On a `when_dead` job: the id of the dead or cancelled job."""
 FOLLOW_UP_HEADER: Final = "supervisor-follow-up"
 """On a dead or cancelled job: the id of its latest `when_dead` job."""
-UNDONE_HEADER: Final = "supervisor-undone"
+COMPENSATED_STEPS_HEADER: Final = "supervisor-undone"
 """On the same job: maps each compensated step's name to the `when_dead` job that last compensated it. The value applies
 to all uses of the name, or is an object keyed by use ("TURN BRANCH"), with an optional "all" for the rest. Its key
 "items" has the uses that were discarded along with them, by the digest of their arguments.
 """
-DEPENDENT_HEADER: Final = "supervisor-dependent"
+DEPENDENT_WORK_HEADER: Final = "supervisor-dependent"
 """On a retried job: its work that may depend on a compensated step (features/follow_ups/sql/dependent_work.sql)."""
-DEPENDENT_QUESTION: Final = (
+DEPENDENT_WORK_ERROR: Final = (
     "the retry ran nothing, because step '%s' started after step '%s', whose compensation may have undone its work "
     "too. If that work is intact, preview keeping it with: supervisor jobs retry %s --dry-run --dependent keep. "
     "Otherwise preview repeating it with: supervisor jobs retry %s --dry-run --from '%s'"
 )
 """The error of a workflow that waits for this choice. Python and SQL both fill it in."""
-BEGUN_BY_HEADER: Final = "supervisor-begun-by"
+BEGUN_BY_RELEASE_HEADER: Final = "supervisor-begun-by"
 """Marks a job whose steps were begun by release 0.2.0. It keeps that release's step keys and behaviour."""
 COMPENSATION_SUFFIX: Final = ".compensate"
 """The kind of a compensation job is that of its workflow, followed by this."""
@@ -64,19 +64,19 @@ SKIPPED_PREFIX: Final = "skipped:"
 """Begins the stored error of the first recorded step that the last replay of a workflow did not reach."""
 FROM_TEXT: Final = "_supervisor_text"
 """Release 0.2.0 stored only the text of a step's error. The class generated for it keeps the text in this attribute."""
-MAX_ENDED_BYTES: Final = 32 * 1024 * 1024
+MAX_FOLLOW_UP_PAYLOAD_BYTES: Final = 32 * 1024 * 1024
 """A job's steps are passed to its failure handler only if they and the payload fit in this many bytes."""
-MAX_GATHERED: Final = 10_000
-MAX_GATHERED_BYTES: Final = 16 * 1024 * 1024
+MAX_CHILD_JOBS: Final = 10_000
+MAX_CHILD_RESULTS_BYTES: Final = 16 * 1024 * 1024
 PARENT_HEADER: Final = "supervisor-parent-job"
 """On a gathered job: the id of the job that gathers it. A gathered job's result is always stored."""
 REPLACED_HEADER: Final = "supervisor-replaced"
 """On a child job that has not succeeded: its workflow enqueues a new one in its place."""
 CANCEL_HEADER: Final = "supervisor-cancel-requested"
 """On a dead workflow that waits for other code: when it was cancelled, and by whom."""
-EXACT_SEPARATOR: Final = "\x1e"
+EXACT_RESULT_SEPARATOR: Final = "\x1e"
 """Stands between the two forms of a child job's result on their way to the database. No JSON text can contain it."""
-GATHERED_FOR_S: Final = 30 * 86_400.0
+CHILD_RESULT_RETENTION_S: Final = 30 * 86_400.0
 """How long the result of a gathered job is kept if its handler has no `result_for`."""
 
 
@@ -105,7 +105,7 @@ class WorkflowCode(Protocol):
 
 inside_workflow: Final[ContextVar[WorkflowCode | None]] = ContextVar("workflow", default=None)
 """Set in the code of a `@workflow`, including its steps, but not in its middleware."""
-inside_library: Final[ContextVar[bool]] = ContextVar("library", default=False)
+inside_own_statement: Final[ContextVar[bool]] = ContextVar("library", default=False)
 """Set while this package sends its own statements through an ORM. `uses_queue` has already reported the call."""
 
 
@@ -115,20 +115,23 @@ def current_step() -> str | None:
     return None if step is None else step.name
 
 
-def round_of(headers: str) -> int:
+def restart_count_of(headers: str) -> int:
     """Return how often the job with these *headers* (JSON text) has restarted."""
     restarts = json.loads(headers).get(ROUND_HEADER) if ROUND_HEADER in headers else 0
     return restarts if isinstance(restarts, int) else 0
 
 
-def undone_steps(headers: str) -> dict[str, Any]:
-    """Return the value of UNDONE_HEADER in *headers* (JSON text)."""
-    undone = json.loads(headers).get(UNDONE_HEADER) if UNDONE_HEADER in headers else None
+def compensated_steps_of(headers: str) -> dict[str, Any]:
+    """Return the value of COMPENSATED_STEPS_HEADER in *headers* (JSON text)."""
+    undone = json.loads(headers).get(COMPENSATED_STEPS_HEADER) if COMPENSATED_STEPS_HEADER in headers else None
     return undone if isinstance(undone, dict) else {}
 
 
-def undone_by(undone: dict[str, Any], name: str, branch: str, turn: int) -> object:
-    """Return the job that last compensated this use of the step *name*, or None. *undone* is from `undone_steps`."""
+def compensating_job_of(undone: dict[str, Any], name: str, branch: str, turn: int) -> object:
+    """Return the job that last compensated this use of the step *name*, or None.
+
+    *undone* is the result of `compensated_steps_of`.
+    """
     entry = undone.get(name)
     return entry.get(f"{turn} {branch}", entry.get("all")) if isinstance(entry, dict) else entry
 

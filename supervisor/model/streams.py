@@ -8,12 +8,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Final, Literal, Protocol, TypeAlias
 
-MAIN: Final = "main"
+DEFAULT_STREAM_NAME: Final = "main"
 """The name of a stream unless one is given."""
 MAX_CHUNK_BYTES: Final = 64 * 1024
 MAX_TRY_BYTES: Final = 64 * 1024 * 1024
 """The limit for one attempt of a step. Writing never blocks, so this much may be buffered in memory."""
-KEPT_HOURS: Final = 24
+STREAM_RETENTION_HOURS: Final = 24
 """For how long the streams of a done job can be read."""
 
 

@@ -28,6 +28,6 @@ class TaskRules(NamedTuple):
     may_prefetch: bool = True
 
     @property
-    def has_limits(self) -> bool:
+    def recycles_workers(self) -> bool:
         """Whether the framework recycles workers. If so, the subprocesses of finished tasks are left running."""
         return bool(self.max_per_worker or self.max_peak_bytes)

@@ -91,17 +91,17 @@ class RunEnd(NamedTuple):
 
     Attributes:
         move: The effect on the job.
-        story: The text in the job's event history, or None for no entry.
+        history_text: The text in the job's event history, or None for no entry.
         log: The level and the event name to log if the job is queued again, or None.
         dead_reason: The reason to report if this outcome makes the job dead. None means that the run supplies it.
-        on_board: The event to record on the scoreboard instead, which has no room for this outcome's details.
+        scoreboard_event: The event to record on the scoreboard instead, which has no room for this outcome's details.
     """
 
     move: Move
-    story: str | None = None
+    history_text: str | None = None
     log: tuple[str, str] | None = None
     dead_reason: str | None = None
-    on_board: JobEvent | None = None
+    scoreboard_event: JobEvent | None = None
 
 
 # `suspect=False`: a handler that has run without killing its worker is no longer a suspect.
@@ -151,9 +151,9 @@ RUN_ENDS: Final[Mapping[JobEvent, RunEnd]] = {
         "a dependency was unavailable: not counted; the job waited for it to recover",
         ("info", "job.unavailable"),
         "attempts",
-        on_board=JobEvent.INTERRUPTED,
+        scoreboard_event=JobEvent.INTERRUPTED,
     ),
-    JobEvent.HELD: RunEnd(Move(Status.QUEUED, attempts=-1, later=True), on_board=JobEvent.RELEASED),
+    JobEvent.HELD: RunEnd(Move(Status.QUEUED, attempts=-1, later=True), scoreboard_event=JobEvent.RELEASED),
 }
 """The events that a run may report. Only the database knows a job's counts, so it decides when `failed` becomes
 `exhausted`, and when `crashed`, `suspect` and `unknown` become their `_out` variants.

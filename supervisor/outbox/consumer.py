@@ -33,14 +33,14 @@ from supervisor.outbox.event import BrokerDown, TopicDown
 from supervisor.outbox.event_jobs import EventJobs, as_parked
 from supervisor.outbox.parked_events import ParkedEvents, Subscriptions
 from supervisor.outbox.queries import inbox as inbox_sql
-from supervisor.outbox.retention import tidy
+from supervisor.outbox.retention import run_retention
 from supervisor.runtime import encryption
 from supervisor.runtime.database_faults import (
     with_cause,
 )
-from supervisor.runtime.lateness import Lateness, Limit
+from supervisor.runtime.lateness import Lateness, LatenessLimit
 from supervisor.runtime.log import LogThrottle, get_logger
-from supervisor.runtime.pauses import Pauses, wait_at_most
+from supervisor.runtime.pauses import RetryDelays, wait_at_most
 from supervisor.runtime.secrets import mask
 from supervisor.settings import Settings
 
@@ -57,7 +57,7 @@ _BACKOFF_S: Final = (0.1, 5.0)
 _NO_BROKER: Final = "the broker cannot be reached"
 _NO_TOPIC: Final = "a topic cannot be consumed (the log says why)"
 
-_LATENESS_LIMITS: Final = {"store": Limit(15.0, "received events have not been stored (the log says why)")}
+_LATENESS_LIMITS: Final = {"store": LatenessLimit(15.0, "received events have not been stored (the log says why)")}
 
 log = get_logger("consumer")
 
@@ -101,7 +101,7 @@ class Consumer:
             False if the drain timeout passed before that was done.
         """
         work_task = asyncio.create_task(self._work(stop))
-        tidy_task = asyncio.create_task(tidy(self._link, self._settings, "consumer"))
+        tidy_task = asyncio.create_task(run_retention(self._link, self._settings, "consumer"))
         replay_task = asyncio.create_task(self._subscriptions.run(self._link))
         stop_task = asyncio.create_task(stop.wait())
         is_drained = True
@@ -131,7 +131,7 @@ class Consumer:
             return
         if hasattr(self._subscriber, "note_topics"):
             self._subscriber.note_topics(topics)
-        pauses = Pauses(*_BACKOFF_S)
+        pauses = RetryDelays(*_BACKOFF_S)
         while not stop.is_set():
             try:
                 self._connecting = True
@@ -197,7 +197,9 @@ class Consumer:
         if encryption.keyring() is not None:  # the database cannot fill keys from an encrypted payload
             schema = self._settings.schema_
             kinds = [kind for _, kind in self._settings.consume]
-            declared = await self._call_with_retries(lambda conn: kinds_sql.declared_for(conn, schema, kinds), stop)
+            declared = await self._call_with_retries(
+                lambda conn: kinds_sql.declared_options_by_kind(conn, schema, kinds), stop
+            )
         if self._jobs.in_order:
             await self._call_with_retries(lambda conn: self._subscriptions.replay_before(conn, deliveries), stop)
         later_keys: set[str | None] = set()  # of the events further back in the batch that become jobs

@@ -17,7 +17,7 @@ from typing import Final
 
 from supervisor.outbox.queries import debezium as debezium_sql
 
-NAME: Final = re.compile(r"(?!pg_)[a-z_][a-z0-9_]{0,62}")
+NAME_PATTERN: Final = re.compile(r"(?!pg_)[a-z_][a-z0-9_]{0,62}")
 """What a role, a publication and a replication slot can all be called."""
 PACKED: Final = "supervisor-headers"
 """The header that holds all other headers than HEADERS, as a JSON object."""
@@ -34,7 +34,7 @@ _CONNECT: Final = "org.apache.kafka.connect"
 def default_name(database: str, schema: str) -> str:
     """A name that no other outbox of the server gets: slots and roles belong to the whole server."""
     name = f"debezium_{database}_{schema}"
-    if NAME.fullmatch(name) and "_" not in schema:
+    if NAME_PATTERN.fullmatch(name) and "_" not in schema:
         return name
     digest = sha256(f"{database}.{schema}".encode()).hexdigest()[:8]
     return f"{re.sub('[^a-z0-9]', '_', name.lower())[:54]}_{digest}"
@@ -60,7 +60,7 @@ def configuration(server: debezium_sql.Server, schema: str, name: str, headers: 
         "table.include.list": f"{schema}[.]outbox_log",
         "message.prefix.exclude.list": ".*",
         "heartbeat.interval.ms": "5000",
-        "heartbeat.action.query": debezium_sql.heartbeat(schema, name),
+        "heartbeat.action.query": debezium_sql.heartbeat_statement(schema, name),
         "extended.headers.enabled": "false",
         # Above the largest --max-bytes: the database decides which events are too large.
         "producer.override.max.request.size": str(16 << 20),
@@ -72,7 +72,7 @@ def configuration(server: debezium_sql.Server, schema: str, name: str, headers: 
     }
 
 
-def unpacked(headers: Mapping[str, bytes | None]) -> Mapping[str, object]:
+def unpack_headers(headers: Mapping[str, bytes | None]) -> Mapping[str, object]:
     """The headers of a record, with PACKED replaced by what it holds. If that is no JSON object, it stays as it is."""
     try:
         packed = json.loads(headers.get(PACKED) or "null")

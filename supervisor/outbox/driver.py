@@ -29,7 +29,7 @@ from supervisor.errors import BrokerRefused
 from supervisor.outbox.brokers import BUILT_IN
 from supervisor.outbox.event import Event
 from supervisor.runtime import secrets
-from supervisor.runtime.package import extra_command
+from supervisor.runtime.package import install_extra_command
 
 GROUP: Final = "supervisor.brokers"
 
@@ -232,7 +232,7 @@ def find_driver(address: Address) -> Driver:
         except ModuleNotFoundError as error:
             if (error.name or "").partition(".")[0] not in required_modules:
                 raise
-            remedy = f"run {extra_command(extra)}"
+            remedy = f"run {install_extra_command(extra)}"
             raise BrokerRefused(
                 address.setting, f"{scheme}:// needs a package that is not installed: {remedy}"
             ) from None

@@ -2,7 +2,7 @@
 
     read --add--> ready --take--> in flight --sent--> the next event of its key is ready; `remove` removes the event
                     ^                 |
-                    |                 +--refused--> waits, until `due` lets it be read again
+                    |                 +--refused--> waits, until `release_due_retries` lets it be read again
                     +--put_back-------+--parked---> its key is held, or the next event of its key is ready
 
 The key space has 64 parts, and each part is led by one relay at a time. "In hand" means in this relay's memory.
@@ -42,8 +42,8 @@ class OutboxPart:
 
     Attributes:
         token: Identifies this lead; the database refuses writes under an older one.
-        pos: The highest id that was read.
-        more: Whether there may be unread rows above `pos`.
+        last_read_id: The highest id that was read.
+        may_have_unread: Whether there may be unread rows above `last_read_id`.
         retiring: Whether the part is about to be given to another relay.
         events: The events in hand, by id.
         waiting: The ids of events that wait for another try, each with its key.
@@ -55,8 +55,8 @@ class OutboxPart:
 
     number: int
     token: int
-    pos: int
-    more: bool = True
+    last_read_id: int
+    may_have_unread: bool = True
     retiring: bool = False
     events: dict[int, Event] = field(default_factory=dict)
     waiting: dict[int, str | None] = field(default_factory=dict)
@@ -65,12 +65,12 @@ class OutboxPart:
     skipped: dict[str, int] = field(default_factory=dict)
     held: set[str] = field(default_factory=set)
 
-    def lowest(self) -> int:
+    def lowest_pending_id(self) -> int:
         """The lowest id that may be pending, as far as this relay knows."""
         lowest_ids = [min(ids) for ids in (self.events, self.waiting) if ids]
         if self.skipped:
             lowest_ids.append(min(self.skipped.values()))
-        return min(lowest_ids, default=self.pos + 1)
+        return min(lowest_ids, default=self.last_read_id + 1)
 
 
 HeldKeys: TypeAlias = dict[int, tuple[OutboxPart, frozenset[str]]]
@@ -97,13 +97,13 @@ class EventBuffer:
 
     # ---- parts
 
-    def gain(self, number: int, token: int, pos: int, held: Iterable[str] = ()) -> OutboxPart:
+    def add_part(self, number: int, token: int, pos: int, held: Iterable[str] = ()) -> OutboxPart:
         """Begin to lead a part, and read it from *pos* on."""
-        self.lose(number)
+        self.remove_part(number)
         part = self.parts[number] = OutboxPart(number, token, pos, held=set(held))
         return part
 
-    def lose(self, number: int) -> None:
+    def remove_part(self, number: int) -> None:
         """Stop leading a part. Answers for its events in flight change nothing here any more."""
         part = self.parts.pop(number, None)
         if part is not None:
@@ -130,7 +130,7 @@ class EventBuffer:
         part = self.parts.get(number)
         return part if part is not None and self._led_at_read.get(number) is part else None
 
-    def answer(
+    def add_events(
         self, events: Iterable[tuple[Event, float]], positions: Mapping[int, int], highest: Mapping[int, int]
     ) -> None:
         """Add the events that were read.
@@ -146,10 +146,10 @@ class EventBuffer:
             part = self.part_at_read(number)
             if part is None:
                 continue
-            if part.pos != pos:
-                floors[number] = part.pos
+            if part.last_read_id != pos:
+                floors[number] = part.last_read_id
             else:
-                part.pos = max(pos, highest.get(number, pos))
+                part.last_read_id = max(pos, highest.get(number, pos))
         for event, wait_s in events:
             if self.part_at_read(event.part) is not None and event.id <= floors.get(event.part, event.id):
                 self.add(event, wait_s)
@@ -193,7 +193,7 @@ class EventBuffer:
 
     # ---- events out
 
-    def sent(self, event: Event) -> None:
+    def mark_confirmed(self, event: Event) -> None:
         """Note that the broker has confirmed *event*, so the next one of its key is ready.
 
         The event stays in hand until `remove`.
@@ -216,14 +216,14 @@ class EventBuffer:
             key_queue = part.lines.get(event.key) if event.key is not None else None
             self._ready.appendleft((part, key_queue[0] if key_queue else event))
 
-    def refused(self, event: Event, wait_s: float) -> None:
+    def retry_later(self, event: Event, wait_s: float) -> None:
         """Let *event* wait for *wait_s* seconds before the next try. The other events of its key wait too."""
         part = self._part(event)
         if part is not None:
             self._drop(part, event)
             self._wait(part, event, wait_s)
 
-    def parked(self, event: Event) -> None:
+    def mark_parked(self, event: Event) -> None:
         """Note that *event* was parked: it stays in the database and is not sent until an operator replays it."""
         if event.key is None or not self._hold_parked_keys:
             self._removed_since_read.add(event.id)  # otherwise its key is held, and it may come back
@@ -239,7 +239,7 @@ class EventBuffer:
         else:
             self._advance(part, event)
 
-    def due(self) -> int:
+    def release_due_retries(self) -> int:
         """Let the waiting events that are due be read again, with the skipped ones of their keys; returns how many."""
         now = self._now()
         count = 0
@@ -250,8 +250,8 @@ class EventBuffer:
                 continue
             count += 1
             key = part.waiting.pop(event_id)
-            part.pos = min(part.pos, event_id - 1)
-            part.more = True
+            part.last_read_id = min(part.last_read_id, event_id - 1)
+            part.may_have_unread = True
             if key is not None:
                 part.blocked.discard(key)
                 self._reread(part, key)
@@ -261,23 +261,23 @@ class EventBuffer:
         """Seconds until the first waiting event is due; None if none waits."""
         return max(0.0, self._retry_heap[0][0] - self._now()) if self._retry_heap else None
 
-    def held(self) -> HeldKeys:
-        """The keys that are held now. Take this before you ask the database, and pass it to `released`."""
+    def held_keys(self) -> HeldKeys:
+        """The keys that are held now. Take this before you ask the database, and pass it to `update_held_keys`."""
         return {number: (part, frozenset(part.held)) for number, part in self.parts.items()}
 
-    def released(self, held: Iterable[tuple[int, str]], before: HeldKeys | None = None) -> int:
+    def update_held_keys(self, held: Iterable[tuple[int, str]], before: HeldKeys | None = None) -> int:
         """Update the held keys from the database's answer; returns how many keys are free again.
 
         Args:
             held: All held keys in the database, each with its part.
-            before: The result of `held` from before the query. Keys that were parked since then, and parts that were
-                lost since then, are not in the answer. None means that nothing can have changed meanwhile.
+            before: The result of `held_keys` from before the query. Keys that were parked since then, and parts that
+                were lost since then, are not in the answer. None means that nothing can have changed meanwhile.
         """
         now_held: dict[int, set[str]] = {}
         for number, key in held:
             now_held.setdefault(number, set()).add(key)
         freed = 0
-        for part, keys in (self.held() if before is None else before).values():
+        for part, keys in (self.held_keys() if before is None else before).values():
             if self.parts.get(part.number) is not part:
                 continue
             held_in_database = now_held.get(part.number, set())
@@ -342,8 +342,8 @@ class EventBuffer:
         """Let the skipped events of *key* be read again, because the key is free."""
         lowest = part.skipped.pop(key, None)
         if lowest is not None:
-            part.pos = min(part.pos, lowest - 1)
-            part.more = True
+            part.last_read_id = min(part.last_read_id, lowest - 1)
+            part.may_have_unread = True
 
 
 def _record_skipped(skipped: dict[str, int], key: str, event_id: int) -> None:

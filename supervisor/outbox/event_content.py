@@ -24,7 +24,7 @@ _REQUIRED_ATTRIBUTES: Final = ("specversion", "id", "source", "type")
 """The attributes that every CloudEvent has."""
 
 
-def content(delivery: Delivery) -> tuple[str, dict[str, str]]:
+def decode_content(delivery: Delivery) -> tuple[str, dict[str, str]]:
     """The payload as text, and the attributes. For a structured event, this also sets them on *delivery*.
 
     Raises:

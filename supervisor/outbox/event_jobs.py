@@ -12,10 +12,10 @@ from supervisor.errors import InvalidJob
 from supervisor.model.new_job import NewJob
 from supervisor.model.payload import MAX_KEY_BYTES
 from supervisor.outbox.driver import Delivery
-from supervisor.outbox.event_content import content
+from supervisor.outbox.event_content import decode_content
 from supervisor.outbox.queries.inbox import Parked
 
-NO_KIND: Final = "has no kind in SUPERVISOR_CONSUME"
+NO_KIND_REASON: Final = "has no kind in SUPERVISOR_CONSUME"
 _MAX_ID_BYTES: Final = 512
 _STANDARD_ATTRIBUTES: Final = (
     "specversion", "id", "source", "type", "time", "subject", "datacontenttype", "dataschema", "partitionkey",
@@ -30,7 +30,7 @@ class EventJobs:
         self.in_order = in_order
         self._kind_by_topic = dict(kinds)
 
-    def item_for(self, topic: str, queue: str | None) -> tuple[str, str] | None:
+    def topic_and_kind_for(self, topic: str, queue: str | None) -> tuple[str, str] | None:
         """The (topic, kind) for an event: its topic's own, else the first pattern that matches, else its queue's."""
         if topic in self._kind_by_topic:
             return topic, self._kind_by_topic[topic]
@@ -46,10 +46,10 @@ class EventJobs:
 
         With *declared*, the options of handlers by kind, its keys are filled here.
         """
-        if (item := self.item_for(delivery.topic, delivery.queue)) is None:
-            raise InvalidJob("topic", f"{NO_KIND}: {delivery.topic!r}")
+        if (item := self.topic_and_kind_for(delivery.topic, delivery.queue)) is None:
+            raise InvalidJob("topic", f"{NO_KIND_REASON}: {delivery.topic!r}")
         _, kind = item
-        payload, attributes = content(delivery)
+        payload, attributes = decode_content(delivery)
         _check_id(delivery.event_id)
         headers: dict[str, Any] = {**delivery.headers, "event": {"topic": delivery.topic, **attributes}}
         if delivery.key is not None:

@@ -65,7 +65,7 @@ class Leadership:
         *,
         broker: str,
         on_change: Callable[[], None],
-        unsent: Callable[[int], bool],
+        has_unfinished_events: Callable[[int], bool],
         detail: Callable[[], dict[str, Any]],
         relay: int | None = None,
     ) -> None:
@@ -75,7 +75,7 @@ class Leadership:
         self._buffer = buffer
         self._broker = broker
         self._on_change = on_change
-        self._unsent = unsent
+        self._unsent = has_unfinished_events
         self._detail = detail
         self._lease_until = 0.0
         self._next_expiry = math.inf
@@ -83,18 +83,18 @@ class Leadership:
         self._log_throttle = LogThrottle()
         self._waits_for_answers = False
         self.leaving = False
-        self.waiting = False
+        self.wants_notifications = False
         """Whether the relay is idle, and wants publishers to notify it."""
         self.fault = ""
         """Why the last renewal failed, if that is known (runtime/database_faults.py)."""
 
     @property
-    def holds(self) -> bool:
+    def has_valid_lease(self) -> bool:
         """Whether the lease is still valid."""
         return time.monotonic() < self._lease_until
 
     def renew_soon(self) -> None:
-        """Renew the lease now, because parts may be free or `waiting` has changed."""
+        """Renew the lease now, because parts may be free or `wants_notifications` has changed."""
         self._renew_now.set()
 
     async def run(self) -> None:
@@ -109,19 +109,19 @@ class Leadership:
             except (DatabaseUnavailable, DatabaseError) as error:
                 self.fault = fault_of(error)
                 self._log_throttle.emit(log.warning, "relay.not_renewed", reason=first_line(error), did="trying again")
-            if not self.holds and self._buffer.parts:
+            if not self.has_valid_lease and self._buffer.parts:
                 log.warning(
                     "relay.lease_passed",
                     parts=len(self._buffer.parts),
                     did="stopped sending until the lease is renewed",
                 )
                 for part in list(self._buffer.parts):
-                    self._buffer.lose(part)
+                    self._buffer.remove_part(part)
                 self._on_change()
             if self._waits_for_answers or any(part.retiring for part in self._buffer.parts.values()):
                 pause = min(interval_s, 0.05)
             else:
-                pause = interval_s * random.uniform(0.8, 1.0) if self.holds else min(interval_s, 0.5)
+                pause = interval_s * random.uniform(0.8, 1.0) if self.has_valid_lease else min(interval_s, 0.5)
             await wait_at_most(self._renew_now, min(pause, max(0.0, self._next_expiry - time.monotonic())))
 
     async def renew(self) -> None:
@@ -139,7 +139,7 @@ class Leadership:
                 version=VERSION,
                 broker=self._broker,
                 leaving=self.leaving,
-                waiting=self.waiting and not self.leaving,
+                waiting=self.wants_notifications and not self.leaving,
                 detail=self._detail(),
                 lease_s=settings.outbox_lease_s,
             )
@@ -149,7 +149,7 @@ class Leadership:
         tokens = {lead.part: lead.token for lead in leads}
         lost = [number for number, part in self._buffer.parts.items() if tokens.get(number) != part.token]
         for number in lost:
-            self._buffer.lose(number)
+            self._buffer.remove_part(number)
         new_leads = [lead for lead in leads if lead.part not in self._buffer.parts]
         # Events that this relay sent under a former lead may still arrive, or be refused or parked. The part is read
         # again only after that: otherwise a later event of the same key could be sent first. The sender's time limit
@@ -163,7 +163,7 @@ class Leadership:
             for lead in gained:
                 # Below `low` no event is pending: see Reader.
                 keys = [key for part, key in held_keys if part == lead.part]
-                self._buffer.gain(lead.part, lead.token, lead.low - 1, keys)
+                self._buffer.add_part(lead.part, lead.token, lead.low - 1, keys)
         if lost or gained:
             log.info("relay.parts", led=len(self._buffer.parts), gained=len(gained), lost=len(lost))
             self._on_change()
@@ -179,14 +179,14 @@ class Leadership:
         idle = [number for number, part in parts.items() if part.retiring and not self._unsent(number)]
         if idle:
             for number in idle:
-                self._buffer.lose(number)
+                self._buffer.remove_part(number)
             await self._link.call(
-                lambda conn: relay_sql.give_parts(conn, self._settings.schema_, relay=self.id, parts=idle)
+                lambda conn: relay_sql.release_parts(conn, self._settings.schema_, relay=self.id, parts=idle)
             )
             log.info("relay.gave_parts", parts=len(idle), left=len(parts))
 
     async def leave(self) -> None:
         """Tell the database that this relay has stopped, so that its parts are free at once."""
         for part in list(self._buffer.parts):
-            self._buffer.lose(part)
-        await self._link.call(lambda conn: relay_sql.relay_gone(conn, self._settings.schema_, relay=self.id))
+            self._buffer.remove_part(part)
+        await self._link.call(lambda conn: relay_sql.deregister_relay(conn, self._settings.schema_, relay=self.id))

@@ -3,11 +3,11 @@
 Elsewhere: the state (outbox/queries/operator.py); what the gauges mean (metrics/gauges.py).
 """
 
-from supervisor.metrics.gauges import Values
+from supervisor.metrics.gauges import GaugeValues
 from supervisor.outbox.queries.operator import OutboxState
 
 
-def outbox_gauges(state: OutboxState) -> Values:
+def outbox_gauges(state: OutboxState) -> GaugeValues:
     """The gauges of the outbox and the inbox."""
     return {
         "outbox_pending": {(): state.pending},

@@ -22,7 +22,7 @@ from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.queries import kinds as kinds_sql
 from supervisor.errors import DatabaseUnavailable, InvalidJob
 from supervisor.outbox.driver import Delivery
-from supervisor.outbox.event_jobs import NO_KIND, EventJobs, as_delivery
+from supervisor.outbox.event_jobs import NO_KIND_REASON, EventJobs, as_delivery
 from supervisor.outbox.queries import inbox as inbox_sql
 from supervisor.outbox.queries.inbox import ParkedEntry
 from supervisor.runtime import encryption
@@ -75,7 +75,9 @@ class ParkedEvents:
         if is_late and keep_order:
             return EventReplay("a later event with the same key may already have a job")
         if encryption.keyring() is not None:  # the database cannot fill keys from an encrypted payload
-            declared = await kinds_sql.declared_for(conn, self.schema, [kind for _, kind in self.jobs.kinds])
+            declared = await kinds_sql.declared_options_by_kind(
+                conn, self.schema, [kind for _, kind in self.jobs.kinds]
+            )
         try:
             job = self.jobs.job(delivery, declared)
             is_done = dry_run or await inbox_sql.replay(
@@ -156,8 +158,10 @@ class Subscriptions:
                     await self._replay(conn, entry)
 
     def _should_replay(self, entry: ParkedEntry) -> bool:
-        item = self._parked.jobs.item_for(entry.topic, entry.queue)
-        return item is not None and NO_KIND in entry.reason and entry.parked_at >= self._subscribed_since[item[0]]
+        item = self._parked.jobs.topic_and_kind_for(entry.topic, entry.queue)
+        return (
+            item is not None and NO_KIND_REASON in entry.reason and entry.parked_at >= self._subscribed_since[item[0]]
+        )
 
     async def _replay(self, conn: ServiceConnection, entry: ParkedEntry) -> None:
         if (replay := await self._parked.replay(conn, entry.id, keep_order=True)) is None:

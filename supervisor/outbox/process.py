@@ -32,7 +32,7 @@ from supervisor.outbox.relay import Relay
 from supervisor.outbox.url_file import PublisherFromFile, SubscriberFromFile
 from supervisor.runtime import exit_codes
 from supervisor.runtime.log import LogThrottle, get_logger
-from supervisor.runtime.pauses import Pauses, wait_at_most
+from supervisor.runtime.pauses import RetryDelays, wait_at_most
 from supervisor.settings import Settings
 from supervisor.settings.environment import read_secret
 
@@ -77,7 +77,10 @@ async def relay(
     with stopping(until) as stop:
         await schema_ready(settings, database_url, stop)
         log.info(
-            "relay.starting", relay=outbox_relay.lead.id, batch=settings.outbox_batch, lease_s=settings.outbox_lease_s
+            "relay.starting",
+            relay=outbox_relay.leadership.id,
+            batch=settings.outbox_batch,
+            lease_s=settings.outbox_lease_s,
         )
         on_begun(outbox_relay)
         return exit_codes.OK if await outbox_relay.run(stop) else exit_codes.CUT
@@ -145,16 +148,16 @@ async def schema_ready(settings: Settings, database_url: str, stop: asyncio.Even
         connect_timeout_s=settings.connect_timeout_s,
     )
     log_throttle = LogThrottle(every_s=5.0)
-    pauses = Pauses(0.1, 2.0)
+    pauses = RetryDelays(0.1, 2.0)
     try:
         while not stop.is_set():
             try:
                 version = await link.call(lambda conn: parent_sql.version(conn, settings.schema_))
                 citus = await link.call(lambda conn: citus_sql.facts(conn, settings.schema_))
-                citus_sql.refuse_managed(citus, settings.schema_)
+                citus_sql.refuse_managed_tables(citus, settings.schema_)
                 if settings.database_name is not None:
                     identity = await link.call(lambda conn: naming.identity_async(conn, settings.schema_))
-                    identity.require(settings.database_name, settings.schema_)
+                    identity.require_name(settings.database_name, settings.schema_)
                 try:
                     check_version(version, settings.schema_)
                 except SchemaTooNew as error:

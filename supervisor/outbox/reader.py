@@ -42,7 +42,7 @@ _SETTLE_S: Final = 10.0
 
 @dataclass(frozen=True, slots=True)
 class SettledPositions:
-    """Positions below which no event can appear once all transactions in `open` have ended."""
+    """Positions below which no event can appear once all transactions in `open_transactions` have ended."""
 
     positions: dict[int, int]
     open: frozenset[int]
@@ -67,7 +67,7 @@ class Reader:
         self._published_lows: dict[int, tuple[int, int]] = {}
 
     @property
-    def open(self) -> frozenset[int]:
+    def open_transactions(self) -> frozenset[int]:
         """The transactions that were open at the last look: they may still commit rows."""
         return self._last_snapshot.open if self._last_snapshot else frozenset()
 
@@ -77,8 +77,8 @@ class Reader:
         self._settled = None
         self._xids_to_reread = frozenset()
         for part in self._buffer.parts.values():
-            part.pos = -1
-            part.more = True
+            part.last_read_id = -1
+            part.may_have_unread = True
 
     async def read_new_events(self, limit: int) -> int:
         """Read new events, about *limit* at most. Returns the number of rows; raises the errors of Link.call."""
@@ -90,23 +90,23 @@ class Reader:
         is_sweep = self._sweep_next(parts, began)
         self._rotation = (self._rotation + 1) % len(parts)
         parts = parts[self._rotation :] + parts[: self._rotation]
-        unread_parts = sum(part.more for part in parts)
+        unread_parts = sum(part.may_have_unread for part in parts)
         limit_per_part = max(1, -(-limit // max(1, unread_parts)))
         since = self._last_snapshot
         if since is not None and self._xids_to_reread:
             since = relay_sql.TransactionSnapshot(since.next, since.open | self._xids_to_reread)
         buffer.begin_read()
-        positions = [(part.number, part.pos) for part in parts]
+        positions = [(part.number, part.last_read_id) for part in parts]
         try:
             snapshot, rows = await self._link.call(
                 lambda conn: relay_sql.read_outbox(
                     conn,
                     self._schema,
                     positions=positions,
-                    each=limit_per_part,
+                    limit_per_part=limit_per_part,
                     limit=limit,
                     since=since,
-                    most_late=_MAX_LATE_ROWS,
+                    max_late_rows=_MAX_LATE_ROWS,
                 )
             )
         except DatabaseUnavailable:
@@ -145,11 +145,13 @@ class Reader:
         new_count = sum(counts.values())
         for number, pos in positions.items():
             part = self._buffer.part_at_read(number)
-            if part is not None and part.pos == pos:
+            if part is not None and part.last_read_id == pos:
                 # If the look reached its limit before this part, the part was not read: keep what was known.
-                part.more = counts.get(number, 0) >= limit_per_part or (new_count >= limit and part.more)
+                part.may_have_unread = counts.get(number, 0) >= limit_per_part or (
+                    new_count >= limit and part.may_have_unread
+                )
         rows.sort(key=lambda row: row.id)
-        self._buffer.answer(((_as_event(row), row.wait_s or 0.0) for row in rows), positions, highest)
+        self._buffer.add_events(((_as_event(row), row.wait_s or 0.0) for row in rows), positions, highest)
 
     def _sweep_next(self, parts: list[OutboxPart], now: float) -> bool:
         """Let this look read the next part from its beginning, if it is time for that."""
@@ -158,7 +160,7 @@ class Reader:
         self._next_sweep = now + max(_SWEEP_ALL_S / len(parts), _SWEEP_PAUSE_FACTOR * self._sweep_cost)
         part = parts[self._sweep_count % len(parts)]
         self._sweep_count += 1
-        part.pos, part.more = -1, True
+        part.last_read_id, part.may_have_unread = -1, True
         return True
 
     async def _settle(self) -> None:
@@ -173,14 +175,16 @@ class Reader:
             part = self._buffer.parts.get(number)
             if part is None:
                 continue
-            low = min(pos + 1, part.lowest())
+            low = min(pos + 1, part.lowest_pending_id())
             token, published = self._published_lows.get(number, (part.token, 0))
             if low - (published if token == part.token else 0) > _WORTH_PUBLISHING:
                 self._published_lows[number] = (part.token, low)
                 lows.append((number, part.token, low))
         if lows:
-            await self._link.call(lambda conn: relay_sql.raise_low(conn, self._schema, relay=self._relay, lows=lows))
-        positions = {part.number: part.pos for part in self._buffer.parts.values() if part.pos >= 0}
+            await self._link.call(
+                lambda conn: relay_sql.advance_low_water_marks(conn, self._schema, relay=self._relay, lows=lows)
+            )
+        positions = {part.number: part.last_read_id for part in self._buffer.parts.values() if part.last_read_id >= 0}
         self._settled = SettledPositions(positions, snapshot.open)
 
 

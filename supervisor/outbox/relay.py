@@ -36,13 +36,13 @@ from supervisor.outbox.event_buffer import EventBuffer
 from supervisor.outbox.leadership import Leadership
 from supervisor.outbox.queries import relay as relay_sql
 from supervisor.outbox.reader import Reader
-from supervisor.outbox.retention import tidy
+from supervisor.outbox.retention import run_retention
 from supervisor.outbox.sender import Sender
 from supervisor.outbox.writer import Writer
 from supervisor.runtime.database_faults import (
     with_cause,
 )
-from supervisor.runtime.lateness import Lateness, Limit
+from supervisor.runtime.lateness import Lateness, LatenessLimit
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.notify_throttle import NotifyThrottle
 from supervisor.runtime.pauses import wait_at_most
@@ -60,8 +60,8 @@ _DRAIN_SHARE: Final = 0.8
 """The share of the drain timeout for the events in flight; the rest is for giving up the parts."""
 
 _LATENESS_LIMITS: Final = {
-    "look": Limit(15.0, "the outbox has not been read (the log says why)"),
-    "store": Limit(15.0, "confirmed events have not been removed from the outbox (the log says why)"),
+    "look": LatenessLimit(15.0, "the outbox has not been read (the log says why)"),
+    "store": LatenessLimit(15.0, "confirmed events have not been removed from the outbox (the log says why)"),
 }
 
 log = get_logger("relay")
@@ -83,24 +83,24 @@ class Relay:
         self._lead_link = _link(database_url, settings, "lead", timeout_s=settings.outbox_lease_s / 3)
         self._read_link = _link(database_url, settings, "look", timeout_s=settings.statement_timeout_s)
         self._write_link = _link(database_url, settings, "write", timeout_s=settings.statement_timeout_s)
-        self.lead = Leadership(
+        self.leadership = Leadership(
             self._lead_link,
             settings,
             self._buffer,
             broker=broker,
             on_change=self._read_soon,
-            unsent=self._has_unfinished_events,
+            has_unfinished_events=self._has_unfinished_events,
             detail=self.figures,
             relay=relay,
         )
-        self._reader = Reader(self._read_link, settings, self._buffer, relay=self.lead.id)
+        self._reader = Reader(self._read_link, settings, self._buffer, relay=self.leadership.id)
         self._wakeup = asyncio.Event()
         self.lateness = Lateness(_LATENESS_LIMITS)
         self._writer = Writer(
             self._write_link,
             settings,
             self._buffer,
-            relay=self.lead.id,
+            relay=self.leadership.id,
             on_stored=self._wakeup.set,
             lateness=self.lateness,
         )
@@ -108,8 +108,8 @@ class Relay:
             publisher,
             settings,
             self._buffer,
-            on_confirmed=self._writer.confirmed,
-            on_refused=self._writer.refused,
+            on_confirmed=self._writer.record_confirmation,
+            on_refused=self._writer.record_refusal,
             on_ended=self._wakeup.set,
             on_connected=self._on_broker_connected,
             on_disconnected=self._on_broker_disconnected,
@@ -124,8 +124,8 @@ class Relay:
             on_listening=self._listening_again,
             on_lost=self._listen_lost,
             on_self_test_failed=lambda: self._listen_lost(
-                f"the URL for LISTEN {self._listener.elsewhere}"
-                if self._listener.elsewhere
+                f"the URL for LISTEN {self._listener.wrong_database}"
+                if self._listener.wrong_database
                 else "a transaction-mode pooler is in between"
             ),
             queue_url=database_url,
@@ -149,32 +149,32 @@ class Relay:
             **self._counts(),
             "in_hand": self._buffer.event_count,
             "in_flight": self._sender.in_flight,
-            "broker_error": self._sender.error or self._sender.silence or self._sender.closed.reason(),
+            "broker_error": self._sender.error or self._sender.stall_reason or self._sender.closed_topics.reason(),
             "cut_off": self._sender.is_cut_off,
         }
 
     def unready_reasons(self) -> Iterator[str]:
         """The reasons why no event is published now, without names or addresses; empty while all is well."""
-        if not self.lead.holds:
-            yield with_cause("the database cannot be reached", self.lead.fault)
+        if not self.leadership.has_valid_lease:
+            yield with_cause("the database cannot be reached", self.leadership.fault)
         if not self._sender.connected:
             yield "the broker cannot be reached"
-        elif self._sender.silence:
+        elif self._sender.stall_reason:
             yield "the broker does not confirm events"
-        elif count := self._sender.closed.count():
+        elif count := self._sender.closed_topics.count():
             yield (
                 f"the broker has no room for events of {count} topics"
                 if count > 1
                 else ("the broker has no room for events of one topic")
             )
-        if self.lead.holds:
+        if self.leadership.has_valid_lease:
             yield from self.lateness.reasons()
 
     def _counts(self) -> dict[str, int]:
         return {name: self._writer.counts[name] for name in ("published", "refused", "parked")}
 
     def _has_unfinished_events(self, part: int) -> bool:
-        return self._sender.in_flight_of(part) + self._writer.waiting_of(part) > 0
+        return self._sender.in_flight_of(part) + self._writer.unstored_count_of(part) > 0
 
     # ---- start and stop
 
@@ -187,13 +187,13 @@ class Relay:
         loops = [
             asyncio.create_task(work)
             for work in (
-                self.lead.run(),
+                self.leadership.run(),
                 self._sender.keep_connected(),
-                self._sender.end_silent(),
+                self._sender.cancel_unanswered(),
                 self._sender.check(),
                 self._main_loop(),
                 self._writer.run(),
-                tidy(self._lead_link, self._settings, "relay"),
+                run_retention(self._lead_link, self._settings, "relay"),
             )
         ]
         if self._settings.wake:
@@ -217,14 +217,14 @@ class Relay:
 
     async def _shut_down(self) -> bool:
         """Send no more events, wait for those in flight, and give up the parts."""
-        self._stopping = self.lead.leaving = True
+        self._stopping = self.leadership.leaving = True
         timeout_s = self._settings.drain_timeout_s * _DRAIN_SHARE
         deadline = time.monotonic() + timeout_s
         is_drained = True
         try:
             async with asyncio.timeout_at(asyncio.get_running_loop().time() + timeout_s):
-                await self._sender.all_ended()
-                await self._writer.all_stored()
+                await self._sender.wait_for_in_flight()
+                await self._writer.wait_until_stored()
         except TimeoutError:
             is_drained = False
             log.warning(
@@ -234,7 +234,7 @@ class Relay:
             )
         try:
             async with asyncio.timeout(max(1.0, deadline - time.monotonic())):
-                await self.lead.leave()
+                await self.leadership.leave()
         except (DatabaseUnavailable, DatabaseError, TimeoutError) as error:
             log.warning(
                 "relay.row_left",
@@ -250,14 +250,14 @@ class Relay:
         batch = self._settings.outbox_batch
         while True:
             self._wakeup.clear()
-            if self._stopping or not self._sender.connected or not self.lead.holds:
+            if self._stopping or not self._sender.connected or not self.leadership.has_valid_lease:
                 await self._sleep(1.0)
                 continue
-            self._buffer.due()
+            self._buffer.release_due_retries()
             self._sender.send()
             await self._refresh_held()
             room = _BUFFERED_BATCHES * batch - self._buffer.event_count
-            if room < batch and (self._sender.in_flight or self._writer.waiting):
+            if room < batch and (self._sender.in_flight or self._writer.unstored_count):
                 await self._sleep(1.0)  # until an event in flight is answered
                 continue
             wait_s = self._next_read_at - time.monotonic()
@@ -281,7 +281,7 @@ class Relay:
             self._next_read_at = time.monotonic() + self._pause
 
     def _has_unread(self) -> bool:
-        return any(part.more for part in self._buffer.parts.values() if not part.retiring)
+        return any(part.may_have_unread for part in self._buffer.parts.values() if not part.retiring)
 
     def _next_pause(self, row_count: int) -> float:
         """Seconds until the next look if no notification comes. They grow while the outbox stays empty."""
@@ -292,13 +292,13 @@ class Relay:
             return 0.0 if row_count >= self._settings.outbox_batch // 4 else _FIRST_PAUSE_S
         if now - self._busy_at < _BUSY_S:
             return min(_LONGEST_BUSY_PAUSE_S, max(_FIRST_PAUSE_S, self._pause * 2))
-        if self._settings.wake and not self.lead.waiting and not self._notify_throttle.paused:
+        if self._settings.wake and not self.leadership.wants_notifications and not self._notify_throttle.paused:
             self._set_waiting(True)
             return _LONGEST_BUSY_PAUSE_S  # transactions that committed before they could know this sent no notification
         settings = self._settings
         max_pause_s = settings.poll_every_s if self._listener.listening else settings.poll_without_listen_s
         # A transaction that was open at that time may also commit without a notification.
-        return min(max_pause_s, _LATE_PAUSE_S) if self._reader.open else max_pause_s
+        return min(max_pause_s, _LATE_PAUSE_S) if self._reader.open_transactions else max_pause_s
 
     async def _sleep(self, pause: float) -> None:
         due = self._buffer.next_due_s()
@@ -312,7 +312,7 @@ class Relay:
             return
         self._check_held = False
         self._held_checked_at = time.monotonic()
-        held_before = self._buffer.held()
+        held_before = self._buffer.held_keys()
         parts = list(held_before)
         try:
             held = await self._read_link.call(
@@ -321,7 +321,7 @@ class Relay:
         except (DatabaseUnavailable, DatabaseError):
             self._check_held = True  # the next look logs the error
             return
-        if self._buffer.released(held, held_before):
+        if self._buffer.update_held_keys(held, held_before):
             self._read_now = True
 
     # ---- notifications, and reports of the other modules
@@ -331,17 +331,17 @@ class Relay:
         self._wakeup.set()
 
     def _set_waiting(self, waiting: bool) -> None:
-        if waiting != self.lead.waiting:
-            self.lead.waiting = waiting
-            self.lead.renew_soon()
+        if waiting != self.leadership.wants_notifications:
+            self.leadership.wants_notifications = waiting
+            self.leadership.renew_soon()
 
     def _on_broker_connected(self) -> None:
-        self.lead.renew_soon()  # to get its share back
+        self.leadership.renew_soon()  # to get its share back
         self._read_soon()
 
     def _on_broker_disconnected(self) -> None:
         self._set_waiting(False)  # notifications are useless while nothing can be sent, and they slow down commits
-        self.lead.renew_soon()  # so that the relay's row shows the outage
+        self.leadership.renew_soon()  # so that the relay's row shows the outage
 
     def _throttle_changed(self) -> None:
         """Handle the start or end of a pause of notifications; after it, the next look decides if they are wanted."""
@@ -355,7 +355,7 @@ class Relay:
         elif payload == "added":
             self._notify_throttle.handle_notification()
         elif payload == "parts":
-            self.lead.renew_soon()
+            self.leadership.renew_soon()
             return
         self._read_soon()
 

@@ -21,7 +21,7 @@ _PAUSE_S: Final = 60.0
 _SHORT_PAUSE_S: Final = 1.0
 
 
-async def tidy(link: Link, settings: Settings, role: Literal["relay", "consumer"]) -> None:
+async def run_retention(link: Link, settings: Settings, role: Literal["relay", "consumer"]) -> None:
     """Delete rows that are older than their retention time, in pieces. This runs until it is cancelled."""
     log = get_logger(role)
     log_throttle = LogThrottle(every_s=_PAUSE_S)
@@ -29,8 +29,8 @@ async def tidy(link: Link, settings: Settings, role: Literal["relay", "consumer"
     while True:
         pause = _PAUSE_S
         try:
-            deleted = await chore.piece(
-                lambda conn, size: relay_sql.tidy(
+            deleted = await chore.run_piece(
+                lambda conn, size: relay_sql.delete_expired_batch(
                     conn,
                     settings.schema_,
                     keep_sent_s=settings.keep_sent_days * _DAY_S,

@@ -94,7 +94,7 @@ class Sender:
         self._disconnected = asyncio.Event()
         self._disconnected.set()
         self._log_throttle = LogThrottle(every_s=5.0)
-        self.closed = ClosedTopics()
+        self.closed_topics = ClosedTopics()
         self.connected = False
         """Whether the broker is connected."""
         self.error: str | None = None
@@ -106,7 +106,7 @@ class Sender:
         return self._failed_connects >= _CUT_OFF_AFTER
 
     @property
-    def silence(self) -> str | None:
+    def stall_reason(self) -> str | None:
         """Why events wait although the broker accepts connections, as in a memory alarm of RabbitMQ."""
         return self._silence_reason if self._buffer.event_count else None
 
@@ -127,13 +127,13 @@ class Sender:
         create_task = asyncio.get_running_loop().create_task
         now = time.monotonic()
         while self.connected and len(self._in_flight) < window and (event := self._buffer.take()) is not None:
-            if self.closed and (wait_s := self.closed.wait_s(event.topic)) > 0:
-                self._buffer.refused(event, wait_s)
+            if self.closed_topics and (wait_s := self.closed_topics.wait_s(event.topic)) > 0:
+                self._buffer.retry_later(event, wait_s)
                 continue
             self._in_flight_by_part[event.part] += 1
             self._in_flight[event] = create_task(self._send(event)), now
 
-    async def all_ended(self) -> None:
+    async def wait_for_in_flight(self) -> None:
         """Wait until no event is in flight."""
         while self._in_flight:
             await asyncio.wait([task for task, _ in self._in_flight.values()], return_when=asyncio.FIRST_COMPLETED)
@@ -148,7 +148,7 @@ class Sender:
             self._silence_reason = None
             self._on_refused(event, str(error))
         except TopicDown as error:
-            self._buffer.refused(event, self.closed.close(event.topic, mask(str(error))))
+            self._buffer.retry_later(event, self.closed_topics.close(event.topic, mask(str(error))))
             self._log_throttle.emit(
                 log.warning,
                 "topic.full",
@@ -170,10 +170,10 @@ class Sender:
         else:
             self._last_confirmed_sent_at = max(self._last_confirmed_sent_at, sent_at)
             self._failures, self._silence_reason = 0, None
-            if self.closed:
-                self.closed.open(event.topic)
+            if self.closed_topics:
+                self.closed_topics.open(event.topic)
             self._window = min(self._settings.outbox_batch, self._window * 2)
-            self._buffer.sent(event)
+            self._buffer.mark_confirmed(event)
             self._on_confirmed(event)
         finally:
             self._remove_in_flight(event)
@@ -197,7 +197,7 @@ class Sender:
         self._buffer.put_back(event)
         self._mark_disconnected(reason)
 
-    async def end_silent(self) -> None:
+    async def cancel_unanswered(self) -> None:
         """Cancel events that the broker has not answered in time.
 
         This checks the oldest events regularly, because a timer for each event would cost more.
@@ -223,7 +223,7 @@ class Sender:
                     log.warning, "broker.down", reason=self.error, did="waits for the broker; no attempt is counted"
                 )
             await self._publisher.close()
-            await self.all_ended()  # they end with the connection, or at the latest by the publish timeout
+            await self.wait_for_in_flight()  # they end with the connection, or at the latest by the publish timeout
             min_pause_s, max_pause_s = _BACKOFF_S
             if self._failures:
                 pause_s = min(max_pause_s, min_pause_s * 2 ** min(self._failures, 16))

@@ -28,7 +28,7 @@ import uvloop
 from supervisor import metrics
 from supervisor.db.connections.link import DatabaseError, Link, first_line
 from supervisor.errors import DatabaseUnavailable
-from supervisor.metrics.gauges import Values
+from supervisor.metrics.gauges import GaugeValues
 from supervisor.outbox import process as roles
 from supervisor.outbox.outbox_metrics import outbox_gauges
 from supervisor.outbox.queries import operator as outbox_sql
@@ -83,14 +83,14 @@ class RoleHealth:
         """Note that the relay or consumer has started."""
         self._component = component
 
-    def parts(self) -> Values:
+    def parts(self) -> GaugeValues:
         """When each part of the relay or consumer last succeeded, as gauges."""
         if self._component is None:
             return {}
         lateness = self._component.lateness
         return {
             "part_success_age_seconds": {(part,): age for part, age in lateness.since_success().items()},
-            "part_trying_seconds": {(part,): age for part, age in lateness.trying().items()},
+            "part_trying_seconds": {(part,): age for part, age in lateness.seconds_trying().items()},
         }
 
     def stopped(self) -> None:
@@ -209,7 +209,7 @@ async def _watch(role: Role, settings: Settings, database_url: str, health: Role
     interval_s = settings.watch_every_s
     read_at = time.monotonic()
 
-    def process_gauges() -> Values:
+    def process_gauges() -> GaugeValues:
         return {
             "build_info": {(VERSION,): 1},
             "database_up": {(): int(health.database_up)},

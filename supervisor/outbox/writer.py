@@ -73,20 +73,20 @@ class Writer:
         """published, refused, parked: events since the start."""
 
     @property
-    def waiting(self) -> int:
+    def unstored_count(self) -> int:
         """How many answers are not stored yet."""
         return len(self._confirmed) + len(self._refused)
 
-    def waiting_of(self, part: int) -> int:
+    def unstored_count_of(self, part: int) -> int:
         """How many answers for one part are not stored yet."""
         return self._waiting_by_part[part]
 
-    def confirmed(self, event: Event) -> None:
+    def record_confirmation(self, event: Event) -> None:
         """Store that the broker has accepted *event*."""
         self._confirmed.append(event)
         self._schedule_store(event)
 
-    def refused(self, event: Event, reason: str) -> None:
+    def record_refusal(self, event: Event, reason: str) -> None:
         """Store that the broker has refused *event*."""
         self._refused.append((event, mask(reason)[:_MAX_ERROR_LENGTH].replace("\x00", "?")))
         self._schedule_store(event)
@@ -96,7 +96,7 @@ class Writer:
         self._idle.clear()
         self._wakeup.set()
 
-    async def all_stored(self) -> None:
+    async def wait_until_stored(self) -> None:
         """Wait until all answers are stored."""
         await self._idle.wait()
 
@@ -118,13 +118,13 @@ class Writer:
                     log.warning,
                     "relay.not_stored",
                     reason=first_line(error),
-                    waiting=self.waiting,
+                    waiting=self.unstored_count,
                     did="retrying while this relay leads the partitions",
                 )
                 await asyncio.sleep(_RETRY_S)
                 self._wakeup.set()
                 continue
-            if not self.waiting:
+            if not self.unstored_count:
                 self._idle.set()
 
     async def _store_confirmed(self) -> None:
@@ -181,7 +181,7 @@ class Writer:
             elif event in still_led:
                 # The event is not in the outbox. An earlier try parked it and the answer was lost, or an operator
                 # removed it. Treat its key as held until the database shows whether it is.
-                self._buffer.parked(event)
+                self._buffer.mark_parked(event)
         self._on_stored()
 
     def _handle_refusal(self, event: Event, reason: str, answer: relay_sql.Refusal) -> None:
@@ -196,12 +196,12 @@ class Writer:
         }
         if answer.parked:
             self._count("parked")
-            self._buffer.parked(event)
+            self._buffer.mark_parked(event)
             self._log_throttle.emit(
                 log.error, "event.parked", **log_fields, remedy="supervisor outbox list, replay or drop"
             )
         else:
-            self._buffer.refused(event, answer.wait_s)
+            self._buffer.retry_later(event, answer.wait_s)
             self._log_throttle.emit(log.warning, "event.refused", **log_fields, again_in_s=round(answer.wait_s, 1))
 
     def _count(self, outcome: str, events: int = 1) -> None:

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from supervisor.metrics import metrics
 from supervisor.runtime.log import get_logger
-from supervisor.runtime.pauses import Pauses
+from supervisor.runtime.pauses import RetryDelays
 
 _FIRST_PAUSE_S: Final = 0.5
 LONGEST_PAUSE_S: Final = 30.0
@@ -54,7 +54,7 @@ class BackgroundTasks:
     async def _run_with_restarts(
         self, name: str, work: Callable[[], Coroutine[Any, Any, None]], longest_pause_s: float
     ) -> None:
-        pauses = Pauses(min(_FIRST_PAUSE_S, longest_pause_s), longest_pause_s)
+        pauses = RetryDelays(min(_FIRST_PAUSE_S, longest_pause_s), longest_pause_s)
         while True:
             started_at = time.monotonic()
             try:

@@ -53,7 +53,7 @@ class Common:
     @property
     def connections(self) -> int:
         """About how many connections the parent uses: the shared ones, LISTEN, and one for leases or maintenance."""
-        return self.links.opened + 2
+        return self.links.open_count + 2
 
     def new_link(
         self, name: str, max_wait_s: float = float("inf"), statement_timeout_s: float | None = None, url: str = ""

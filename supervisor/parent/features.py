@@ -12,11 +12,11 @@ from supervisor.features.keys import parent as keys
 from supervisor.features.needs import parent as needs
 from supervisor.features.queue_limits import parent as queue_limits
 from supervisor.features.stacks import parent as stacks
-from supervisor.metrics.gauges import Values
+from supervisor.metrics.gauges import GaugeValues
 from supervisor.parent.background_tasks import BackgroundTasks
 from supervisor.parent.common import Common
 from supervisor.parent.dispatch.dispatch import Dispatch
-from supervisor.parent.dispatch.small_batches import SmallBatches
+from supervisor.parent.dispatch.small_batches import BatchLimitCheck
 from supervisor.parent.maintenance.maintenance import Maintenance
 from supervisor.parent.workers.workers import Workers
 
@@ -39,7 +39,7 @@ class ParentFeatures:
         dispatch.notifications.is_paused = self._queues.paused
         dispatch.notifications.on_settings.add(self._queues.handle_notification)
         maintenance.after_sweep.append(self._queues.tick)
-        small_batches = SmallBatches(self._queues.limits, settings.max_jobs)
+        small_batches = BatchLimitCheck(self._queues.limits, settings.max_jobs)
         self._queues.on_change.add(small_batches.check)
         fleet.on_ready.add(lambda _, message: small_batches.declare(message.declared))
 
@@ -51,16 +51,18 @@ class ParentFeatures:
         self._pauses = needs.KnownPauses(
             on_paused=dispatch.release_unstarted, on_resumed=dispatch.poller.poll_now, skip=common.kinds.also_skip
         )
-        need_states = needs.NeedBroadcast(fleet.living)
-        maintenance.timers.on_checked.add(lambda result: need_states.update(self._pauses.take_from(result.needs or {})))
+        need_states = needs.NeedBroadcast(fleet.live_workers)
+        maintenance.timers.on_checked.add(
+            lambda result: need_states.update(self._pauses.extract_pauses(result.needs or {}))
+        )
         dispatch.before_first_claim.add(need_states.send_to_new)
 
         key_priority = keys.KeyPriority(links, settings)
         maintenance.timers.before_check.append(key_priority.tick)
-        maintenance.timers.on_checked.add(lambda result: key_priority.note_timers(result.looked))
+        maintenance.timers.on_checked.add(lambda result: key_priority.note_timers(result.processed_count))
 
         self._stacks = stacks.StackRequests(
-            links, settings, periodic=periodic, workers=fleet.living, health=common.health
+            links, settings, periodic=periodic, workers=fleet.live_workers, health=common.health
         )
         fleet.on_started.add(self._stacks.worker_started)
         fleet.on_gone.add(self._stacks.worker_gone)
@@ -72,7 +74,7 @@ class ParentFeatures:
         self._background.start("cron", self._cron.run)
         self._background.start("stacks", self._stacks.run)
 
-    async def gauges(self, depths: Depths) -> Values:
+    async def gauges(self, depths: Depths) -> GaugeValues:
         """Read the features' gauges for /metrics. Raises what Link.call does."""
         links, settings = self._common.links, self._common.settings
         queues = await self._queues.read()
@@ -84,7 +86,7 @@ class ParentFeatures:
             **await forecast.gauges(links, settings, queues, depths),
         }
 
-    def draining(self) -> None:
+    def begin_drain(self) -> None:
         """Called when the supervisor begins to drain."""
         self._cron.forget()
 

@@ -24,7 +24,7 @@ from enum import StrEnum
 from typing import Any, Final
 
 from supervisor.runtime.health_server import STALE_S
-from supervisor.runtime.lateness import Lateness, Limit
+from supervisor.runtime.lateness import Lateness, LatenessLimit
 
 
 class ServiceState(StrEnum):
@@ -54,20 +54,22 @@ NOT_READY: Final = {
 }
 
 LIMITS: Final = {
-    "workers": Limit(
+    "workers": LatenessLimit(
         10.0,
         ("no worker's event loop has run (the workers are stopped or starved of CPU, or their handlers never await)"),
     ),
-    "claims": Limit(10.0, "the database has not answered any worker's claims or results", "check for blocking locks"),
-    "pools": Limit(2.0, "the handlers of a worker have had no database connection"),
-    "renew": Limit(15.0, "the leases of running jobs have not been renewed"),
-    "tend": Limit(15.0, "the check for lost workers and expired leases has not run (the log says why)"),
-    "poll": Limit(15.0, "the check for due jobs has not run (the log says why)"),
-    "gates": Limit(15.0, "blocked jobs have not been checked and unblocked (the log says why)"),
-    "cron": Limit(15.0, "the check for due schedules has not run (the log says why)"),
+    "claims": LatenessLimit(
+        10.0, "the database has not answered any worker's claims or results", "check for blocking locks"
+    ),
+    "pools": LatenessLimit(2.0, "the handlers of a worker have had no database connection"),
+    "renew": LatenessLimit(15.0, "the leases of running jobs have not been renewed"),
+    "tend": LatenessLimit(15.0, "the check for lost workers and expired leases has not run (the log says why)"),
+    "poll": LatenessLimit(15.0, "the check for due jobs has not run (the log says why)"),
+    "gates": LatenessLimit(15.0, "blocked jobs have not been checked and unblocked (the log says why)"),
+    "cron": LatenessLimit(15.0, "the check for due schedules has not run (the log says why)"),
 }
 """The limits of the parts that jobs need. The keys are the names of these parts in the log and in metrics."""
-BEAT_PART: Final = "celery_beat"
+CELERY_BEAT_COMPONENT: Final = "celery_beat"
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,7 +93,7 @@ class HealthState:
         self._facts = HealthFacts()
         self.listening = False
         """Whether notifications arrive."""
-        self.beat_problem = ""
+        self.celery_beat_problem = ""
         """Why Celery's beat does not work in this supervisor. Empty if it does, or is not needed."""
         self.lateness = Lateness(LIMITS, now=now)
         """When each background task last succeeded."""

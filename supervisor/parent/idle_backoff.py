@@ -31,11 +31,11 @@ class IdleBackoff:
         self._waiting: set[asyncio.Event] = set()
 
     @property
-    def resting(self) -> bool:
+    def is_idle(self) -> bool:
         """Whether there has been no work for a while."""
         return self._listening() and self._now() - self._worked_at >= IDLE_AFTER_S
 
-    def work(self) -> None:
+    def record_activity(self) -> None:
         """Record possible activity, and end all long waits."""
         self._worked_at = self._now()
         for event in self._waiting:
@@ -48,7 +48,7 @@ class IdleBackoff:
         When idle, wait up to *idle_wait_s* instead, if that is longer. Any activity then sets *event*.
         """
         await wait_at_most(event, seconds)
-        if event.is_set() or idle_wait_s <= seconds or not self.resting:
+        if event.is_set() or idle_wait_s <= seconds or not self.is_idle:
             return
         self._waiting.add(event)
         try:

@@ -20,7 +20,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from supervisor.db.connections.shared_links import Caller
+from supervisor.db.connections.shared_links import AnyLink
 from supervisor.db.queries import kinds as kinds_sql
 from supervisor.parent.periodic import Periodic
 from supervisor.runtime.callbacks import Callbacks
@@ -38,7 +38,7 @@ log = get_logger("parent")
 class Kinds:
     """The kinds of one supervisor, and those that are foreign to it."""
 
-    def __init__(self, link: Caller, settings: Settings, *, periodic: Periodic) -> None:
+    def __init__(self, link: AnyLink, settings: Settings, *, periodic: Periodic) -> None:
         self._link = link
         self._schema = settings.schema_
         self._renew_s = settings.renew_every_s
@@ -84,7 +84,7 @@ class Kinds:
             self._kinds = dict(kinds)
             self._wakeup.set()
 
-    def once_known(self, callback: Callable[[], object]) -> None:
+    def call_when_known(self, callback: Callable[[], object]) -> None:
         """Call *callback* after the first attempt to store the kinds, which is when workers start claiming."""
         if self.known:
             callback()
@@ -92,7 +92,7 @@ class Kinds:
             self._pending_callbacks.append(callback)
 
     def run_pending_callbacks(self) -> None:
-        """Run the pending callbacks of `once_known` now."""
+        """Run the pending callbacks of `call_when_known` now."""
         while self._pending_callbacks:
             self._pending_callbacks.pop(0)()
 
@@ -100,7 +100,7 @@ class Kinds:
         """Refresh the foreign kinds, because another supervisor has announced kinds that may be new."""
         self._wakeup.set()
 
-    def forget(self) -> None:
+    def stop_declaring(self) -> None:
         """Stop declaring kinds, because the workers no longer claim jobs."""
         self._kinds = None
 
@@ -150,6 +150,6 @@ class Kinds:
 
     async def _call_back_jobs(self) -> None:
         own_kinds = self._kinds or {}
-        count = await self._link.call(lambda conn: kinds_sql.call_back(conn, self._schema, own_kinds))
+        count = await self._link.call(lambda conn: kinds_sql.make_postponed_jobs_due(conn, self._schema, own_kinds))
         if count:
             log.info("jobs.called_back", jobs=count, reason="no running supervisor had a handler for them until now")

@@ -10,7 +10,7 @@ import random
 import time
 from collections.abc import Awaitable, Callable
 
-from supervisor.db.connections.link import TIMEOUTS, DatabaseError, first_line
+from supervisor.db.connections.link import TIMEOUT_SQLSTATES, DatabaseError, first_line
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import metrics
 from supervisor.parent.health import Degraded, HealthState
@@ -34,7 +34,7 @@ class Periodic:
         self._log_throttle = LogThrottle(now=now)
         self._outage = Outage()
         self._timeouts: dict[str, tuple[float, float]] = {}  # the first and the latest of each task
-        self.unreachable = ""
+        self.outage_reason = ""
         """Why the database cannot be reached, with the host; empty if it can."""
 
     async def run(self, work: Callable[[], Awaitable[None]], task_name: str) -> bool:
@@ -44,12 +44,14 @@ class Periodic:
             with self._health.lateness.round(task_name):
                 await work()
         except DatabaseUnavailable as error:
-            self.database_away(error.reason)
+            self.note_database_down(error.reason)
             errors.inc()
         except DatabaseError as error:
             errors.inc()
             log_method = (
-                log.warning if error.sqlstate in TIMEOUTS and not self._timeout_recurs(task_name) else log.error
+                log.warning
+                if error.sqlstate in TIMEOUT_SQLSTATES and not self._timeout_recurs(task_name)
+                else log.error
             )
             self._log_throttle.emit(log_method, f"{task_name}.refused", reason=f"{error.sqlstate}: {first_line(error)}")
         except Exception as error:
@@ -90,15 +92,15 @@ class Periodic:
             await asyncio.sleep(min(seconds, _MIN_PAUSE_S))
             await (wait or wait_at_most)(soon, seconds * random.uniform(0.9, 1.1))
 
-    def database_away(self, reason: str) -> None:
+    def note_database_down(self, reason: str) -> None:
         """Record a database outage, and log it when it begins and then once a minute."""
         # Many people may be able to read the health page, so it names no host and no role.
-        self.unreachable = reason
+        self.outage_reason = reason
         self._health.set_degraded(Degraded.DATABASE_UNREACHABLE, True, why=describe(fault_of(reason)))
         self._outage.note_failure(log.warning, "database.unreachable", reason=reason)
 
     def note_database_up(self) -> None:
         """Note that the database was reached."""
-        self.unreachable = ""
+        self.outage_reason = ""
         self._health.set_degraded(Degraded.DATABASE_UNREACHABLE, False)
         self._outage.note_success(log.info, "database.back")

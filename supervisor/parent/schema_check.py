@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from supervisor import compatibility
 from supervisor.db.connections.driver_check import check_driver
 from supervisor.db.connections.link import DatabaseError, first_line
-from supervisor.db.connections.shared_links import Caller
+from supervisor.db.connections.shared_links import AnyLink
 from supervisor.db.queries import citus as citus_sql
 from supervisor.db.queries import parent as parent_sql
 from supervisor.db.schema import expected_release, naming
@@ -19,7 +19,7 @@ from supervisor.parent.health import Degraded, HealthState
 from supervisor.parent.periodic import Periodic
 from supervisor.runtime import id_ranges
 from supervisor.runtime.log import get_logger
-from supervisor.runtime.pauses import Pauses, wait_at_most
+from supervisor.runtime.pauses import RetryDelays, wait_at_most
 from supervisor.settings import Settings
 
 _SCHEMA_MISSING_SQLSTATES: Final = ("42P01", "42703", "3F000")
@@ -34,8 +34,8 @@ class Expected(NamedTuple):
     skipped_0_6: bool
 
 
-async def schema_ready(
-    link: Caller, schema: str, name: str | None, *, periodic: Periodic, health: HealthState, until: asyncio.Event
+async def wait_for_schema(
+    link: AnyLink, schema: str, name: str | None, *, periodic: Periodic, health: HealthState, until: asyncio.Event
 ) -> Expected | None:
     """Wait until the database answers, however long that takes, or until *until* is set.
 
@@ -48,7 +48,7 @@ async def schema_ready(
         CitusUnsupported: Citus manages tables of the queue.
         SettingsInvalid: the database has another name than *name*.
     """
-    pauses = Pauses(0.1, 2.0)
+    pauses = RetryDelays(0.1, 2.0)
     while not until.is_set():
         try:
             await check_driver(link)
@@ -58,14 +58,14 @@ async def schema_ready(
             citus = await link.call(lambda conn: citus_sql.facts(conn, schema))
             identity = None if name is None else await link.call(lambda conn: naming.identity_async(conn, schema))
         except DatabaseUnavailable as error:
-            periodic.database_away(error.reason)
+            periodic.note_database_down(error.reason)
         except DatabaseError as error:
             if error.sqlstate in _SCHEMA_MISSING_SQLSTATES:
                 raise SchemaMissing(schema) from error
-            periodic.database_away(first_line(error))
+            periodic.note_database_down(first_line(error))
         else:
             periodic.note_database_up()
-            citus_sql.refuse_managed(citus, schema)
+            citus_sql.refuse_managed_tables(citus, schema)
             try:
                 check_version(version, schema)
             except SchemaTooNew as error:
@@ -73,7 +73,7 @@ async def schema_ready(
                 health.set_degraded(Degraded.SCHEMA_NEWER, True)
                 log.warning("schema.newer", reason=str(error), did="started anyway: this release can work with it")
             if identity is not None:
-                identity.require(name, schema)
+                identity.require_name(name, schema)
                 if identity.name is None and name != id_ranges.DEFAULT:
                     log.warning(
                         "database.unnamed",
@@ -81,7 +81,7 @@ async def schema_ready(
                         "job",
                         remedy=f"run `supervisor migrate --database {name}`",
                     )
-            if citus is not None and citus.one_phase:
+            if citus is not None and citus.commits_in_one_phase:
                 log.error(
                     "citus.one_phase",
                     reason="this Citus coordinator commits a node's rows before the queue's: a crash can lose a job",

@@ -32,7 +32,7 @@ from supervisor.parent.health import Degraded, ServiceState
 from supervisor.parent.maintenance.maintenance import Maintenance
 from supervisor.parent.reporting.reporting import Reporting
 from supervisor.parent.reporting.startup_banner import log_banner
-from supervisor.parent.schema_check import extra_workers_allowed, release_to_expect, schema_ready
+from supervisor.parent.schema_check import extra_workers_allowed, release_to_expect, wait_for_schema
 from supervisor.parent.shutdown_cleanup import ShutdownCleanup
 from supervisor.parent.shutdown_signals import ShutdownSignals
 from supervisor.parent.until_idle import UntilIdle
@@ -40,7 +40,7 @@ from supervisor.parent.workers.workers import Workers
 from supervisor.runtime import exit_codes, stop_budget
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.driver_support import DriverUnsupported
-from supervisor.runtime.log import get_logger, is_short
+from supervisor.runtime.log import get_logger, is_short_format
 from supervisor.runtime.pauses import wait_at_most
 from supervisor.runtime.systemd import Systemd
 from supervisor.runtime.version import VERSION
@@ -78,16 +78,16 @@ class Parent:
         self._workers.fleet.on_give_up.add(self._stop_without_workers)
 
     @property
-    def unreachable(self) -> str:
+    def outage_reason(self) -> str:
         """Why the database cannot be reached; empty if it can."""
-        return self._common.periodic.unreachable
+        return self._common.periodic.outage_reason
 
-    def leave(self, reason: str) -> None:
+    def request_shutdown(self, reason: str) -> None:
         """Drain, then exit, as after SIGTERM."""
-        self._shutdown.leave(reason)
+        self._shutdown.drain_and_exit(reason)
 
     async def run(self, systemd: Systemd | None = None) -> int:
-        """Run until a signal or `leave` stops the supervisor, reporting to *systemd*. Returns the exit code."""
+        """Run until a signal or `request_shutdown`, reporting to *systemd*. Returns the exit code."""
         systemd = systemd or Systemd()
         self.on_ready.add(systemd.ready)
         with systemd.reporting(self._common.health, self._shutdown.exit, self._settings.drain_timeout_s):
@@ -101,13 +101,15 @@ class Parent:
             self._workers.dashboard.start()  # first: it is most useful when the rest fails to start
         self._reporting.publish_state(ServiceState.STARTING)
         log.info("supervisor.starting", pid=os.getpid(), version=VERSION, **self._settings.chosen())
-        if is_short():
+        if is_short_format():
             log_banner(self._settings, self._workers.fleet, self._reporting.port)
-        grace_problem = stop_budget.shortage(self._settings.drain_timeout_s, self._settings.termination_grace_s)
+        grace_problem = stop_budget.grace_period_warning(
+            self._settings.drain_timeout_s, self._settings.termination_grace_s
+        )
         if grace_problem is not None:
             log.warning("grace.short", reason=grace_problem)
         try:
-            expected = await schema_ready(
+            expected = await wait_for_schema(
                 self._common.links,
                 self._common.schema,
                 self._settings.database_name,
@@ -146,7 +148,7 @@ class Parent:
             self._cleanup.clear_deadline()
 
     def _until_idle(self, idle_s: float) -> UntilIdle:
-        return UntilIdle(self._common, self._workers, self._dispatch, idle_s, self.leave)
+        return UntilIdle(self._common, self._workers, self._dispatch, idle_s, self.request_shutdown)
 
     async def _until_ready_or_drain(self, started_at: float) -> None:
         fleet, drain = self._workers.fleet, self._shutdown.drain
@@ -177,7 +179,9 @@ class Parent:
         await self._workers.fleet.wait_for_recoveries(self._cleanup.left_s)
         self._reporting.publish_drained()
         log.info(
-            "supervisor.drained", took_s=round(time.monotonic() - started_at, 2), workers_cut=self._workers.fleet.cut
+            "supervisor.drained",
+            took_s=round(time.monotonic() - started_at, 2),
+            workers_cut=self._workers.fleet.interrupted_worker_count,
         )
 
     async def _shut_down(self) -> int:
@@ -204,25 +208,25 @@ class Parent:
         workers.fleet.close()
         self._reporting.close()
         common.lifeline.remove()
-        if self._shutdown.failed is not None:
-            return self._shutdown.failed
-        return exit_codes.CUT if workers.fleet.cut or not all_jobs_released else exit_codes.OK
+        if self._shutdown.failure_exit_code is not None:
+            return self._shutdown.failure_exit_code
+        return exit_codes.CUT if workers.fleet.interrupted_worker_count or not all_jobs_released else exit_codes.OK
 
     async def _deregister(self) -> None:
-        await self._dispatch.heartbeat.gone()
+        await self._dispatch.heartbeat.deregister()
         await self._features.after_deregistration()
 
     def _on_drain_requested(self) -> None:
         self._reporting.publish_state(ServiceState.DRAINING)  # at once, so that readiness checks fail
-        self._common.kinds.forget()
-        self._features.draining()
-        self._maintenance.draining()
+        self._common.kinds.stop_declaring()
+        self._features.begin_drain()
+        self._maintenance.begin_drain()
         self._state_changed.set()
         if not self._groups_started:
             self._reporting.publish_drained()  # the groups never started, so nothing has to drain
 
     def _stop_for_failed_handlers(self, error: HandlersFailed) -> None:
-        if self._shutdown.failed is None:
+        if self._shutdown.failure_exit_code is None:
             log.error(
                 "handlers.failed",
                 reason=str(error),
@@ -233,7 +237,7 @@ class Parent:
             self._fail(exit_codes.CONFIG, error)
 
     def _stop_without_workers(self, reason: str) -> None:
-        if self._shutdown.failed is None:
+        if self._shutdown.failure_exit_code is None:
             log.error(
                 "workers.none",
                 reason=reason,

@@ -102,7 +102,7 @@ class ShutdownCleanup:
     async def close_connections(self, links: Sequence[Closeable]) -> None:
         """Close the connections. One that is stuck on an unresponsive database is left to close at process exit."""
         close_tasks = [asyncio.get_running_loop().create_task(link.close()) for link in links]
-        await asyncio.wait(close_tasks, timeout=min(stop_budget.HANG_UP_S, self.left_s + 0.1))
+        await asyncio.wait(close_tasks, timeout=min(stop_budget.CLOSE_CONNECTIONS_S, self.left_s + 0.1))
 
 
 def _failure_reason(error: BaseException) -> str:

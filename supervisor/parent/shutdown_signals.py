@@ -36,7 +36,7 @@ class ShutdownSignals:
         self.exit = asyncio.Event()
         self.deadline = float("inf")
         """When running jobs must have ended, in monotonic seconds."""
-        self.failed: int | None = None
+        self.failure_exit_code: int | None = None
         """The exit code if no worker can run here; else None."""
         self.on_drain: Callbacks[[]] = Callbacks()
         """Called once, when a drain is first requested."""
@@ -49,7 +49,7 @@ class ShutdownSignals:
         loop.add_signal_handler(signal.SIGUSR1, self._drain_and_stay)
         loop.add_signal_handler(signal.SIGHUP, self._hangup)
 
-    def leave(self, reason: str) -> None:
+    def drain_and_exit(self, reason: str) -> None:
         """Drain, then exit, unless the supervisor is already stopping."""
         if not self.exit.is_set():
             log.info("supervisor.stopping", reason=reason, drain_timeout_s=self._drain_timeout_s)
@@ -58,7 +58,7 @@ class ShutdownSignals:
 
     def fail(self, code: int) -> None:
         """Exit with *code*, because no worker can run here."""
-        self.failed = code
+        self.failure_exit_code = code
         self._begin_drain()
         self.exit.set()
 

@@ -32,12 +32,12 @@ class UntilIdle:
         self._common = common
         self._fleet = workers.fleet
         self._extras = workers.extras
-        self._waiting_line = workers.line
+        self._waiting_line = workers.waiting_line
         self._poller = dispatch.poller
         self._idle_s = idle_s
         self._leave = leave
         self._worked_at = 0.0
-        self._fleet.on_more.add(lambda _: self._note_work())
+        self._fleet.on_full_claim.add(lambda _: self._note_work())
         self._fleet.on_hungry.add(lambda _, message: self._on_hungry(message))
 
     async def run(self) -> None:
@@ -63,8 +63,8 @@ class UntilIdle:
         return (
             self._fleet.recovering
             or not self._common.health.ready()[0]
-            or bool(self._extras.waits())
-            or any(worker.board.glance().holds_jobs for worker in self._fleet.living())
+            or bool(self._extras.bottlenecks_by_kind())
+            or any(worker.board.read_summary().holds_jobs for worker in self._fleet.live_workers())
         )
 
     async def _nothing_is_due(self) -> bool:

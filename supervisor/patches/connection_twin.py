@@ -42,7 +42,7 @@ class Twins:
         twin.__dict__ = conn.__dict__
         return twin
 
-    def changes(self, conn: Any) -> dict[str, Any]:
+    def changed_attributes(self, conn: Any) -> dict[str, Any]:
         """The attributes that `of` would set back, if a handler has changed one of them."""
         current = {name: getattr(conn, name) for name in ("_adapters", "_notice_handlers", "_notify_handlers")}
         conn_adapters, *handlers = current.values()

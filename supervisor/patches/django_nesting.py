@@ -51,7 +51,7 @@ class _NumberedBlocks(list[Any]):
         super().append(block)
 
 
-def number_blocks(connection: Any, **_: Any) -> None:
+def track_atomic_block_order(connection: Any, **_: Any) -> None:
     """Note the order of the blocks of *connection* from now on. A receiver of connection_created."""
     if connection.alias != _DEFAULT_ALIAS and not connection.atomic_blocks and patch.on:
         patch.apply()

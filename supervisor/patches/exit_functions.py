@@ -74,12 +74,12 @@ def _notes_a_function() -> bool:
     return count_after > count_before
 
 
-def places() -> list[str]:
+def registration_sites() -> list[str]:
     """The file and line of each call of `atexit.register` that was noted."""
     return list(_registered_at_import.values())
 
 
-def adopt(excluded_locations: Collection[str] = ()) -> None:
+def keep_recorded_except(excluded_locations: Collection[str] = ()) -> None:
     """Keep of all that this worker has inherited only the functions of the import, except those of some places."""
     if not patch.on:
         return

@@ -27,7 +27,7 @@ from types import ModuleType
 
 from supervisor.patches import Patch
 from supervisor.runtime.pid1 import install_early_sigterm_handler
-from supervisor.runtime.this_command import drains, is_command, starts_workers
+from supervisor.runtime.this_command import is_drain_command, is_supervisor_command, starts_workers
 
 patch = Patch(__name__)
 
@@ -74,7 +74,9 @@ def complete(package: ModuleType) -> None:
     package.__path__ = list(dict.fromkeys([os.path.dirname(os.path.dirname(__file__)), *supervisord_dirs[:1]]))
     package.__class__ = _LazyPackage
     if not supervisord_dirs:
-        if not (is_command() and (starts_workers() or drains())):  # these have something to do first (cli/entry.py)
+        if not (
+            is_supervisor_command() and (starts_workers() or is_drain_command())
+        ):  # these have something to do first (cli/entry.py)
             _import("supervisor.client")
         if "pytest" in sys.modules or "unittest" in sys.modules:  # a mock of `sys.modules` would drop a later import
             _load(package)

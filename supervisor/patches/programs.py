@@ -51,11 +51,11 @@ class Marks:
     """The mark of this process. A subclass says which ones programs get."""
 
     def __init__(self, own: int) -> None:
-        self.own = own
+        self.own_mark = own
         """The mark of this process itself."""
-        self.way = way()
+        self.backend = way()
         """How this platform marks processes."""
-        self.none = self.way.unmarked()
+        self.no_mark = self.backend.unmarked()
         """The value that an unmarked process has."""
         self.in_fork = False
         self.turn = threading.RLock()
@@ -76,7 +76,7 @@ class Marks:
     def note(self, pid: int, mark: int) -> None:
         """Give *mark* to a program that has started. A failure must not hide it from the code that waits for it."""
         try:
-            self.way.note(pid, mark)
+            self.backend.note(pid, mark)
         except OSError as error:
             logger.warning(
                 "programs.not_followed",
@@ -90,7 +90,7 @@ _marks: Marks | None = None
 _forking: Final = threading.local()
 
 
-def wrap_starts() -> None:
+def wrap_subprocess_starts() -> None:
     """Wrap the functions that start programs. Call it before the handlers are imported, which may bind their names."""
     if not patch.apply():
         return
@@ -113,11 +113,11 @@ def wrap_loop(loop: asyncio.AbstractEventLoop) -> None:
         patch.wrap(loop, "subprocess_shell", _start_on_loop)
 
 
-def give(marks: Marks) -> None:
+def install_marks(marks: Marks) -> None:
     """Mark this process, and the programs that it starts from now on. Raises OSError or ValueError."""
     global _marks
     if patch.on:
-        marks.way.take(marks.own)
+        marks.backend.set_mark(marks.own_mark)
         _marks = marks
 
 
@@ -136,16 +136,16 @@ def _start(
     if _marks is None:
         return start(*arguments, **options)
     mark = _marks.for_program()
-    if not _marks.way.inherited and mark != _marks.none:
+    if not _marks.backend.inherited and mark != _marks.no_mark:
         pid = start_in_new_session(start, *arguments, **options)
         _marks.note(pid, mark)
         return pid
     with _marks.turn:
-        _marks.way.take(mark)
+        _marks.backend.set_mark(mark)
         try:
             return start(*arguments, **options)
         finally:
-            _marks.way.take(_marks.own)
+            _marks.backend.set_mark(_marks.own_mark)
 
 
 def _fork_exec_in_new_session(start: Callable[..., int], /, *arguments: Any) -> int:
@@ -163,7 +163,7 @@ def _spawn_in_new_session(start: Callable[..., int], /, *arguments: Any, **optio
 
 
 async def _start_on_loop(start: Callable[..., Awaitable[Any]], /, *arguments: Any, **options: Any) -> Any:
-    if _marks is None or (mark := _marks.for_program()) == _marks.none:
+    if _marks is None or (mark := _marks.for_program()) == _marks.no_mark:
         return await start(*arguments, **options)
     if options.get("preexec_fn") is None:
         options["start_new_session"] = True
@@ -207,8 +207,8 @@ def _before_fork() -> None:
 
 def _in_fork() -> None:
     if _marks is not None:
-        _marks.own = _forking.mark
+        _marks.own_mark = _forking.mark
         _marks.in_fork = True
         _marks.turn = threading.RLock()
-        _marks.way.take(_marks.own)
-        _marks.note(os.getpid(), _marks.own)
+        _marks.backend.set_mark(_marks.own_mark)
+        _marks.note(os.getpid(), _marks.own_mark)

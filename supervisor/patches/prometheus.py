@@ -70,7 +70,7 @@ def observe_all(child: Histogram, bounds: tuple[float, ...], amounts: list[float
         start = end
 
 
-def accumulated(metrics: dict[str, Metric]) -> Iterable[Metric]:
+def with_cumulative_buckets(metrics: dict[str, Metric]) -> Iterable[Metric]:
     """*metrics* from the files, with the counts and cumulative buckets of their histograms."""
     return MultiProcessCollector._accumulate_metrics(metrics, True) if metrics else ()  # type: ignore[no-untyped-call]
 

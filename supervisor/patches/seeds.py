@@ -64,7 +64,7 @@ def recording_unseeded_generators() -> Iterator[None]:
         _unseeded_of_numpy.extend(generator for generator in generators if _is_seeded_from(generator, system_seeds))
 
 
-def renew(*, even_if_seeded: bool = False) -> bool:
+def reseed(*, even_if_seeded: bool = False) -> bool:
     """Seed the generators anew. Call it in a worker that has inherited the handlers.
 
     Returns:

@@ -55,7 +55,7 @@ def text_of(statement: Any, conn: Any) -> str:
     return statement.decode(errors="replace") if isinstance(statement, bytes) else str(statement)
 
 
-def writes(text: str) -> bool:
+def may_modify_data(text: str) -> bool:
     """Whether one of the statements in *text* is not known to only read. What a function does cannot be seen."""
     for command, *other_words in _statements(text):
         is_query = command in _QUERIES or (command == "copy" and "stdout" in other_words)
@@ -64,7 +64,7 @@ def writes(text: str) -> bool:
     return False
 
 
-def defines(text: str) -> bool:
+def changes_definitions(text: str) -> bool:
     """Whether one of the statements in *text* changes something that no table's lock shows, such as a right."""
     return any(words[0] in _DEFINITIONS for words in _statements(text)) and patch.on
 

@@ -54,7 +54,7 @@ def share_listeners(engine: Any, source: Any) -> None:
         engine.dispatch, engine._has_events = source.dispatch, True
 
 
-def private(owner: object, name: str) -> Any:
+def private_attribute(owner: object, name: str) -> Any:
     """The private attribute *name* of an object of SQLAlchemy; None if it has none."""
     return getattr(owner, f"_{name}", None) if patch.on else None
 
@@ -70,5 +70,10 @@ def _knows_the_attributes() -> bool:
         for event in ("after_transaction_create", "before_commit", "after_transaction_end"):
             setattr(session.dispatch, event, lambda *_: None)  # the application's listeners expect its own sessions
         session.commit()
-    options = private(engine.dialect, "json_serializer"), private(engine.dialect, "on_connect_isolation_level")
-    return committed == [session] and options == (repr, "SERIALIZABLE") and private(session, "flushing") is False
+    options = (
+        private_attribute(engine.dialect, "json_serializer"),
+        private_attribute(engine.dialect, "on_connect_isolation_level"),
+    )
+    return (
+        committed == [session] and options == (repr, "SERIALIZABLE") and private_attribute(session, "flushing") is False
+    )

@@ -71,11 +71,11 @@ class Thread:
         self.positions = [_position(frame, line) for frame, line in stack]
         self.ident = ident
         self.mark = next((mark for *_, name in self.positions if (mark := mark_of(name)) is not None), None)
-        self.owner = 0
+        self.owner_id = 0
         """The id of the run whose context it was given."""
-        self.work = 0
+        self.future_id = 0
         """The id of the future that a pool completes with its result."""
-        self.awaits = {awaited for frame, _ in stack[-_OUTER_FRAMES:] for awaited in _ids_awaited_in(frame)}
+        self.awaited_ids = {awaited for frame, _ in stack[-_OUTER_FRAMES:] for awaited in _ids_awaited_in(frame)}
         for frame, _ in stack[:_OUTER_FRAMES]:
             if frame.f_globals.get("__name__") in _POOL_MODULES and frame.f_code.co_name == "run":
                 variables = variables_of(frame)
@@ -84,9 +84,9 @@ class Thread:
                 function = function.func if isinstance(function, partial) else function
                 context = variables.get("context", getattr(function, "__self__", None))
                 if isinstance(context, Context):
-                    self.owner = id(log.owner_in(context))
+                    self.owner_id = id(log.owner_in(context))
                 if isinstance(work := getattr(item, "future", None), Future):
-                    self.work = id(work)
+                    self.future_id = id(work)
 
 
 class ProcessSnapshot:
@@ -115,7 +115,7 @@ def _position(frame: FrameType, line: int | None) -> tuple[str, int, str]:
     return frame.f_code.co_filename, line or frame.f_code.co_firstlineno, frame.f_code.co_name
 
 
-def of_task(task: asyncio.Task[Any], driven_coroutine: object) -> list[tuple[str, int, str]]:
+def positions_of_task(task: asyncio.Task[Any], driven_coroutine: object) -> list[tuple[str, int, str]]:
     """A task that runs at this moment has its frames in its thread, and a suspended one in its coroutines."""
     frames = coroutine_frames(task.get_coro())
     if getattr(task.get_coro(), "cr_running", False):
@@ -130,7 +130,7 @@ def of_task(task: asyncio.Task[Any], driven_coroutine: object) -> list[tuple[str
     return [_position(frame, frame.f_lineno) for frame in frames]
 
 
-def work_awaited_by(task: asyncio.Task[Any]) -> Iterator[int]:
+def future_ids_awaited_by(task: asyncio.Task[Any]) -> Iterator[int]:
     """The ids of the futures of pools whose end *task* waits for."""
     return _pool_futures_behind(getattr(task, "_fut_waiter", None))
 
@@ -237,7 +237,7 @@ def frame_of(link: Any) -> FrameType | None:
 @patch.probe
 def _finds_the_caller() -> bool:
     task = asyncio.current_task()
-    return task is not None and bool(ProcessSnapshot(task.get_loop()).tasks and of_task(task, None))
+    return task is not None and bool(ProcessSnapshot(task.get_loop()).tasks and positions_of_task(task, None))
 
 
 def in_debugger() -> bool:

@@ -19,15 +19,15 @@ from supervisor.patches import Patch
 
 patch = Patch(__name__)
 
-Sending: TypeAlias = Generator[Any, Any, Any]
-Watcher: TypeAlias = Callable[[Any, Any], Sending | None]
+StatementGenerator: TypeAlias = Generator[Any, Any, Any]
+Watcher: TypeAlias = Callable[[Any, Any], StatementGenerator | None]
 """Gets a statement and its parameters, or None twice for the driver's own commands, such as those of savepoints.
 
 If it raises, nothing is sent. It may return what has to be sent first.
 """
 
 
-def show(watchers: list[Watcher], sending: Sending, *, reads: bool = True) -> Sending:
+def call_watchers(watchers: list[Watcher], sending: StatementGenerator, *, reads: bool = True) -> StatementGenerator:
     """Call *watchers* for the generator *sending*, which a connection is about to run. Return what it must run."""
     frame = getattr(sending, "gi_frame", None) if reads else None
     statement = parameters = None
@@ -42,16 +42,16 @@ def show(watchers: list[Watcher], sending: Sending, *, reads: bool = True) -> Se
     return sending
 
 
-def _chain(first: Sending, then: Sending) -> Sending:
+def _chain(first: StatementGenerator, then: StatementGenerator) -> StatementGenerator:
     yield from first
     return (yield from then)
 
 
 @contextmanager
-def watched(conn: Any, watcher: Watcher) -> Iterator[None]:
+def watching_statements(conn: Any, watcher: Watcher) -> Iterator[None]:
     """Let *watcher* see all that *conn* sends in the block. Blocks may overlap.
 
-    A connection that has the attribute `watchers` calls `show` by itself.
+    A connection that has the attribute `watchers` calls `call_watchers` by itself.
     """
     if not hasattr(conn, "watchers") and patch.on:
         conn.wait = _WatchedWait(conn)
@@ -75,8 +75,8 @@ class _WatchedWait:
         self._watchers: list[Watcher] = []
         conn.watchers = self._watchers
 
-    def __call__(self, sending: Sending, *args: Any, **kwargs: Any) -> Any:
-        return self._wait(show(self._watchers, sending), *args, **kwargs)
+    def __call__(self, sending: StatementGenerator, *args: Any, **kwargs: Any) -> Any:
+        return self._wait(call_watchers(self._watchers, sending), *args, **kwargs)
 
     def remove(self) -> None:
         del self._conn.wait, self._conn.watchers
@@ -90,5 +90,5 @@ def _shows_a_statement() -> bool:
 
     seen: list[object] = []
     cursor: Any = None
-    show([lambda statement, _: seen.append(statement)], Cursor._execute_gen(cursor, "commit"))
+    call_watchers([lambda statement, _: seen.append(statement)], Cursor._execute_gen(cursor, "commit"))
     return seen == ["commit"]

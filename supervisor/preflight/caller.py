@@ -22,7 +22,7 @@ from supervisor.db.queries import preflight as preflight_sql
 from supervisor.db.schema import expected_release
 from supervisor.db.schema.dependents import blocking_objects
 from supervisor.errors import HandlersFailed, SupervisorError
-from supervisor.preflight.findings import Findings, Misfit
+from supervisor.preflight.findings import Findings, Incompatibility
 from supervisor.runtime.package import interpreter
 from supervisor.runtime.platform.cgroup import usable_cpus
 from supervisor.runtime.platform.windows import refuse_on_windows
@@ -73,7 +73,7 @@ def check(
     with operator_sql.connect(
         url, schema, connect_timeout_s=settings.connect_timeout_s, name=settings.database_name, **timeouts
     ) as conn:
-        jobs, last_id = preflight_sql.extent(conn, schema, wanted)
+        jobs, last_id = preflight_sql.job_count_and_last_id(conn, schema, wanted)
         blocking = blocking_objects(conn, schema)
         if import_network is None:
             import_network = not expected_release.skipped_0_6(conn, schema)
@@ -87,7 +87,9 @@ def check(
     def in_processes(count: int, *, network: bool) -> Findings:
         findings, causes = Findings(), []
         for dependent, function in blocking:
-            findings.add("database objects", "", Misfit("migration", f"{dependent} depends on {schema}.{function}"), [])
+            findings.add(
+                "database objects", "", Incompatibility("migration", f"{dependent} depends on {schema}.{function}"), []
+            )
         with ExitStack() as stack:
             shares = [preflight_sql.Share(number, count, last_id, *wanted) for number in range(count)]
             for process, output in [
@@ -99,7 +101,7 @@ def check(
                 if (cause := _collect(process, output, deadline, findings)) is not None:
                     causes.append(cause)
         if causes:
-            findings.add("jobs", "", Misfit("unchecked", causes[0]), [], max(1, jobs - findings.jobs))
+            findings.add("jobs", "", Incompatibility("unchecked", causes[0]), [], max(1, jobs - findings.jobs))
         return findings
 
     def attempt(*, network: bool) -> Findings:

@@ -124,7 +124,7 @@ RULES: Final = {
 }
 
 
-class Misfit(NamedTuple):
+class Incompatibility(NamedTuple):
     """What is wrong with one job or schedule. *rule* is a key of RULES."""
 
     rule: str
@@ -197,7 +197,7 @@ class Findings:
     schedules: int = 0
     _groups: dict[tuple[str, str, str, str], Group] = field(default_factory=dict)
 
-    def add(self, of: str, kind: str, misfit: Misfit, examples: Iterable[int | str], count: int = 1) -> None:
+    def add(self, of: str, kind: str, misfit: Incompatibility, examples: Iterable[int | str], count: int = 1) -> None:
         """Count *misfit* for *count* jobs or schedules. Replays that differ only in ids are one finding."""
         key = (
             of,
@@ -207,7 +207,7 @@ class Findings:
         )
         if key not in self._groups and len(self._groups) >= _MAX_GROUPS:  # errors may quote the values of each job
             key = (of, kind, misfit.rule, _OVERFLOW_DETAIL)
-            misfit = Misfit(misfit.rule, _OVERFLOW_DETAIL)
+            misfit = Incompatibility(misfit.rule, _OVERFLOW_DETAIL)
         group = self._groups.setdefault(key, Group(of, kind, *misfit))
         group.count += count
         group.examples = sorted([*group.examples, *examples])[:_MAX_EXAMPLES]
@@ -240,7 +240,7 @@ class Findings:
             self.add(
                 finding["of"],
                 finding["kind"],
-                Misfit(finding["check"], finding["detail"]),
+                Incompatibility(finding["check"], finding["detail"]),
                 finding["examples"],
                 finding["count"],
             )

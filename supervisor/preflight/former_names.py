@@ -15,7 +15,7 @@ from functools import cache
 from typing import Any, Final
 
 from supervisor.model.sources import sources_of
-from supervisor.preflight.findings import Misfit
+from supervisor.preflight.findings import Incompatibility
 
 _NAMED_STEP_METHODS: Final = frozenset(
     ("step", "step_transaction", "sleep", "sleep_until", "gather", "wait_for", "receive")
@@ -23,7 +23,7 @@ _NAMED_STEP_METHODS: Final = frozenset(
 
 
 @cache
-def shared_name(function: Callable[..., Any]) -> Misfit | None:
+def find_step_name_conflict(function: Callable[..., Any]) -> Incompatibility | None:
     """The finding for a handler in which two such steps would share what is stored under one name."""
     steps_by_stored_name: defaultdict[str, set[str]] = defaultdict(set)
     oldest: dict[str, str] = {}
@@ -42,7 +42,9 @@ def shared_name(function: Callable[..., Any]) -> Misfit | None:
                     steps_by_stored_name[stored_name].add(name)
     for stored_name, names in steps_by_stored_name.items():
         if len({oldest.get(name, name) for name in names}) > 1:
-            return Misfit("shared", f"{' and '.join(map(repr, sorted(names)))} are both stored as {stored_name!r}")
+            return Incompatibility(
+                "shared", f"{' and '.join(map(repr, sorted(names)))} are both stored as {stored_name!r}"
+            )
     return None
 
 

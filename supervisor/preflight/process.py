@@ -30,12 +30,12 @@ from supervisor.db.schema import expected_release
 from supervisor.durable.queries.steps import read_step
 from supervisor.errors import CannotDecrypt, HandlersFailed, PayloadInvalid, SupervisorError
 from supervisor.inline.mistakes import cautions_in, mistakes_in
-from supervisor.model.finders import advisers, find
+from supervisor.model.finders import find_handler, settings_checks
 from supervisor.model.handler import registry
 from supervisor.model.replay import use as use_replay
 from supervisor.preflight.disconnecting import disconnect, kill_subprocesses
-from supervisor.preflight.findings import Findings, Misfit
-from supervisor.preflight.former_names import shared_name
+from supervisor.preflight.findings import Findings, Incompatibility
+from supervisor.preflight.former_names import find_step_name_conflict
 from supervisor.preflight.replay import MAX_REPLAY_S, Replay
 from supervisor.preflight.strictness import why_not_strict
 from supervisor.rehearsal.file_changes import refuse_file_changes
@@ -44,8 +44,8 @@ from supervisor.rehearsal.process import read_only
 from supervisor.runtime import encryption, log
 from supervisor.runtime.platform import has_proc, loops
 from supervisor.worker.handler_import import import_handlers
-from supervisor.worker.starting.fork_hazards import BeforeImport, described
-from supervisor.worker.starting.sharing import Sharing, has_celery
+from supervisor.worker.starting.fork_hazards import PreImportSnapshot, describe_hazards
+from supervisor.worker.starting.sharing import ForkSafetyCheck, has_celery
 
 if TYPE_CHECKING:
     from supervisor.db.queries.preflight import StoredJob
@@ -83,7 +83,7 @@ def _check(request: dict[str, Any], output: IO[str]) -> None:
     with operator_sql.connect(
         request["url"], schema, statement_timeout_s=request["statement_timeout_s"], connect_timeout_s=10.0
     ) as conn:
-        compatibility.expect(expected_release.read(conn, schema))
+        compatibility.set_expected_release(expected_release.read(conn, schema))
         threads = ThreadPoolExecutor(
             10 * _CONCURRENT_REPLAYS
         )  # before the import, in which gevent may replace its queue
@@ -126,11 +126,11 @@ def _check(request: dict[str, Any], output: IO[str]) -> None:
 def _import(modules: Sequence[str], *, can_reconnect: bool) -> list[str]:
     """Import the handlers as a fork server does. Return what would keep it from forking a Celery application."""
     sys.path.insert(0, os.getcwd())
-    sharing = Sharing(BeforeImport.take(), can_reconnect=can_reconnect)
+    sharing = ForkSafetyCheck(PreImportSnapshot.take(), can_reconnect=can_reconnect)
     for module in modules:
         import_handlers([module])
         sharing.imported(module)
-    return described(sharing.obstacles()) if has_celery() and has_proc() else []
+    return describe_hazards(sharing.blocking_hazards()) if has_celery() and has_proc() else []
 
 
 def _check_handlers(fork_obstacles: list[str]) -> Findings:
@@ -138,15 +138,18 @@ def _check_handlers(fork_obstacles: list[str]) -> Findings:
     for handler in dict.fromkeys(registry().values()):
         for reason in why_not_strict(handler) if handler.is_strict else ():
             findings.add(
-                "handlers", handler.kind, Misfit("unsupported" if handler.is_workflow else "strict", reason), []
+                "handlers",
+                handler.kind,
+                Incompatibility("unsupported" if handler.is_workflow else "strict", reason),
+                [],
             )
         for mistake in mistakes_in(handler):
-            findings.add("handlers", handler.kind, Misfit("workflow", mistake), [])
+            findings.add("handlers", handler.kind, Incompatibility("workflow", mistake), [])
         for file, line, advice in cautions_in(handler):
-            findings.add("handlers", handler.kind, Misfit("clock", f"{file}:{line}: {advice}"), [])
-    for adviser in advisers:
+            findings.add("handlers", handler.kind, Incompatibility("clock", f"{file}:{line}: {advice}"), [])
+    for adviser in settings_checks:
         for remark in adviser(fork_obstacles):
-            findings.add("modules" if remark[0] == "module" else "settings", "", Misfit(*remark), [])
+            findings.add("modules" if remark[0] == "module" else "settings", "", Incompatibility(*remark), [])
     return findings
 
 
@@ -158,16 +161,16 @@ def _check_schedules(schedules: Sequence[tuple[str, str, str]]) -> Findings:
     return findings
 
 
-def _check_payload(kind: str, payload: str) -> Misfit | None:
+def _check_payload(kind: str, payload: str) -> Incompatibility | None:
     """Why no handler could be called with *payload*, if that is so."""
-    if (handler := registry().get(kind) or find(kind)) is None:
-        return Misfit("kind", "")
+    if (handler := registry().get(kind) or find_handler(kind)) is None:
+        return Incompatibility("kind", "")
     try:
         handler.bind(payload)
     except PayloadInvalid as error:
-        return Misfit("payload", error.reason)
+        return Incompatibility("payload", error.reason)
     except CannotDecrypt as error:
-        return Misfit("key", str(error))
+        return Incompatibility("key", str(error))
     return None
 
 
@@ -175,13 +178,13 @@ def _check_jobs(page: Sequence[StoredJob], runner: asyncio.Runner | None) -> Fin
     findings, replays = Findings(jobs=len(page)), []
     for job, steps in page:
         misfit = _check_payload(job.kind, job.payload)
-        if misfit is None and (handler := registry().get(job.kind)) and (shared := shared_name(handler.fn)):
+        if misfit is None and (handler := registry().get(job.kind)) and (shared := find_step_name_conflict(handler.fn)):
             findings.add("jobs", job.kind, shared, [job.id])
         if misfit is None and steps:
             try:
                 replays.append(Replay(job, [read_step(step) for step in steps]))
             except CannotDecrypt as error:
-                misfit = Misfit("key", str(error))
+                misfit = Incompatibility("key", str(error))
         if misfit is not None:
             findings.add("jobs", job.kind, misfit, [job.id])
     findings.replayed = len(replays)
@@ -196,7 +199,7 @@ def _check_jobs(page: Sequence[StoredJob], runner: asyncio.Runner | None) -> Fin
     return findings
 
 
-def _replay_in_this_thread(replay: Replay) -> Misfit | None:
+def _replay_in_this_thread(replay: Replay) -> Incompatibility | None:
     try:
         replay.perform()
     except Exception as error:  # of a start hook
@@ -204,8 +207,8 @@ def _replay_in_this_thread(replay: Replay) -> Misfit | None:
     return replay.found()
 
 
-async def _replay_concurrently(replays: Sequence[Replay]) -> list[Misfit | None]:
-    misfits: list[Misfit | None] = []
+async def _replay_concurrently(replays: Sequence[Replay]) -> list[Incompatibility | None]:
+    misfits: list[Incompatibility | None] = []
     for start in range(0, len(replays), _CONCURRENT_REPLAYS):
         batch = replays[start : start + _CONCURRENT_REPLAYS]
         for pending in batch:

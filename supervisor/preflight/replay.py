@@ -18,12 +18,12 @@ from supervisor.durable.journal.call import CANCELLED, TIMER, Call
 from supervisor.durable.journal.origin import FORGOTTEN, OUT_OF_TURN, Origin
 from supervisor.durable.journal.versions import version_of
 from supervisor.errors import CannotDecrypt, InvalidStep
-from supervisor.inline.job_services import InMemoryStore, without_database
+from supervisor.inline.job_services import InMemoryStore, services_without_database
 from supervisor.inline.perform import InlineRun
 from supervisor.model.hooks import Hooks
 from supervisor.model.steps import Waiting, is_wait
 from supervisor.preflight.disconnecting import is_disconnect_error
-from supervisor.preflight.findings import Misfit
+from supervisor.preflight.findings import Incompatibility
 from supervisor.rehearsal.outside_calls import is_blocked_network_error
 from supervisor.runtime.causes import with_causes
 
@@ -92,8 +92,8 @@ class Replay(InlineRun):
     def __init__(self, job: ClaimedJob, steps: Sequence[StoredStep]) -> None:
         self.store = _StoredSteps(steps, self._check_new_calls)
         self._steps = steps
-        self._order_misfit: Misfit | None = None
-        super().__init__(job, replace(without_database(self.store), rehearsal=True, will_roll_back=True))
+        self._order_misfit: Incompatibility | None = None
+        super().__init__(job, replace(services_without_database(self.store), rehearsal=True, will_roll_back=True))
 
     def timeouts_of(self, handler: Handler[...]) -> tuple[float, None]:
         """The same for all."""
@@ -112,7 +112,7 @@ class Replay(InlineRun):
     def _unreached_steps(self) -> list[StoredStep]:
         """The stored steps that have happened, may have, or wait, and that this run has not come to."""
         conductor = self._conductor
-        matched = conductor.journal.taken if conductor is not None and conductor.loaded else ()
+        matched = conductor.journal.matched_steps if conductor is not None and conductor.loaded else ()
         return [step for step in self._steps if _must_be_replayed(step) and (step.name, step.number) not in matched]
 
     def _check_new_calls(self) -> None:
@@ -124,51 +124,55 @@ class Replay(InlineRun):
             if (
                 stored := next((step for step in self._unreached_steps() if _comes_after(step, call)), None)
             ) is not None:
-                caller = "the agent" if call.of_agent else "the code"
-                self._order_misfit = Misfit("order", f"{caller} calls {call.name!r}, but {stored.name!r} was recorded")
+                caller = "the agent" if call.is_agent_call else "the code"
+                self._order_misfit = Incompatibility(
+                    "order", f"{caller} calls {call.name!r}, but {stored.name!r} was recorded"
+                )
                 if call.in_series and stored.origin is None:  # the first step of an agent's run is newer than 0.2.0
-                    self._order_misfit = Misfit("agent", "")
+                    self._order_misfit = Incompatibility("agent", "")
                 return
 
-    def found(self) -> Misfit | None:
+    def found(self) -> Incompatibility | None:
         """What a deploy would do wrong with the job, if anything."""
         error = self.exception
         handler_version = (self.run.handler and self.run.handler.version) or 1
         if (recorded_version := version_of(self._steps) or handler_version) > handler_version:
-            return Misfit(
+            return Incompatibility(
                 "version", f"started under version {recorded_version}, and this code has version {handler_version}"
             )
         if self._order_misfit is not None:
             return self._order_misfit
         if self.store.needs_results:
-            return Misfit("unknown", "the results of a gather are too large to be read here")
+            return Incompatibility("unknown", "the results of a gather are too large to be read here")
         if isinstance(error, InvalidStep):
             # The job has not failed yet, so leave out the last sentence if it says how to retry it.
             reason = re.sub(r"\. [^.]*: supervisor jobs retry \d+$", "", error.reason)
-            return Misfit("step", self._generalize(f"step {_without_number(error.step)!r}: {reason}"))
+            return Incompatibility("step", self._generalize(f"step {_without_number(error.step)!r}: {reason}"))
         if isinstance(error, CannotDecrypt):
-            return Misfit("key", self._generalize(str(error)))
+            return Incompatibility("key", self._generalize(str(error)))
         if not (left_out := self._unreached_steps()):
             return self._former_name()
         if self.run.outcome is None or self.run.stop_reason is not None:
-            return Misfit("unknown", f"the code between its steps took more than {MAX_REPLAY_S:g} s")
+            return Incompatibility("unknown", f"the code between its steps took more than {MAX_REPLAY_S:g} s")
         conductor = self._conductor
         if error is not None and not is_wait(error):
             if conductor is not None and any(call.name == TIMER and call.handled for call in conductor.failed):
-                return Misfit("order", f"{left_out[0].name!r} was interrupted by a timeout, and is not called again")
+                return Incompatibility(
+                    "order", f"{left_out[0].name!r} was interrupted by a timeout, and is not called again"
+                )
             return self.failure(error)
         if conductor is not None and conductor.loaded and conductor.pending.ready and conductor.journal.wanted:
             return None  # a step that has failed runs first, and may lead to the others
-        return Misfit("skipped", repr(left_out[0].name))
+        return Incompatibility("skipped", repr(left_out[0].name))
 
-    def _former_name(self) -> Misfit | None:
+    def _former_name(self) -> Incompatibility | None:
         conductor, handler = self._conductor, self.run.handler
         if conductor is None or not conductor.loaded or handler is None or handler.when_dead is None:
             return None
         former = conductor.journal.former_name
-        return None if former is None else Misfit("former", repr(former))
+        return None if former is None else Incompatibility("former", repr(former))
 
-    def failure(self, error: BaseException) -> Misfit:
+    def failure(self, error: BaseException) -> Incompatibility:
         """The finding for an *error* of the application's code."""
         text = self._generalize(f"{type(error).__name__}: {error}")
         was_blocked = any(
@@ -179,9 +183,9 @@ class Replay(InlineRun):
             for link in with_causes(error, lambda link: link.__cause__ or link.__context__, members=True)
         )
         return (
-            Misfit("unknown", f"the check blocks network calls and writes ({text})")
+            Incompatibility("unknown", f"the check blocks network calls and writes ({text})")
             if was_blocked
-            else Misfit("error", text)
+            else Incompatibility("error", text)
         )
 
     def _generalize(self, text: str) -> str:

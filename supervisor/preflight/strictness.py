@@ -10,7 +10,7 @@ from types import FunctionType
 from typing import Final
 
 from supervisor.model.handler import Handler
-from supervisor.model.sources import JOB_TYPES, name_of, named_by, sources_of
+from supervisor.model.sources import JOB_TYPES, name_of, resolve_global, sources_of
 
 _JOB_METHODS: Final = {
     *("step", "step_transaction", "undo", "sleep", "sleep_until", "wait_for", "wait_for_first", "receive"),
@@ -97,7 +97,7 @@ def _findings(
             )
         elif is_workflow and steps.is_job_attribute(call.func) and name.startswith("step") and _has_lambda(call):
             yield call.lineno, "a step of a workflow cannot be a lambda: write functools.partial(function, ...)"
-        elif agent_module is not None and named_by(call.func, function) is agent_module.steps_of:
+        elif agent_module is not None and resolve_global(call.func, function) is agent_module.steps_of:
             remedy = "use run_agent instead of steps_of" if is_workflow else 'keep replay="inferred", or use run_agent'
             yield call.lineno, f"an agent runs steps in its own tasks: {remedy}"
         elif steps.is_job_attribute(call.func) or (name == "map" and isinstance(call.func, ast.Name)):

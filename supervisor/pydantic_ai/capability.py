@@ -52,7 +52,7 @@ from supervisor.model.streams import MAX_CHUNK_BYTES, StreamWriter
 from supervisor.pydantic_ai.recording import AgentRun, Operation, Recorder, agent_run, recorder
 from supervisor.pydantic_ai.workflow import WorkflowRecorder
 from supervisor.runtime.log import get_logger
-from supervisor.runtime.suggestions import preview_retry
+from supervisor.runtime.suggestions import retry_preview_command
 
 _MAX_QUOTED_CHARS: Final = 300
 _CHUNK_CHARS: Final = MAX_CHUNK_BYTES // 8
@@ -179,7 +179,7 @@ def _retry_advice(job: Job, error: Exception, answer: StepName) -> str:
     return (
         f"{summary}. A retry would replay the model's recorded responses and fail again. Asking the model again "
         "repeats that step and all later ones, so it may call its tools again. Preview that with: "
-        f"{preview_retry(job.id, answer.label)}"
+        f"{retry_preview_command(job.id, answer.label)}"
     )
 
 
@@ -229,7 +229,7 @@ class JobDurability(BaseDurabilityCapability[AgentDepsT]):
                 return await super().wrap_run(ctx, handler=handler)
             except _RESPONSE_ERRORS as error:
                 if run.answer is not None:
-                    active_recorder.steps.verdicts += (
+                    active_recorder.steps.error_translations += (
                         (error, Cancel(_retry_advice(active_recorder.job, error, run.answer))),
                     )
                 raise
@@ -289,7 +289,7 @@ class JobDurability(BaseDurabilityCapability[AgentDepsT]):
                 if is_streaming and isinstance(event, ModelResponseRejectedEvent):
                     run = await _current_recorder().run_of(self.name, ctx)
                     if answers := run.streamed.get(event.run_step):
-                        await _current_recorder().steps.take_back(answers.pop(0))
+                        await _current_recorder().steps.retract_stream_output(answers.pop(0))
                 yield event
 
     def _model_stream_event_handler(self) -> EventStreamHandler[AgentDepsT] | None:

@@ -29,7 +29,7 @@ from pydantic_ai.models import Model
 from pydantic_ai.toolsets import AbstractToolset
 from pydantic_core import PydanticSerializationError
 
-from supervisor.durable.calls.bridge import CANCELLED, CONCURRENT, Bridge
+from supervisor.durable.calls.bridge import CANCELLATION_MESSAGE, CONCURRENT_RUNS_MESSAGE, Bridge
 from supervisor.durable.calls.steps import WorkerSteps
 from supervisor.errors import InvalidStep
 from supervisor.model.job import Job
@@ -133,13 +133,15 @@ class WorkflowRecorder(Recorder["_Run"]):
         except Exception as error:
             retry_delays = [model_error_retry_after(leaf, maximum=_MAX_RETRY_AFTER_S) for leaf in leaf_errors(error)]
             if seconds := min(filter(None, retry_delays), default=None):
-                self.steps.verdicts += ((error, Retry(seconds, f"{type(error).__name__}: {error}")),)
+                self.steps.error_translations += ((error, Retry(seconds, f"{type(error).__name__}: {error}")),)
             elif any(cause in self.unanswerable for cause in leaf_errors(error)):
-                self.steps.final_verdicts += ((error, InvalidStep(self.job.kind, _NAME, _APPROVAL_INSIDE_STEP)),)
+                self.steps.final_error_translations += (
+                    (error, InvalidStep(self.job.kind, _NAME, _APPROVAL_INSIDE_STEP)),
+                )
             elif isinstance(error, UserError):
                 is_partial = self.has_asked and str(error).startswith(_DEFERRED)
                 reason = _UNANSWERED if is_partial else str(error)
-                self.steps.verdicts += ((error, InvalidStep(self.job.kind, _NAME, reason)),)
+                self.steps.error_translations += ((error, InvalidStep(self.job.kind, _NAME, reason)),)
             raise
 
     def _now(self) -> datetime:
@@ -186,9 +188,9 @@ class _Run(AgentRun):
     def in_progress(self, ctx: RunContext[Any]) -> Iterator[None]:
         owner, outer = self.owner, agent_run.get(None)
         if owner.innermost is not outer:
-            owner.bridge.refuse(CONCURRENT)
+            owner.bridge.refuse(CONCURRENT_RUNS_MESSAGE)
         if ctx.deadline is not None:
-            owner.bridge.refuse(CANCELLED)
+            owner.bridge.refuse(CANCELLATION_MESSAGE)
         owner.innermost = self
         if isinstance(ctx.model, Model) and ctx.model_id is None:
             owner.models[self.id] = ctx.model

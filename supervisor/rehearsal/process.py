@@ -44,7 +44,7 @@ from supervisor.rehearsal.file_changes import (
     refuse_file_changes,
 )
 from supervisor.rehearsal.outside_calls import is_blocked_network_error, outside_calls, refuse_outside_calls
-from supervisor.rehearsal.unseen import Watch
+from supervisor.rehearsal.unseen import SideEffectWatcher
 from supervisor.worker.handler_import import import_handlers
 from supervisor.worker.starting.patch_probes import probe
 
@@ -66,7 +66,7 @@ class _Rehearsals(Runs):
         """The surroundings of the next run of *job*, which knows that it is a rehearsal."""
         return replace(super().shared_services(job), rehearsal=True, will_roll_back=True)
 
-    def rehearse(self, job_id: int, watch: Watch, *, may_call: bool) -> Actions[dict[str, Any]]:
+    def rehearse(self, job_id: int, watch: SideEffectWatcher, *, may_call: bool) -> Actions[dict[str, Any]]:
         """Retry the job and run it. Return what became of it; the caller undoes it all."""
         yield testing_sql.begin_rehearsal()
         yield from self.start()
@@ -77,7 +77,12 @@ class _Rehearsals(Runs):
             ran = yield from self.run(job)
         # Django's ORM also writes outside of the job's transactions.
         problem: str | None = yield commits_sql.commit_problem()
-        if ran.status != "done" and ran.exception and self._steps and ran.exception is self._steps.savepoints.refused:
+        if (
+            ran.status != "done"
+            and ran.exception
+            and self._steps
+            and ran.exception is self._steps.savepoints.commit_error
+        ):
             problem = ran.error
         if problem is not None:
             return {"end": "fails", "kind": ran.kind, "error": f"at its commit, {problem}"}
@@ -96,12 +101,12 @@ class _Rehearsals(Runs):
         }
 
 
-def _classify_outcome(ran: Ran, error: str, watch: Watch, *, paused: bool, may_call: bool) -> str:
+def _classify_outcome(ran: Ran, error: str, watch: SideEffectWatcher, *, paused: bool, may_call: bool) -> str:
     """The word of ENDS for a run. *paused* says whether it has left a step that failed and is to be tried again."""
     if ran.status == "done" or (ran.event == JobEvent.WAITING and not paused):
         if outside_calls or file_changes or watch.refusals:
             return "partly"
-        if watch.programs():
+        if watch.subprocesses():
             return "unknown"
         return "done" if ran.status == "done" else "waits"
     if not may_call and (outside_calls or is_blocked_network_error(error)):
@@ -134,7 +139,7 @@ def _rehearse(request: dict[str, Any], output: IO[str]) -> None:
     with operator_sql.connect(
         request["url"], schema, statement_timeout_s=request["statement_timeout_s"], connect_timeout_s=10.0
     ) as conn:
-        compatibility.expect(expected_release.read(conn, schema))
+        compatibility.set_expected_release(expected_release.read(conn, schema))
         job_conn, rolled_back = read_only(conn)
         if not may_call:
             refuse_outside_calls()
@@ -144,7 +149,9 @@ def _rehearse(request: dict[str, Any], output: IO[str]) -> None:
         if may_write := compatibility.is_kept(_FILES_COMPATIBILITY):
             note_file_changes(request["scratch"], changed)
         files_guarded = not may_write and refuse_file_changes(request["scratch"])
-        watch = Watch(lambda text: is_blocked_file_error(text) or (not may_call and is_blocked_network_error(text)))
+        watch = SideEffectWatcher(
+            lambda text: is_blocked_file_error(text) or (not may_call and is_blocked_network_error(text))
+        )
         adapter = adapters.of(job_conn)
         for job_id, kind in request["jobs"]:
             handler = registry().get(kind)
@@ -176,7 +183,11 @@ def _rehearse(request: dict[str, Any], output: IO[str]) -> None:
             }
             if changed and compatibility.keeps(_FILES_COMPATIBILITY, kind):
                 attempted["changed"] = sorted(set(changed))[:5]
-            observed = {"refusals": watch.refusals, "programs": watch.programs()[:5], "written": watch.written()[:5]}
+            observed = {
+                "refusals": watch.refusals,
+                "programs": watch.subprocesses()[:5],
+                "written": watch.written_files()[:5],
+            }
             _write_report(
                 output, id=job_id, took_s=round(took_s, 3), may_call=may_call, **attempted, **observed, **outcome
             )

@@ -28,7 +28,7 @@ _FORK_EVENTS: Final = ("os.fork", "os.forkpty")
 _UNNAMED: Final = "another process"
 
 
-class Watch:
+class SideEffectWatcher:
     """Collects the signs for one run at a time. *is_refusal* judges the text of an error."""
 
     def __init__(self, is_refusal: Callable[[str], bool]) -> None:
@@ -44,11 +44,11 @@ class Watch:
         self._children = _children()
         self._files_before = _open_files()
 
-    def programs(self) -> list[str]:
+    def subprocesses(self) -> list[str]:
         """The programs that the run has started."""
         return list(dict.fromkeys(self._programs)) or ([] if _children() == self._children else [_UNNAMED])
 
-    def written(self) -> list[str]:
+    def written_files(self) -> list[str]:
         """The files that were open for writing before the run, and have changed."""
         return [path for path, state in _open_files().items() if self._files_before.get(path, state) != state]
 

@@ -16,7 +16,7 @@ def note_copied_from(setting: str | None) -> None:
     _copied_from = setting
 
 
-def address_setting() -> str:
+def url_setting_name() -> str:
     """The name of the setting that holds this process's database URLs."""
     list_variables = (name for name in ("SUPERVISOR_DATABASES", "SUPERVISOR_DATABASES_FILE") if os.environ.get(name))
     return _copied_from or next(list_variables, "SUPERVISOR_DATABASE_URL")

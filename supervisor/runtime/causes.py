@@ -19,7 +19,7 @@ def cause_of(error: BaseException) -> BaseException | None:
     return error.__cause__
 
 
-def shown_before(error: BaseException) -> BaseException | None:
+def cause_or_context(error: BaseException) -> BaseException | None:
     """The error that a traceback shows before *error*: its cause, or the one that was being handled."""
     if error.__cause__ is not None or error.__suppress_context__:
         return error.__cause__

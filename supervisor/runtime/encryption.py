@@ -27,7 +27,7 @@ import zlib
 from typing import TYPE_CHECKING, Final
 
 from supervisor.errors import CannotDecrypt, SettingsInvalid
-from supervisor.runtime.package import extra_command
+from supervisor.runtime.package import install_extra_command
 from supervisor.runtime.secrets import file_text
 
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ class Keyring:
         try:
             from cryptography.fernet import Fernet
         except ImportError:
-            raise ValueError(f"needs the package cryptography: run {extra_command('encryption')}") from None
+            raise ValueError(f"needs the package cryptography: run {install_extra_command('encryption')}") from None
         self._keys: dict[str, Fernet] = {}
         keys = [key.strip() for key in text.removeprefix("\ufeff").split(",") if key.strip()]
         for number, key in enumerate(keys, 1):
@@ -99,7 +99,7 @@ class Keyring:
             raise CannotDecrypt(key_id, self.ids, damaged=True) from None
         return (zlib.decompress(data) if data.startswith(_ZLIB_PREFIX) else data).decode()
 
-    def renewed(self, text: str) -> str:
+    def reencrypt(self, text: str) -> str:
         """Re-encrypt with the first key each value in *text* that another of these keys has encrypted.
 
         Raises:
@@ -161,7 +161,7 @@ def seal(text: str) -> str:
     return text if ring is None else ring.seal(text)
 
 
-def open_(text: str) -> str:
+def unseal(text: str) -> str:
     """Return what `seal` has encrypted. Any other text is returned as it is. Raises CannotDecrypt."""
     if not text.startswith(START) or (match := _SEALED.fullmatch(text)) is None:
         return text
@@ -171,7 +171,7 @@ def open_(text: str) -> str:
     return ring.open_(match[1], match[2])
 
 
-def key_of(value: object) -> str | None:
+def key_id_of(value: object) -> str | None:
     """The id of the key with which *value*, read from JSON, is encrypted. None if it is not."""
     if not isinstance(value, dict) or value.keys() != {"key_id", "encrypted"}:
         return None

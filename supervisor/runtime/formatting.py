@@ -31,7 +31,7 @@ def count(number: int, capped: bool = False) -> str:
     return f"{number:,}+" if capped else f"{number:,}"
 
 
-def length(seconds: float | None) -> str:
+def format_duration(seconds: float | None) -> str:
     """A duration in its two largest units, as in 3 h 20 min."""
     if seconds is None:
         return "-"
@@ -53,7 +53,7 @@ def ago(at: datetime | None, *, suffix: str = " ago") -> str:
     if at is None:
         return "-"
     seconds = (datetime.now(UTC) - at).total_seconds()
-    return length(seconds) + suffix if seconds >= 0 else f"in {length(-seconds)}"
+    return format_duration(seconds) + suffix if seconds >= 0 else f"in {format_duration(-seconds)}"
 
 
 def rate(limit: int | None, period_s: float | None) -> str | None:
@@ -81,7 +81,7 @@ def first_line(text: str | None, max_chars: int = 200) -> str | None:
     return line if len(line) <= max_chars else line[: max_chars - 1] + "…"
 
 
-def counted(number: int, singular: str, plural: str) -> str:
+def count_with_noun(number: int, singular: str, plural: str) -> str:
     """*number* followed by the singular or the plural phrase, such as "1 job is" or "2 jobs are"."""
     return f"{number:,} {singular if number == 1 else plural}"
 

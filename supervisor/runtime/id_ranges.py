@@ -32,7 +32,7 @@ def check_database_name(name: str) -> str:
     return name
 
 
-def ids_of(name: str) -> range:
+def id_range_of(name: str) -> range:
     """The ids that the database *name* gives to new jobs."""
     if name == DEFAULT:
         return range(1, SIZE)
@@ -42,9 +42,9 @@ def ids_of(name: str) -> range:
     return range(first, first + SIZE)
 
 
-def other_database(job_id: int, name: str | None) -> str | None:
+def explain_foreign_id(job_id: int, name: str | None) -> str | None:
     """Explain why *job_id* is not from the database *name*. None if it may be, as ids from before its naming are."""
-    if name is None or job_id < SIZE or job_id in ids_of(name):
+    if name is None or job_id < SIZE or job_id in id_range_of(name):
         return None
     return f"its id is outside the range of {name}, so it belongs to another database"
 
@@ -53,7 +53,7 @@ def check_ranges(names: Iterable[str]) -> None:
     """Raise ValueError if two of these names have the same range."""
     owners: dict[range, str] = {}
     for name in names:
-        ids = ids_of(name)
+        ids = id_range_of(name)
         if (other := owners.setdefault(ids, name)) != name:
             raise ValueError(
                 f"the databases {other!r} and {name!r} would share the job ids from {ids.start}: "

@@ -22,7 +22,7 @@ _MIN_FAILURES: Final = 2
 _SLOW_ROUND_S: Final = 5.0  # a round that fails after this long counts as two quick failures
 
 
-class Limit(NamedTuple):
+class LatenessLimit(NamedTuple):
     """How long a part may try without success before the process is not ready."""
 
     seconds: float
@@ -44,7 +44,7 @@ class _Part:
 class Lateness:
     """The recurring parts of one process. *limits* has an entry for each part that readiness depends on."""
 
-    def __init__(self, limits: Mapping[str, Limit], *, now: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, limits: Mapping[str, LatenessLimit], *, now: Callable[[], float] = time.monotonic) -> None:
         self._limits = limits
         self._now = now
         self._parts: dict[str, _Part] = {}
@@ -117,7 +117,7 @@ class Lateness:
         now = self._now()
         return {name: max(0.0, now - part.succeeded_at) for name, part in self._parts.items()}
 
-    def trying(self) -> dict[str, float]:
+    def seconds_trying(self) -> dict[str, float]:
         """Seconds for which each part has been trying without success; 0 for a part between rounds."""
         now = self._now()
         durations = {}
@@ -129,7 +129,7 @@ class Lateness:
 
     def reasons(self) -> list[str]:
         """Why the process is not ready, with numbers; empty while no part is past its limit."""
-        trying = self.trying()
+        trying = self.seconds_trying()
         return [
             _reason(limit, trying[name], self._parts[name].fault)
             for name, limit in self._limits.items()
@@ -137,6 +137,6 @@ class Lateness:
         ]
 
 
-def _reason(limit: Limit, trying_s: float, fault: str) -> str:
+def _reason(limit: LatenessLimit, trying_s: float, fault: str) -> str:
     hint = f" ({limit.hint})" if limit.hint and not fault else ""
     return with_cause(f"{limit.problem}{hint} for {trying_s:.0f} s (limit: {limit.seconds:g} s)", fault)

@@ -10,7 +10,7 @@ Three functions add fields to later lines:
     bind_process  fields of every line of this process
     bind          fields of the job that runs here; they live in a context variable, so each asyncio task and each
                   handler's thread has its own
-    add_source    fields that are looked up anew for each line, such as the current span
+    add_field_source    fields that are looked up anew for each line, such as the current span
 
 A line's own fields override bound ones. `copy_to` forwards the lines of jobs, so that they can be stored.
 
@@ -51,7 +51,7 @@ from supervisor.runtime.tracebacks import shorten_traceback
 __all__ = [
     "LogThrottle",
     "Outage",
-    "add_source",
+    "add_field_source",
     "adopt_logging",
     "bind",
     "bind_process",
@@ -63,10 +63,10 @@ __all__ = [
     "flush",
     "get_logger",
     "is_configured",
-    "is_short",
-    "keeps_up",
+    "is_short_format",
     "mask",
     "owner",
+    "reader_keeps_up",
 ]
 
 MAX_TEXT: Final = 8_000  # characters of one value: enough for a traceback, but not for a dump
@@ -116,7 +116,7 @@ def copy_to(receiver: CopyLine | None) -> None:
     _copy_line = receiver
 
 
-def add_source(fields: FieldSource) -> None:
+def add_field_source(fields: FieldSource) -> None:
     """Add what *fields* returns to every later line of this process; each line calls *fields* when it is written."""
     if fields not in _sources:
         _sources.append(fields)
@@ -132,12 +132,12 @@ def is_configured() -> bool:
     return _lines is not None
 
 
-def is_short() -> bool:
+def is_short_format() -> bool:
     """Whether the format is `short`, which has a startup banner and one line per run."""
     return isinstance(_renderer, ShortLine)
 
 
-def keeps_up() -> bool:
+def reader_keeps_up() -> bool:
     """Whether the log's reader keeps up. If not, skip unimportant lines to leave room for warnings."""
     return _lines is None or _lines.keeps_up
 

@@ -38,7 +38,7 @@ def interpreter() -> str:
     )
 
 
-def shipped_files() -> Path:
+def shipped_files_dir() -> Path:
     """The directory with docs/, deploy/ and handlers/. Raises SupervisorError if this installation has none."""
     if (_SOURCE_ROOT / "pyproject.toml").is_file() and (_SOURCE_ROOT / "docs").is_dir():
         return _SOURCE_ROOT
@@ -52,7 +52,7 @@ def shipped_files() -> Path:
     )
 
 
-def extra_command(extra: str) -> str:
+def install_extra_command(extra: str) -> str:
     """The shell command that adds *extra* to this installation."""
     extras_file = Path(sys.prefix, "image-extras")  # the Dockerfile writes it
     if extras_file.is_file():

@@ -6,7 +6,7 @@ Elsewhere: the backoff between the attempts of a job (model/backoff.py).
 import asyncio
 
 
-class Pauses:
+class RetryDelays:
     """The pauses of a retry loop, in seconds. Each is twice as long as the one before, up to *longest_s*."""
 
     def __init__(self, first_s: float, longest_s: float) -> None:

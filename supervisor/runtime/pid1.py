@@ -11,10 +11,10 @@ its signal handlers.
 import os
 import signal
 
-from supervisor.runtime.this_command import is_command
+from supervisor.runtime.this_command import is_supervisor_command
 
 
 def install_early_sigterm_handler() -> None:
     """Let SIGTERM end this process, if it is process 1 and the command `supervisor`."""
-    if os.getpid() == 1 and is_command():
+    if os.getpid() == 1 and is_supervisor_command():
         signal.signal(signal.SIGTERM, lambda number, _: os._exit(128 + number))

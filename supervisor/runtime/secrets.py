@@ -248,12 +248,12 @@ class Source:
 
     Attributes:
         path: The file.
-        first: The address in the file when this process started, as `CheckedAddress.text`.
+        initial_url: The address in the file when this process started, as `CheckedAddress.text`.
     """
 
     def __init__(self, path: str, first: str, read_text: Callable[[str], str]) -> None:
         self.path = path
-        self.first = first
+        self.initial_url = first
         self._read_text = read_text
         self._last_valid = parse(first)
 
@@ -270,7 +270,7 @@ class Source:
 _sources: dict[tuple[str, str], Source] = {}
 
 
-def follow(path: str, first: str, read_text: Callable[[str], str]) -> None:
+def add_source_file(path: str, first: str, read_text: Callable[[str], str]) -> None:
     """Add the file *path* to `sources`. *first* is the address in it now; *read_text* reads the file."""
     _sources.setdefault((path, first), Source(path, first, read_text))
 

@@ -15,9 +15,9 @@ from collections.abc import Mapping, MutableMapping
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from supervisor.runtime.formatting import count, escaped, length
+from supervisor.runtime.formatting import count, escaped, format_duration
 
-START: Final = "supervisor.greeting"
+BANNER_EVENT: Final = "supervisor.greeting"
 """The event for a line of the startup banner. Its fields are `label` and `text`."""
 ROUTINE: Final = frozenset({
     "supervisor.starting", "supervisor.ready", "supervisor.drained", "listener.listening",
@@ -64,7 +64,7 @@ class ShortLine:
         if level == "info" and "job_id" not in fields and "job_ids" not in fields:
             if event in ROUTINE or (event == "supervisor.stopped" and fields.get("code") == 0):
                 return ""
-            if event == START:
+            if event == BANNER_EVENT:
                 return self._format_banner(fields["label"], fields["text"])
             if event == "dashboard.serving":
                 return self._format_banner("dashboard", fields["address"])
@@ -88,14 +88,14 @@ class ShortLine:
         text = f"job {fields['job_id']} {kind} {colored_outcome}"
         if outcome == "done" and "took_s" in fields:
             took_s = fields["took_s"]
-            text += f" in {max(1, round(took_s * 1000))} ms" if took_s < 1 else f" in {length(took_s)}"
+            text += f" in {max(1, round(took_s * 1000))} ms" if took_s < 1 else f" in {format_duration(took_s)}"
         notes = []
         if "reason" in fields:
             notes.append(escaped(str(fields["reason"])))
         if outcome in ("failed", "dead") and "max_attempts" in fields:
             notes.append(f"attempt {fields['attempt']} of {fields['max_attempts']}")
         if fields.get("retry_in_s"):
-            notes.append(f"due in {length(fields['retry_in_s'])}")
+            notes.append(f"due in {format_duration(fields['retry_in_s'])}")
         if "suppressed" in fields:
             notes.append(f"and {count(fields['suppressed'])} more")
         text += f" ({', '.join(notes)})" if notes else ""
@@ -123,7 +123,10 @@ class ShortLine:
 def _format_stopping(fields: Mapping[str, Any]) -> str:
     if "reason" in fields:
         return f"stopping: {escaped(str(fields['reason']))}"
-    return f"stopping ({fields.get('signal')}): running jobs get {length(fields.get('drain_timeout_s'))} to finish"
+    return (
+        f"stopping ({fields.get('signal')}): "
+        f"running jobs get {format_duration(fields.get('drain_timeout_s'))} to finish"
+    )
 
 
 def _format_value(value: object) -> str:

@@ -4,8 +4,8 @@
     running jobs finish                            drain_timeout_s
     workers that are still there are killed        KILL_AFTER_DRAIN_S
     their jobs are queued again, last statements   SETTLE_S, which begins at the drain deadline at the latest
-    the dashboard stops                            GOODBYE_S
-    connections close, the last log lines leave    HANG_UP_S twice, LAST_LINES_S
+    the dashboard stops                            PROCESS_EXIT_S
+    connections close, the last log lines leave    CLOSE_CONNECTIONS_S twice, LOG_FLUSH_S
 
 The preStop hook and SIGTERM share one drain. It begins with the first of them and is counted once. Each number is a
 limit, not an expectation: if no job runs, a stop takes a fraction of a second.
@@ -24,13 +24,13 @@ KILL_AFTER_DRAIN_S: Final = 1.5
 """From the drain deadline, when running handlers are cancelled, to the kill of the remaining workers."""
 SETTLE_S: Final = 5.0
 """For all final statements together, such as those that requeue the jobs of exited workers."""
-GOODBYE_S: Final = 3.0
+PROCESS_EXIT_S: Final = 3.0
 """For the dashboard to stop."""
-HANG_UP_S: Final = 1.0
+CLOSE_CONNECTIONS_S: Final = 1.0
 """For connections to close. The same time is allowed again for abandoning pending statements."""
-LAST_LINES_S: Final = 2.0
+LOG_FLUSH_S: Final = 2.0
 """For the reader of the log to take the last lines."""
-END_S: Final = GOODBYE_S + 2 * HANG_UP_S + LAST_LINES_S
+END_S: Final = PROCESS_EXIT_S + 2 * CLOSE_CONNECTIONS_S + LOG_FLUSH_S
 
 
 def needed_s(drain_timeout_s: float) -> float:
@@ -38,13 +38,13 @@ def needed_s(drain_timeout_s: float) -> float:
     return HOOK_START_S + drain_timeout_s + KILL_AFTER_DRAIN_S + SETTLE_S + END_S
 
 
-def shortage(drain_timeout_s: float, grace_s: float | None) -> str | None:
-    """`shortage_and_remedy` as one message."""
-    problem = shortage_and_remedy(drain_timeout_s, grace_s)
+def grace_period_warning(drain_timeout_s: float, grace_s: float | None) -> str | None:
+    """`grace_problem_and_remedy` as one message."""
+    problem = grace_problem_and_remedy(drain_timeout_s, grace_s)
     return None if problem is None else ". ".join(problem)
 
 
-def shortage_and_remedy(drain_timeout_s: float, grace_s: float | None) -> tuple[str, str] | None:
+def grace_problem_and_remedy(drain_timeout_s: float, grace_s: float | None) -> tuple[str, str] | None:
     """Why the grace period *grace_s* is too short, and the remedy; None if it is long enough or unknown."""
     if grace_s is None or grace_s >= needed_s(drain_timeout_s):
         return None

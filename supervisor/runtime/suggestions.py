@@ -10,6 +10,6 @@ def quoted(text: str) -> str:
     return "'" + text.replace("'", "'\\''") + "'"
 
 
-def preview_retry(job_id: int | str, step: str) -> str:
+def retry_preview_command(job_id: int | str, step: str) -> str:
     """The command that lists what a retry from *step* would repeat."""
     return f"supervisor jobs retry {job_id} --dry-run --from {quoted(step)}"

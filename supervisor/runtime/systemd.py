@@ -42,7 +42,7 @@ class Systemd:
         self._log_throttle = LogThrottle()
 
     @classmethod
-    def take(cls) -> Self:
+    def take_from_environment(cls) -> Self:
         """Read the variables of systemd and remove them. Call this before any child process starts."""
         address = os.environ.pop("NOTIFY_SOCKET", "")
         period = os.environ.pop("WATCHDOG_USEC", "")

@@ -8,7 +8,7 @@ _NO_HEAD_START_OPTIONS: Final = ("--help", "-h", "--reload", "--env-file")
 """With these options, the process starts no worker, or sets variables that libraries read when they are imported."""
 
 
-def is_command() -> bool:
+def is_supervisor_command() -> bool:
     """Whether this process is the command `supervisor`. Ask while the package is imported: `-m` changes `sys.argv`."""
     return os.path.basename(sys.argv[0]) == "supervisor" or (
         sys.argv[0] == "-m" and ("supervisor" in sys.orig_argv or "pg_supervisor" in sys.orig_argv)
@@ -21,7 +21,7 @@ def _own_args() -> list[str]:
     return args if sys.orig_argv[-len(args) :] == args else []
 
 
-def drains() -> bool:
+def is_drain_command() -> bool:
     """Whether the command is `supervisor drain`."""
     return _own_args()[:1] == ["drain"]
 

@@ -19,7 +19,7 @@ from typing import Final
 
 from supervisor.runtime import secrets
 from supervisor.runtime.id_ranges import check_database_name, check_ranges
-from supervisor.settings.quoting import plain
+from supervisor.settings.quoting import strip_quotes_and_blanks
 
 _ENTRY_SEPARATOR: Final = re.compile(r"[\s,;]+(?=[^\s,;=:/@]+\s*=\s*[\"']?[A-Za-z][\w+]*://)")
 _SCHEME: Final = re.compile(r"(?:postgres(?:ql)?(?:\+\w+)?)://", re.IGNORECASE)
@@ -29,7 +29,7 @@ _FORMAT_HINT: Final = "write eu=postgresql://db1/shop,us=postgresql://db2/shop"
 def parse_databases(text: str) -> dict[str, str]:
     """The checked addresses in *text* by their names, in its order. Raises ValueError."""
     addresses: dict[str, str] = {}
-    for number, (name, address) in enumerate(_entries(plain(text)), 1):
+    for number, (name, address) in enumerate(_entries(strip_quotes_and_blanks(text)), 1):
         if name in secrets.KEYWORDS and not re.search(r"=|://", address.split(" ")[0]):
             raise ValueError(f"entry {number} is a connection string without a name: {_FORMAT_HINT}")
         try:
@@ -59,12 +59,12 @@ def _entries(text: str) -> Iterator[tuple[str, str]]:
     if text.startswith("{"):
         yield from _parse_object(text)
         return
-    for line in map(plain, text.splitlines()):
+    for line in map(strip_quotes_and_blanks, text.splitlines()):
         if line.startswith("#"):
             continue
         for entry in filter(None, _ENTRY_SEPARATOR.split(line.removesuffix(","))):
             name, equals, address = entry.partition("=")
-            yield name.strip() if equals else "", plain(address)
+            yield name.strip() if equals else "", strip_quotes_and_blanks(address)
 
 
 def _parse_object(text: str) -> list[tuple[str, str]]:

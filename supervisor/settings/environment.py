@@ -17,7 +17,7 @@ from urllib.parse import unquote
 from pydantic import ValidationError
 
 from supervisor.runtime import secrets
-from supervisor.settings.quoting import clean_password, plain
+from supervisor.settings.quoting import clean_password, strip_quotes_and_blanks
 
 PREFIX: Final = "SUPERVISOR_"
 DATABASE_URL_FIELDS: Final = ("database_url", "listen_database_url")
@@ -40,7 +40,7 @@ def clean_value(field: str, text: str) -> str:
     """The value of a field, without leftovers of a shell or a tool around *text*."""
     if field == "dashboard_token":
         return clean_password(text).strip()  # an HTTP header loses spaces around its value
-    return clean_password(text) if field in PASSWORD_FIELDS else plain(text)
+    return clean_password(text) if field in PASSWORD_FIELDS else strip_quotes_and_blanks(text)
 
 
 def clean_variables(variables: Mapping[str, str | None]) -> dict[str, str | None]:
@@ -80,7 +80,7 @@ def unknown_variable_warnings(environ: Mapping[str, str], fields: Collection[str
     known_names |= {"SUPERVISOR_LAB_DATABASE_URL", "SUPERVISOR_TEST_DATABASE_URL"}
     lines = []
     for name, value in sorted(environ.items()):
-        normalized_name = plain(name).upper().replace("-", "_")
+        normalized_name = strip_quotes_and_blanks(name).upper().replace("-", "_")
         if name.upper() in known_names or _FOREIGN_VARIABLES.fullmatch(name) or re.match(r"(tcp|udp|sctp)://", value):
             continue
         if _INTERNAL_VARIABLES.fullmatch(name):
@@ -126,7 +126,7 @@ def read_secret_files(overrides: dict[str, Any], files: dict[str, str]) -> Itera
         if field in overrides or os.environ.get(value_variable):
             yield f"{value_variable} and {file_variable} are both set: keep one"
             continue
-        path = plain(str(path))
+        path = strip_quotes_and_blanks(str(path))
         try:
             text = read_secret(field, path)
         except (OSError, UnicodeDecodeError) as error:
@@ -157,5 +157,7 @@ def explain(validation_error: ValidationError, overrides: Mapping[str, Any], fie
         elif field in ALL_SECRETS:
             yield f"{variable(field)}: {reason}"
         else:
-            masked_value = secrets.mask(plain(str(overrides.get(field, os.environ.get(variable(field), "")))))
+            masked_value = secrets.mask(
+                strip_quotes_and_blanks(str(overrides.get(field, os.environ.get(variable(field), ""))))
+            )
             yield f"{variable(field)}={masked_value[:80]}: {reason}"

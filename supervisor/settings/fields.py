@@ -26,7 +26,7 @@ from pydantic_settings import (
 from supervisor.compatibility import release_of
 from supervisor.runtime.platform.cgroup import usable_cpus
 from supervisor.settings.environment import PREFIX, clean_variables
-from supervisor.settings.quoting import amount
+from supervisor.settings.quoting import parse_in_field_unit
 from supervisor.settings.values import (
     ALL_QUEUES,
     QueueWeight,
@@ -108,7 +108,7 @@ class Fields(BaseSettings):
     @field_validator("*", mode="before")
     @classmethod
     def _read_amount(cls, value: object, info: ValidationInfo) -> object:
-        return amount(value, info.field_name or "") if isinstance(value, str) else value
+        return parse_in_field_unit(value, info.field_name or "") if isinstance(value, str) else value
 
     # Database
     database_url: SecretStr | None = _setting(

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from supervisor.settings.environment import variable
 from supervisor.settings.fields import Fields
-from supervisor.settings.quoting import plain
+from supervisor.settings.quoting import strip_quotes_and_blanks
 from supervisor.settings.values import ALL_QUEUES
 
 _SEPARATOR: Final = (r"[\s;|\u3001\uff0c\uff1b]", "only commas separate items")
@@ -40,11 +40,11 @@ _MISTAKES: Final = {
 """For each sort of name: the patterns that suggest a mistake, each with its explanation."""
 
 
-def odd_lists(settings: Fields, texts: Mapping[str, Any]) -> Iterator[str]:
+def list_setting_warnings(settings: Fields, texts: Mapping[str, Any]) -> Iterator[str]:
     """Yield a warning for each odd name in a list. *texts* has the settings as they were given, by variable."""
     for field, category, name in _names(settings):
         text = texts.get(variable(field))
-        if not isinstance(text, str) or plain(text).startswith(("[", "{", "(")):
+        if not isinstance(text, str) or strip_quotes_and_blanks(text).startswith(("[", "{", "(")):
             continue
         explanation = next(
             (explanation for pattern, explanation in _MISTAKES[category] if re.search(pattern, name)), None

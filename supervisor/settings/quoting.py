@@ -20,7 +20,7 @@ import json
 import re
 from typing import Final
 
-from supervisor.runtime.durations import SECONDS, sum_of
+from supervisor.runtime.durations import SECONDS_PER_UNIT, parse_with_units
 
 _QUOTES: Final = {'"': '"', "'": "'", "\u201c": "\u201d", "\u201d": "\u201d", "\u2018": "\u2019", "\u201e": "\u201c"}
 # Characters that are invisible in editors: a byte-order mark (also as Latin-1), and characters without width.
@@ -30,7 +30,7 @@ _BRACKETS: Final = {"[": "]", "{": "}", "(": ")"}
 _MIB: Final = dict.fromkeys(("m", "mb", "mib", "mi"), 1.0) | dict.fromkeys(("gib", "gi"), 1024.0)
 
 
-def plain(text: str) -> str:
+def strip_quotes_and_blanks(text: str) -> str:
     """*text* without the quotes, spaces and invisible characters around it."""
     while True:
         previous = text
@@ -86,7 +86,7 @@ def _item_text(item: object, pair_separator: str) -> str:
     raise ValueError(f"has an item that is not a string: {json.dumps(item, default=str)[:40]}")
 
 
-def parts(text: str, pair_separator: str = "") -> list[str]:
+def split_list(text: str, pair_separator: str = "") -> list[str]:
     """The items of a list. It is in brackets, or separated by commas; its items may have quotes.
 
     Args:
@@ -96,11 +96,11 @@ def parts(text: str, pair_separator: str = "") -> list[str]:
     Raises:
         ValueError: An item contains a bracket or a quote that does not belong there.
     """
-    text = plain(text)
+    text = strip_quotes_and_blanks(text)
     bracketed_items = _parse_bracketed(text, pair_separator)
     if bracketed_items is not None:
         return bracketed_items  # not cleaned further, so that a name with quotes or spaces can be written too
-    items = [plain(part) for part in text.split(",")]
+    items = [strip_quotes_and_blanks(part) for part in text.split(",")]
     for part in items:
         if part and (
             part[0] in "[{(\"'" or part[-1] in "\"'" or (part[-1] in "]})" and not set(part[:-1]) & set("[{("))
@@ -111,7 +111,7 @@ def parts(text: str, pair_separator: str = "") -> list[str]:
     return items
 
 
-def amount(text: str, field: str) -> str:
+def parse_in_field_unit(text: str, field: str) -> str:
     """*text* as a number in the unit that the name of *field* ends with (`_s`, `_days`, `_mb`).
 
     A text without a unit is returned as it is.
@@ -120,10 +120,10 @@ def amount(text: str, field: str) -> str:
         ValueError: The text has a unit that this field does not know.
     """
     unit = field.rpartition("_")[2]
-    units = {"s": SECONDS, "days": SECONDS, "mb": _MIB}.get(unit)
+    units = {"s": SECONDS_PER_UNIT, "days": SECONDS_PER_UNIT, "mb": _MIB}.get(unit)
     if units is None or not re.search(r"[0-9]\s*[A-Za-z]", text) or re.fullmatch(r"[-+]?[0-9.]+[eE][-+]?[0-9]+", text):
         return text
-    if (total := sum_of(text, units)) is None:
+    if (total := parse_with_units(text, units)) is None:
         examples = {"mb": "64 or 64MB", "days": "7 or 7d", "s": "5, 5s, 500ms, 2m, 1h"}[unit]
         raise ValueError(f"is not a number with a valid unit: write {examples}")
     return f"{total / 86400 if unit == 'days' else total:.12g}"

@@ -38,7 +38,7 @@ from supervisor.settings.environment import (
     variable,
 )
 from supervisor.settings.fields import POOL_SIZE, PREFETCH_SHORT, Fields
-from supervisor.settings.odd_lists import odd_lists
+from supervisor.settings.odd_lists import list_setting_warnings
 from supervisor.settings.quoting import has_spaces_or_quotes
 from supervisor.settings.values import is_loopback, read_port
 
@@ -80,7 +80,7 @@ class Settings(Fields):
         settings._files = files
         texts = {name.upper(): text for name, text in os.environ.items()}
         settings._odd_lists = tuple(
-            odd_lists(settings, texts | {variable(key): value for key, value in overrides.items()})
+            list_setting_warnings(settings, texts | {variable(key): value for key, value in overrides.items()})
         )
         settings._remember()
         return settings.of(settings.database_name) if settings.databases and settings.database_name else settings
@@ -334,9 +334,9 @@ class Settings(Fields):
             for name, address in addresses.items():
                 secrets.remember(secrets.parse(address))
                 if path := self._files.get(url_field):
-                    secrets.follow(path, address, partial(read_secret, url_field))
+                    secrets.add_source_file(path, address, partial(read_secret, url_field))
                 elif path := self._files.get(list_field):
-                    secrets.follow(path, address, partial(_read_address_from_list, list_field, name))
+                    secrets.add_source_file(path, address, partial(_read_address_from_list, list_field, name))
         for password_field in PASSWORD_FIELDS:
             if value := getattr(self, password_field):
                 secrets.remember(secrets.CheckedAddress("", secrets=(value.get_secret_value(),)))

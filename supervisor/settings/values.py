@@ -14,9 +14,9 @@ from typing import Final, NamedTuple
 
 from supervisor.errors import InvalidJob, SettingsInvalid
 from supervisor.model.payload import check_name
-from supervisor.runtime.durations import sum_of
+from supervisor.runtime.durations import parse_with_units
 from supervisor.runtime.run_directory import default_run_dir
-from supervisor.settings.quoting import parts
+from supervisor.settings.quoting import split_list
 
 #: The wildcard in SUPERVISOR_QUEUES. It matches all queues that are not listed by name.
 ALL_QUEUES: Final = "*"
@@ -42,7 +42,7 @@ _NUMBER: Final = re.compile(r"[+-]?[0-9]*\.?[0-9]+", re.ASCII)
 def parse_queues(text: str) -> tuple[QueueWeight, ...]:
     """Parse a list of queues and weights, such as `critical*4,default*2,bulk`. A lone `*` matches all other queues."""
     queues: list[QueueWeight] = []
-    for part in parts(text, "*"):
+    for part in split_list(text, "*"):
         if not part:
             raise ValueError("has an empty queue name: remove the extra comma")
         name, star, digits = part.rpartition("*")
@@ -64,13 +64,13 @@ def parse_queues(text: str) -> tuple[QueueWeight, ...]:
 
 def read_names(value: object) -> object:
     """The names in `shop.jobs,mail`. Empty ones, from an extra comma, are ignored."""
-    return tuple(part for part in parts(value) if part) if isinstance(value, str) else value
+    return tuple(part for part in split_list(value) if part) if isinstance(value, str) else value
 
 
 def parse_topics(text: str) -> tuple[tuple[str, str], ...]:
     """The topics and kinds in `orders.created=order.created,payments.*=payment`."""
     topics: list[tuple[str, str]] = []
-    for part in filter(None, parts(text, "=")):
+    for part in filter(None, split_list(text, "=")):
         topic, equals, kind = (piece.strip() for piece in part.partition("="))
         if not equals:
             raise ValueError(f"{topic!r} has no kind: write topic=kind, as in orders.created=order.created")
@@ -90,7 +90,7 @@ def read_retention(value: object) -> object:
     if not isinstance(value, str):
         return value
     rules: dict[str, float] = {}
-    for part in filter(None, parts(value, "=")):
+    for part in filter(None, split_list(value, "=")):
         selector, _, time = (piece.strip() for piece in part.rpartition("="))
         category, _, name = (piece.strip() for piece in selector.partition(":"))
         if category not in ("kind", "queue"):
@@ -101,7 +101,7 @@ def read_retention(value: object) -> object:
             check_name(category, name)
         except InvalidJob as error:
             raise ValueError(f"in {part!r} the {category} {error.reason}") from None
-        seconds = 0.0 if time == "0" else sum_of(time)
+        seconds = 0.0 if time == "0" else parse_with_units(time)
         if seconds is None or not 0 <= seconds <= 36500 * 86400:
             raise ValueError(f"in {part!r} the time needs a unit, as in 30m, 12h or 90d, and may be up to 36500d")
         if f"{category}:{name}" in rules:

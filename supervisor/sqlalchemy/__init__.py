@@ -33,9 +33,9 @@ from sqlalchemy.util import await_only
 
 from supervisor.errors import NotExactlyOnce
 from supervisor.model.job import Job
-from supervisor.model.run_services import InStep
+from supervisor.model.run_services import TransactionInStep
 from supervisor.patches import sqlalchemy_session
-from supervisor.sqlalchemy.binding import Binding
+from supervisor.sqlalchemy.binding import SessionBinding
 from supervisor.sqlalchemy.commits import Commits
 
 if TYPE_CHECKING:
@@ -136,7 +136,9 @@ class JobSession:
             binding.begin()
             yield session
             commits.final_commit(
-                binding.end, transaction.close, defer=block.after_commit if isinstance(block, InStep) else None
+                binding.end,
+                transaction.close,
+                defer=block.after_commit if isinstance(block, TransactionInStep) else None,
             )
 
     @asynccontextmanager
@@ -158,14 +160,14 @@ class JobSession:
             )
             await session.run_sync(lambda _: binding.begin())
             yield session
-            defer = partial(_after_commit_in_greenlet, block, session) if isinstance(block, InStep) else None
+            defer = partial(_after_commit_in_greenlet, block, session) if isinstance(block, TransactionInStep) else None
             await session.run_sync(
                 lambda _: commits.final_commit(binding.end, lambda: await_only(transaction.aclose()), defer=defer)
             )
 
-    def _binding(self, session: object, conn: object, scoped_class: type[Any]) -> Binding:
+    def _binding(self, session: object, conn: object, scoped_class: type[Any]) -> SessionBinding:
         scope = self._sessions.registry if isinstance(self._sessions, scoped_class) else None
-        return Binding(self._job, session, conn, scope=scope, read_committed=self._read_committed)
+        return SessionBinding(self._job, session, conn, scope=scope, read_committed=self._read_committed)
 
     def _require_no_transaction(self, session: Session) -> None:
         if session.in_transaction():
@@ -176,7 +178,9 @@ class JobSession:
             )
 
 
-def _after_commit_in_greenlet(block: InStep, session: AsyncSession, call_listeners: Callable[[], None]) -> None:
+def _after_commit_in_greenlet(
+    block: TransactionInStep, session: AsyncSession, call_listeners: Callable[[], None]
+) -> None:
     if (awaitable := block.after_commit(lambda: session.run_sync(lambda _: call_listeners()))) is not None:
         await_only(awaitable)
 

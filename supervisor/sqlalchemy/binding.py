@@ -26,13 +26,13 @@ from sqlalchemy import Connection, Engine, event, inspect
 from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session
 
-from supervisor.adapters.exactly_once import tolerates_mismatch
+from supervisor.adapters.exactly_once import allows_settings_mismatch
 from supervisor.adapters.step_writes import buffers
 from supervisor.errors import NotExactlyOnce
 from supervisor.model.job import Job
 from supervisor.model.steps import inside_step
-from supervisor.patches.sql_text import ends_transaction, writes
-from supervisor.patches.sqlalchemy_session import overriding_get_bind, private
+from supervisor.patches.sql_text import ends_transaction, may_modify_data
+from supervisor.patches.sqlalchemy_session import overriding_get_bind, private_attribute
 from supervisor.sqlalchemy.dialect import BorrowedConnection
 
 _TARGET_QUERY: Final = """
@@ -54,10 +54,10 @@ class _Target(NamedTuple):
 
 
 _targets: Final[WeakKeyDictionary[Any, _Target]] = WeakKeyDictionary()  # by dialect: copies of an engine share it
-_scoped_binding: Final[ContextVar[Binding | None]] = ContextVar("supervisor_scoped_binding", default=None)
+_scoped_binding: Final[ContextVar[SessionBinding | None]] = ContextVar("supervisor_scoped_binding", default=None)
 
 
-class Binding(AbstractContextManager["Binding"]):
+class SessionBinding(AbstractContextManager["SessionBinding"]):
     """The time that *session* spends on the psycopg connection *driver*. If it is async, use a greenlet.
 
     Args:
@@ -106,7 +106,7 @@ class Binding(AbstractContextManager["Binding"]):
         if (successor := self._successor()) is not None and _unflushed_changes(successor):
             raise self._new_session_error()
         if self._engine_target is not None and self._engine_target != self._job_target:
-            self._borrowed.set(self._job_target.settings)
+            self._borrowed.set_local(self._job_target.settings)
 
     def close(self) -> None:
         """Let the session use its engines again."""
@@ -137,7 +137,7 @@ class Binding(AbstractContextManager["Binding"]):
     @property
     def is_flushing(self) -> bool:
         """Whether the session is flushing."""
-        return bool(private(self._session, "flushing"))
+        return bool(private_attribute(self._session, "flushing"))
 
     @contextmanager
     def watch_changes(self, on_change: Callable[[], None]) -> Iterator[None]:
@@ -173,7 +173,7 @@ class Binding(AbstractContextManager["Binding"]):
 
     def _replacement(self, bind: Engine | Connection) -> Engine | Connection:
         target = self._target_of(bind.engine)
-        if target is None and bind is self._main_bind and tolerates_mismatch(self._job.kind):
+        if target is None and bind is self._main_bind and allows_settings_mismatch(self._job.kind):
             target = self._job_target
         if target is None or bind.get_execution_options().get("postgresql_readonly"):
             return bind
@@ -181,7 +181,7 @@ class Binding(AbstractContextManager["Binding"]):
         if self._engine_target is None:
             self._engine_target = target
             if target != self._job_target:
-                self._borrowed.set(target.settings)
+                self._borrowed.set_local(target.settings)
         elif target != self._engine_target:
             raise NotExactlyOnce(
                 self._job.id,
@@ -192,14 +192,14 @@ class Binding(AbstractContextManager["Binding"]):
         return self._borrowed.connection_like(bind)
 
     def _check_isolation_level(self, bind: Engine | Connection) -> None:
-        level = bind.get_execution_options().get("isolation_level") or private(
+        level = bind.get_execution_options().get("isolation_level") or private_attribute(
             bind.dialect, "on_connect_isolation_level"
         )
         level = str(level).upper().replace("_", " ")
         if (
             level in ("REPEATABLE READ", "SERIALIZABLE")
             and not self._read_committed
-            and not tolerates_mismatch(self._job.kind)
+            and not allows_settings_mismatch(self._job.kind)
         ):
             raise NotExactlyOnce(
                 self._job.id,
@@ -229,7 +229,7 @@ class Binding(AbstractContextManager["Binding"]):
                     cursor.execute(_TARGET_QUERY)
                     target = _Target(*cursor.fetchall()[0])
             except Exception:  # each driver has its own errors
-                if not tolerates_mismatch(self._job.kind):
+                if not allows_settings_mismatch(self._job.kind):
                     raise
                 target = self._job_target
             _targets[engine.dialect] = target
@@ -242,7 +242,7 @@ class Binding(AbstractContextManager["Binding"]):
             self._listen(connection, "before_cursor_execute", self._refuse_writes)
 
     def _refuse_writes(self, connection: Connection, cursor: object, text: str, *_: object) -> None:
-        if writes(text) and not tolerates_mismatch(self._job.kind):
+        if may_modify_data(text) and not allows_settings_mismatch(self._job.kind):
             raise NotExactlyOnce(
                 self._job.id,
                 f"its session would write on a connection of its own, to the database "
@@ -267,7 +267,7 @@ class Binding(AbstractContextManager["Binding"]):
                     self._listen(connection, "before_cursor_execute", self._refuse_new_session_writes)
 
     def _refuse_new_session_writes(self, connection: Connection, cursor: object, text: str, *_: object) -> None:
-        if writes(text) and not tolerates_mismatch(self._job.kind):
+        if may_modify_data(text) and not allows_settings_mismatch(self._job.kind):
             raise self._new_session_error()
 
     def _new_session_error(self) -> NotExactlyOnce:

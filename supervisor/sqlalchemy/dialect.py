@@ -26,7 +26,7 @@ from sqlalchemy.dialects.postgresql.psycopg import PGDialect_psycopg, PGDialectA
 from sqlalchemy.engine import URL
 from sqlalchemy.pool import NullPool
 
-from supervisor.patches.sqlalchemy_session import private, share_listeners
+from supervisor.patches.sqlalchemy_session import private_attribute, share_listeners
 
 _URL: Final = "postgresql+supervisor_job://"
 #: Execution options that would change the job's connection itself.
@@ -64,8 +64,8 @@ class BorrowedConnection:
         if dialect not in _engine_by_dialect:
             _engine_by_dialect[dialect] = _engine(
                 self._is_async,
-                json_serializer=private(dialect, "json_serializer"),
-                json_deserializer=private(dialect, "json_deserializer"),
+                json_serializer=private_attribute(dialect, "json_serializer"),
+                json_deserializer=private_attribute(dialect, "json_deserializer"),
             )
         options = {
             name: value for name, value in bind.get_execution_options().items() if name not in _CONNECTION_OPTIONS
@@ -95,7 +95,7 @@ class BorrowedConnection:
         for connection in self._connections:
             connection.close()
 
-    def set(self, settings: Mapping[str, str]) -> None:
+    def set_local(self, settings: Mapping[str, str]) -> None:
         """Change these settings of PostgreSQL until the transaction ends. They outlast a rollback to a savepoint."""
         self._settings = settings
         for name, value in settings.items():
@@ -113,7 +113,7 @@ class BorrowedConnection:
         index = self._savepoints.index((connection, name))
         if not keep:
             self._send(f"rollback to savepoint job_session_{index}")
-            self.set(self._settings)
+            self.set_local(self._settings)
         self._send(f"release savepoint job_session_{index}")
         del self._savepoints[index:]
 
@@ -126,7 +126,7 @@ class _Context(PGExecutionContext_psycopg):
         """A cursor with the JSON functions of the engine. Other engines give them to their connections."""
         cursor: Any = super().create_cursor()
         dialect: Any = self.dialect
-        if (driver_cursor := private(cursor, "cursor") if dialect.is_async else cursor) is not None:
+        if (driver_cursor := private_attribute(cursor, "cursor") if dialect.is_async else cursor) is not None:
             dialect.adapt_json(driver_cursor.adapters)
         return cursor
 

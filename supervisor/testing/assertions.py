@@ -18,7 +18,7 @@ from supervisor.db.queries import testing as testing_sql
 from supervisor.db.statements import queue_schema
 from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.handler import BoundHandler
-from supervisor.runtime.encryption import open_
+from supervisor.runtime.encryption import unseal
 from supervisor.testing.targets import Target, target_of
 
 if TYPE_CHECKING:
@@ -191,7 +191,7 @@ def _job_from_row(
 ) -> EnqueuedJob:  # fmt: skip
     due = datetime.fromisoformat(run_at)
     return EnqueuedJob(
-        job_id, kind, queue, priority, json.loads(open_(payload)), json.loads(headers), unique_key, due, *gates
+        job_id, kind, queue, priority, json.loads(unseal(payload)), json.loads(headers), unique_key, due, *gates
     )
 
 

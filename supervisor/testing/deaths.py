@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.durable.journal.call import CANCELLED
 from supervisor.inline.due_jobs import Runs
-from supervisor.inline.job_services import OnConnection, on_connection
+from supervisor.inline.job_services import ConnectionStore, services_on_connection
 from supervisor.model.outcome import Outcome
-from supervisor.model.steps import FOLLOWS_HEADER, current_step
+from supervisor.model.steps import FOLLOW_UP_SOURCE_JOB_HEADER, current_step
 from supervisor.model.transitions import JobEvent
 
 if TYPE_CHECKING:
@@ -109,7 +109,7 @@ class MortalRuns(Runs):
 
     def may_crash(self, job_id: int, headers: str) -> bool:
         """Whether this is the job or its failure handler. *headers* is JSON text."""
-        return self.job_id in (job_id, json.loads(headers).get(FOLLOWS_HEADER))
+        return self.job_id in (job_id, json.loads(headers).get(FOLLOW_UP_SOURCE_JOB_HEADER))
 
     def shared_services(self, job: ClaimedJob) -> SharedServices:
         """The surroundings of the next run of *job*."""
@@ -122,7 +122,9 @@ class MortalRuns(Runs):
             process.at(f"before the commit of {_transaction_label()}")
             return self.session
 
-        return on_connection(_CrashingStore(self.adapter, self.conn, self.schema, self.session, process), session)
+        return services_on_connection(
+            _CrashingStore(self.adapter, self.conn, self.schema, self.session, process), session
+        )
 
     def ended(self, inline_run: InlineRun) -> None:
         """A handler has ended. If its process is dead, the job goes back as after a deploy."""
@@ -137,7 +139,7 @@ class MortalRuns(Runs):
             run.outcome = Outcome(JobEvent.INTERRUPTED)
 
 
-class _CrashingStore(OnConnection):
+class _CrashingStore(ConnectionStore):
     """The steps and transactions of one run, whose process can die before and after each write."""
 
     def __init__(self, adapter: Adapter, conn: object, schema: str, session: int, process: Process) -> None:

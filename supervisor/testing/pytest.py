@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from supervisor.db.embedded.server import EmbeddedPostgres
-from supervisor.db.schema.test_databases import Scratch, disable_durability, forget_jobs, rolled_back
+from supervisor.db.schema.test_databases import Scratch, delete_all_jobs, disable_durability, rollback_connection
 from supervisor.db.statements import queue_schema
 from supervisor.runtime.platform.windows import refuse_on_windows
 
@@ -81,9 +81,9 @@ def supervisor_conn(supervisor_shared_db: str) -> Iterator[SyncConn]:
 
     The test fails if it commits any jobs. For a test that needs to commit, use `supervisor_db`.
     """
-    with rolled_back(supervisor_shared_db) as conn:
+    with rollback_connection(supervisor_shared_db) as conn:
         yield conn
-    committed = forget_jobs(supervisor_shared_db, queue_schema(None))
+    committed = delete_all_jobs(supervisor_shared_db, queue_schema(None))
     if committed:
         pytest.fail(
             f"{committed} jobs were committed on supervisor_conn, where other tests would see them. They have been "

@@ -8,7 +8,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Final, ParamSpec
 
-from supervisor.inline.job_services import InMemoryStore, without_database
+from supervisor.inline.job_services import InMemoryStore, services_without_database
 from supervisor.inline.perform import InlineRun
 from supervisor.inline.ran import Ran
 from supervisor.model.backoff import Backoff, jitter_range
@@ -101,7 +101,7 @@ def _inline_run(job: NewJob, attempt: int, cancel: bool, steps: InMemoryStore) -
         created_at=now,
         run_at=now,
     )
-    return InlineRun(claimed, without_database(steps), cancel=cancel)
+    return InlineRun(claimed, services_without_database(steps), cancel=cancel)
 
 
 def _predict_outcome(inline_run: InlineRun, cancel: bool, steps: InMemoryStore) -> Ran:

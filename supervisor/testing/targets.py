@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from supervisor.model.annotations import inspect_signature
-from supervisor.model.finders import find
+from supervisor.model.finders import find_handler
 from supervisor.model.handler import BoundHandler, registry
 from supervisor.model.keys import Arguments, arguments_of_call
 
@@ -35,7 +35,7 @@ class Target(NamedTuple):
 def target_of(target: Any) -> Target:
     """Return the kind of job that *target* names. Raises TypeError."""
     if isinstance(target, str):
-        handler = registry().get(target) or find(target)
+        handler = registry().get(target) or find_handler(target)
         return Target(target, {} if handler is None else handler.arguments)
     if isinstance(target, BoundHandler):
         owner = target._owner

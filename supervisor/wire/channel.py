@@ -27,7 +27,7 @@ from typing import Final
 from supervisor.runtime.pauses import wait_at_most
 from supervisor.runtime.platform.packets import packets_of
 from supervisor.wire.messages import Lanes, Message, Unreadable, decode, encode
-from supervisor.wire.outgoing import Outgoing, merge_wakes
+from supervisor.wire.outgoing import OutgoingMessages, merge_wakes
 
 FRAME_BYTES: Final = 32 * 1024
 MAX_MESSAGE_BYTES: Final = 8 * 1024 * 1024
@@ -56,7 +56,7 @@ class Channel:
         self._loop = asyncio.get_running_loop()
         self._on_message = on_message
         self._on_eof = on_eof
-        self._pending = Outgoing()
+        self._pending = OutgoingMessages()
         self._frames: deque[bytes] = deque()
         self._blocked = False
         self._unwritable = False  # the other side has stopped reading
@@ -123,7 +123,7 @@ class Channel:
         ):  # the other side is gone; its last messages may still be unread, so the reading half reports the EOF
             self._unwritable = True
             self._frames.clear()
-            self._pending = Outgoing()
+            self._pending = OutgoingMessages()
         if self._blocked:
             self._blocked = False
             self._loop.remove_writer(self._sock.fileno())

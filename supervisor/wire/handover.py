@@ -24,7 +24,7 @@ STARTED: Final = b"\x04started\n"
 _LENGTH_BYTES: Final = 8
 
 
-class Handover(NamedTuple):
+class SideProcessConfig(NamedTuple):
     """What a side process needs; if `metrics_dir` is None, it keeps no metrics."""
 
     settings: Settings
@@ -37,11 +37,11 @@ class Handover(NamedTuple):
         return len(data).to_bytes(_LENGTH_BYTES, "big") + data
 
 
-def receive() -> Handover:
+def receive() -> SideProcessConfig:
     """Read what the parent passes to this process. Call it once, before anything else reads standard input."""
     size = int.from_bytes(sys.stdin.buffer.read(_LENGTH_BYTES), "big")
     # Only the parent has the other end of this pipe, so the data is as trustworthy as this process's own memory.
-    return Handover(*pickle.loads(sys.stdin.buffer.read(size)))  # noqa: S301
+    return SideProcessConfig(*pickle.loads(sys.stdin.buffer.read(size)))  # noqa: S301
 
 
 @asynccontextmanager

@@ -71,7 +71,7 @@ class Lifeline:
             raise
         return fd
 
-    def others_gone(self) -> list[int]:
+    def dead_supervisor_ids(self) -> list[int]:
         """The ids of the other supervisors in this directory that have no process left."""
         if self._is_trusted:
             with contextlib.suppress(OSError):

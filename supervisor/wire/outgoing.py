@@ -26,7 +26,7 @@ MAX_SET_BACK: Final = 128
 LANES_PER_MESSAGE: Final = 200
 
 
-class Outgoing:
+class OutgoingMessages:
     """The messages that wait to be sent."""
 
     def __init__(self) -> None:

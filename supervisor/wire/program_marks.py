@@ -41,9 +41,9 @@ def set_directory(service_dir: str) -> None:
     keep_notes_in(Path(service_dir, "programs"))
 
 
-def marked(marks: range) -> list[int]:
+def find_marked_pids(marks: range) -> list[int]:
     """The pids of the other living processes that have one of *marks*."""
-    return [pid for pid in way().marked(marks) if pid != os.getpid()]
+    return [pid for pid in way().pids_with(marks) if pid != os.getpid()]
 
 
 def send(pids: list[int], signum: int) -> None:
@@ -57,7 +57,7 @@ def kill(marks: range) -> list[int]:
     """Kill the processes with *marks*, and those that they start meanwhile. Returns their pids."""
     killed: list[int] = []
     for _ in range(_KILL_ROUNDS):
-        new_pids = [pid for pid in marked(marks) if pid not in killed]
+        new_pids = [pid for pid in find_marked_pids(marks) if pid not in killed]
         if not new_pids:
             break
         send(new_pids, signal.SIGKILL)

@@ -6,7 +6,7 @@ unstarted jobs. It keys its decisions by job and token, not by entry, because th
 another run.
 
     parent: Scoreboard.create --as a Process argument--> worker
-    worker: claim -> start -> return_ -> free        one entry per job
+    worker: claim -> start -> note_returned -> free  one entry per job
             claim -------------------> free          released unstarted
     parent: read() now and then; read() once more when the worker is dead
 
@@ -34,54 +34,62 @@ from supervisor.runtime.clock import monotonic_ns
 from supervisor.runtime.platform import shared_memory
 from supervisor.wire.scoreboard_layout import (
     AT_MOST_ONCE,
-    BLAMED,
     BOTTLENECK,
-    CLAIM,
     CLAIM_FAULT,
+    CLAIM_FIELDS,
+    CLAIMS_WITHDRAWN_BEFORE,
     CONNECTIONS,
-    COUNTED,
     ENDED,
-    ENTRY,
+    ENTRY_BYTES,
     ERROR_BYTES,
     EVENT_INDEX,
-    FAULT,
     FLAGS,
-    FLAGS_AT,
-    HEADER,
+    FLAGS_OFFSET,
+    FROZE_WORKER,
+    HEADER_BYTES,
+    HEADER_PREFIX,
     KIND_BYTES,
     LEASE,
     MAGIC,
     MARK,
-    NEXT,
+    NEXT_SESSION,
     NO_SLOT,
     PID,
     POOL_FAULT,
-    PROGRESSED,
     PROTECTED,
-    RETURN,
+    RETURN_FIELDS,
     RSS,
     RUNNING,
+    RUNS_IN_METRICS,
     SESSION,
     SINGLE_ATTEMPT,
-    START,
+    START_FIELDS,
     STATE,
+    STEP_COMPLETED,
     TICK,
-    TOP,
-    VOID,
+    TRACEBACK_BYTES,
     WAITING_SINCE,
-    WITHDRAWN,
-    Glance,
+    WITHDRAWAL_OFFSET,
     Phase,
     ScoreboardEntry,
     ScoreboardSnapshot,
+    ScoreboardSummary,
     WorkerState,
-    cut,
     decode,
+    encode_truncated,
     fault_as_word,
     fault_from_word,
 )
 
-__all__ = ["Glance", "Phase", "Scoreboard", "ScoreboardEntry", "ScoreboardFull", "ScoreboardSnapshot", "WorkerState"]
+__all__ = [
+    "Phase",
+    "Scoreboard",
+    "ScoreboardEntry",
+    "ScoreboardFull",
+    "ScoreboardSnapshot",
+    "ScoreboardSummary",
+    "WorkerState",
+]
 
 _NAN: Final = math.nan
 # The parent searches the phases many times a second. Most entries are free, and few of the others have started.
@@ -108,20 +116,20 @@ class _Claimed(NamedTuple):
 class Scoreboard:
     """The scoreboard of one worker, with the layout of scoreboard_layout.py.
 
-    The worker calls `claim`, `claim_all`, `protect`, `start`, `set_deadline`, `progress`, `return_`, `free`, `tick`,
-    `note_request`, `note_answer`, `set_header` and `fault_fd`, and reads `lease_until_ns`, `void_until` and `flags`.
-    The parent calls `create`, `read`, `mark`, `overdue`, `mark_killed`, `withdraw`, `void_claims`,
-    `set_lease_until`, `set_flags` and `fault`.
+    The worker calls `claim`, `claim_all`, `protect`, `start`, `set_deadline`, `note_step_completed`, `note_returned`,
+    `free`, `tick`, `note_request`, `note_answer`, `set_header` and `faulthandler_fd`, and reads `lease_until_ns`,
+    `claims_withdrawn_before` and `flags`. The parent calls `create`, `read`, `mark`, `overdue`, `mark_killed`,
+    `withdraw`, `withdraw_claims`, `set_lease_until`, `set_flags` and `fatal_traceback`.
     """
 
     def __init__(self, fd: int, entries: int) -> None:
         self.entries = entries
         self._fd = fd
-        self._map = mmap.mmap(fd, HEADER + entries * ENTRY + FAULT)
+        self._map = mmap.mmap(fd, HEADER_BYTES + entries * ENTRY_BYTES + TRACEBACK_BYTES)
         self._bytes = memoryview(self._map)
         self._words = self._bytes.cast("Q")
         self._signed_words = self._bytes.cast("q")
-        self._phases = self._bytes[HEADER + 8 : HEADER + entries * ENTRY : ENTRY]
+        self._phases = self._bytes[HEADER_BYTES + 8 : HEADER_BYTES + entries * ENTRY_BYTES : ENTRY_BYTES]
         # Use the lowest entries first, so that few memory pages are in use. The next one is at the end.
         self._free = list(reversed(range(entries)))
         self._sequence = [0] * entries
@@ -135,8 +143,10 @@ class Scoreboard:
         """An empty scoreboard, made by the parent. *entries* is at least concurrency + prefetch + max_unacked."""
         if not 1 <= entries <= 1_000_000:
             raise ValueError(f"a scoreboard has 1 to 1,000,000 entries, not {entries}")
-        board = cls(shared_memory.create("supervisor-board", HEADER + entries * ENTRY + FAULT), entries)
-        TOP.pack_into(board._map, 0, MAGIC, entries)
+        board = cls(
+            shared_memory.create("supervisor-board", HEADER_BYTES + entries * ENTRY_BYTES + TRACEBACK_BYTES), entries
+        )
+        HEADER_PREFIX.pack_into(board._map, 0, MAGIC, entries)
         return board
 
     def __reduce__(self) -> tuple[Callable[[Any, int], Scoreboard], tuple[Any, int]]:
@@ -176,11 +186,11 @@ class Scoreboard:
                 kind = job.kind
                 text, length = self._encoded_kinds.get(kind) or self._cut_kind(kind)
             queue = queue_numbers[job.queue]
-            offset = HEADER + index * ENTRY
+            offset = HEADER_BYTES + index * ENTRY_BYTES
             word = offset >> 3
             sequence = sequences[index] + 2
             words[word] = sequence - 1
-            CLAIM.pack_into(
+            CLAIM_FIELDS.pack_into(
                 memory, offset + 16, job.id, job.token, now, 0, 0, _NAN, 0, 0, job.suspect, length, queue, text
             )
             phases[index] = 1
@@ -189,15 +199,15 @@ class Scoreboard:
 
     def protect(self, index: int, *, at_most_once: bool) -> None:
         """Note that the run is protected (`Run.protected`). Call this before `start`."""
-        self._bytes[HEADER + index * ENTRY + FLAGS_AT] |= PROTECTED | AT_MOST_ONCE * at_most_once
+        self._bytes[HEADER_BYTES + index * ENTRY_BYTES + FLAGS_OFFSET] |= PROTECTED | AT_MOST_ONCE * at_most_once
 
     def note_single_attempt(self, index: int) -> None:
         """Note that the job has `max_attempts=1`. Call this before `start`."""
-        self._bytes[HEADER + index * ENTRY + FLAGS_AT] |= SINGLE_ATTEMPT
+        self._bytes[HEADER_BYTES + index * ENTRY_BYTES + FLAGS_OFFSET] |= SINGLE_ATTEMPT
 
-    def blame(self, index: int) -> None:
+    def note_froze_worker(self, index: int) -> None:
         """Note that the run's timeout has passed while it blocked the worker itself."""
-        self._bytes[HEADER + index * ENTRY + FLAGS_AT] |= BLAMED
+        self._bytes[HEADER_BYTES + index * ENTRY_BYTES + FLAGS_OFFSET] |= FROZE_WORKER
 
     def start(self, index: int, deadline_ns: int = 0, mark: int = 0) -> bool:
         """Note that the handler is about to run.
@@ -209,29 +219,29 @@ class Scoreboard:
         Returns:
             False if the parent has withdrawn this run. Another worker may have the job, so do not call the handler.
         """
-        offset = HEADER + index * ENTRY
+        offset = HEADER_BYTES + index * ENTRY_BYTES
         word = offset >> 3
         sequence = self._sequence[index] + 2
         words = self._words
         words[word] = sequence - 1
-        START.pack_into(self._map, offset + 40, monotonic_ns(), deadline_ns)
+        START_FIELDS.pack_into(self._map, offset + 40, monotonic_ns(), deadline_ns)
         words[word + MARK] = mark
         self._phases[index] = 2
         words[word] = self._sequence[index] = sequence
-        withdrawal = (offset + WITHDRAWN) >> 3
+        withdrawal = (offset + WITHDRAWAL_OFFSET) >> 3
         token = words[withdrawal + 1]
         return not token or token != words[word + 3] or words[withdrawal] != words[word + 2]
 
     def set_deadline(self, index: int, deadline_ns: int) -> None:
         """Change the deadline that `start` recorded. This is a single store, so any thread of the run may call it."""
-        self._words[(HEADER + index * ENTRY + 48) >> 3] = deadline_ns
+        self._words[(HEADER_BYTES + index * ENTRY_BYTES + 48) >> 3] = deadline_ns
 
-    def progress(self, *indexes: int) -> None:
+    def note_step_completed(self, *indexes: int) -> None:
         """Record that each of these runs has completed a step."""
         for index in indexes:
-            self._bytes[HEADER + index * ENTRY + FLAGS_AT] |= PROGRESSED
+            self._bytes[HEADER_BYTES + index * ENTRY_BYTES + FLAGS_OFFSET] |= STEP_COMPLETED
 
-    def return_(
+    def note_returned(
         self,
         index: int,
         event: JobEvent,
@@ -240,22 +250,22 @@ class Scoreboard:
         reason: str | None = None,
     ) -> None:
         """Record that the handler has finished with *event*. The database does not have the outcome yet."""
-        offset = HEADER + index * ENTRY
+        offset = HEADER_BYTES + index * ENTRY_BYTES
         word = offset >> 3
         sequence = self._sequence[index] + 2
         code, length = EVENT_INDEX[event], 0
         self._words[word] = sequence - 1
         if error:
-            text = cut(error, ERROR_BYTES)
+            text = encode_truncated(error, ERROR_BYTES)
             if len(text) < len(error.encode(errors="replace")):
-                text = cut(error, ERROR_BYTES - 3) + b"..."
+                text = encode_truncated(error, ERROR_BYTES - 3) + b"..."
             length = len(text)
             self._bytes[offset + 120 : offset + 120 + length] = text
         if reason:
-            self._bytes[offset + 248 : offset + 256] = cut(reason, 8).ljust(8, b"\0")
+            self._bytes[offset + 248 : offset + 256] = encode_truncated(reason, 8).ljust(8, b"\0")
         else:
             self._words[word + 31] = 0  # the same eight bytes
-        RETURN.pack_into(self._map, offset + 56, _NAN if delay is None else delay, code, length)
+        RETURN_FIELDS.pack_into(self._map, offset + 56, _NAN if delay is None else delay, code, length)
         self._phases[index] = 3
         self._words[word] = self._sequence[index] = sequence
 
@@ -294,7 +304,7 @@ class Scoreboard:
         next_session: int | None = None,
         ended: int | None = None,
         rss: int | None = None,
-        counted: int | None = None,
+        runs_in_metrics: int | None = None,
         connections: int | None = None,
     ) -> None:
         if pid is not None:
@@ -306,19 +316,19 @@ class Scoreboard:
         if running is not None:
             self._words[RUNNING] = running
         if next_session is not None:
-            self._signed_words[NEXT] = next_session
+            self._signed_words[NEXT_SESSION] = next_session
         if ended is not None:
             self._words[ENDED] = ended
         if rss is not None:
             self._words[RSS] = rss
-        if counted is not None:
-            self._words[COUNTED] = counted
+        if runs_in_metrics is not None:
+            self._words[RUNS_IN_METRICS] = runs_in_metrics
         if connections is not None:
             self._words[CONNECTIONS] = connections
 
-    def fault_fd(self) -> int:
-        """A descriptor for faulthandler, which writes the traceback of a fatal error to it; `fault` reads the text."""
-        os.lseek(self._fd, HEADER + self.entries * ENTRY, os.SEEK_SET)
+    def faulthandler_fd(self) -> int:
+        """The descriptor to which faulthandler writes a fatal error's traceback, for `fatal_traceback`."""
+        os.lseek(self._fd, HEADER_BYTES + self.entries * ENTRY_BYTES, os.SEEK_SET)
         return self._fd
 
     @property
@@ -327,12 +337,12 @@ class Scoreboard:
         return self._words[LEASE]
 
     @property
-    def void_until(self) -> float:
+    def claims_withdrawn_before(self) -> float:
         """Jobs must not start if their claim was sent before this monotonic time, in seconds.
 
         Read it after the claim's reply has arrived.
         """
-        return self._words[VOID] / 1e9
+        return self._words[CLAIMS_WITHDRAWN_BEFORE] / 1e9
 
     @property
     def flags(self) -> int:
@@ -360,14 +370,14 @@ class Scoreboard:
         It may start at this very moment. After `VISIBLE_AFTER_S` the scoreboard shows whether it has.
         """
         job_id, token = self._last_read_runs[index]
-        withdrawal = (HEADER + index * ENTRY + WITHDRAWN) >> 3
+        withdrawal = (HEADER_BYTES + index * ENTRY_BYTES + WITHDRAWAL_OFFSET) >> 3
         self._words[withdrawal + 1] = 0
         self._signed_words[withdrawal] = job_id
         self._words[withdrawal + 1] = token
 
-    def void_claims(self) -> None:
+    def withdraw_claims(self) -> None:
         """Withdraw all jobs from claims whose replies the worker has not read yet."""
-        self._words[VOID] = monotonic_ns()
+        self._words[CLAIMS_WITHDRAWN_BEFORE] = monotonic_ns()
 
     def read(self) -> ScoreboardSnapshot:
         """Take a snapshot of the scoreboard. Each entry is consistent unless `ScoreboardEntry.torn` is set."""
@@ -376,12 +386,12 @@ class Scoreboard:
 
     def started(self) -> list[ScoreboardEntry]:
         """The entries of the jobs that run. This is cheap even if many others wait."""
-        entries = (self._entry(index) for index in self.glance().started)
+        entries = (self._entry(index) for index in self.read_summary().started)
         return [entry for entry in entries if entry is not None and entry.phase is Phase.STARTED]
 
     def mark(self, entry: ScoreboardEntry) -> int:
         """The mark that identifies this started run's call in stack traces."""
-        return self._words[((HEADER + entry.index * ENTRY) >> 3) + MARK]
+        return self._words[((HEADER_BYTES + entry.index * ENTRY_BYTES) >> 3) + MARK]
 
     def read_header(self) -> ScoreboardSnapshot:
         """Like `read`, but without the entries. This is cheap even if the worker holds many jobs."""
@@ -395,13 +405,13 @@ class Scoreboard:
             session=self._signed_words[SESSION],
             tick_ns=words[TICK],
             state=WorkerState(state) if state <= WorkerState.DRAINED else WorkerState.STARTING,
-            owed_ns=words[WAITING_SINCE],
+            db_wait_since_ns=words[WAITING_SINCE],
             running=words[RUNNING],
-            next_session=self._signed_words[NEXT],
+            next_session=self._signed_words[NEXT_SESSION],
             ended=words[ENDED],
             rss=words[RSS],
             entries=entries,
-            counted=words[COUNTED],
+            runs_in_metrics=words[RUNS_IN_METRICS],
         )
 
     @property
@@ -451,24 +461,24 @@ class Scoreboard:
     def pool_fault(self, fault: str) -> None:
         self._words[POOL_FAULT] = fault_as_word(fault)
 
-    def fault(self) -> str:
+    def fatal_traceback(self) -> str:
         """The traceback that faulthandler wrote when the interpreter died; empty if it wrote none."""
-        text = self._bytes[HEADER + self.entries * ENTRY :].tobytes().partition(b"\0")[0]
+        text = self._bytes[HEADER_BYTES + self.entries * ENTRY_BYTES :].tobytes().partition(b"\0")[0]
         return text.decode("utf-8", "replace").strip()
 
-    def glance(self) -> Glance:
+    def read_summary(self) -> ScoreboardSummary:
         """How many jobs wait and which ones run. It decodes no entry, so it is cheap enough to call often."""
         phases = self._phases.tobytes().rstrip(b"\0")
         started = [match.start() for match in _STARTED.finditer(phases)]
-        newest_ns = max((self._words[(HEADER + index * ENTRY + 40) >> 3] for index in started), default=0)
-        return Glance(bool(phases), phases.count(Phase.CLAIMED), started, newest_ns)
+        newest_ns = max((self._words[(HEADER_BYTES + index * ENTRY_BYTES + 40) >> 3] for index in started), default=0)
+        return ScoreboardSummary(bool(phases), phases.count(Phase.CLAIMED), started, newest_ns)
 
     def overdue(self, now_ns: int, indexes: Sequence[int] | None = None) -> list[ScoreboardEntry]:
         """The started jobs whose deadline has passed, in the entries at *indexes*, or in all."""
         words = self._words
         entries = []
-        for index in self.glance().started if indexes is None else indexes:
-            deadline = words[(HEADER + index * ENTRY + 48) >> 3]
+        for index in self.read_summary().started if indexes is None else indexes:
+            deadline = words[(HEADER_BYTES + index * ENTRY_BYTES + 48) >> 3]
             if 0 < deadline <= now_ns:
                 entry = self._entry(index)
                 if entry and not entry.torn and entry.phase is Phase.STARTED and 0 < entry.deadline_ns <= now_ns:
@@ -476,10 +486,10 @@ class Scoreboard:
         return entries
 
     def _entry(self, index: int) -> ScoreboardEntry | None:
-        start = HEADER + index * ENTRY
+        start = HEADER_BYTES + index * ENTRY_BYTES
         previous_copy = b""
         for _ in range(8):
-            copy = bytes(self._bytes[start : start + ENTRY])
+            copy = bytes(self._bytes[start : start + ENTRY_BYTES])
             if not copy[0] & 1 and copy == previous_copy:
                 return self._decode(index, copy, torn=False)
             previous_copy = copy
@@ -492,7 +502,7 @@ class Scoreboard:
         return entry
 
     def _cut_kind(self, kind: str) -> tuple[bytes, int]:
-        text = cut(kind, KIND_BYTES)
+        text = encode_truncated(kind, KIND_BYTES)
         if len(self._encoded_kinds) < 1_000:  # a bound, because there may be many kinds without a handler
             self._encoded_kinds[kind] = (text, len(text))
         return text, len(text)

@@ -61,34 +61,45 @@ from typing import Final, NamedTuple
 from supervisor.model.transitions import RUN_ENDS, JobEvent
 
 MAGIC: Final = b"BRD1"
-HEADER: Final = 256  # bytes
-ENTRY: Final = 320  # bytes
+HEADER_BYTES: Final = 256  # bytes
+ENTRY_BYTES: Final = 320  # bytes
 KIND_BYTES: Final = 48
 ERROR_BYTES: Final = 128
-FAULT: Final = 16 * 1024  # bytes for the traceback of a fatal error
+TRACEBACK_BYTES: Final = 16 * 1024  # bytes for the traceback of a fatal error
 EVENTS: Final = (None, *RUN_ENDS)  # an entry stores the index
 SUSPECT: Final = 1
-PROGRESSED: Final = 2
+STEP_COMPLETED: Final = 2
 PROTECTED: Final = 4
 AT_MOST_ONCE: Final = 8
 SINGLE_ATTEMPT: Final = 16
-BLAMED: Final = 32
-FLAGS_AT: Final = 66
+FROZE_WORKER: Final = 32
+FLAGS_OFFSET: Final = 66
 MAX_LOGGED_IDS: Final = 20  # the most job ids in one log line
 
-EVENT_INDEX: Final = {event: EVENTS.index(end.on_board or event) for event, end in RUN_ENDS.items()}
-TOP = struct.Struct("<4sI")  # the start of the header: MAGIC and the number of entries
-CLAIM = struct.Struct("<qqQQQdBBBBH2x48s")  # from offset 16: all fields but sequence and phase
-START = struct.Struct("<QQ")  # from offset 40
-RETURN = struct.Struct("<dBB")  # from offset 56
+EVENT_INDEX: Final = {event: EVENTS.index(end.scoreboard_event or event) for event, end in RUN_ENDS.items()}
+HEADER_PREFIX = struct.Struct("<4sI")  # the start of the header: MAGIC and the number of entries
+CLAIM_FIELDS = struct.Struct("<qqQQQdBBBBH2x48s")  # from offset 16: all fields but sequence and phase
+START_FIELDS = struct.Struct("<QQ")  # from offset 40
+RETURN_FIELDS = struct.Struct("<dBB")  # from offset 56
 ENTRY_FIELDS = struct.Struct("<QB7xqqQQQdBBBBH2x48s128s8s")
-WITHDRAWN: Final = 256  # the offset of the withdrawal in an entry
+WITHDRAWAL_OFFSET: Final = 256  # the offset of the withdrawal in an entry
 MARK: Final = 272 >> 3  # in 8-byte words
-assert ENTRY_FIELDS.size == WITHDRAWN
+assert ENTRY_FIELDS.size == WITHDRAWAL_OFFSET
 
 # Header fields, as indexes of 8-byte words.
-LEASE, FLAGS, VOID = 1, 2, 3
-PID, SESSION, TICK, STATE, WAITING_SINCE, RUNNING, NEXT, ENDED, RSS, COUNTED = 8, 9, 10, 11, 12, 13, 14, 15, 16, 17
+LEASE, FLAGS, CLAIMS_WITHDRAWN_BEFORE = 1, 2, 3
+PID, SESSION, TICK, STATE, WAITING_SINCE, RUNNING, NEXT_SESSION, ENDED, RSS, RUNS_IN_METRICS = (
+    8,
+    9,
+    10,
+    11,
+    12,
+    13,
+    14,
+    15,
+    16,
+    17,
+)
 CONNECTIONS, BOTTLENECK, NO_SLOT = 18, 19, 20
 CLAIM_FAULT, POOL_FAULT = 30, 31
 
@@ -131,12 +142,12 @@ class ScoreboardEntry:
     killed: bool  # the parent killed the worker because of this job: its deadline passed, or it was cancelled
     torn: bool  # read during a write; final if the worker is dead, otherwise read again before acting
     queue: int = 0  # index in `Ready.queues`, from 1; 0 for any other queue
-    progressed: bool = False  # this run has completed a step
+    has_completed_step: bool = False  # this run has completed a step
     cancelled: bool = False  # the parent killed the worker because this job was cancelled
     protected: bool = False  # see `Run.protected`
     at_most_once: bool = False  # from its TaskRules (model/task_rules.py)
     single_attempt: bool = False  # max_attempts is 1; noted only for runs with a memory limit
-    blamed: bool = False  # its timeout has passed while it blocked the worker itself
+    froze_worker: bool = False  # its timeout has passed while it blocked the worker itself
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,13 +158,13 @@ class ScoreboardSnapshot:
     session: int
     tick_ns: int  # the last heartbeat of the worker's event loop
     state: WorkerState
-    owed_ns: int  # since when the worker has waited for the database; 0: it does not wait
+    db_wait_since_ns: int  # since when the worker has waited for the database; 0: it does not wait
     running: int
     next_session: int  # the session it is about to move to; its jobs may be leased to either
     ended: int  # jobs ended since its start
     rss: int  # bytes, as of its last tick
     entries: list[ScoreboardEntry]
-    counted: int = 0  # runs that are in the metrics and no longer on the scoreboard
+    runs_in_metrics: int = 0  # runs that are in the metrics and no longer on the scoreboard
 
     def running_jobs_fields(self) -> dict[str, list[str] | list[int]]:
         """The fields of a log line about the running jobs: their kinds, and at most `MAX_LOGGED_IDS` ids."""
@@ -162,16 +173,16 @@ class ScoreboardSnapshot:
         return {"kinds": kinds, "job_ids": [entry.job_id for entry in running[:MAX_LOGGED_IDS]]}
 
 
-class Glance(NamedTuple):
+class ScoreboardSummary(NamedTuple):
     """A summary of a scoreboard, read without decoding its entries."""
 
     holds_jobs: bool
     claimed: int  # how many jobs have not started
     started: list[int]  # the indexes of the jobs that run
-    newest_ns: int  # when the latest of these started
+    last_start_ns: int  # when the latest of these started
 
 
-def cut(text: str, limit: int) -> bytes:
+def encode_truncated(text: str, limit: int) -> bytes:
     """*text* as UTF-8 of at most *limit* bytes, cut between characters."""
     return text[:limit].encode("utf-8", "replace")[:limit].decode("utf-8", "ignore").encode()
 
@@ -188,7 +199,7 @@ def fault_from_word(word: int) -> str:
 
 def kind_on_board(kind: str) -> str:
     """*kind* as an entry shows it."""
-    return cut(kind, KIND_BYTES).decode()
+    return encode_truncated(kind, KIND_BYTES).decode()
 
 
 def decode(index: int, copy: bytes, *, torn: bool, killed: Mapping[tuple[int, int], bool]) -> ScoreboardEntry | None:
@@ -225,10 +236,10 @@ def decode(index: int, copy: bytes, *, torn: bool, killed: Mapping[tuple[int, in
         killed=(job_id, token) in killed,
         torn=torn,
         queue=queue,
-        progressed=bool(flags & PROGRESSED),
+        has_completed_step=bool(flags & STEP_COMPLETED),
         protected=bool(flags & PROTECTED),
         at_most_once=bool(flags & AT_MOST_ONCE),
         single_attempt=bool(flags & SINGLE_ATTEMPT),
-        blamed=bool(flags & BLAMED),
+        froze_worker=bool(flags & FROZE_WORKER),
         cancelled=killed.get((job_id, token), False),
     )

@@ -58,7 +58,7 @@ class TemporaryFiles:
                 log.warning("temporary_file.unlisted", reason=str(error), did="will not remove it if the run is killed")
 
 
-def take_list(directory: Path, pid: int) -> list[TemporaryPath]:
+def pop_recorded_paths(directory: Path, pid: int) -> list[TemporaryPath]:
     """Return the paths of the last run of a process that has exited, and delete its list."""
     try:
         *complete_lines, _ = _list_path_of(directory, pid).read_bytes().split(b"\0")

@@ -57,7 +57,7 @@ class BottleneckWatch:
 
     def _current(self) -> Bottleneck:
         if self._pools.waiters():
-            return Bottleneck.SERVER_CONNECTIONS if self._pools.is_automatic else Bottleneck.CONNECTIONS
+            return Bottleneck.SERVER_CONNECTIONS if self._pools.is_auto_sized else Bottleneck.CONNECTIONS
         if self._pacer.interpreter.is_busy or self._pacer.meter.is_saturated:
             return Bottleneck.PROCESSOR
         if self._jobs.slots_used >= self._jobs.slots:

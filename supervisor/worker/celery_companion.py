@@ -23,9 +23,16 @@ from typing import Final
 from supervisor.model.handler import registry
 from supervisor.patches import exit_functions
 from supervisor.runtime import exit_codes, log, this_worker
-from supervisor.runtime.stop_budget import GOODBYE_S
+from supervisor.runtime.stop_budget import PROCESS_EXIT_S
 from supervisor.settings import Settings
-from supervisor.wire.companion import DRAINED, DRAINING, DRAINING_NAME, READY_NAME, READY_S, REPORT_S
+from supervisor.wire.companion import (
+    DRAINED,
+    DRAINING,
+    DRAINING_FILE_NAME,
+    READY_FILE_NAME,
+    READY_TIMEOUT_S,
+    REPORT_INTERVAL_S,
+)
 from supervisor.wire.messages import CompanionWanted, Message
 from supervisor.worker.leftovers import subprocesses
 
@@ -51,15 +58,15 @@ class Companion:
     def announce_ready(self) -> None:
         """Allow the workers to start claiming."""
         self.ready.set()
-        Path(self._shared_dir, READY_NAME).touch()
+        Path(self._shared_dir, READY_FILE_NAME).touch()
 
     def announce_draining(self) -> None:
         """Allow the workers to exit."""
-        Path(self._shared_dir, DRAINING_NAME).unlink(missing_ok=True)
+        Path(self._shared_dir, DRAINING_FILE_NAME).unlink(missing_ok=True)
 
     def listen(self) -> None:
         """Send reports to the parent and receive its commands. Exit the process when the parent dies."""
-        self._sock.settimeout(REPORT_S)
+        self._sock.settimeout(REPORT_INTERVAL_S)
         with contextlib.suppress(OSError):
             while True:
                 report = "" if self.beat_problem is None else json.dumps(self.beat_problem())
@@ -73,9 +80,9 @@ class Companion:
         self.orphaned = True
         self.draining.set()
         self.drained.set()
-        time.sleep(GOODBYE_S)
+        time.sleep(PROCESS_EXIT_S)
         try:
-            subprocesses.end_all(subprocesses.SHORT_GRACE_S)
+            subprocesses.terminate_all(subprocesses.SHORT_GRACE_S)
             log.flush()
         finally:
             os._exit(exit_codes.CUT)
@@ -93,14 +100,14 @@ def run(companion: Companion, settings: Settings) -> None:
     assert this_worker.integration is not None
     signal.signal(signal.SIGTERM, lambda *_: None)  # the parent says when to stop; subprocesses would inherit SIG_IGN
     this_worker.integration.run_companion(companion, settings)
-    exit_functions.run(GOODBYE_S)
-    subprocesses.end_all(subprocesses.SHORT_GRACE_S)
+    exit_functions.run(PROCESS_EXIT_S)
+    subprocesses.terminate_all(subprocesses.SHORT_GRACE_S)
 
 
 async def wait_until_ready(shared_dir: str, send: Callable[[Message], object], draining: asyncio.Event) -> None:
     """In a worker: request a companion if the handlers need one, and wait until it has started for the first time."""
-    ready_file = Path(shared_dir, READY_NAME)
-    deadline = time.monotonic() + READY_S
+    ready_file = Path(shared_dir, READY_FILE_NAME)
+    deadline = time.monotonic() + READY_TIMEOUT_S
     if this_worker.integration is None or draining.is_set():
         return
     send(CompanionWanted(tuple(kind for kind, handler in registry().items() if handler.task_rules is not None)))
@@ -113,5 +120,5 @@ async def wait_until_ready(shared_dir: str, send: Callable[[Message], object], d
 def wait_until_announced(shared_dir: str) -> None:
     """In an exiting worker: during a shutdown, wait briefly for the companion to announce it."""
     deadline = time.monotonic() + _ANNOUNCE_TIMEOUT_S
-    while Path(shared_dir, DRAINING_NAME).exists() and time.monotonic() < deadline:
+    while Path(shared_dir, DRAINING_FILE_NAME).exists() and time.monotonic() < deadline:
         time.sleep(_POLL_INTERVAL_S)

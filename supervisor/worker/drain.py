@@ -57,7 +57,7 @@ class WorkerDrain:
         return remaining(self._deadline or 0.0)
 
     @property
-    def export_s(self) -> float:
+    def flush_timeout_s(self) -> float:
         """The timeout for flushing logs or traces. All results are stored, so it may use the rest of the drain."""
         return min(_MAX_EXPORT_S, max(_MIN_EXPORT_S, self.left_s))
 
@@ -96,7 +96,7 @@ class WorkerDrain:
             logger.warning(
                 "drain.unstored",
                 slot=self._number,
-                results=claim_loop.unstored,
+                results=claim_loop.unstored_count,
                 reason=first_line(error) or "the deadline passed",
                 did="left these jobs to the parent" if not self._orphaned else "left these jobs to another supervisor",
             )

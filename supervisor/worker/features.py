@@ -60,7 +60,7 @@ class WorkerFeatures:
     def on_message(self, message: Message) -> None:
         """Called with each message of the parent that the core does not handle."""
         if isinstance(message, NeedStates):
-            self.needs.learn(message.known)
+            self.needs.update_states(message.known)
 
     def tick(self, running: Mapping[RunKey, Run]) -> None:
         """Called four times a second."""

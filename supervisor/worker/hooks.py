@@ -59,7 +59,7 @@ class _HookValues(dict[StartHook[Any], Any]):
         raise LookupError(f"the start hook {hook.name} has not run in this process")
 
 
-async def directly(call: Callable[[], Any]) -> Any:
+async def call_on_loop(call: Callable[[], Any]) -> Any:
     """Call a synchronous function directly on the event loop."""
     return call()
 
@@ -78,12 +78,12 @@ class RunningHooks:
             run there, because a browser or an SQLite connection works only in the thread that has opened it.
     """
 
-    def __init__(self, call: SyncCaller = directly, call_lifecycle_hook: SyncCaller | None = None) -> None:
+    def __init__(self, call: SyncCaller = call_on_loop, call_lifecycle_hook: SyncCaller | None = None) -> None:
         self.call = call
         self._call_lifecycle_hook = call_lifecycle_hook or call  # calls synchronous start and stop hooks
         self.start_values: dict[StartHook[Any], Any] = _HookValues()
         self.middleware: tuple[Hook, ...] = ()
-        self.errors: tuple[Hook, ...] = ()
+        self.error_hooks: tuple[Hook, ...] = ()
         self._teardowns: list[tuple[Hook, Callable[[], Awaitable[object]]]] = []
         self._order: dict[Hook, int] = {}
         self.lazy = LazyHooks(self._begin_lazy)
@@ -132,11 +132,11 @@ class RunningHooks:
             else:
                 self._teardowns.append((hook, lambda hook=hook: self._call(hook)))  # type: ignore[misc]
         self.middleware = (*(() if one_run else flask_middleware()), *hooks.around)
-        self.errors = tuple(hooks.errors)
+        self.error_hooks = tuple(hooks.errors)
 
     def missing(self, handler_hooks: Iterable[StartHook[Any]]) -> list[StartHook[Any]]:
         """The lazy hooks that have yet to run for a job whose handler takes the values of *handler_hooks*."""
-        needed_by_every_job = [start for hook in (*self.middleware, *self.errors) for start in hook.takes.values()]
+        needed_by_every_job = [start for hook in (*self.middleware, *self.error_hooks) for start in hook.takes.values()]
         return [hook for hook in (*needed_by_every_job, *handler_hooks) if hook in self.lazy.pending]
 
     async def load(self, hooks: Iterable[StartHook[Any]], on_begin: Callable[[StartHook[Any]], object]) -> None:
@@ -145,7 +145,7 @@ class RunningHooks:
             if hook in self.lazy.pending:
                 await self.load(hook.takes.values(), on_begin)
                 on_begin(hook)
-                await self.lazy.provide([hook])
+                await self.lazy.wait_for_values([hook])
 
     async def load_for_one_run(self, hooks: Iterable[StartHook[Any]]) -> None:
         """Call the lazy ones among *hooks* without a timeout, since a breakpoint may hold them. Raises StartFailed."""
@@ -159,7 +159,7 @@ class RunningHooks:
                 del self.lazy.pending[hook]
 
     async def _begin_lazy(self, hook: StartHook[Any]) -> None:
-        call = directly if hook.is_async else in_one_context(self.in_handler_thread or in_new_thread)
+        call = call_on_loop if hook.is_async else in_one_context(self.in_handler_thread or in_new_thread)
         self.start_values[hook] = await self._begin(hook, call, call)
 
     async def _begin(self, hook: StartHook[Any], call: SyncCaller, at_stop: SyncCaller) -> Any:
@@ -213,9 +213,11 @@ class RunningHooks:
 
     # ---- each run
 
-    async def wrap(self, job: Job, call: Callable[[], Awaitable[T]], thread: HandlerThread | None = None) -> T:
+    async def call_with_middleware(
+        self, job: Job, call: Callable[[], Awaitable[T]], thread: HandlerThread | None = None
+    ) -> T:
         """Call a handler inside the middleware. *thread* is given for a synchronous handler."""
-        layers = Layers(self, job, thread)
+        layers = MiddlewareStack(self, job, thread)
         error = await layers.enter()
         value: Any = None
         if error is None:
@@ -231,9 +233,9 @@ class RunningHooks:
         finally:
             del error  # break the reference cycle with this frame
 
-    async def report(self, job: Job, error: BaseException, thread: HandlerThread | None = None) -> None:
+    async def call_error_hooks(self, job: Job, error: BaseException, thread: HandlerThread | None = None) -> None:
         """Call the error hooks for a failed attempt. Synchronous hooks run in a thread, so they may block."""
-        for hook in self.errors:
+        for hook in self.error_hooks:
             try:
                 hook_values = self.given(hook)
                 if thread is None:
@@ -276,7 +278,7 @@ class HandlerThread:
     waits_for: Callable[[asyncio.Task[Any] | None], None]
 
 
-def in_thread(coroutine: Coroutine[Any, Any, T]) -> T:
+def run_without_loop(coroutine: Coroutine[Any, Any, T]) -> T:
     """Drive *coroutine* to completion in the current thread, without an event loop. It must not suspend."""
     try:
         coroutine.send(None)
@@ -286,7 +288,7 @@ def in_thread(coroutine: Coroutine[Any, Any, T]) -> T:
     raise RuntimeError("code that runs in a handler's thread awaited something that needs an event loop")
 
 
-class Layers:
+class MiddlewareStack:
     """The middleware around one run."""
 
     def __init__(self, hooks: RunningHooks, job: Job, thread: HandlerThread | None = None) -> None:

@@ -12,7 +12,7 @@ from supervisor.durable.calls.steps import WorkerSteps
 from supervisor.durable.calls.transaction import StepBlock, writes_of_caller
 from supervisor.durable.inferred.root import InferredRoot
 from supervisor.durable.root import Root
-from supervisor.model.run_services import JobTransaction, Lend
+from supervisor.model.run_services import JobTransaction, LibraryTransactionFactory
 from supervisor.worker.run import Run
 from supervisor.worker.shared_services import SharedServices
 from supervisor.worker.transactions import FinishingTransaction
@@ -51,13 +51,13 @@ class WorkerRunServices:
         """Whether the run's transactions will be rolled back in any case."""
         return self._shared.will_roll_back
 
-    def transaction(self, lend: Lend | None = None) -> JobTransaction:
+    def transaction(self, lend: LibraryTransactionFactory | None = None) -> JobTransaction:
         """A transaction that commits together with the current step or, outside a step, with the job's completion."""
         if (writes := writes_of_caller(self._run)) is not None:
             return StepBlock(writes, lend)
         if (handler := self._run.handler) is not None and handler.is_workflow:
             self.steps.refuse("transaction", _OUTSIDE_OF_STEP.format("await " * handler.is_async), is_step=False)
-        return FinishingTransaction([self._run], self._shared.transactions.on(lend))
+        return FinishingTransaction([self._run], self._shared.transactions.with_connection(lend))
 
     def batch_transaction(self) -> FinishingTransaction:
         """A transaction that commits together with the completion of all jobs in the batch."""

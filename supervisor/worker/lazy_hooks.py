@@ -42,10 +42,10 @@ class LazyHooks:
         """Whether a hook will never have a value in this process."""
         return any(call.done() and hook in self.pending for hook, call in self._calls.items())
 
-    async def provide(self, hooks: Iterable[StartHook[Any]]) -> None:
+    async def wait_for_values(self, hooks: Iterable[StartHook[Any]]) -> None:
         """Wait until all of *hooks* have values. Raises what one of them raises."""
         for hook in hooks:
-            await self.provide(hook.takes.values())
+            await self.wait_for_values(hook.takes.values())
             if hook not in self.pending:
                 continue
             if hook not in self._calls:

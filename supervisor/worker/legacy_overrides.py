@@ -40,7 +40,7 @@ def adopt_logging(settings: Settings, *, after_start_hooks: bool = False) -> Non
 
 def renew_seeds() -> None:
     """Reseed the random number generators, so that workers do not share a sequence."""
-    if seeds.renew(even_if_seeded=_expects_0_3()) and _is_release_unknown():
+    if seeds.reseed(even_if_seeded=_expects_0_3()) and _is_release_unknown():
         compatibility.warn_of_change(
             _COMPATIBILITY_POINT,
             None,
@@ -59,7 +59,7 @@ def detaches_sessions(kind: str) -> bool:
 
 def _is_release_unknown() -> bool:
     """Whether the expected release is unknown. This never applies to Celery, which 0.3 did not support."""
-    return this_worker.integration is None and compatibility.is_unknown()
+    return this_worker.integration is None and compatibility.is_release_unknown()
 
 
 def _keeps_old_behaviour() -> bool:

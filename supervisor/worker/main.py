@@ -36,7 +36,7 @@ from supervisor.model.hooks import hooks
 from supervisor.runtime import exit_codes, log
 from supervisor.runtime.clock import jitter
 from supervisor.runtime.log import get_logger
-from supervisor.runtime.pauses import Pauses, wait_at_most
+from supervisor.runtime.pauses import RetryDelays, wait_at_most
 from supervisor.runtime.platform.this_process import resident_bytes
 from supervisor.wire.channel import Channel
 from supervisor.wire.hand_over_messages import CallEnded, HandedOver, Lent, Offer, Retire, Retiring, TakeOver
@@ -70,10 +70,10 @@ from supervisor.worker.drain import WorkerDrain, close_quietly
 from supervisor.worker.features import WorkerFeatures, declarations
 from supervisor.worker.hooks import RunningHooks, in_one_context
 from supervisor.worker.isolation.crash_suspects import isolate
-from supervisor.worker.isolation.fitness import Fitness
+from supervisor.worker.isolation.fitness import ProcessReuseCheck
 from supervisor.worker.isolation.freezes import FreezeWatch
-from supervisor.worker.isolation.hand_overs import HandOvers, needs_of
-from supervisor.worker.isolation.intake import Intake
+from supervisor.worker.isolation.hand_overs import HandOvers, process_needs_of
+from supervisor.worker.isolation.intake import QuarantineCapacityReporter
 from supervisor.worker.isolation.run_leftovers import RunLeftovers
 from supervisor.worker.isolation.taken_calls import TakenCalls
 from supervisor.worker.lazy_hooks import in_handler_thread
@@ -91,7 +91,7 @@ from supervisor.worker.starting import gevent_check
 from supervisor.worker.starting.patch_probes import probe_patches
 from supervisor.worker.starting.start_hooks import StartHooks
 from supervisor.worker.transactions import Transactions
-from supervisor.worker.vitals import Vitals
+from supervisor.worker.vitals import WorkerStatusPublisher
 
 _TICK_S: Final = 0.25
 _LINK_NAME: Final = "pg-supervisor worker"
@@ -123,7 +123,7 @@ class Worker:
         self._links: list[Link] = []
         self._has_retired = False
         self._leftovers: RunLeftovers | None = None
-        self._fitness: Fitness | None = None
+        self._fitness: ProcessReuseCheck | None = None
         self._draining = WorkerDrain(config.number, config.settings.drain_timeout_s)
         self._reports = ClaimReports(self._report)
         self._limits = WorkerLimits(
@@ -219,7 +219,7 @@ class Worker:
             kill_after_s=settings.kill_after_s,
             needs=self._features.needs,
             recorder=StartRecorder(link, settings.schema_, self._session),
-            limits=self._limits if self._limits.apply and not config.role.runs_alone else None,
+            limits=self._limits if self._limits.has_any and not config.role.runs_alone else None,
             hand_overs=None if self._is_extra else HandOvers(self._send, lambda: self._session.id, self._handlers),
             paces=settings.pacing and not config.role.runs_alone,
             has_peers=settings.processes > 1,
@@ -227,7 +227,9 @@ class Worker:
             needs_main=partial(needs_main_thread, settings),
         )
         self._claim_loop.executor = self._executor
-        self._vitals = Vitals(self._board, self._executor, self._claim_loop, pools, self._links, self._replace_worker)
+        self._vitals = WorkerStatusPublisher(
+            self._board, self._executor, self._claim_loop, pools, self._links, self._replace_worker
+        )
         self._freezes = FreezeWatch(self._executor.running, self._board, lambda: self._executor.pacer.meter.ended_at)
         if config.role is not Role.ISOLATED:
             self._executor.calls.freezes = self._freezes
@@ -268,14 +270,14 @@ class Worker:
         config = self._config
         self._vitals.has_slots = False
         self._claim_loop.stop_claiming()
-        self._claim_loop.taken = taken_calls = TakenCalls(self._send, lambda: None)
+        self._claim_loop.taken_calls = taken_calls = TakenCalls(self._send, lambda: None)
         if config.role is Role.QUARANTINE:
-            taken_calls.publish = Intake(self._executor, config.kind, self._send).report
+            taken_calls.publish = QuarantineCapacityReporter(self._executor, config.kind, self._send).report
         elif self._settings.max_rss_mb:
             taken_calls.publish = self._vitals.show_progress
         if config.role is Role.ISOLATED:
             self._leftovers = RunLeftovers(Path(config.metrics_dir))
-            self._fitness = self._executor.calls.invoker.fitness = Fitness()
+            self._fitness = self._executor.calls.invoker.reuse_check = ProcessReuseCheck()
             taken_calls.before_end = self._retire_if_unfit
             self._hooks.lazy.retries = False  # a call during a run would count towards its max_memory_mb
             own_handler = self._handlers.get(config.kind)
@@ -298,7 +300,9 @@ class Worker:
             kind: json.dumps(handler.for_service(self._settings.kill_after_s) | declarations(handler))
             for kind, handler in sorted(self._handlers.items())
         }
-        isolated = tuple(needs_of(kind, handler) for kind, handler in self._handlers.items() if handler.isolated)
+        isolated = tuple(
+            process_needs_of(kind, handler) for kind, handler in self._handlers.items() if handler.isolated
+        )
         main_thread_kinds = tuple(
             kind for kind, handler in self._handlers.items() if needs_main_thread(self._settings, handler)
         )
@@ -360,8 +364,8 @@ class Worker:
         if has_stopped and executor.running and executor.jobs.slots_used < executor.jobs.slots:
             self._has_retired = True
             calls = executor.lending.running_calls()
-            self._claim_loop.taken = TakenCalls(self._send, lambda: None)
-            self._claim_loop.taken.watched += calls
+            self._claim_loop.taken_calls = TakenCalls(self._send, lambda: None)
+            self._claim_loop.taken_calls.watched += calls
             self._send(Retiring(calls, self._limits.reached))
 
     def _retire_if_unfit(self) -> None:
@@ -381,7 +385,7 @@ class Worker:
 
     async def _open_session(self) -> bool:
         """Open the session, and retry for as long as the database is unreachable; False if a drain begins first."""
-        pauses, throttle = Pauses(0.05, 2.0), log.LogThrottle(5.0)
+        pauses, throttle = RetryDelays(0.05, 2.0), log.LogThrottle(5.0)
         failures = 0
         while not self._draining.begun.is_set():
             try:
@@ -430,15 +434,15 @@ class Worker:
                     [Lane(removed.queue, removed.priority) for removed in message.remove],
                 )
             case Foreign():
-                self._marks.leave_to_others(message.kinds)
+                self._marks.set_foreign_kinds(message.kinds)
             case Offer():
-                self._executor.jobs.hand_overs.learn(message)
+                self._executor.jobs.hand_overs.update_offer(message)
                 self._claim_loop.offer_changed(message)
             case Retire():
-                self._limits.reach(message.limit)
+                self._limits.mark_reached(message.limit)
                 self._limits.tick(len(self._executor.running))
             case TakeOver():
-                if self._config.role is Role.SUSPECT and self._limits.apply:
+                if self._config.role is Role.SUSPECT and self._limits.has_any:
                     self._send(Retiring((), None))  # the parent does not know the limits of Celery
                 elif self._hooks.lazy.has_failed:
                     self._send(Retiring((), None))
@@ -477,7 +481,7 @@ class Worker:
     def _answer_if_busy(self) -> None:
         """Let the parent wake another worker at once if this one cannot take every job now."""
         jobs = self._executor.jobs
-        if jobs.concurrency and not (jobs.calls or jobs.pauses):
+        if jobs.concurrency and not (jobs.calls or jobs.pause_reasons):
             self._counts.woken()
         elif (plan := self._claim_loop.plan()) is None:
             self._reports.full()
@@ -513,7 +517,7 @@ class Worker:
             self._board.set_header(state=WorkerState.DRAINING)
             self._stop_claiming()
             self._draining.begun.set()
-            self._start_hooks.end()
+            self._start_hooks.interrupt()
 
     def _claim_loop_ended(self, claim_loop: asyncio.Task[None]) -> None:
         """End this process if the claim loop has failed, so that the parent starts another worker.
@@ -541,8 +545,8 @@ class Worker:
         else:
             await close_quietly(pools.close())
         await close_quietly(link.close())
-        await self._features.close(drain.export_s)
-        self._traces.stop(drain.export_s)
+        await self._features.close(drain.flush_timeout_s)
+        self._traces.stop(drain.flush_timeout_s)
         return exit_codes.CUT if drained.interrupted else exit_codes.OK
 
     # ---- housekeeping

@@ -39,7 +39,7 @@ class WorkerLimits:
         recycle: Callable[[str], None],
     ) -> None:
         rules = [handler.task_rules for handler in handlers.values() if handler.task_rules is not None]
-        self.apply = bool(rules or settings.max_jobs)
+        self.has_any = bool(rules or settings.max_jobs)
         """Whether there is anything to check."""
         self.birth_rss = 0
         self._max_growth = settings.max_rss_mb and settings.max_rss_mb * 2**20
@@ -65,21 +65,21 @@ class WorkerLimits:
         self._jobs_left -= 1
         self._tasks_left -= handler.task_rules is not None
         if self._tasks_left <= 0 and not self.defers_task_limit():
-            self.reach("max_tasks")
+            self.mark_reached("max_tasks")
         elif self._jobs_left <= 0:
-            self.reach("max_jobs")
+            self.mark_reached("max_jobs")
 
     def ended(self, run: Run, running: int) -> None:
         """Check the limits after *run*, before the next job starts. *running* other jobs still run."""
         if (rules := run.task_rules) is not None:
             if rules.was_interrupted():
-                self.reach("interrupted")
+                self.mark_reached("interrupted")
             elif rules.max_peak_bytes and peak_resident_bytes() > rules.max_peak_bytes:
-                self.reach("max_memory")
+                self.mark_reached("max_memory")
             elif self._max_growth and self._growth() > self._max_growth:
-                self.reach("max_rss")
+                self.mark_reached("max_rss")
         elif self._tasks_left <= 0 and not self.defers_task_limit():
-            self.reach("max_tasks")
+            self.mark_reached("max_tasks")
         if not running:
             self._request_recycling()
 
@@ -94,7 +94,7 @@ class WorkerLimits:
         except OSError:  # no file descriptor is left; the worker's next tick replaces it for that
             return 0
 
-    def reach(self, limit: str) -> None:
+    def mark_reached(self, limit: str) -> None:
         """Start no more jobs, because of *limit*."""
         if self.reached is None:
             self.reached = limit

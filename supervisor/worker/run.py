@@ -27,8 +27,8 @@ from dataclasses import replace
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
-from supervisor.db.connections.service_connection import hang_up
-from supervisor.db.schema.constants import WANTED_HEADER
+from supervisor.db.connections.service_connection import shut_down_socket
+from supervisor.db.schema.constants import GATHERED_BY_KEY_HEADER
 from supervisor.errors import InvalidHandler, InvalidResult
 from supervisor.features.stacks.collect import last_stack
 from supervisor.model.claims import Ack, ClaimedJob
@@ -37,13 +37,13 @@ from supervisor.model.hooks import hooks
 from supervisor.model.inherited import batch_key
 from supervisor.model.outcome import Outcome
 from supervisor.model.progress_timeout import PROGRESS_HEADER, progress_timeout_of
-from supervisor.model.return_values import MAX_RESULT_BYTES, Returns, returns_nothing
-from supervisor.model.steps import EXACT_SEPARATOR, GATHERED_FOR_S, PARENT_HEADER
+from supervisor.model.return_values import MAX_RESULT_BYTES, ResultEncoder, returns_nothing
+from supervisor.model.steps import CHILD_RESULT_RETENTION_S, EXACT_RESULT_SEPARATOR, PARENT_HEADER
 from supervisor.model.task_rules import TaskRules
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.encryption import seal
 from supervisor.runtime.log import get_logger
-from supervisor.worker.leftovers.subprocesses import Programs, hit_by_sigterm
+from supervisor.worker.leftovers.subprocesses import RunSubprocesses, hit_by_sigterm
 
 if TYPE_CHECKING:
     from supervisor.durable.root import Root
@@ -60,13 +60,13 @@ log = get_logger("worker")
 
 
 class Renewal(NamedTuple):
-    """A progress report moves the deadline to *seconds* from now, but not past *latest* (the timeout, monotonic).
+    """A progress report moves the deadline to *seconds* from now, but not past *max_deadline* (the timeout, monotonic).
 
     While *paused*, the deadline is provisional and may move earlier again (timeouts.py).
     """
 
     seconds: float
-    latest: float
+    max_deadline: float
     paused: bool = False
 
 
@@ -146,7 +146,7 @@ class Run:
         """The connection of the handler's open transaction."""
         self.finishing_conn: Any = None
         """The connection of the open transaction that will finish the job. Also set in tests."""
-        self.programs: Programs | None = None
+        self.programs: RunSubprocesses | None = None
         """The subprocesses that the handler has started. In a batch, the first run holds them all."""
         self.deadline = math.inf
         """When its timeout or its progress_timeout passes, whichever is first (monotonic)."""
@@ -261,7 +261,7 @@ class Run:
         return tuple.__new__(Ack, (job.id, job.token, (self.ended or time.monotonic()) - self.started, tid))
 
     @property
-    def returns(self) -> Returns | None:
+    def returns(self) -> ResultEncoder | None:
         """How to encode and keep the result, or None if it is not kept. A gathered job's result is always kept.
 
         Raises InvalidResult if this is a child job and its handler's return type cannot be encoded as JSON.
@@ -281,7 +281,7 @@ class Run:
     @property
     def _is_gathered(self) -> bool:
         headers = self.job.headers
-        return PARENT_HEADER in headers or WANTED_HEADER in headers
+        return PARENT_HEADER in headers or GATHERED_BY_KEY_HEADER in headers
 
     @property
     def _is_result_optional(self) -> bool:
@@ -312,7 +312,7 @@ class Run:
         handler = self.handler
         if (handler is not None and handler.returns is None and self.job.headers == "{}") or self.returns is None:
             # The first condition is a fast path. `kept()` is used because only the worker knows `keep_payload`.
-            return _SUCCESS if handler is None or handler.keep_payload is None else Outcome.kept()
+            return _SUCCESS if handler is None or handler.keep_payload is None else Outcome.done_with_result()
         if self.finished and not self.must_store_result:
             if value is not None and self.result is None:
                 self.too_late = True
@@ -330,12 +330,12 @@ class Run:
                     did="the parent job's gather will fail",
                 )
                 return Outcome.done()
-        return Outcome.kept()
+        return Outcome.done_with_result()
 
     def check_complete(self) -> None:
         """Raise CancelledError if the run's subprocesses were terminated, because its work may be incomplete."""
         programs = (self if self.batch_runs is None else self.batch_runs[0]).programs
-        if programs is not None and programs.ended and not self.finished:
+        if programs is not None and programs.terminated_pids and not self.finished:
             raise asyncio.CancelledError(f"job {self.job.id} must stop, and its subprocesses were terminated")
 
     def lost_program(self, error: BaseException | None) -> bool:
@@ -345,7 +345,7 @@ class Run:
         self.stop_reason = self.stop_reason or "drain"
         return True
 
-    def kept(self) -> tuple[str | None, float]:
+    def result_and_retention(self) -> tuple[str | None, float]:
         """The result to store, as JSON, and its retention in seconds. (None, 0) if there is nothing to store.
 
         If the handler's own transaction finishes a gathered job before the result is known, this returns "" and sets
@@ -355,14 +355,18 @@ class Run:
         if returns is None or self.handler is None:
             return None, 0.0
         if not self._is_gathered:
-            return seal(self.result or "null"), returns.kept_s
+            return seal(self.result or "null"), returns.retention_s
         is_unknown = self.result is None and not _returns_nothing(self.handler)
         if self.finishing:
             self.must_store_result = is_unknown
-        kept_s = max(returns.kept_s, GATHERED_FOR_S) if PARENT_HEADER in self.job.headers else returns.kept_s
+        kept_s = (
+            max(returns.retention_s, CHILD_RESULT_RETENTION_S)
+            if PARENT_HEADER in self.job.headers
+            else returns.retention_s
+        )
         if is_unknown:
             return ("", kept_s) if self.must_store_result else (None, 0.0)
-        exact = "" if self.exact_result is None else EXACT_SEPARATOR + seal(self.exact_result)
+        exact = "" if self.exact_result is None else EXACT_RESULT_SEPARATOR + seal(self.exact_result)
         return seal(self.result or "null") + exact, kept_s
 
     @property
@@ -384,14 +388,14 @@ class Run:
         """Whether the job is done, but its result has yet to be stored."""
         return self.finished and self.must_store_result
 
-    def limit(self, timeout: float | None, progress_timeout: float | None) -> None:
+    def set_deadline(self, timeout: float | None, progress_timeout: float | None) -> None:
         """Set the deadline, counted from the start of the run."""
         self.deadline = math.inf if timeout is None else self.started + timeout
         if progress_timeout is not None:
             self.renewal = Renewal(progress_timeout, self.deadline)
             self.deadline = min(self.deadline, self.started + progress_timeout)
 
-    def at_deadline(self, loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *args: object) -> None:
+    def call_at_deadline(self, loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *args: object) -> None:
         """Set the timer to call *callback* at the deadline, following the deadline if progress moves it."""
         wake_at = self.deadline
         if self.is_timeout_paused or (self.renewal is not None and self.renewal.paused):
@@ -399,7 +403,7 @@ class Run:
 
         def on_timer() -> None:
             if self.deadline > wake_at:
-                self.at_deadline(loop, callback, *args)
+                self.call_at_deadline(loop, callback, *args)
             else:
                 callback(*args)
 
@@ -430,7 +434,7 @@ class Run:
         elif first_run.inner is not None:
             first_run.inner.cancel()
         if first_run.programs is not None:
-            first_run.programs.end(self)
+            first_run.programs.terminate(self)
         return True
 
     @property
@@ -440,7 +444,7 @@ class Run:
             return self.stop_reason is not None
         return all(member.stop_reason is not None or member.outcome is not None for member in self.batch_runs)
 
-    def wait_for(self, task: asyncio.Task[Any] | None) -> None:
+    def set_awaited_task(self, task: asyncio.Task[Any] | None) -> None:
         """Record the task that a synchronous handler's thread is waiting for. Called on the event loop."""
         self.inner = task
 
@@ -450,12 +454,12 @@ class Run:
             return handler.fn(**arguments)
         if handler.is_async:
             return self.root.awaited(handler.fn(**arguments))
-        return self.root.called(partial(handler.fn, **arguments))
+        return self.root.call_handler(partial(handler.fn, **arguments))
 
-    def hang_up(self) -> None:
+    def close_connection(self) -> None:
         """Close the connection of its transaction: the handler gets an error, and the transaction is rolled back."""
         if (conn := self.conn) is not None:
-            hang_up(conn)
+            shut_down_socket(conn)
 
     def use_connection(self, conn: Any) -> None:
         """Note the connection of its handler's transaction; None when the transaction is over."""
@@ -464,14 +468,18 @@ class Run:
 
 @lru_cache(1024)
 def _returns_nothing(handler: Handler[...]) -> bool:
-    return returns_nothing(handler.fn, each=handler.batch is not None)
+    return returns_nothing(handler.fn, per_batch_item=handler.batch is not None)
 
 
 @lru_cache(1024)
-def _gathered_returns(handler: Handler[...]) -> Returns:
+def _gathered_returns(handler: Handler[...]) -> ResultEncoder:
     """How to store the result of a gathered job whose handler has no `result_for`."""
-    return Returns(
-        handler.kind, handler.fn, kept_s=GATHERED_FOR_S, max_bytes=MAX_RESULT_BYTES, each=handler.batch is not None
+    return ResultEncoder(
+        handler.kind,
+        handler.fn,
+        retention_s=CHILD_RESULT_RETENTION_S,
+        max_bytes=MAX_RESULT_BYTES,
+        per_batch_item=handler.batch is not None,
     )
 
 

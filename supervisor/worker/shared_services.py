@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from supervisor.model.handler import Handler
 from supervisor.model.hooks import StartHook
-from supervisor.model.run_services import Lend
+from supervisor.model.run_services import LibraryTransactionFactory
 from supervisor.patches import sync_to_async
 from supervisor.worker import orm_statements
 from supervisor.worker.frameworks import atomic_blocks, release_connections
@@ -68,12 +68,16 @@ class SharedServices:
         """Whether steps get spans."""
         return type(self.traces) is not Traces
 
-    def transaction(self, run: HostedRun, note: Callable[[], StepNote], lend: Lend | None) -> StepCommit:
+    def transaction(
+        self, run: HostedRun, note: Callable[[], StepNote], lend: LibraryTransactionFactory | None
+    ) -> StepCommit:
         """A transaction that commits together with a step."""
         assert isinstance(run, Run)
-        return StepCommit(run, self.transactions.on(lend), note)
+        return StepCommit(run, self.transactions.with_connection(lend), note)
 
-    def in_its_thread(self, function: Callable[..., Any], around: Callable[..., Any]) -> Callable[..., Any] | None:
+    def wrap_threaded_function(
+        self, function: Callable[..., Any], around: Callable[..., Any]
+    ) -> Callable[..., Any] | None:
         """If *function* is `sync_to_async(plain)`, return an equivalent wrapper that calls `around(plain)`."""
         return sync_to_async.with_wrapped_function(function, around)
 
@@ -84,7 +88,7 @@ class SharedServices:
             await self.late_hooks.load(wanted.values(), self.hooks.start_values)
         elif missing := self.hooks.missing(wanted.values()):
             with self.time_limits.waiting_for_connection(run):
-                await self.hooks.lazy.provide(missing)
+                await self.hooks.lazy.wait_for_values(missing)
         return {name: self.hooks.start_values[hook] for name, hook in wanted.items()}
 
     def span(self, what: str, name: str, number: int) -> AbstractContextManager[None]:
@@ -94,9 +98,9 @@ class SharedServices:
     def kill_after(self, run: HostedRun, deadline: float) -> AbstractContextManager[None]:
         """A block that gets the worker killed if it overruns *deadline* by the handler's `kill_after`."""
         assert isinstance(run, Run)
-        return self.time_limits.until(run, deadline)
+        return self.time_limits.enforce_deadline(run, deadline)
 
-    def thread_ends(self) -> None:
+    def on_thread_exit(self) -> None:
         """Release this thread's Django connections."""
         release_connections()
 

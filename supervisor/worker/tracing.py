@@ -38,8 +38,8 @@ from typing import TYPE_CHECKING, Any, Final
 from supervisor.client import tracing
 from supervisor.model.outcome import REJECTED, Outcome, is_failure
 from supervisor.model.transitions import JobEvent
-from supervisor.runtime.log import LogThrottle, add_source, get_logger
-from supervisor.runtime.package import extra_command
+from supervisor.runtime.log import LogThrottle, add_field_source, get_logger
+from supervisor.runtime.package import install_extra_command
 from supervisor.runtime.secrets import mask
 from supervisor.runtime.tracebacks import shorten_traceback
 from supervisor.runtime.version import VERSION
@@ -102,13 +102,16 @@ def start(settings: Settings, worker: str) -> Traces:
         )
     except ImportError as error:
         reason = str(error)
-        remedy = f"check that the exporter is installed and its name is right; for the rest run {extra_command('otel')}"
+        remedy = (
+            "check that the exporter is installed and its name is right; "
+            f"for the rest run {install_extra_command('otel')}"
+        )
         if error.name and not error.name.startswith("opentelemetry"):
             remedy = "check SUPERVISOR_TRACES=module:function"
     except Exception as error:  # the user's function or an exporter failed
         reason, remedy = repr(error), "see docs/logs.md#traces"
     else:
-        add_source(_current_ids)
+        add_field_source(_current_ids)
         return _Traces(provider, worker, settings.trace_relation)
     log.error("traces.failed", traces=settings.traces, reason=reason, did="continues without traces", remedy=remedy)
     return Traces()

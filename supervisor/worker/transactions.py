@@ -32,12 +32,12 @@ from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
 from supervisor.adapters.psycopg import async_transaction
 from supervisor.db.connections.handler_pools import HandlerPools
-from supervisor.db.connections.lasting import explain_failure
+from supervisor.db.connections.lasting import warn_if_prepare_error
 from supervisor.db.connections.pool_limits import PoolExhausted
 from supervisor.db.queries.last_statement import LastStatement, send_last, send_last_commits, send_last_sync
-from supervisor.db.queries.run_ends import Cost, finishing, note_spent, note_spent_sync
+from supervisor.db.queries.run_ends import Cost, ack_statement, store_rate_costs, store_rate_costs_sync
 from supervisor.errors import LeaseLost
-from supervisor.model.run_services import Lend
+from supervisor.model.run_services import LibraryTransactionFactory
 from supervisor.worker.run import Run
 from supervisor.worker.running.timeouts import RunTimeouts
 
@@ -66,7 +66,7 @@ class LibraryConnections:
         test_connections: In a test, the provider that lends the same connection inside the library's transaction.
     """
 
-    lend: Lend
+    lend: LibraryTransactionFactory
     test_connections: Connections | None
 
     def connection(self) -> NoReturn:
@@ -109,7 +109,7 @@ class Transactions:
     step_ended: Callable[[Run, str, str], None] = lambda *_: None
     limits: RunTimeouts = field(default_factory=RunTimeouts)
 
-    def on(self, lend: Lend | None) -> Transactions:
+    def with_connection(self, lend: LibraryTransactionFactory | None) -> Transactions:
         """Return a copy that uses the connection of *lend*, or this object if *lend* is None."""
         if lend is None:
             return self
@@ -162,13 +162,13 @@ class HandlerTransaction:
         self._on_block_exit(error is None)
         try:
             if error is not None:
-                explain_failure(self._run, error)
+                warn_if_prepare_error(self._run, error)
                 return bool(await self._block.__aexit__(kind, error, trace))
             try:
                 transactions = self._transactions
                 statement = self._checked_last_statement()
                 if costs := self._costs():
-                    await note_spent(self._conn, transactions.schema, transactions.session(), costs)
+                    await store_rate_costs(self._conn, transactions.schema, transactions.session(), costs)
                 accepted = send_last_commits(self._conn)  # assume a commit until the reply arrives
                 accepted = await send_last(self._conn, transactions.schema, statement)
                 if not accepted:
@@ -210,12 +210,12 @@ class HandlerTransaction:
         try:
             with self._stack.pop_all() as stack:
                 if error is not None:
-                    explain_failure(self._run, error)
+                    warn_if_prepare_error(self._run, error)
                     return bool(stack.__exit__(kind, error, trace))
                 transactions = self._transactions
                 statement = self._checked_last_statement()
                 if costs := self._costs():
-                    note_spent_sync(self._conn, transactions.schema, transactions.session(), costs)
+                    store_rate_costs_sync(self._conn, transactions.schema, transactions.session(), costs)
                 accepted = send_last_commits(self._conn)  # assume a commit until the reply arrives
                 accepted = send_last_sync(self._conn, transactions.schema, statement)
                 if not accepted:
@@ -286,7 +286,7 @@ class FinishingTransaction(HandlerTransaction):
     async def __aenter__(self) -> Any:
         self._is_cleanup = self._run.all_stopped or isinstance(sys.exception(), asyncio.CancelledError)
         if (steps := self._steps) is not None:
-            await steps.others_ended()
+            await steps.wait_for_other_branches()
         self._run.finishing_conn = await super().__aenter__()
         return self._conn
 
@@ -297,13 +297,13 @@ class FinishingTransaction(HandlerTransaction):
             self._run.all_stopped or isinstance(current_error, asyncio.CancelledError)
         )
         if (steps := self._steps) is not None:
-            steps.wait_for_others()
+            steps.wait_for_other_branches_sync()
         self._run.finishing_conn = super().__enter__()
         return self._conn
 
     def _last_statement(self) -> LastStatement:
         if (steps := self._steps) is not None:
-            steps.check_end()
+            steps.check_can_finish()
         for run in self._runs:
             if run.finished:
                 raise RuntimeError(
@@ -315,8 +315,8 @@ class FinishingTransaction(HandlerTransaction):
             if run.lost:
                 raise LeaseLost(self._run.job.id)
         transactions = self._transactions
-        ends = [(run.ack(), *run.kept()) for run in self._runs]
-        return finishing(transactions.session(), ends, transactions.keep)
+        ends = [(run.ack(), *run.result_and_retention()) for run in self._runs]
+        return ack_statement(transactions.session(), ends, transactions.keep)
 
     def _costs(self) -> list[Cost]:
         return [(*run.key, run.spent) for run in self._runs if run.spent is not None]

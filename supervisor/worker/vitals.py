@@ -13,7 +13,7 @@ from supervisor.worker.claiming.claim_loop import ClaimLoop
 from supervisor.worker.running.executor import Executor
 
 
-class Vitals:
+class WorkerStatusPublisher:
     """The published state of one worker. *replace_worker* is called with the reason if the process is unusable."""
 
     def __init__(

@@ -116,7 +116,7 @@ def step_store(
         return StepStore(
             link,
             schema,
-            session.settled,
+            session.stable_id,
             counts.steps_ended,
             lease_until=session.lease_until,
             draining=draining,

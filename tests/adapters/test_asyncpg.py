@@ -93,7 +93,7 @@ async def test_a_refusal_and_a_conflict_leave_the_transaction_usable(open_async:
 async def test_a_bulk_enqueue_in_several_statements_is_atomic(
     open_async: Async, shop: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Adapter, "part_bytes", 20_000)
+    monkeypatch.setattr(Adapter, "max_part_bytes", 20_000)
     async with open_async.asyncpg() as conn:
         answers = await enqueue_many(conn, [NewJob("adapters.mail", {"user_id": number}) for number in range(3000)])
         assert not conn.is_in_transaction()
@@ -104,7 +104,7 @@ async def test_a_bulk_enqueue_in_several_statements_is_atomic(
 async def test_a_failed_part_rolls_back_only_the_bulk_enqueue(
     open_async: Async, shop: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Adapter, "part_bytes", 100)
+    monkeypatch.setattr(Adapter, "max_part_bytes", 100)
     shop.execute("alter table supervisor.job add constraint no_nine check (payload ->> 'user_id' <> '9')")
     async with open_async.asyncpg() as conn, conn.transaction():
         await conn.execute(ROW, 1)

@@ -131,7 +131,7 @@ def test_a_refusal_and_a_conflict_leave_the_transaction_usable(
 def test_a_bulk_enqueue_in_several_statements_is_atomic(
     django_conn: Any, shop: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Adapter, "part_bytes", 20_000)
+    monkeypatch.setattr(Adapter, "max_part_bytes", 20_000)
     jobs = [NewJob("adapters.mail", {"user_id": number}) for number in range(3000)]
     with CaptureQueriesContext(django_conn) as sent:
         answers = enqueue_many(django_conn, jobs)

@@ -14,7 +14,7 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from supervisor import Job, handler
 from supervisor.errors import InvalidStep
-from supervisor.patches.sql_text import ends_transaction, writes
+from supervisor.patches.sql_text import ends_transaction, may_modify_data
 from supervisor.sqlalchemy import job_session
 from supervisor.testing import drain
 from tests.support import session_handlers as kinds
@@ -174,7 +174,7 @@ def test_a_program_gets_the_session_of_its_libraries(shop: Database, before, mor
     ],
 )
 def test_which_statements_write(statement: str, expected: bool) -> None:
-    assert writes(statement) is expected
+    assert may_modify_data(statement) is expected
 
 
 INSERT = "insert into effects values (0, '', 0, 0, now(), 'step')"

@@ -100,7 +100,7 @@ def test_a_block_reports_that_its_transaction_was_ended(connect: Connect, autoco
 def test_a_bulk_enqueue_in_several_statements_is_atomic(
     shop: Database, connect: Connect, autocommit: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Adapter, "part_bytes", 200)
+    monkeypatch.setattr(Adapter, "max_part_bytes", 200)
     shop.execute("alter table supervisor.job add constraint not_99 check (payload ->> 'user_id' <> '99')")
     conn = connect(autocommit)
     try:

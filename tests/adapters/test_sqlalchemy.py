@@ -102,7 +102,7 @@ def test_a_refusal_and_a_conflict_leave_the_transaction_usable(engine: Engine, s
 def test_a_bulk_enqueue_in_several_statements_is_atomic(
     engine: Engine, shop: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Adapter, "part_bytes", 20_000)
+    monkeypatch.setattr(Adapter, "max_part_bytes", 20_000)
     with engine.begin() as conn:
         answers = enqueue_many(conn, [NewJob("adapters.mail", {"user_id": number}) for number in range(3000)])
         assert both(shop) == ([], [])

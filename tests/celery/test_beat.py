@@ -13,7 +13,7 @@ from celery.schedules import crontab
 from bench.tools.redis_server import redis_server
 from supervisor.celery import sending, store
 from supervisor.celery.beat import StoredScheduler
-from supervisor.celery.beat_sending import SendingOnce
+from supervisor.celery.beat_sending import BeatSendDeduplicator
 from tests.celery import shop
 from tests.celery.helpers import PATIENCE_S, command, noted, plant
 from tests.support import tools
@@ -155,8 +155,8 @@ def test_a_run_is_sent_once_wherever_its_scheduler_is_interrupted(db, monkeypatc
         raise KeyboardInterrupt
 
     store.put("beat:clock:one", (datetime.now(UTC) - timedelta(days=1)).isoformat(), None)
-    for jobs, step in enumerate([(sending, "add_once"), (store, "put")]):
-        SendingOnce(scheduler := scheduler_of(schedule=3600))
+    for jobs, step in enumerate([(sending, "enqueue_task_once"), (store, "put")]):
+        BeatSendDeduplicator(scheduler := scheduler_of(schedule=3600))
         with monkeypatch.context() as patch:
             patch.setattr(*step, interrupt)
             with pytest.raises(KeyboardInterrupt):
@@ -164,13 +164,13 @@ def test_a_run_is_sent_once_wherever_its_scheduler_is_interrupted(db, monkeypatc
         if not jobs:
             scheduler.close()  # it must not record the unsent run
         assert db.value("select count(*) from supervisor.jobs") == jobs
-    SendingOnce(scheduler := scheduler_of(schedule=3600))
+    BeatSendDeduplicator(scheduler := scheduler_of(schedule=3600))
     assert (scheduler.tick(), db.value("select count(*) from supervisor.jobs")) == (0, 1)
     assert scheduler_of(schedule=3600).tick() > 0
 
 
 def test_an_entry_that_cannot_be_sent_twice_in_a_row_is_failing():
-    sends = SendingOnce(scheduler := scheduler_of(schedule=3600, args=[object()]))
+    sends = BeatSendDeduplicator(scheduler := scheduler_of(schedule=3600, args=[object()]))
     for failing in ([], ["one"]):
         scheduler.apply_entry(scheduler.schedule["one"])
         assert sends.failing_entries() == failing

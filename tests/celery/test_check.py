@@ -13,7 +13,7 @@ from supervisor import compatibility
 from supervisor.celery import internals
 from supervisor.celery.allow_list.entry import NOTE, PROBLEM, WARNING
 from supervisor.celery.allow_list.tasks import TASK_OPTIONS
-from supervisor.celery.check import remarks
+from supervisor.celery.check import check_application
 from supervisor.settings import Settings
 from tests.celery.shop import SETTINGS
 
@@ -48,7 +48,7 @@ def findings(monkeypatch, request):
         app.task(name="job", shared=False, **dict(task))(job)
         if prepare:
             prepare(app)
-        found = remarks(app, Settings.load(**dict(supervisor)))
+        found = check_application(app, Settings.load(**dict(supervisor)))
         return [one for one in found if not one[1].startswith(("remote control:", "priorities:", "beat:", "shutdown:"))]
 
     return find
@@ -58,7 +58,9 @@ def test_the_drain_timeout_is_named_until_it_is_chosen():
     with Celery("checked", set_as_current=False, fixups=[]) as app:
         app.config_from_object(SETTINGS)
         for chosen, count in (({}, 1), ({"drain_timeout_s": 600}, 0)):
-            found = [text for _, text in remarks(app, Settings.load(**chosen)) if text.startswith("shutdown:")]
+            found = [
+                text for _, text in check_application(app, Settings.load(**chosen)) if text.startswith("shutdown:")
+            ]
             assert sum("25 seconds" in text for text in found) == len(found) == count
 
 

@@ -17,7 +17,7 @@ from psycopg_pool import AsyncConnectionPool
 from bench.tools.citus import Member
 from supervisor import CitusNode, enqueue, node_connection, node_of
 from supervisor.db.schema import roles
-from supervisor.db.schema.citus import removal
+from supervisor.db.schema.citus import drop_queue_sql
 from supervisor.db.schema.migrate import migrate
 from supervisor.db.schema.script import script
 from supervisor.errors import CitusUnsupported, NodeUnknown, SchemaMissing
@@ -205,7 +205,7 @@ def test_a_schema_from_the_coordinator_holds_separate_queues(coordinator: Member
     coordinator.run(f"create schema {schema}")
     migrate(coordinator.url, schema)
     migrate(node.url, schema)
-    coordinator.run(removal(schema))
+    coordinator.run(drop_queue_sql(schema))
     assert not has_schema(coordinator, schema)
     assert node.run(f"select count(*) from {schema}.job") == [(0,)]
 

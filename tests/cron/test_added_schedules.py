@@ -75,7 +75,7 @@ def test_handlers_and_applications_keep_their_own_entries(db: Database) -> None:
     assert declare(db, entry("mine", cron="0 0 1 1 *")) == set()
     set_schedule(conn, "mine", missed=3)
     found = look(db)["mine"]
-    assert (found.cron, found.missed, found.defined) == ("* * * * * *", 3, True)
+    assert (found.cron, found.missed, found.can_fire) == ("* * * * * *", 3, True)
     assert due_now(db, "mine").name == "mine"
 
 
@@ -127,7 +127,7 @@ def test_payloads_are_encrypted_where_there_are_keys(db: Database, monkeypatch: 
     add_schedule(conn, "n", "k", {"secret": 4711}, cron="* * * * *")
     job = run_schedule(conn, "n").id
     assert db.value("select payload::text from supervisor.schedule") == json.dumps(stored(db, job)["payload"])
-    assert json.loads(encryption.open_(json.dumps(stored(db, job)["payload"]))) == {"secret": 4711}
+    assert json.loads(encryption.unseal(json.dumps(stored(db, job)["payload"]))) == {"secret": 4711}
 
 
 @own_db

@@ -11,7 +11,7 @@ import pytest
 from supervisor import Cron, handler
 from supervisor.errors import InvalidSchedule
 from supervisor.features.cron.parent import _parts
-from supervisor.features.cron.timetable import Due, misleading_step
+from supervisor.features.cron.timetable import DueTicks, misleading_step
 from supervisor.runtime.advice import redirected
 from supervisor.schedules import add_schedule, next_ticks, schedules, set_schedule, unset_schedule
 from tests.cron.test_sql import declare, due_now, fire, look, plan, row
@@ -87,7 +87,7 @@ def test_a_thousand_schedules_are_spread_over_their_jitter_also_after_an_outage(
 def test_the_jobs_of_one_schedule_are_later_by_the_same_time(db):
     add_schedule(db.connect(), "k", "k", every=1, jitter=86_400)
     found = due_now(db)
-    fire(db, found, Due((found.next_at - timedelta(seconds=1), found.next_at), 0, None))
+    fire(db, found, DueTicks((found.next_at - timedelta(seconds=1), found.next_at), 0, None))
     assert db.value("select max(run_at) - min(run_at) from supervisor.job") == timedelta(seconds=1)
 
 

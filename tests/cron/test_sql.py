@@ -15,8 +15,8 @@ from psycopg import errors
 
 from supervisor.errors import InvalidSchedule
 from supervisor.features.cron import queries as schedules_sql
-from supervisor.features.cron.queries import Fired, NextDue, Open
-from supervisor.model.cron import CronEntry, Due, Timetable
+from supervisor.features.cron.queries import ActiveSchedule, FireResult, NextDue
+from supervisor.model.cron import CronEntry, DueTicks, Timetable
 from tests.db.shared import shares_db
 from tests.support.database import Database
 
@@ -42,15 +42,15 @@ def declare(db: Database, *entries: CronEntry, kinds: tuple[str, ...] = ("k",), 
     return None if changed is None else set(changed)
 
 
-def look(db: Database) -> dict[str, Open]:
-    async def send() -> list[Open]:
+def look(db: Database) -> dict[str, ActiveSchedule]:
+    async def send() -> list[ActiveSchedule]:
         async with await psycopg.AsyncConnection.connect(db.conninfo, autocommit=True) as conn:
-            return await schedules_sql.open_entries(conn, db.schema)
+            return await schedules_sql.read_active_schedules(conn, db.schema)
 
     return {one.name: one for one in asyncio.run(send())}
 
 
-def plan(db: Database, found: Open, next_at: datetime | None, problem: str | None = None) -> bool:
+def plan(db: Database, found: ActiveSchedule, next_at: datetime | None, problem: str | None = None) -> bool:
     async def send() -> bool:
         async with await psycopg.AsyncConnection.connect(db.conninfo, autocommit=True) as conn:
             return await schedules_sql.plan(conn, db.schema, [NextDue(found, next_at, problem)]) == 1
@@ -58,15 +58,15 @@ def plan(db: Database, found: Open, next_at: datetime | None, problem: str | Non
     return asyncio.run(send())
 
 
-def fire(db: Database, found: Open, due: Due) -> Fired | None:
-    async def send() -> Fired | None:
+def fire(db: Database, found: ActiveSchedule, due: DueTicks) -> FireResult | None:
+    async def send() -> FireResult | None:
         async with await psycopg.AsyncConnection.connect(db.conninfo, autocommit=True) as conn:
             return (await schedules_sql.fire(conn, db.schema, [(found, due)])).get(found.name)
 
     return asyncio.run(send())
 
 
-def due_now(db: Database, name: str = "k", late: timedelta = SECOND) -> Open:
+def due_now(db: Database, name: str = "k", late: timedelta = SECOND) -> ActiveSchedule:
     """An entry whose next tick is so late, as a supervisor sees it."""
     db.execute("update supervisor.schedule set next_at = clock_timestamp() - %s where name = %s", [late, name])
     return look(db)[name]
@@ -89,7 +89,7 @@ def test_a_tick_fires_once_whichever_supervisor_tries(db: Database) -> None:
     declare(db, entry(queue="q", payload='{"n": 1}'))
     found = due_now(db)
     assert found.next_at is not None
-    due = Due((found.next_at,), 2, found.now + SECOND)
+    due = DueTicks((found.next_at,), 2, found.now + SECOND)
     first = fire(db, found, due)
     assert first is not None
     assert 0.9 < first.late_s < 30
@@ -108,10 +108,12 @@ def test_a_tick_that_adds_no_job_is_skipped_and_not_fired(db: Database) -> None:
     for _ in range(3):
         found = due_now(db)
         assert found.next_at is not None
-        fired.append(fire(db, found, Due((found.next_at,), 0, found.now + SECOND)))
+        fired.append(fire(db, found, DueTicks((found.next_at,), 0, found.now + SECOND)))
         if len(fired) == 1:
             first = row(db)
-    assert [one and (one.job, one.held) for one in fired] == [(first["last_job"], held) for held in (0, 1, 1)]
+    assert [one and (one.job, one.duplicate_count) for one in fired] == [
+        (first["last_job"], held) for held in (0, 1, 1)
+    ]
     after = row(db)
     assert (after["fired"], after["skipped"], len(jobs(db))) == (1, 2, 1)
     assert (after["last_tick"], after["last_at"]) == (first["last_tick"], first["last_at"])
@@ -122,9 +124,9 @@ def test_only_one_of_many_concurrent_callers_fires_a_tick(db: Database) -> None:
     found = due_now(db)
     assert found.next_at is not None
 
-    async def race() -> list[Fired | None]:
+    async def race() -> list[FireResult | None]:
         conns = [await psycopg.AsyncConnection.connect(db.conninfo, autocommit=True) for _ in range(8)]
-        due = Due((found.next_at or found.now,), 0, found.now + SECOND)
+        due = DueTicks((found.next_at or found.now,), 0, found.now + SECOND)
         try:
             answers = await asyncio.gather(*(schedules_sql.fire(conn, db.schema, [(found, due)]) for conn in conns))
             return [answer.get(found.name) for answer in answers]
@@ -140,7 +142,7 @@ def test_a_hung_lock_holder_blocks_nothing_and_loses_no_tick(db: Database) -> No
     """A supervisor fires in one statement, so it cannot hang there. It skips a row that another session locks."""
     declare(db, entry())
     found = due_now(db)
-    due = Due((found.now,), 0, found.now + SECOND)
+    due = DueTicks((found.now,), 0, found.now + SECOND)
     holder = db.connect(autocommit=False)
     holder.execute("select 1 from supervisor.schedule for update")
     assert fire(db, found, due) is None
@@ -160,7 +162,7 @@ def test_a_killed_connection_leaves_the_tick_whole(db: Database) -> None:
     with pytest.raises(psycopg.OperationalError):
         conn.execute("commit")
     assert jobs(db) == []
-    assert fire(db, found, Due((found.now,), 0, found.now + SECOND)) is not None
+    assert fire(db, found, DueTicks((found.now,), 0, found.now + SECOND)) is not None
     assert len(jobs(db)) == 1
 
 
@@ -169,9 +171,9 @@ def test_nothing_is_fired_before_its_time_by_the_databases_clock(db: Database) -
     declare(db, entry())
     soon = due_now(db, late=-timedelta(minutes=30))
     assert soon.next_at is not None
-    assert fire(db, soon, Due((soon.next_at,), 0, soon.now + timedelta(hours=1))) is None
+    assert fire(db, soon, DueTicks((soon.next_at,), 0, soon.now + timedelta(hours=1))) is None
     late = due_now(db)
-    assert fire(db, late, Due((late.now + timedelta(minutes=30),), 0, None)) is None
+    assert fire(db, late, DueTicks((late.now + timedelta(minutes=30),), 0, None)) is None
     assert jobs(db) == []
 
 
@@ -183,7 +185,7 @@ def test_a_tick_computed_before_a_command_does_not_fire(db: Database, order: str
     db.rows("select supervisor.set_schedule('k', missed => 2)")
     found = due_now(db)
     db.rows(f"select supervisor.{order}")
-    assert fire(db, found, Due((found.now,), 0, None)) is None
+    assert fire(db, found, DueTicks((found.now,), 0, None)) is None
 
 
 def test_a_plan_or_problem_is_stored_once(db: Database) -> None:
@@ -257,13 +259,13 @@ def test_entries_of_a_removed_handler_are_retired_when_its_last_supervisor_is_go
 
 def test_an_entry_stays_defined_while_a_supervisor_that_has_it_is_alive(db: Database) -> None:
     declare(db, entry("a"), entry("b", "other"), kinds=("k", "other"))
-    assert {one.defined for one in look(db).values()} == {True}
+    assert {one.can_fire for one in look(db).values()} == {True}
     db.execute(
         "update supervisor.schedule_version set expires_at = clock_timestamp() - interval '1 s' where kind = 'k'"
     )
-    assert {name: one.defined for name, one in look(db).items()} == {"a": False, "b": True}
+    assert {name: one.can_fire for name, one in look(db).items()} == {"a": False, "b": True}
     declare(db, entry("a"))
-    assert look(db)["a"].defined
+    assert look(db)["a"].can_fire
 
 
 def test_an_entry_taken_off_its_handler_is_retired_at_once(db: Database) -> None:

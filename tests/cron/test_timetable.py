@@ -15,7 +15,7 @@ import pytest
 from supervisor import Cron, handler
 from supervisor.errors import InvalidHandler, InvalidSchedule
 from supervisor.features.cron.api import check_command, format_missed, read_missed
-from supervisor.model.cron import MAX_MISSED, SKIP_AFTER_S, Due, Timetable, check_missed
+from supervisor.model.cron import MAX_MISSED, SKIP_AFTER_S, DueTicks, Timetable, check_missed
 from tests.support.sizes import FULL
 
 handler_module = importlib.import_module("supervisor.model.handler")
@@ -207,11 +207,11 @@ def test_of_missed_ticks_the_newest_are_fired(most: int, late_s: float, fired: i
     first = at("2026-01-01T03:00")
     now = first + timedelta(seconds=late_s)
     due = Timetable("0 * * * *").due(first, now, most)
-    assert (len(due.fire), due.skipped) == (fired, skipped)
+    assert (len(due.to_fire), due.skipped) == (fired, skipped)
     assert due.next is not None
     assert due.next > now
     newest = due.next - timedelta(hours=1)
-    assert list(due.fire) == [newest - timedelta(hours=n) for n in range(fired)][::-1]
+    assert list(due.to_fire) == [newest - timedelta(hours=n) for n in range(fired)][::-1]
 
 
 def test_ten_minutes_of_an_entry_of_each_second() -> None:
@@ -219,10 +219,10 @@ def test_ten_minutes_of_an_entry_of_each_second() -> None:
     first, now = at("2026-01-01T00:00"), at("2026-01-01T00:10:00.5")
     table = Timetable("* * * * * *")
     following = at("2026-01-01T00:10:01")
-    assert table.due(first, now, 1) == Due((at("2026-01-01T00:10:00"),), 600, following)
-    assert table.due(first, now, 0) == Due((at("2026-01-01T00:10:00"),), 600, following)
+    assert table.due(first, now, 1) == DueTicks((at("2026-01-01T00:10:00"),), 600, following)
+    assert table.due(first, now, 0) == DueTicks((at("2026-01-01T00:10:00"),), 600, following)
     many = table.due(first, now, 25)
-    assert (len(many.fire), many.skipped, many.next) == (25, 576, following)
+    assert (len(many.to_fire), many.skipped, many.next) == (25, 576, following)
 
 
 def test_years_of_seconds_cost_no_more_than_some_thousand_steps() -> None:
@@ -230,16 +230,16 @@ def test_years_of_seconds_cost_no_more_than_some_thousand_steps() -> None:
     table = Timetable("* * * * * *", PARIS)
     now = at("2026-06-01T12:00:00.25")
     due = table.due(at("1996-01-01"), now, MAX_MISSED)
-    assert not due.exact
-    assert len(due.fire) == MAX_MISSED
-    assert due.fire[-1] == at("2026-06-01T12:00")
+    assert not due.is_count_exact
+    assert len(due.to_fire) == MAX_MISSED
+    assert due.to_fire[-1] == at("2026-06-01T12:00")
     assert due.next == at("2026-06-01T12:00:01")
-    assert due.skipped + len(due.fire) == 10_000
+    assert due.skipped + len(due.to_fire) == 10_000
 
 
 def test_nothing_is_due_before_its_time() -> None:
     first = at("2026-01-01T03:00")
-    assert Timetable("0 3 * * *").due(first, first - timedelta(microseconds=1), 1) == Due((), 0, first)
+    assert Timetable("0 3 * * *").due(first, first - timedelta(microseconds=1), 1) == DueTicks((), 0, first)
 
 
 # -- what is refused -------------------------------------------------------------------------------

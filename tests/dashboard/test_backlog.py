@@ -80,7 +80,7 @@ def test_a_backlog_beyond_the_limit_is_estimated_for_each_queue(db, monkeypatch)
 def test_the_trend_is_that_of_the_latest_samples(now, margin, earlier, trend):
     depth = QueueDepth("q", due=now, due_margin=margin, oldest_due_s=600)
     history = [BacklogSample(0, age_s, {"q": jobs}) for age_s, jobs in earlier.items()]
-    assert backlog.described([depth], "q", history, 60)["trend"] == trend
+    assert backlog.describe_backlog([depth], "q", history, 60)["trend"] == trend
 
 
 def test_the_history_keeps_peaks_in_a_fixed_number_of_rows(db):
@@ -115,10 +115,10 @@ def test_a_supervisor_records_the_backlog(db, service, health_port):
 
 @pytest.mark.parametrize(("depth", "counts"), [(Depth("q", running=1), 3), (Depth("q", due=1), 3), (Depth("q"), 1)])
 async def test_a_supervisor_at_rest_goes_on_counting_while_there_are_jobs(depth, counts):
-    idle, rounds = Mock(resting=False), []
+    idle, rounds = Mock(is_idle=False), []
 
     async def wait(*_):
-        idle.resting = True
+        idle.is_idle = True
         rounds.append(1)
         if len(rounds) == 3:
             raise asyncio.CancelledError

@@ -7,7 +7,7 @@ from selenium.webdriver.common.keys import Keys
 
 from supervisor.dashboard import plots
 from supervisor.dashboard.ranges import RANGES
-from supervisor.db.queries.run_stats import Stats, Times
+from supervisor.db.queries.run_stats import DurationHistogram, Stats
 from tests.support.browser import Browser
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database
@@ -60,6 +60,8 @@ def test_a_range_has_its_own_periods_and_keys_read_them(db: Database, dashboard:
 def test_plots_have_true_scales_whatever_the_figures() -> None:
     bars = plots.run_ends_plot([Stats({"done": 3000}), Stats()], ["done"])
     assert (bars.levels[0], bars.paths["done"]) == ((0, "4k"), "M0.1 100.0v-75.0h.8v75.0z")
-    times = plots.times_plot([Times(0, {0.005: 1}), Times(), Times(1e9, {1800: 0, inf: 1})])
+    times = plots.times_plot(
+        [DurationHistogram(0, {0.005: 1}), DurationHistogram(), DurationHistogram(1e9, {1800: 0, inf: 1})]
+    )
     assert times.paths["mean"] == "M0.4 100.0h.2M2.4 0.0h.2", "no line leads through a period without runs"
     assert times.readings[2].endswith("95% > 30 min")

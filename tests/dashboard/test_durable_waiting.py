@@ -226,7 +226,7 @@ def test_the_dashboard_beside_the_workers_encrypts_with_their_keys(db, service):
         headers={"authorization": f"Bearer {token}", "accept": "application/json"},
     )
     assert answer.status_code == 200, answer.text
-    assert encryption.key_of(db.value("select value from supervisor.signal")) == encryption.Keyring(KEY).ids[0]
+    assert encryption.key_id_of(db.value("select value from supervisor.signal")) == encryption.Keyring(KEY).ids[0]
 
 
 def test_a_job_and_its_failure_handler_lead_to_each_other(db, dashboard):

@@ -80,9 +80,9 @@ async def test_a_result_does_not_wait_as_long_as_a_plain_success(db: Database, m
 async def test_jobs_that_finish_in_their_transactions_all_leave_the_scoreboard(db: Database):
     enqueue_many(db.connect(), [NewJob("c.commits")] * 10)
     async with worker(db.conninfo, concurrency=1, prefetch=100) as one:
-        await wait_until_async(lambda: one.claim_loop.jobs_done == 10 and not one.claim_loop.unstored)
+        await wait_until_async(lambda: one.claim_loop.jobs_done == 10 and not one.claim_loop.unstored_count)
         board = one.board.read()
-        assert (len(board.entries), board.counted) == (0, 10)
+        assert (len(board.entries), board.runs_in_metrics) == (0, 10)
 
 
 @handler("c.hangs")

@@ -3,7 +3,7 @@
 import json
 import math
 
-from supervisor.db.arrays import numbers, raw_documents
+from supervisor.db.arrays import numbers, raw_json_array
 from supervisor.db.sending import array
 
 
@@ -20,5 +20,5 @@ def test_numbers_and_texts_arrive_unchanged(db):
 
 def test_documents_arrive_unchanged(db):
     for values in ([], [None], [{"item": 'a "b", {c} \\n \n\x01\x7f é'}, None, {"at": 1.5, "asked": [1, 2]}]):
-        [(read,)] = db.rows("select %s::text[]", [raw_documents(values).decode()])
+        [(read,)] = db.rows("select %s::text[]", [raw_json_array(values).decode()])
         assert [one and json.loads(one) for one in read] == values

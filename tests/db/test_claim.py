@@ -265,7 +265,7 @@ def test_a_claim_that_waited_for_its_acks_skips_no_job_added_meanwhile(db: Datab
         wait_until(lambda: time.monotonic() - began > 2 * LOOKBACK_S, 10, "the look-back is behind it")
         blocker.rollback()
         claim = waiting.result(10)
-    marks.learn(lanes, claim.answer(lanes), lookback_s)
+    marks.update_from_reply(lanes, claim.answer(lanes), lookback_s)
     seen = claim.ids
     if not seen:
         seen = holder.claim(1, marks=dict(zip(lanes, marks.plan()[1], strict=True))).ids
@@ -286,7 +286,7 @@ def test_a_worker_finds_jobs_below_its_marks_without_a_notification(db: Database
     def claim(limit: int = 5) -> list[int]:
         lanes, from_marks, lookback_s = marks.plan()
         found = holder.claim(limit, lanes=lanes, marks=dict(zip(lanes, from_marks, strict=True)), lookback_s=lookback_s)
-        marks.learn(lanes, found.answer(lanes), lookback_s)
+        marks.update_from_reply(lanes, found.answer(lanes), lookback_s)
         return found.ids
 
     if way == "late commit":
@@ -322,10 +322,10 @@ def test_the_low_water_mark_of_a_lane_is_its_lowest_queued_row(db: Database) -> 
     enqueue(db.connect(), queue="b", delay="1 hour")
     first, second = asyncio.run(look([(A, Mark()), (B, Mark())]))
     lowest = db.value("select min(id) from supervisor.job where queue = 'a' and lease is null")
-    assert (first.mark.id, first.due, first.next_s) == (lowest, True, None)
+    assert (first.mark.id, first.due, first.next_due_s) == (lowest, True, None)
     assert (second.mark.id, second.due) == (0, False)
-    assert second.next_s is not None
-    assert 3500 < second.next_s <= 3600
+    assert second.next_due_s is not None
+    assert 3500 < second.next_due_s <= 3600
     # Nothing is due, so the claim knows only that no job is older than the look-back.
     age = db.value("select extract(epoch from clock_timestamp() - %s::timestamptz)::float8", [second.mark.at])
     assert age >= 1

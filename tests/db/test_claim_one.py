@@ -124,7 +124,7 @@ async def test_the_acknowledgement_of_a_named_job_claims_only_if_it_is_asked_to(
         await wait_until_async(lambda: db.statuses() == {"done": 1} and not one.link.busy)
         named, _ = enqueue(db.connect(), 2, kind=short.kind)
         one.claim_loop.wake(named)
-        await wait_until_async(lambda: one.claim_loop.jobs_done > 1 and not one.claim_loop.unstored)
+        await wait_until_async(lambda: one.claim_loop.jobs_done > 1 and not one.claim_loop.unstored_count)
         assert db.statuses() == {"done": 2, "queued": 1}
         one.claim_loop.wake()
         await wait_until_async(lambda: db.statuses() == {"done": 3})

@@ -24,7 +24,7 @@ class Worker:
         self.holder = Holder(db)
         self.marks = LaneMarks({"*": 1})
         self.marks.publish([(LANE, Mark())])
-        self.marks.leave_to_others(foreign)
+        self.marks.set_foreign_kinds(foreign)
 
     def claim(self, limit):
         lanes, at, lookback_s = self.marks.plan()
@@ -35,7 +35,7 @@ class Worker:
             backlog=self.marks.backlog(lanes),
             foreign=self.marks.foreign,
         )
-        self.marks.learn(lanes, found.answer(lanes), lookback_s)
+        self.marks.update_from_reply(lanes, found.answer(lanes), lookback_s)
         return found.ids
 
 

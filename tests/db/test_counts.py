@@ -62,15 +62,15 @@ async def test_one_supervisor_counts_and_the_others_use_its_result(db, figure, m
     dead(db, "k")
     async with await db.aconnect() as conn:
         counted = await figure.count(conn, db.schema)
-        await figure.share(conn, db.schema, counted, 60)
+        await figure.update_cache(conn, db.schema, counted, 60)
         db.execute("update supervisor.figure set turn_at = now() - interval '1 hour'")
-        answers = [await figure.shared_or_turn(conn, db.schema, 600) for _ in range(3)]
+        answers = [await figure.read_cached_or_claim_refresh(conn, db.schema, 600) for _ in range(3)]
     assert [one and one[0] for one in answers] == [None, counted, counted]
-    assert figure.shared(db.connect(), db.schema)[0] == counted
+    assert figure.read_cached(db.connect(), db.schema)[0] == counted
     db.execute("update supervisor.figure set good_until = now()")
-    assert figure.shared(db.connect(), db.schema) is None
+    assert figure.read_cached(db.connect(), db.schema) is None
     db.execute("update supervisor.figure set good_until = 'infinity', value = '7'")
-    assert figure.shared(db.connect(), db.schema) is None
+    assert figure.read_cached(db.connect(), db.schema) is None
 
 
 def test_supervisors_share_one_count_until_counting_is_cheap(db, service):
@@ -102,7 +102,7 @@ def test_a_count_gives_up_before_the_timeout_of_its_session(db, own, hasty):
 
 @pytest.mark.parametrize(("listed", "resting"), [(False, False), (False, True), (True, True)])
 async def test_at_rest_only_a_supervisor_with_metrics_counts(listed, resting):
-    periodic, idle = AsyncMock(), Mock(resting=resting, wait=AsyncMock(side_effect=asyncio.CancelledError))
+    periodic, idle = AsyncMock(), Mock(is_idle=resting, wait=AsyncMock(side_effect=asyncio.CancelledError))
     parts = {"periodic": periodic, "facts": Mock(), "tally": Mock(), "listed": listed, "idle": idle}
     with pytest.raises(asyncio.CancelledError):
         await MetricsRefresh(Mock(), Mock(watch_every_s=5), **parts).run()

@@ -55,10 +55,10 @@ async def test_dashboard_queries_are_read_only(db: Database) -> None:
         with pytest.raises(StatementRefused) as refused:
             await one.run_read_only(pause)
         assert refused.value.sqlstate == "25006"
-        await one.command(pause)
+        await one.run_and_commit(pause)
     async with opened(db.conninfo, read_only=True) as one:
         with pytest.raises(StatementRefused):
-            await one.command(pause)
+            await one.run_and_commit(pause)
     assert db.value("select count(*)::int from supervisor.queue") == 1
 
 
@@ -110,8 +110,8 @@ async def test_a_failed_command_leaves_nothing_behind(db: Database) -> None:
     db.execute("select supervisor.bury(%s, 'dead', 'attempts')", [other])
     db.execute("insert into supervisor.job (kind, unique_key) values ('k', 'u')")
     async with opened(db.conninfo, size=1) as one:
-        assert await one.command(retry, [job]) == ([], [job])
-        assert await one.command(retry, [job, other]) == ([other], [job])
+        assert await one.run_and_commit(retry, [job]) == ([], [job])
+        assert await one.run_and_commit(retry, [job, other]) == ([other], [job])
         assert await one.run_read_only(operator_sql.show_job, other) is not None
 
 

@@ -45,6 +45,6 @@ def test_a_list_reads_only_the_start_of_payloads_and_knows_encrypted_ones(db: Da
     long = added(db, ", jsonb_build_object('key_id', repeat('x', 500))")
     sealed = added(db, ", jsonb_build_object('key_id', 'k', 'encrypted', 'AAAA')")
     large = added(db, ", (select jsonb_object_agg(n, md5(n::text)) from generate_series(1, 1000) n)")
-    found = dashboard_sql.payload_starts(db.connect(), db.schema, [long, sealed, large, large + 1])
+    found = dashboard_sql.payload_previews(db.connect(), db.schema, [long, sealed, large, large + 1])
     assert {job_id: one.encrypted for job_id, one in found.items()} == {long: False, sealed: True, large: False}
     assert (len(found[long].text or ""), found[large].text) == (200, None)

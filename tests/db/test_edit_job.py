@@ -159,7 +159,7 @@ def test_encrypted_arguments_need_their_key_and_keep_it(db):
     encryption.use(f"{new},{old}")
     correct_job(conn, job, {"a": 2})
     encryption.use(old)
-    assert json.loads(encryption.open_(*columns(db, job, "payload::text"))) == {"a": 2}
+    assert json.loads(encryption.unseal(*columns(db, job, "payload::text"))) == {"a": 2}
 
 
 def test_steps_that_have_used_the_old_value_are_named_and_can_be_repeated(db):
@@ -202,4 +202,4 @@ def test_the_other_keyword_arguments_of_a_task_stay(db):
     conn = db.connect()
     job = enqueue(conn, "task", {"args": [], "kwargs": {"to": "a", "subject": "s", "cc": "c"}})
     correct_job(conn, job, {"kwargs": {"to": "b"}}, remove=["cc"])
-    assert json.loads(encryption.open_(*columns(db, job, "payload::text")))["kwargs"] == {"to": "b", "subject": "s"}
+    assert json.loads(encryption.unseal(*columns(db, job, "payload::text")))["kwargs"] == {"to": "b", "subject": "s"}

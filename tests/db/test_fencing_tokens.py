@@ -4,7 +4,7 @@ import psycopg
 import pytest
 
 from supervisor.db.queries.last_statement import send_last_sync
-from supervisor.db.queries.run_ends import finishing
+from supervisor.db.queries.run_ends import ack_statement
 from supervisor.db.statements import statement
 from supervisor.model.claims import Ack
 from tests.db.shared import shares_db
@@ -15,7 +15,7 @@ pytestmark = shares_db
 
 def in_transaction(result):
     def write(conn, session, run):
-        last = finishing(session, [(Ack(run.id, run.token, 0.1, run.tid), result, 60.0)], 1)
+        last = ack_statement(session, [(Ack(run.id, run.token, 0.1, run.tid), result, 60.0)], 1)
         return send_last_sync(conn, "supervisor", last)
 
     return write

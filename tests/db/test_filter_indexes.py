@@ -59,7 +59,7 @@ def test_pages_and_commands_reach_each_job_once_whichever_indexes_are_built(conn
         for filters, condition in FILTERS:
             [(ids,)] = conn.execute(f"select array(select id from supervisor.jobs where {condition} order by id)")
             wanted, down, up = select(filters), [], []
-            before, place = SIZE.last_id + 1, run(paging.begin("supervisor"))
+            before, place = SIZE.last_id + 1, run(paging.initial_cursor("supervisor"))
             while before:
                 page = run(paging.page("supervisor", wanted, before=before, limit=120))
                 down, before = down + [row.id for row in page.rows], page.older

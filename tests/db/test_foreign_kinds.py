@@ -8,7 +8,7 @@ import pytest
 
 from supervisor.db.arrays import numbers, quoted
 from supervisor.db.connections.link import Link
-from supervisor.db.queries.parent import leased_of, sweep_ended
+from supervisor.db.queries.parent import find_leased_runs, sweep_ended_sessions
 from supervisor.db.statements import statement
 from supervisor.model.claims import Lane, Mark, epoch_us
 from supervisor.parent.dispatch.own_marks import OwnMarks
@@ -60,7 +60,7 @@ def claim(worker: Holder, marks: LaneMarks) -> list[int]:
     found = worker.claim(
         10, lanes=lanes, marks=dict(zip(lanes, where, strict=True)), lookback_s=lookback_s, foreign=marks.foreign
     )
-    marks.learn(lanes, found.answer(lanes), lookback_s)
+    marks.update_from_reply(lanes, found.answer(lanes), lookback_s)
     return found.ids
 
 
@@ -128,7 +128,7 @@ async def test_a_foreign_backlog_is_read_once_and_not_by_each_claim(db: Database
     read = "select coalesce(idx_tup_fetch, 0)::int from pg_stat_user_tables where relid = 'supervisor.job'::regclass"
     add(db, *["theirs"] * BACKLOG, ago="1 h")
     worker, marks = Holder(db), LaneMarks({"*": 1})
-    marks.leave_to_others(THEIRS)
+    marks.set_foreign_kinds(THEIRS)
     marks.publish([(DEFAULT, Mark())])
     own_marks = OwnMarks(link, db.schema, kinds=cast("Any", SimpleNamespace(skipped=THEIRS)))
     own_marks.published = {DEFAULT: Mark()}
@@ -157,7 +157,7 @@ async def test_an_old_job_that_appears_among_foreign_ones_is_found(db: Database,
     """A long transaction commits the job, without a notification."""
     add(db, *["theirs"] * BACKLOG, ago="1 h")
     worker, marks = Holder(db), LaneMarks({"*": 1})
-    marks.leave_to_others(THEIRS)
+    marks.set_foreign_kinds(THEIRS)
     own_marks = OwnMarks(link, db.schema, kinds=cast("Any", SimpleNamespace(skipped=THEIRS)))
     own_marks.published = {DEFAULT: Mark()}
     await own_marks.refresh()
@@ -173,12 +173,12 @@ async def test_an_old_job_that_appears_among_foreign_ones_is_found(db: Database,
 
 def test_a_kind_that_nobody_else_runs_any_more_is_seen_behind_the_marks(db: Database) -> None:
     worker, marks = Holder(db), LaneMarks({"*": 1})
-    marks.leave_to_others(THEIRS)
+    marks.set_foreign_kinds(THEIRS)
     marks.publish([(DEFAULT, Mark())])
     theirs = add(db, "theirs", ago="1 h")
     assert claim(worker, marks) == []
     assert epoch_us(marks.plan()[1][0].at) / 1e6 > db.value("select extract(epoch from now())::float8") - 60
-    marks.leave_to_others(())
+    marks.set_foreign_kinds(())
     assert claim(worker, marks) == theirs
 
 
@@ -189,11 +189,13 @@ async def test_jobs_of_lost_claims_are_found_behind_a_foreign_backlog(db: Databa
     db.rows("select supervisor.discover()")
     worker = Holder(db)
     assert worker.claim(5, foreign=THEIRS).ids == own
-    held = await link.call(lambda conn: leased_of(conn, db.schema, [worker.session], foreign=THEIRS))
+    held = await link.call(lambda conn: find_leased_runs(conn, db.schema, [worker.session], foreign=THEIRS))
     assert sorted(job for job, _ in held) == own
     close_session(worker.conn, worker.session)
     found = await link.call(
-        lambda conn: sweep_ended(conn, db.schema, [(DEFAULT, Mark())], parent=1, reach=5000, since=None, foreign=THEIRS)
+        lambda conn: sweep_ended_sessions(
+            conn, db.schema, [(DEFAULT, Mark())], parent=1, reach=5000, since=None, foreign=THEIRS
+        )
     )
     assert (found.held, found.released) == (2, 2)
 

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from supervisor.db import statements
-from supervisor.db.queries.run_ends import with_results
+from supervisor.db.queries.run_ends import finish_with_results_parameters
 from supervisor.db.schema import job_columns
 from supervisor.db.schema.migrate import migrate
 from supervisor.db.statements import statement
@@ -48,7 +48,7 @@ def test_a_new_column_goes_with_the_job_wherever_it_goes(tenants: Database) -> N
     assert holder.ack(place).acked == 1
     assert holder.ack(id_._replace(tid="")).acked == 1
     kept = [(Ack(result.id, result.token, 0.1), "1", 60.0)]
-    parameters = with_results(holder.session, kept, 1)
+    parameters = finish_with_results_parameters(holder.session, kept, 1)
     assert holder.conn.execute(statement("finish_with_results", db.schema), parameters).fetchall() == [(result.id,)]
     assert holder.settle(recovered, "done")[recovered.id][0] == "done"
     assert holder.settle(dead, "dead")[dead.id][0] == "dead"

@@ -190,7 +190,7 @@ async def test_an_urgent_call_whose_login_is_refused_waits_briefly_for_a_shared_
     await wait_until_async(lambda: own.fault, 30, "the login is refused")
     with pytest.raises(DatabaseUnavailable, match="refuses the password"):
         await shared_links.PriorityLink(own, few, max_wait_s=0.05).call(sleep)
-    assert few.opened == 1
+    assert few.open_count == 1
     release.set()
     await asyncio.gather(held, urgent)
     await few.close()

@@ -137,14 +137,14 @@ def test_a_pause_grows_with_each_failure_after_it_and_starts_again_after_a_succe
 
 async def test_a_task_is_late_until_it_has_caught_up_and_does_not_shrink_needlessly(db):
     def late_s():
-        [found] = metrics().upkeep_late.collect()
+        [found] = metrics().maintenance_lag_seconds.collect()
         return next(one.value for one in found.samples if one.labels == {"chore": "odd"})
 
     async with linked(db) as link:
         chore = Chore("odd", link, 100)
         for _ in range(2):
             with pytest.raises(psycopg.errors.UndefinedTable):
-                await chore.piece(lambda conn, _: conn.execute("table missing"))
+                await chore.run_piece(lambda conn, _: conn.execute("table missing"))
     assert (chore.size, chore.has_more) == (100, False)
     assert late_s() > 0
     chore.record_piece(0, more=False)

@@ -11,10 +11,10 @@ import pytest
 from psycopg import sql
 
 from supervisor import enqueue
-from supervisor.cli.error_report import one_line
+from supervisor.cli.error_report import format_error_line
 from supervisor.db import statements
 from supervisor.db.schema import migrate as migrate_module
-from supervisor.db.schema.migrate import Installed, MigrationReport, check_version, known_version, migrate
+from supervisor.db.schema.migrate import InstalledSchema, MigrationReport, check_version, known_version, migrate
 from supervisor.errors import DatabaseUnavailable, InvalidJob, SchemaMissing, SchemaTooNew
 from tests.db.shared import shares_db
 from tests.support.database import Database
@@ -185,17 +185,17 @@ def test_a_newer_schema_is_left_alone(db: Database) -> None:
 
 def test_a_release_works_only_with_a_schema_that_it_knows(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(migrate_module, "VERSION", "0.10.0")
-    check_version(Installed(KNOWN), "s")
+    check_version(InstalledSchema(KNOWN), "s")
     for missing in (None, KNOWN - 1):
         with pytest.raises(SchemaMissing):
-            check_version(Installed(missing), "s")
+            check_version(InstalledSchema(missing), "s")
     with pytest.raises(SchemaTooNew):
-        check_version(Installed(KNOWN + 1, "other", "0.9"), "s")
+        check_version(InstalledSchema(KNOWN + 1, "other", "0.9"), "s")
     for served in (None, "0.10.0", "0.11.0", "1.0", "0+source", "nonsense"):
-        check_version(Installed(KNOWN, "other", served), "s")
+        check_version(InstalledSchema(KNOWN, "other", served), "s")
     for older in ("0.9.0", "0.10.0rc1", "0.10.0.dev3"):
         with pytest.raises(SchemaMissing, match="supervisor migrate"):
-            check_version(Installed(KNOWN, "other", older), "s")
+            check_version(InstalledSchema(KNOWN, "other", older), "s")
 
 
 def test_an_older_release_does_not_take_back_the_functions_of_a_newer_one(
@@ -280,7 +280,7 @@ def test_a_migration_that_cannot_have_its_lock_gives_up_whole_and_in_time(
     dump.execute("lock table supervisor.job in access share mode")
     with pytest.raises(DatabaseUnavailable, match=f"pid {dump.info.backend_pid} .*Nothing was changed") as error:
         migrate(db.conninfo, lock_timeout_s=0.3)
-    assert one_line(error.value).endswith("and migrate again"), "the server is up, and its address is right"
+    assert format_error_line(error.value).endswith("and migrate again"), "the server is up, and its address is right"
     assert objects(db) == before
     dump.rollback()
     assert migrate(db.conninfo, lock_timeout_s=10).applied == ("9998_more",)

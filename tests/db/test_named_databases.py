@@ -10,7 +10,7 @@ from supervisor.db.schema import naming
 from supervisor.db.schema.migrate import known_version, migrate
 from supervisor.db.schema.script import script
 from supervisor.errors import DatabaseUnavailable, InvalidJob, JobUnknown, MessageRefused, SettingsInvalid
-from supervisor.runtime.id_ranges import ids_of
+from supervisor.runtime.id_ranges import id_range_of
 from tests.support.database import Database
 from tests.support.servers import Server
 
@@ -31,7 +31,7 @@ def test_no_look_up_finds_the_job_of_another_database(db: Database, other: Datab
     for one, name in ((db, "eu"), (other, "us")):
         assert migrate(one.conninfo, database_name=name).named == name
     eu, us = add(db), add(other)
-    assert (eu, us) == (ids_of("eu")[1], ids_of("us")[1])
+    assert (eu, us) == (id_range_of("eu")[1], id_range_of("us")[1])
     for wrong, job_id in ((other, eu), (db, us)):  # one id is below the other range, and one above
         conn = wrong.connect()
         assert supervisor.get_job(conn, job_id) is None
@@ -55,7 +55,7 @@ def test_jobs_keep_the_ids_that_they_had_before_the_name(db: Database) -> None:
     gone, waiting = add(db), add(db)
     db.execute("delete from supervisor.job where id = %s", [gone])
     migrate(db.conninfo, database_name="eu")
-    assert add(db, gone, waiting) in ids_of("eu")
+    assert add(db, gone, waiting) in id_range_of("eu")
     assert supervisor.get_job(db.connect(), waiting) is not None
     with pytest.raises(InvalidJob, match="no job has the id 3"):
         add(db, waiting + 1)
@@ -79,12 +79,12 @@ def test_a_name_is_given_once_and_another_is_refused(db: Database) -> None:
 
 
 def test_ids_never_go_down(db: Database) -> None:
-    db.execute("select setval('supervisor.job_id_seq', %s)", [ids_of("eu").stop])
+    db.execute("select setval('supervisor.job_id_seq', %s)", [id_range_of("eu").stop])
     with pytest.raises(SettingsInvalid, match="Choose another name"):
         migrate(db.conninfo, database_name="eu")
-    db.execute("select setval('supervisor.job_id_seq', %s)", [ids_of("eu")[70]])
+    db.execute("select setval('supervisor.job_id_seq', %s)", [id_range_of("eu")[70]])
     migrate(db.conninfo, database_name="eu")
-    assert add(db) == ids_of("eu")[71]
+    assert add(db) == id_range_of("eu")[71]
 
 
 def test_naming_waits_for_a_transaction_that_has_taken_an_id(db: Database) -> None:
@@ -97,6 +97,6 @@ def test_naming_waits_for_a_transaction_that_has_taken_an_id(db: Database) -> No
 
 def test_the_schema_as_sql_names_the_database_too(db: Database) -> None:
     db.execute(script("supervisor", known_version(), None, "eu"))
-    assert add(db) in ids_of("eu")
+    assert add(db) in id_range_of("eu")
     with pytest.raises(psycopg.Error, match="is named eu"):
         db.execute(script("supervisor", known_version(), None, "us"))

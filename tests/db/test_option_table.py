@@ -10,7 +10,14 @@ import pytest
 
 from supervisor import NewJob, handler
 from supervisor.errors import InvalidJob
-from supervisor.model.options import DECLARED, OPTIONS, DeclaredOptions, EnqueueOptions, ScheduledOptions, Where
+from supervisor.model.options import (
+    DECLARABLE_OPTIONS,
+    OPTIONS,
+    DeclaredOptions,
+    EnqueueOptions,
+    OptionScope,
+    ScheduledOptions,
+)
 from tests.db.shared import shares_db
 from tests.support.database import Database
 
@@ -19,16 +26,16 @@ pytestmark = shares_db
 RATE = {"rate_key": "r", "rate_limit": 10**9, "rate_period": 60, "rate_cost": 1}
 
 
-def given(where: Where) -> set[str]:
-    return {option.keyword or name for name, option in OPTIONS.items() if where in option.where}
+def given(where: OptionScope) -> set[str]:
+    return {option.keyword or name for name, option in OPTIONS.items() if where in option.scope}
 
 
 def test_the_typed_signatures_have_the_options_of_the_table() -> None:
-    assert EnqueueOptions.__annotations__.keys() == given(Where.JOB) | {"schema"}
-    assert inspect.signature(NewJob).parameters.keys() == given(Where.JOB) - {"on_conflict"} | {"kind", "payload"}
-    assert ScheduledOptions.__annotations__.keys() == given(Where.SCHEDULE)
-    assert DeclaredOptions.__annotations__.keys() == set(DECLARED)
-    assert inspect.signature(handler).parameters.keys() & given(Where.JOB) == given(Where.HANDLER)
+    assert EnqueueOptions.__annotations__.keys() == given(OptionScope.JOB) | {"schema"}
+    assert inspect.signature(NewJob).parameters.keys() == given(OptionScope.JOB) - {"on_conflict"} | {"kind", "payload"}
+    assert ScheduledOptions.__annotations__.keys() == given(OptionScope.SCHEDULE)
+    assert DeclaredOptions.__annotations__.keys() == set(DECLARABLE_OPTIONS)
+    assert inspect.signature(handler).parameters.keys() & given(OptionScope.JOB) == given(OptionScope.HANDLER)
 
 
 def test_a_handler_takes_no_other_option() -> None:
@@ -38,7 +45,7 @@ def test_a_handler_takes_no_other_option() -> None:
 
 
 def test_a_schedule_in_sql_takes_no_other_option(db: Database) -> None:
-    for name in (name for name, option in OPTIONS.items() if option.where == Where.JOB):
+    for name in (name for name, option in OPTIONS.items() if option.scope == OptionScope.JOB):
         with pytest.raises(psycopg.errors.InvalidParameterValue, match=f"options must not have .*{name}"):
             db.rows("select supervisor.add_schedule('s', 'k', '* * * * *', options => %s)", [json.dumps({name: None})])
 

@@ -15,7 +15,7 @@ from psycopg_pool import PoolTimeout
 from supervisor.db.connections import lent_connection, pool_limits
 from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.db.queries.last_statement import LastStatement, send_last, send_last_sync
-from supervisor.db.queries.run_ends import finishing
+from supervisor.db.queries.run_ends import ack_statement
 from supervisor.errors import LeaseLost
 from supervisor.model.claims import Ack
 from tests.support.database import Database
@@ -103,7 +103,7 @@ async def of_one(db: Database) -> AsyncIterator[HandlerPools]:
 
 
 def ending(holder: Holder, job: Held, result: str | None = None) -> LastStatement:
-    return finishing(holder.session, [(Ack(job.id, job.token, 0.001, job.tid), result, 60.0)], 2)
+    return ack_statement(holder.session, [(Ack(job.id, job.token, 0.001, job.tid), result, 60.0)], 2)
 
 
 def claimed(db: Database, count: int) -> tuple[Holder, list[Held]]:

@@ -49,7 +49,7 @@ async def searching(db: Database, marks: LaneMarks) -> AsyncIterator[ReadAhead]:
 
 async def route(search, slots=5, held=HELD, **offer):
     offered = OfferedRoom({})
-    offered.learn(Offer(**offer))
+    offered.update_offer(Offer(**offer))
     return await search.route(ClaimPlan(slots, slots, slots, held=held, slots=slots), offered, offered.left([]))
 
 
@@ -60,7 +60,7 @@ def lane_of(found):
 
 async def to_the_end(search: ReadAhead) -> tuple[Route | None, int]:
     """The result of a search, and the number of its statements."""
-    search.again()
+    search.note_new_jobs()
     found, statements = None, 0
     while found is None and search.is_due(ClaimPlan(5, 5, 5, held=HELD, slots=5)):
         found, statements = await route(search), statements + 1
@@ -86,7 +86,7 @@ async def test_a_backlog_is_read_once(db: Database, marks: LaneMarks) -> None:
 
 async def test_nothing_is_skipped_in_a_more_urgent_lane_except_foreign_kinds(db: Database, marks: LaneMarks) -> None:
     async with searching(db, marks) as search:
-        marks.leave_to_others(("theirs",))
+        marks.set_foreign_kinds(("theirs",))
         enqueue(db, "theirs", priority=-1)
         [job] = enqueue(db, "render", priority=-1)
         found, _ = await to_the_end(search)
@@ -132,7 +132,7 @@ async def test_a_held_job_is_passed_by_other_queues_but_not_by_less_urgent_jobs_
             assert await to_the_end(search) == (None, 1)
         enqueue(db, "mail", priority=5, queue="other")
         found, _ = await to_the_end(search)
-        assert (lane_of(found), found.passes) == (Lane("other", 5), ("default",))
+        assert (lane_of(found), found.overtaken_queues) == (Lane("other", 5), ("default",))
 
 
 @pytest.mark.parametrize("option", ["start_within", "finish_within"])

@@ -383,7 +383,7 @@ def test_a_producer_adds_jobs_in_its_own_transaction_by_every_way_the_client_has
 async def test_a_producer_can_use_the_async_client_and_its_bulk_enqueue_is_atomic(
     db: Database, roles: Roles, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("supervisor.adapters.psycopg.PsycopgAdapter.part_bytes", 20_000)
+    monkeypatch.setattr("supervisor.adapters.psycopg.PsycopgAdapter.max_part_bytes", 20_000)
     address = roles.login("producer")
     jobs = [NewJob("k", {"n": n}) for n in range(2500)]
     async with await psycopg.AsyncConnection.connect(address, autocommit=True) as conn:

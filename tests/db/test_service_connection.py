@@ -13,11 +13,11 @@ from supervisor.adapters.psycopg import async_transaction
 from supervisor.db.arrays import quoted
 from supervisor.db.connections.refusals import is_transient_sqlstate
 from supervisor.db.connections.server_choice import AsyncServerConnection
-from supervisor.db.connections.service_connection import Prepared, ServiceConnection, prepared
+from supervisor.db.connections.service_connection import PreparedStatement, ServiceConnection, prepared_statement
 from supervisor.db.queries import worker as worker_sql
 from tests.support.database import Database
 
-ECHO = Prepared("echo", b"select $1::bigint, $2::text, $3::timestamptz", ("number", "text", "at"))
+ECHO = PreparedStatement("echo", b"select $1::bigint, $2::text, $3::timestamptz", ("number", "text", "at"))
 
 
 async def connect(db: Database) -> ServiceConnection:
@@ -58,7 +58,7 @@ async def test_a_statement_whose_result_type_changed_is_prepared_again(db: Datab
     async with await connect(db) as conn:
         await conn.execute("create table public.shape (a int)")
         await conn.execute("insert into public.shape values (1)")
-        look = Prepared("look", b"select * from public.shape", ())
+        look = PreparedStatement("look", b"select * from public.shape", ())
         assert await conn.fetch(look, {}) == [(1,)]
         await conn.execute("alter table public.shape add b int default 2")
         with pytest.raises(psycopg.errors.FeatureNotSupported):
@@ -77,7 +77,7 @@ async def test_a_refused_statement_leaves_the_connection_usable(db: Database) ->
 async def test_a_cancelled_call_does_not_wait_for_the_server(db: Database) -> None:
     """The driver would cancel the statement and wait for that: a frozen server answers neither."""
     async with await connect(db) as conn:
-        sleep = Prepared("sleep", b"select pg_sleep($1)", ("s",))
+        sleep = PreparedStatement("sleep", b"select pg_sleep($1)", ("s",))
         waiting = asyncio.create_task(conn.fetch(sleep, {"s": 60}))
         pid = conn.info.backend_pid
         watch = db.connect()
@@ -153,7 +153,7 @@ async def test_a_block_that_is_cancelled_at_its_start_leaves_nothing_open(db: Da
 
 
 def test_parameters_are_numbered_by_their_first_place() -> None:
-    made = prepared("work", "supervisor")
+    made = prepared_statement("work", "supervisor")
     assert made.parameters[0] == "session"
     assert b"%(" not in made.text
     assert len(made.parameters) == len(set(made.parameters)) == made.text.count(b"$")
@@ -167,7 +167,7 @@ async def test_a_statement_and_an_answer_may_exceed_the_buffers_of_the_socket(db
 
 async def test_the_server_reads_an_array_of_any_texts_as_it_was_given(db: Database) -> None:
     odd = [None, "", "null", "NULL", ' a "b", {c} ', "\\", "\\n", '\\"', "é\u2028😀/", *map(chr, range(1, 160))]
-    echo = Prepared("texts", b"select $1::text[]", ("texts",))
+    echo = PreparedStatement("texts", b"select $1::text[]", ("texts",))
     async with await connect(db) as conn:
         for texts in ([], odd, *([one, None, '"'] for one in odd)):
             assert await conn.fetch(echo, {"texts": quoted(texts)}) == [(texts,)]

@@ -4,7 +4,7 @@ import subprocess
 import sys
 
 from supervisor.db import signatures
-from supervisor.db.statements import function_heads, render, statement
+from supervisor.db.statements import raw_signatures_by_function, render, statement
 
 _INSTALLED = """
 select proname::text, coalesce(proargnames, '{}'), proargtypes::regtype[]::text[]
@@ -15,7 +15,7 @@ select proname::text, coalesce(proargnames, '{}'), proargtypes::regtype[]::text[
 def test_parsed_signatures_match_the_installed_functions(db):
     conn = db.connect()
     installed = {(name, tuple(names), tuple(types)) for name, names, types in conn.execute(_INSTALLED)}
-    for function, heads in function_heads().items():
+    for function, heads in raw_signatures_by_function().items():
         for head in heads:
             parsed = signatures.parse(function, render(head, "supervisor").replace('"supervisor"', "supervisor"))
             [(types,)] = conn.execute("select %s::text[]::regtype[]::text[]", [list(parsed.parameters.values())])

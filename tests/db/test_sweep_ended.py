@@ -1,7 +1,7 @@
 """A stopping supervisor releases the jobs of its ended sessions. A backlog does not raise the cost."""
 
 from supervisor.db.connections.link import Link
-from supervisor.db.queries.parent import SweptSessions, sweep_ended
+from supervisor.db.queries.parent import SweptSessions, sweep_ended_sessions
 from supervisor.model.claims import Lane, Mark
 from tests.support.database import Database
 from tests.support.queue import Holder, close_session, stored
@@ -15,7 +15,9 @@ REACH = 5000
 async def swept(db: Database, parent: int = PARENT) -> SweptSessions:
     link = Link(db.conninfo, name="test", statement_timeout_s=30, connect_timeout_s=5)
     try:
-        return await link.call(lambda conn: sweep_ended(conn, db.schema, LANES, parent=parent, reach=REACH, since=None))
+        return await link.call(
+            lambda conn: sweep_ended_sessions(conn, db.schema, LANES, parent=parent, reach=REACH, since=None)
+        )
     finally:
         await link.close()
 

@@ -32,7 +32,7 @@ async def tending(
     link = Link(db.conninfo, name="test tend", statement_timeout_s=15, connect_timeout_s=5)
     try:
         settings = Settings.load(database_url=db.conninfo, **flags)
-        yield Sweeper(link, settings, 1, resting=lambda: resting, living=lambda: living)
+        yield Sweeper(link, settings, 1, is_idle=lambda: resting, living=lambda: living)
     finally:
         await link.close()
 
@@ -202,13 +202,13 @@ async def test_a_sweeper_spares_the_expired_sessions_of_its_own_living_workers(d
 async def test_only_one_supervisor_sweeps_and_the_others_learn_the_lanes(db: Database) -> None:
     insert_at(db, "1 s")
     async with tending(db) as one, tending(db) as other, await db.aconnect(autocommit=False) as holder:
-        assert (await one.tick()).tended
+        assert (await one.tick()).had_sweep_lock
         assert await parent_sql.try_lock_sweep(holder, db.schema)
         report = await other.tick()
-        assert not report.tended
+        assert not report.had_sweep_lock
         assert list(report.lanes) == [LANE]
         await holder.rollback()
-        assert (await other.tick()).tended
+        assert (await other.tick()).had_sweep_lock
 
 
 async def test_a_supervisor_that_is_stopped_in_mid_tick_loses_the_lock(db: Database) -> None:
@@ -218,8 +218,8 @@ async def test_a_supervisor_that_is_stopped_in_mid_tick_loses_the_lock(db: Datab
         assert await parent_sql.try_lock_sweep(
             frozen, db.schema, idle_s=3
         )  # long enough for one tick on a busy machine
-        assert not (await sweeper.tick()).tended
-        await until(sweeper, lambda report: report.tended)
+        assert not (await sweeper.tick()).had_sweep_lock
+        await until(sweeper, lambda report: report.had_sweep_lock)
     await frozen.close()
 
 
@@ -232,7 +232,7 @@ async def test_a_reader_of_the_history_delays_the_drop_and_nothing_else(db: Data
     reader.execute("select count(*) from supervisor.history")
     async with tending(db) as sweeper:
         report = await sweeper.tick()
-        assert report.tended
+        assert report.had_sweep_lock
         await retain(db)
         assert db.value(exists) == 1
         reader.rollback()

@@ -173,7 +173,7 @@ def test_a_tag_is_found_without_reading_all_jobs(db: Database) -> None:
             assert conn.execute(read).fetchone() < (10_000,), wanted
             assert [row.id for row in first.rows] == matching[:50]
             assert all(set(wanted) <= set(row.tags) for row in first.rows)
-            assert run(paging.latest(db.schema, selection, 20_000)) == matching[:20_000]
+            assert run(paging.latest_ids(db.schema, selection, 20_000)) == matching[:20_000]
             if first.older is not None:
                 second = run(paging.page(db.schema, selection, before=first.older, limit=50))
                 assert [row.id for row in second.rows] == matching[50:100]

@@ -48,10 +48,10 @@ async def test_only_new_counts_are_added_to_the_shared_totals(db: Database) -> N
     theirs: Totals = {("mail", "k", "end", "done"): 100}
     async with tally(db.conninfo, mine) as one, tally(db.conninfo, theirs) as other:
         for counted in (one, other):
-            counted.take()
+            counted.sample_counters()
             await counted.write()
         mine["mail", "k", "end", "done"] = 8
-        one.take()
+        one.sample_counters()
         await one.write()
         await one.write()
     assert stored(db) == {("mail", "done"): 108, ("mail", "failed"): 1}
@@ -67,7 +67,7 @@ async def test_all_uncharged_requeues_count_as_released(db: Database) -> None:
         ("q", "k", "end", "crashed"): 4,
     }
     async with tally(db.conninfo, totals) as one:
-        one.take()
+        one.sample_counters()
         await one.write()
     assert stored(db) == {("q", "released"): 6, ("q", "crashed"): 4}
 
@@ -78,12 +78,12 @@ async def test_while_the_database_is_down_counts_are_kept_and_added_once_later(d
         async with tally(proxy.conninfo, totals) as one:
             proxy.refuse = lambda _: True
             for _ in range(3):
-                one.take()
+                one.sample_counters()
                 with pytest.raises(DatabaseUnavailable):
                     await one.write()
                 totals["q", "k", "end", "done"] += 10
             proxy.refuse = lambda _: False
-            one.take()
+            one.sample_counters()
             await one.write()
     assert stored(db) == {("q", "done"): 31}
 
@@ -94,7 +94,7 @@ async def test_when_the_answer_to_the_commit_is_lost_nothing_is_added_twice(db: 
     totals: Totals = {("q", "k", "end", "done"): 7}
     with Proxy(db.conninfo) as proxy:
         async with tally(proxy.conninfo, totals) as one:
-            one.take()
+            one.sample_counters()
             proxy.lose(lambda sql: "commit" if sql.lower().startswith("commit") else None)
             with pytest.raises(DatabaseUnavailable) as lost:
                 await one.write()
@@ -103,7 +103,7 @@ async def test_when_the_answer_to_the_commit_is_lost_nothing_is_added_twice(db: 
             assert stored(db) == {("q", "done"): 7}, "the server had committed it"
             proxy.lose(None)
             totals["q", "k", "end", "done"] = 9
-            one.take()
+            one.sample_counters()
             await one.write()
     assert stored(db) == {("q", "done"): 9}
 
@@ -114,7 +114,7 @@ async def test_counts_are_added_again_after_a_rollback(db: Database) -> None:
     totals: Totals = {("q", "k", "end", "done"): 7}
     with Proxy(db.conninfo) as proxy:
         async with tally(proxy.conninfo, totals) as one:
-            one.take()
+            one.sample_counters()
             proxy.lose(lambda sql: "insert" if "insert into" in sql.lower() else None)
             with pytest.raises(DatabaseUnavailable):
                 await one.write()
@@ -134,7 +134,7 @@ async def test_pending_counts_are_bounded_and_keep_their_sum(db: Database) -> No
         for minute in range(24 * 60):
             for queue in range(20):
                 totals[f"q{queue}", "k", "end", "done"] = float(minute + 1)
-            one.take()
+            one.sample_counters()
             now[0] += 60
             assert len(one._kept) <= MAX_BUFFERED_ROWS
         await one.write()
@@ -157,22 +157,22 @@ async def test_times_add_up_in_each_period_and_nothing_new_sends_nothing(db: Dat
     now = [float(first)]
     totals: Totals = {("q", "k", "run", "0.1"): 19, ("q", "k", "run", "sum"): 1.5, ("r", "k", "wait", "5.0"): 2}
     async with tally(db.conninfo, totals, DbClock(now=lambda: now[0], wall=lambda: now[0])) as one:
-        one.take()
+        one.sample_counters()
         await one.write()
         now[0] += 60
         totals |= {("q", "k", "run", "+Inf"): 1, ("q", "k", "run", "sum"): 2000, ("r", "k", "wait", "5.0"): 3}
-        one.take()
+        one.sample_counters()
         await one.write()
         db.execute("drop table supervisor.tally")  # any further write would fail
-        one.take()
+        one.sample_counters()
         await one.write()
     conn = db.connect()
     for period_s in run_stats.PERIODS_S:
         periods, queues = run_stats.sums(conn, db.schema, run_stats.StatsSelection(period_s, first, 2, "queue"))
         assert [sum(stats.run.buckets.values()) for stats in periods] == ([19, 1] if period_s == 60 else [20, 0])
         run = queues["q"].run
-        assert (run.mean_s, run.within_s(95), run.within_s(99)) == (100, 0.1, inf)
-        assert (queues["r"].wait.buckets[5], queues["r"].run.within_s(95)) == (3, None)
+        assert (run.mean_s, run.percentile_bound_s(95), run.percentile_bound_s(99)) == (100, 0.1, inf)
+        assert (queues["r"].wait.buckets[5], queues["r"].run.percentile_bound_s(95)) == (3, None)
 
 
 def test_the_buckets_are_those_of_the_stored_rows() -> None:

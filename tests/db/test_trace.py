@@ -200,9 +200,9 @@ def test_an_untraced_enqueue_has_almost_no_overhead(spans: Spans, monkeypatch: p
     jobs = [NewJob("mail", {"to": "x"})]
 
     def untraced() -> None:
-        with tracing.sending(jobs) as span:
-            span.carried(jobs)
-            span.stored([(1, True)])
+        with tracing.trace_enqueue(jobs) as span:
+            span.with_trace_headers(jobs)
+            span.record_enqueued([(1, True)])
 
     def best(call: Callable[[], object]) -> float:
         times = []

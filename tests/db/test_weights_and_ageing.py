@@ -53,7 +53,7 @@ class Worker:
         claim = self.holder.claim(
             limit, lanes=lanes, marks=dict(zip(lanes, marks, strict=True)), lookback_s=lookback_s, acks=acks or []
         )
-        self.marks.learn(lanes, _answer(claim, lanes), lookback_s)
+        self.marks.update_from_reply(lanes, _answer(claim, lanes), lookback_s)
         return claim.jobs
 
 

@@ -145,10 +145,10 @@ async def test_a_worker_whose_session_was_reaped_stops_its_runs_drops_its_backlo
 async def test_an_outcome_that_waits_to_be_stored_is_dropped_when_its_session_is_reaped(db, runs, then):
     job, lost = enqueue_one(db, then), leases_lost()
     async with worker(db.conninfo) as inside:
-        await until(lambda: runs.started and not inside.board.read_header().owed_ns)
+        await until(lambda: runs.started and not inside.board.read_header().db_wait_since_ns)
         db.execute(REAP, [inside.session.id])
         runs.end(job)
-        await until(lambda: not phases(inside) and not inside.board.read_header().owed_ns)
+        await until(lambda: not phases(inside) and not inside.board.read_header().db_wait_since_ns)
     assert (db.statuses(), leases_lost()) == ({"running": 1}, lost + 1)
 
 
@@ -216,10 +216,10 @@ async def test_an_outcome_whose_reply_was_lost_is_stored_once_and_is_no_lost_lea
 ):
     job, lost = enqueue_one(db, then, max_attempts=1), leases_lost()
     async with worker(proxy.conninfo) as inside:
-        await until(lambda: runs.started and not inside.board.read_header().owed_ns)
+        await until(lambda: runs.started and not inside.board.read_header().db_wait_since_ns)
         proxy.lose_next(statement)
         runs.end(job)
-        await until(lambda: not phases(inside) and not inside.board.read_header().owed_ns)
+        await until(lambda: not phases(inside) and not inside.board.read_header().db_wait_since_ns)
     assert proxy.lost[statement] == 1
     assert db.rows("select status, attempts from supervisor.jobs") == [(status, 1)]
     assert (runs.started, leases_lost()) == ([job], lost)
@@ -248,7 +248,7 @@ async def test_nothing_is_claimed_while_pending_results_are_at_their_limit(db, r
     runs.end(first)
     async with worker(db.conninfo, concurrency=1, max_unacked=1) as inside:
         await until(lambda: runs.started == [first, second])
-        assert not inside.claim_loop.unstored
+        assert not inside.claim_loop.unstored_count
     written_by = "select xmin::text from supervisor.history union select xmin::text from supervisor.job"
     assert len(db.rows(written_by)) == 2
 
@@ -287,7 +287,7 @@ async def test_a_drain_releases_the_prefetched_jobs_to_their_places_while_others
 async def test_the_jobs_of_a_claim_that_was_under_way_when_a_drain_began_are_released(db, runs, by_id):
     [running] = enqueue(db, "g.gated")
     async with worker(db.conninfo) as inside:
-        await until(lambda: runs.started and not inside.board.read_header().owed_ns)
+        await until(lambda: runs.started and not inside.board.read_header().db_wait_since_ns)
         with db.connect(autocommit=False) as blocker:
             blocker.execute("select pg_advisory_xact_lock(supervisor.claims_key())")
             [late] = enqueue(db, "g.gated")

@@ -48,7 +48,7 @@ async def test_slots_that_were_kept_for_starting_processes_are_used_once_those_a
     async with inside.worker(db.conninfo, concurrency=4) as worker:
 
         def receive(offer: Offer) -> None:
-            worker.executor.jobs.hand_overs.learn(offer)
+            worker.executor.jobs.hand_overs.update_offer(offer)
             worker.claim_loop.offer_changed(offer)
 
         receive(Offer(room={endless.kind: 0}, coming={endless.kind: 4}))

@@ -128,7 +128,7 @@ class Stop(NamedTuple):
 
     def problems(self) -> Iterator[str]:
         """What does not fit together."""
-        if short := stop_budget.shortage(self.drain_s, self.grace_s):
+        if short := stop_budget.grace_period_warning(self.drain_s, self.grace_s):
             yield f"{self.where}: {short}"
         if self.told_s != self.grace_s:
             yield f"{self.where}: gives {self.grace_s:g} s, and tells the service {self.told_s} s"

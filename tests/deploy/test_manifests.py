@@ -125,7 +125,7 @@ def test_a_relay_is_probed_as_its_page_answers_and_given_the_time_of_its_drain(m
     probes = {kind: container[f"{kind}Probe"]["httpGet"]["path"] for kind in ("startup", "liveness", "readiness")}
     assert probes == {"startup": "/livez", "liveness": "/livez", "readiness": "/readyz"}
     service = shipped.stop_of_manifests("rendered", manifests)
-    assert pod["terminationGracePeriodSeconds"] >= service.drain_s + stop_budget.GOODBYE_S
+    assert pod["terminationGracePeriodSeconds"] >= service.drain_s + stop_budget.PROCESS_EXIT_S
     mounted = {one["name"] for one in container["volumeMounts"]}
     assert mounted == {one["name"] for one in pod["volumes"]}
 

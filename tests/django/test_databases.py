@@ -24,8 +24,8 @@ from supervisor.django.interface import InvalidTask, TaskResultDoesNotExist
 from supervisor.django.running import declare
 from supervisor.django.schema import install
 from supervisor.model.hooks import hooks
-from supervisor.runtime.address_setting import address_setting
-from supervisor.runtime.id_ranges import ids_of
+from supervisor.runtime.address_setting import url_setting_name
+from supervisor.runtime.id_ranges import id_range_of
 from supervisor.testing import drain
 from tests.support.database import Database
 from tests.support.project.tasks import add
@@ -49,7 +49,7 @@ def queues(site, db, server, monkeypatch):
 def test_migrate_gives_each_database_but_the_default_one_its_own_ids(queues):
     assert [install(alias).named for alias in queues] == [None, "two", "three"]
     for alias, db in queues.items():
-        assert db.value("select id from supervisor.enqueue('mail')") in ids_of(alias)
+        assert db.value("select id from supervisor.enqueue('mail')") in id_range_of(alias)
 
 
 def test_a_second_alias_of_the_default_database_does_not_name_it(queues, site):
@@ -467,7 +467,7 @@ def test_any_alias_can_have_a_queue(queues, commands, alias):
     try:
         name = install(alias).named
         call_command("supervisor", "enqueue", "mail", "--database", alias)
-        assert queues["two"].value("select id from supervisor.job") in ids_of(name)
+        assert queues["two"].value("select id from supervisor.job") in id_range_of(name)
         assert add.get_result(enqueue_in(alias).id).args == [1, 2]
         os.environ["SUPERVISOR_DATABASE_NAME"] = name
         assert worker_database() == alias
@@ -506,7 +506,7 @@ def test_an_alias_that_is_down_is_blamed_on_no_variable(queues, commands, capfd,
         call_command("supervisor", *words)
     said = " ".join("".join(capfd.readouterr()).split())
     assert ("Django's DATABASES" in said, "SUPERVISOR_DATABASE" in said) == (True, False), said
-    assert address_setting() == "SUPERVISOR_DATABASE_URL"
+    assert url_setting_name() == "SUPERVISOR_DATABASE_URL"
 
 
 def test_a_check_finds_its_connection_without_a_warning_before_the_apps_are_loaded(site, db, monkeypatch):

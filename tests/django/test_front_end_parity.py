@@ -13,11 +13,11 @@ from typer.main import get_command
 
 import supervisor
 from supervisor.cli.app import app, run
-from supervisor.cli.mcp_tools import CHANGES, READS, tools
+from supervisor.cli.mcp_tools import READ_COMMANDS, WRITE_COMMANDS, build_tools
 from supervisor.cli.selection import option_of
 from supervisor.control.job_commands import COMMANDS
 from supervisor.control.paging import BATCH
-from supervisor.control.selection import CONDITIONS, from_texts
+from supervisor.control.selection import CONDITIONS, parse_filter_values
 from supervisor.dashboard.pages.jobs import FILTERS
 from supervisor.db.queries import job_commands
 from supervisor.durable.queries.steps import Wait
@@ -86,7 +86,7 @@ def test_all_five_front_ends_have_the_same_filters_and_commands(
     monkeypatch.setenv("SUPERVISOR_DATABASE_URL", db.conninfo)
     admin, conn = Client(), db.connect()
     admin.force_login(User.objects.create_superuser("ann"))
-    of_mcp = {tool.command: tool for tool in tools(app, READS + CHANGES)}
+    of_mcp = {tool.command: tool for tool in build_tools(app, READ_COMMANDS + WRITE_COMMANDS)}
     of_cli = get_command(app).commands["jobs"].commands  # type: ignore[attr-defined]
 
     def printed(words: list[str]) -> list[int]:
@@ -99,7 +99,7 @@ def test_all_five_front_ends_have_the_same_filters_and_commands(
         for name, text, job in every:
             in_admin = admin.get("/admin/supervisor/job/", {name: text}).context["cl"].result_list
             found = {
-                "python": [one.id for one in supervisor.list_jobs(conn, **from_texts({name: text}))],
+                "python": [one.id for one in supervisor.list_jobs(conn, **parse_filter_values({name: text}))],
                 "command line": printed(["jobs", "list", "--json", option_of(name), text]),
                 "mcp": printed(of_mcp["jobs list"].command_line({name: [text] if CONDITIONS[name].many else text})),
                 "dashboard": [
@@ -285,7 +285,7 @@ def test_no_batch_starts_a_job_that_a_later_one_would_end(
     if door == "admin":
         admin = browser("view_job", "change_job", "delete_job")
         said = told(admin, "job/", action=order, _selected_action=every, _sure=every[-1])
-        assert said == [f"{kind.past}: {len(every)}"]
+        assert said == [f"{kind.past_tense}: {len(every)}"]
     else:
         given: Any = {"kind": "k"} if door == "filter" else {"jobs": every}
         assert getattr(supervisor, f"{order}_jobs")(db.connect(), **given) == (len(every), 0)

@@ -3,7 +3,7 @@
 import pytest
 
 from supervisor.doctor import Level
-from supervisor.outbox.queries.debezium import publication
+from supervisor.outbox.queries.debezium import publication_statement
 from tests.db.test_publication import refusing
 from tests.doctor.conftest import Patient
 from tests.support.database import Database
@@ -25,7 +25,7 @@ def test_tables_that_a_publication_blocks_are_named_and_cured(db: Database, pati
 
 
 def test_debezium_needs_a_logical_log(db: Database, patient: Patient) -> None:
-    db.execute(publication(db.schema, "cdc"))
+    db.execute(publication_statement(db.schema, "cdc"))
     patient.finds("debezium", Level.WARNING, "wal_level is replica")
 
 

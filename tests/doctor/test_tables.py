@@ -8,9 +8,9 @@ import pytest
 
 from supervisor.db.schema.migrate import known_version
 from supervisor.doctor import CHECKS, Level, Thresholds
-from supervisor.doctor.expected_schema import shipped
+from supervisor.doctor.expected_schema import load_expected_schema
 from supervisor.doctor.report import commands
-from supervisor.runtime.id_ranges import ids_of
+from supervisor.runtime.id_ranges import id_range_of
 from tests.doctor.conftest import Patient, matching
 from tests.support.database import Database
 from tests.support.proxy import Proxy
@@ -34,12 +34,14 @@ def test_the_schema_parsed_from_the_migrations_matches_the_database(db: Database
         "select c.relname, coalesce(c.reloptions, '{}') from pg_class c where c.relkind = 'r'"
         " and c.relnamespace = 'supervisor'::regnamespace and c.relname !~ '_[0-9]{8}$'"
     )
-    assert shipped().options == {name: dict(pair.split("=", 1) for pair in options) for name, options in there}
+    assert load_expected_schema().options == {
+        name: dict(pair.split("=", 1) for pair in options) for name, options in there
+    }
     indexes = db.rows(
         "select i.relname, t.relname from pg_index x join pg_class i on i.oid = x.indexrelid join pg_class t"
         " on t.oid = x.indrelid where t.relnamespace = 'supervisor'::regnamespace and not i.relispartition"
     )
-    assert {name: index.table for name, index in shipped().indexes.items()} == dict(indexes)
+    assert {name: index.table for name, index in load_expected_schema().indexes.items()} == dict(indexes)
 
 
 def definitions(db: Database) -> dict[str, str]:
@@ -55,7 +57,7 @@ def definitions(db: Database) -> dict[str, str]:
 @pytest.mark.pg("15", "18")
 def test_every_index_that_is_missing_is_made_again_as_printed(patient: Patient) -> None:
     db, before = patient.db, definitions(patient.db)
-    for name, index in shipped().indexes.items():
+    for name, index in load_expected_schema().indexes.items():
         key = db.value("select count(*)::int from pg_constraint where conname = %s and contype = 'p'", [name])
         db.execute(
             f"alter table supervisor.{index.table} drop constraint {name} cascade" if key
@@ -328,7 +330,7 @@ def test_numbers_that_run_out(patient: Patient) -> None:
 
 
 def test_a_named_database_is_not_advised_to_take_the_ids_of_another(patient: Patient) -> None:
-    db, ids = patient.db, ids_of("shard_1")
+    db, ids = patient.db, id_range_of("shard_1")
     db.execute(f"alter sequence supervisor.job_id_seq minvalue {ids[0]} maxvalue {ids[-1]} start {ids[-9]} restart")
     db.execute("comment on sequence supervisor.job_id_seq is 'database shard_1, earlier ids up to 0'")
     db.execute("insert into supervisor.job (kind) values ('k')")

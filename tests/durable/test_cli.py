@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from supervisor.runtime import exit_codes
-from supervisor.runtime.suggestions import preview_retry
+from supervisor.runtime.suggestions import retry_preview_command
 from tests.e2e.test_cli import Cli, bury
 from tests.support.database import Database
 from tests.support.jobs import enqueue, job
@@ -188,7 +188,7 @@ def test_a_dry_run_lists_the_steps_that_would_run_again(cli, db):
     db.execute("update supervisor.step set kind = 'transaction' where name = 'book'")
     db.execute("update supervisor.step set kind = 'jobs' where name = 'parts'")
     db.execute("select supervisor.cancel_job(array[%s::bigint])", [job_id])
-    words = shlex.split(preview_retry(job_id, ODD))[1:]
+    words = shlex.split(retry_preview_command(job_id, ODD))[1:]
     said = cli(*words).err
     assert "reserve" not in said
     assert f"{ODD} runs again, with the same idempotency key" in said

@@ -62,7 +62,9 @@ def test_a_message_that_commits_after_the_end_of_its_job_is_not_lost(db, overtak
         [(*_, told)] = rows_sync(conn, "supervisor", "pass_gates", since=0, most=100)
         [(second,)] = conn.execute("select id from supervisor.job")
         assert told == [[first, 1, ["plain"], None]]
-        assert [one.value for one in messages.waiting(conn, "supervisor", second).first] == ["1", "2"][: 1 + overtaken]
+        assert [one.value for one in messages.read_mailbox(conn, "supervisor", second).first] == ["1", "2"][
+            : 1 + overtaken
+        ]
 
 
 def test_the_messages_of_an_ended_job_can_be_handed_on(stage, chat):

@@ -28,7 +28,9 @@ def post(stage, *messages):
 
 
 def waiting(stage):
-    return [f"{one.topic} {one.value[1:-1]}" for one in messages_sql.waiting(stage.conn, "supervisor", stage.id).first]
+    return [
+        f"{one.topic} {one.value[1:-1]}" for one in messages_sql.read_mailbox(stage.conn, "supervisor", stage.id).first
+    ]
 
 
 def stored(stage):

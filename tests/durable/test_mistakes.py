@@ -11,7 +11,7 @@ import pytest
 from supervisor import AsyncJob, Job, handler, workflow
 from supervisor.errors import InvalidHandler
 from supervisor.inline.mistakes import mistakes_in
-from supervisor.preflight.findings import Findings, Misfit
+from supervisor.preflight.findings import Findings, Incompatibility
 from supervisor.runtime import exit_codes
 from supervisor.testing import run
 from tests.durable.stage import stage  # noqa: F401
@@ -157,7 +157,7 @@ def test_the_check_warns_of_djangos_clock_and_still_passes(cli, tmp_path):
 
 def test_the_note_on_a_skipped_step_names_both_causes():
     findings = Findings()
-    findings.add("jobs", "order", Misfit("skipped", "'pay'"), [1])
+    findings.add("jobs", "order", Incompatibility("skipped", "'pay'"), [1])
     [found] = findings.groups
     assert found.level == "note"
     assert "read that in a step" in found.remedy
@@ -167,5 +167,5 @@ def test_the_note_on_a_skipped_step_names_both_causes():
 def test_replays_that_differ_only_in_ids_are_one_finding():
     findings = Findings()
     for job, name in enumerate(["approval:7", "approval:ann@example.org", "approval:a1b2", "packed:7"]):
-        findings.add("jobs", "order", Misfit("order", f"the job recorded {name!r} next: retry {job}"), [job])
+        findings.add("jobs", "order", Incompatibility("order", f"the job recorded {name!r} next: retry {job}"), [job])
     assert sorted(group.count for group in findings.groups) == [1, 3]

@@ -291,9 +291,11 @@ def test_wait_for_without_time_begins_nothing_in_any_run(stage, new_in_run):
 
 
 def test_a_handler_without_steps_stores_nothing_and_only_a_replay_reads_once(stage, monkeypatch):
-    read, load = [], job_services.OnConnection.load
-    monkeypatch.setattr(job_services.OnConnection, "load", lambda of, run: read.append(run.job.token) or load(of, run))
-    monkeypatch.setattr(job_services.OnConnection, "store", None)
+    read, load = [], job_services.ConnectionStore.load
+    monkeypatch.setattr(
+        job_services.ConnectionStore, "load", lambda of, run: read.append(run.job.token) or load(of, run)
+    )
+    monkeypatch.setattr(job_services.ConnectionStore, "store", None)
 
     async def crawl(job: Job):
         room = asyncio.Lock()
@@ -442,7 +444,7 @@ def test_a_task_that_is_no_part_of_the_job_ends_although_the_job_suspends_just_t
 
 
 def test_a_run_that_must_stop_while_the_start_of_its_step_is_stored_ends(stage, monkeypatch):
-    store = job_services.OnConnection.store
+    store = job_services.ConnectionStore.store
 
     async def slowly(of, run, notes):
         await store(of, run, notes)
@@ -451,7 +453,7 @@ def test_a_run_that_must_stop_while_the_start_of_its_step_is_stored_ends(stage, 
     def order(job: Job):
         job.step("charge", stage.do, "charge", find=lambda _: None, find_after=0)
 
-    monkeypatch.setattr(job_services.OnConnection, "store", slowly)
+    monkeypatch.setattr(job_services.ConnectionStore, "store", slowly)
     assert stage.play(order).done() == ["charge"]
 
 
@@ -466,7 +468,7 @@ def test_one_retry_tries_the_steps_of_all_threads_whose_errors_nobody_has_read(s
 
 
 def test_a_transaction_that_gets_no_connection_fails_the_attempt_and_is_no_error_to_act_on(stage, monkeypatch):
-    errors, connection = [PoolTimeout("all are in use")], job_services.OnConnection.connection
+    errors, connection = [PoolTimeout("all are in use")], job_services.ConnectionStore.connection
 
     def scarce(of):
         if errors:
@@ -481,7 +483,7 @@ def test_a_transaction_that_gets_no_connection_fails_the_attempt_and_is_no_error
         except Exception:
             await job.step("refund", stage.do, "refund")
 
-    monkeypatch.setattr(job_services.OnConnection, "connection", scarce)
+    monkeypatch.setattr(job_services.ConnectionStore, "connection", scarce)
     assert (stage.play(order).done(), stage.events) == (["book"], ["failed", "done"])
 
 

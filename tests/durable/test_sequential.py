@@ -14,7 +14,7 @@ from supervisor.durable.inferred.digests import mark_of
 from supervisor.durable.inferred.marks import arguments_of
 from supervisor.durable.journal.keys import Keys, Use
 from supervisor.errors import LeaseLost, SignalTimeout
-from supervisor.inline.job_services import OnConnection
+from supervisor.inline.job_services import ConnectionStore
 from supervisor.model.losses import first_loss, first_type_change, is_same_plain_data
 from tests.db.shared import shares_db
 from tests.durable.stage import DAY, Stage, db, shared_dbs, stage  # noqa: F401
@@ -39,7 +39,7 @@ def loop_turns(monkeypatch):
 @pytest.fixture
 def sent(monkeypatch):
     """Gets a list for each statement that stores steps or waits. Digests and keys depend on the job's id."""
-    statements, store, wait = [], OnConnection.store, OnConnection.wait
+    statements, store, wait = [], ConnectionStore.store, ConnectionStore.wait
 
     def shown(step):
         turn, _, code, branch = step.origin.split(" ")
@@ -53,21 +53,21 @@ def sent(monkeypatch):
         statements.append([(*shown(one), one.signal, one.for_s) for one in waits])
         return wait(self, run, waits)
 
-    monkeypatch.setattr(OnConnection, "store", storing)
-    monkeypatch.setattr(OnConnection, "wait", waiting)
+    monkeypatch.setattr(ConnectionStore, "store", storing)
+    monkeypatch.setattr(ConnectionStore, "wait", waiting)
     return statements
 
 
 def during(monkeypatch, statement, event):
     """Await *event* with the run while the store's first *statement* is in flight."""
-    send, events = getattr(OnConnection, statement), [event]
+    send, events = getattr(ConnectionStore, statement), [event]
 
     async def disturbed(self, run, *args):
         if events:
             await events.pop()(run)
         return await send(self, run, *args)
 
-    monkeypatch.setattr(OnConnection, statement, disturbed)
+    monkeypatch.setattr(ConnectionStore, statement, disturbed)
 
 
 def not_found(*args):

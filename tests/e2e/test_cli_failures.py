@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from supervisor.runtime import exit_codes
-from supervisor.runtime.id_ranges import ids_of
+from supervisor.runtime.id_ranges import id_range_of
 from tests.e2e.test_cli import Cli, bury, cli  # noqa: F401
 from tests.support.database import Database
 from tests.support.terminal import Terminal
@@ -45,7 +45,7 @@ def test_a_dry_run_on_a_terminal_claims_no_change(db: Database, tmp_path: Path) 
 
 def test_an_id_of_another_database_is_not_called_deleted(cli: Cli) -> None:  # noqa: F811
     for name, said in {"us": "belongs to another database", "eu": "never existed"}.items():
-        assert said in cli("jobs", "show", str(ids_of(name)[7]), SUPERVISOR_DATABASE_NAME="eu").err
+        assert said in cli("jobs", "show", str(id_range_of(name)[7]), SUPERVISOR_DATABASE_NAME="eu").err
 
 
 def test_the_event_history_shows_the_offset_of_local_times(cli: Cli, db: Database, tmp_path: Path) -> None:  # noqa: F811

@@ -20,7 +20,7 @@ async def test_status_counts_for_a_script_unless_it_asks_for_cached_counts(db, c
     enqueue(db, "k")
     db.execute("select supervisor.discover()")
     async with await db.aconnect() as conn:
-        await figures.DEPTHS.share(conn, db.schema, await figures.DEPTHS.count(conn, db.schema), 600)
+        await figures.DEPTHS.update_cache(conn, db.schema, await figures.DEPTHS.count(conn, db.schema), 600)
     enqueue(db, "k")
     assert [cli("status", "--json", *more).document["queues"][0]["due"] for more in ([], ["--cached"])] == [2, 1]
 

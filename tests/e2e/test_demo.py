@@ -184,25 +184,25 @@ def test_slow_jobs_are_a_hang_only_if_none_ends(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(setup, "time", Mock(monotonic=count(step=20).__next__))
     db, service = Mock(), Mock(exit_code=None, stalled=False, renewed_late=False)
     waiting = setup.Setup(db, service, Mock(), DemoReport())
-    db.living.side_effect = [3, 2, 2, 1, 1, 0]
-    waiting.ended([1, 2, 3], "they end")
-    db.living.side_effect = [2, 2, 2]
+    db.count_unfinished.side_effect = [3, 2, 2, 1, 1, 0]
+    waiting.wait_until_finished([1, 2, 3], "they end")
+    db.count_unfinished.side_effect = [2, 2, 2]
     with pytest.raises(DemoFailed, match="timed out after 30 s waiting until they end"):
-        waiting.ended([1, 2, 3], "they end")
+        waiting.wait_until_finished([1, 2, 3], "they end")
     assert not service.stalled
 
-    db.living.side_effect, service.renewed_late = [2, 1], True
+    db.count_unfinished.side_effect, service.renewed_late = [2, 1], True
     with pytest.raises(DemoFailed):
-        waiting.ended([1, 2, 3], "they end")
+        waiting.wait_until_finished([1, 2, 3], "they end")
     assert service.stalled  # so the demo runs again, with a longer lease
 
 
 def test_one_wrong_figure_is_a_wrong_report() -> None:
     right, wrong = DemoReport(), DemoReport()
     for report in (right, wrong):
-        report.equal(2, "done", "jobs done", 496, 496)
-        report.took(4, "back", "back", 500.0, min_s=0.4)
-    wrong.took(4, "early", "early", 0.39, min_s=0.4)
-    wrong.took(4, "never", "never", None)
+        report.expect_equal(2, "done", "jobs done", 496, 496)
+        report.add_duration(4, "back", "back", 500.0, min_s=0.4)
+    wrong.add_duration(4, "early", "early", 0.39, min_s=0.4)
+    wrong.add_duration(4, "never", "never", None)
     assert [figure.ok for figure in wrong.figures] == [True, True, False, False]
     assert (right.document()["ok"], wrong.document()["ok"]) == (True, False)

@@ -113,4 +113,4 @@ def test_values_that_cannot_be_reencrypted_are_named_and_block_nothing_else(db: 
     assert cli("keys", "reencrypt", "--json").document["rows"] == 1
     encryption.use(NEW)
     stored = db.value("select array_agg(payload::text order by id) from supervisor.job")
-    assert [json.loads(encryption.open_(text))["n"] for text in stored] == list(range(1500))
+    assert [json.loads(encryption.unseal(text))["n"] for text in stored] == list(range(1500))

@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from supervisor.cli.each_database import EachDatabase
+from supervisor.cli.each_database import MultiDatabaseCommand
 from supervisor.db.schema.migrate import migrate
 from supervisor.errors import DatabaseUnavailable
 from supervisor.runtime import exit_codes
-from supervisor.runtime.id_ranges import ids_of
+from supervisor.runtime.id_ranges import id_range_of
 from supervisor.settings import Settings
 from tests.e2e.test_cli import COMMAND, Cli
 from tests.support import logins, warm
@@ -98,7 +98,7 @@ def test_two_names_for_one_database_are_refused_and_neither_is_given(unnamed: Fl
     assert (ran.code, json.loads(ran.out)["failed"]) == (exit_codes.CONFIG, ["eu", "us"])
     assert "eu and us point to the same database" in ran.err
     assert enqueue(unnamed["eu"], "t.effect") == [1]
-    assert enqueue(unnamed["asia"], "t.effect")[0] in ids_of("asia")
+    assert enqueue(unnamed["asia"], "t.effect")[0] in id_range_of("asia")
 
 
 def test_a_url_that_leads_to_another_database_is_refused_everywhere(fleet: Fleet, tmp_path: Path) -> None:
@@ -151,7 +151,7 @@ def test_a_rollout_passes_a_database_that_is_down_and_migrates_it_later(
     for words in (("check", "--if-migrated"), ("migrate",)):
         ran = cli(*words, "--skip-down", "--json")
         assert (ran.document["failed"], "database eu: it is down" in ran.err) == (["eu"], True)
-    assert enqueue(db, "t.effect")[0] in ids_of("us")
+    assert enqueue(db, "t.effect")[0] in id_range_of("us")
     late = ("migrate", "--keep-newer", "--database", "eu")
     cli(*late).refused(exit_codes.UNAVAILABLE, "SUPERVISOR_DATABASES_FILE")
     assert (
@@ -208,7 +208,7 @@ def test_a_database_that_has_answered_is_not_called_down(db: Database) -> None:
     def blocked(_: Settings) -> dict[str, str]:
         raise DatabaseUnavailable("migration undone: other transactions held locks")
 
-    each = EachDatabase(Settings.load(databases=listed({"eu": db})), blocked)
+    each = MultiDatabaseCommand(Settings.load(databases=listed({"eu": db})), blocked)
     each.run(None)
     assert each.document(dict)["databases"] == {"eu": {"error": "migration undone: other transactions held locks"}}
 
@@ -285,7 +285,9 @@ def test_with_one_of_three_stopped_the_others_go_on_and_the_dashboard_names_it(
 
 def test_a_database_that_freezes_in_the_middle_of_a_command_is_given_up(fleet: Fleet) -> None:
     thawed = threading.Event()
-    each = EachDatabase(Settings.load(databases=listed({"eu": fleet["eu"]})), lambda _: thawed.wait(), limit_s=0.2)
+    each = MultiDatabaseCommand(
+        Settings.load(databases=listed({"eu": fleet["eu"]})), lambda _: thawed.wait(), limit_s=0.2
+    )
     try:
         each.run(None)
     finally:

@@ -14,7 +14,7 @@ import pytest
 
 from bench.tools.ports import free_port
 from supervisor.runtime import exit_codes
-from supervisor.runtime.package import extra_command
+from supervisor.runtime.package import install_extra_command
 from tests.support.database import Database
 from tests.support.packages import ROOT, NewUser, lend_bytecode, repository, run, wheel
 from tests.support.sizes import FULL
@@ -74,7 +74,7 @@ def test_the_wheel_has_every_file_of_the_product() -> None:
 @pytest.mark.parametrize("extra", sorted(EXTRAS.keys() - {"dev", "bench"}))
 def test_each_extra_is_documented_and_its_remedy_names_its_packages(extra: str) -> None:
     assert f"`{extra}`" in (ROOT / "docs/install.md").read_text()
-    assert shlex.split(extra_command(extra)) == [sys.executable, "-m", "pip", "install", *sorted(EXTRAS[extra])]
+    assert shlex.split(install_extra_command(extra)) == [sys.executable, "-m", "pip", "install", *sorted(EXTRAS[extra])]
 
 
 def test_no_text_sends_users_to_an_index_for_this_package() -> None:

@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable
 
 from supervisor.runtime import exit_codes
-from supervisor.runtime.stop_budget import HANG_UP_S, HOOK_START_S, SETTLE_S, needed_s
+from supervisor.runtime.stop_budget import CLOSE_CONNECTIONS_S, HOOK_START_S, SETTLE_S, needed_s
 from tests.support.database import Database
 from tests.support.jobs import enqueue
 from tests.support.proxy import Proxy
@@ -24,4 +24,4 @@ def test_a_stop_with_a_silent_database_keeps_within_the_grace(
     assert one.stop(deadline_s=needed_s(2) - HOOK_START_S) == exit_codes.CUT
     took = time.monotonic() - begun
     # All last statements share one deadline (unit/test_shutdown_cleanup.py).
-    assert took < within(2 + SETTLE_S + HANG_UP_S)
+    assert took < within(2 + SETTLE_S + CLOSE_CONNECTIONS_S)

@@ -36,7 +36,7 @@ async def test_a_shortage_of_the_server_costs_no_result(db: Database, sqlstate: 
         conn = db.connect()
         jobs = [enqueue(conn, "o.sum", {"a": 1, "b": number}).id for number in range(4)]
         one.claim_loop.wake()
-        await wait_until_async(lambda: one.claim_loop.unstored == 4 and one.claim_loop._failures >= 3)
+        await wait_until_async(lambda: one.claim_loop.unstored_count == 4 and one.claim_loop._failures >= 3)
         assert db.statuses() == {"running": 4}
         db.execute("drop trigger refuse on supervisor.result")
         await wait_until_async(lambda: db.statuses() == {"done": 4})

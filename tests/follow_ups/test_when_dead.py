@@ -115,7 +115,7 @@ def test_a_failure_handler_gets_the_id_reason_error_arguments_and_steps(stage, t
     assert ("secret" in stored, "1.5" in stored) == (key is None, key is None)
     if key is not None:  # a change of the key finds each value
         ring = encryption.Keyring(f"{Fernet.generate_key().decode()},{key}")
-        assert ring.renewed(stored).count(ring.ids[0]) == 4
+        assert ring.reencrypt(stored).count(ring.ids[0]) == 4
 
 
 def test_a_failure_handler_has_its_own_options_and_the_headers_of_the_application(stage, told):

@@ -8,7 +8,7 @@ import pytest
 from supervisor.db.queries import depths as depths_sql
 from supervisor.db.queries import gates as gates_sql
 from supervisor.db.queries import status as status_sql
-from supervisor.db.queries.gates import Gate
+from supervisor.db.queries.gates import GateCount
 from supervisor.db.statements import scripts, statement
 from supervisor.durable.queries.steps import Wait
 from tests.support.database import Database
@@ -39,9 +39,9 @@ def many(db: Database, gate: int, count: int = MANY) -> None:
 
 async def test_each_gate_has_its_count_and_the_age_of_the_first(db: Database) -> None:
     conn = db.connect()
-    none = Gate(0, 0.0)
-    assert gates_sql.waiting(conn, db.schema) == gates_sql.Gates(
-        dict.fromkeys(gates_sql.GATES, none), dict.fromkeys(gates_sql.WAITS, none), 0.0
+    none = GateCount(0, 0.0)
+    assert gates_sql.count_waiting(conn, db.schema) == gates_sql.WaitingCounts(
+        dict.fromkeys(gates_sql.GATES, none), dict.fromkeys(gates_sql.WAIT_STEP_KINDS, none), 0.0
     )
     parents = enqueue(db, "k", count=300, delay=3600)
     gated(conn, after=parents)
@@ -53,7 +53,7 @@ async def test_each_gate_has_its_count_and_the_age_of_the_first(db: Database) ->
     look(conn)
     db.execute("update supervisor.gated set due_at = now() - interval '50 s' where gate = 2")
     db.execute("update supervisor.gated set due_at = now() - interval '90 s' where gate = 1 and job_id % 2 = 0")
-    found = gates_sql.waiting(conn, db.schema)
+    found = gates_sql.count_waiting(conn, db.schema)
     assert found is not None
     assert {name: one.jobs for name, one in found.by_gate.items()} == {
         "parents": 2, "order": 2, "concurrency": 1, "rate": 3,
@@ -62,7 +62,7 @@ async def test_each_gate_has_its_count_and_the_age_of_the_first(db: Database) ->
     assert 40 < found.by_gate["order"].oldest_s < 80
     assert found.by_gate["rate"].oldest_s == 0, "they are not due yet"
     async with await db.aconnect() as aconn:
-        again = await gates_sql.waiting_async(aconn, db.schema)
+        again = await gates_sql.count_waiting_async(aconn, db.schema)
     assert again is not None
     assert again.by_gate.keys() == found.by_gate.keys()
 
@@ -84,7 +84,7 @@ def test_jobs_that_wait_in_steps_are_counted_by_what_they_wait_for(db: Database)
         )
 
     def seen() -> dict[str, tuple[int, int]]:
-        found = gates_sql.waiting(worker.conn, db.schema)
+        found = gates_sql.count_waiting(worker.conn, db.schema)
         assert found is not None
         return {kind: (one.jobs, round(one.oldest_s, -2)) for kind, one in found.by_step.items()}
 
@@ -103,11 +103,11 @@ def test_an_unprocessed_gate_note_is_reported_as_late(db: Database) -> None:
     gated(conn, order="a")
     bring_notes(db)
     db.execute("update supervisor.gate_note set at = at - interval '2 minutes'")
-    found = gates_sql.waiting(conn, db.schema)
+    found = gates_sql.count_waiting(conn, db.schema)
     assert found is not None
     assert 110 < found.late_s < 150
     look(conn)
-    found = gates_sql.waiting(conn, db.schema)
+    found = gates_sql.count_waiting(conn, db.schema)
     assert found is not None
     assert found.late_s == 0
 
@@ -127,7 +127,7 @@ def test_counting_reads_no_more_than_its_limit_however_many_wait(db: Database, s
         db.execute(f"alter table supervisor.{table} set (autovacuum_enabled = off)")
     for gate in (1, 2, 3, 4):
         many(db, gate)
-    for kind in gates_sql.WAITS:  # those that wait for a time are oldest: the others are not behind them
+    for kind in gates_sql.WAIT_STEP_KINDS:  # those that wait for a time are oldest: the others are not behind them
         db.execute(
             "insert into supervisor.step (job_id, name, number, place, kind, state, began_at)"
             " select n, %s, 1, 1, %s, 'waiting',"
@@ -146,7 +146,7 @@ def test_counting_reads_no_more_than_its_limit_however_many_wait(db: Database, s
             asked = b"explain (analyze, format json) " + statement(name, "supervisor")
             [[[answer]]] = conn.execute(asked, {"limit": limit}).fetchall()
             assert rows_read(answer["Plan"], tables) <= most + 10, name
-    found = gates_sql.waiting(db.connect(), db.schema)
+    found = gates_sql.count_waiting(db.connect(), db.schema)
     assert found is not None
     counted = [*found.by_gate.values(), *found.by_step.values()]
     assert all(one.jobs == gates_sql.MAX_COUNTED and one.oldest_s > 50 for one in counted)
@@ -172,8 +172,8 @@ def test_a_count_that_times_out_is_unknown(db: Database) -> None:
     gated(db.connect(), order="a")
     with db.connect(autocommit=False) as other:
         other.execute("lock table supervisor.gated in access exclusive mode")
-        assert gates_sql.waiting(db.connect(), db.schema, timeout_s=0.2) is None
-    found = gates_sql.waiting(db.connect(), db.schema)
+        assert gates_sql.count_waiting(db.connect(), db.schema, timeout_s=0.2) is None
+    found = gates_sql.count_waiting(db.connect(), db.schema)
     assert found is not None
     assert found.by_gate["order"].jobs == 1
 

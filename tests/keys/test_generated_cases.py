@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from supervisor import NewJob, enqueue_many
-from supervisor.db.queries.run_ends import note_spent_sync
+from supervisor.db.queries.run_ends import store_rate_costs_sync
 from supervisor.model.claims import Lane
 from tests.db.shared import own_db, shares_db
 from tests.db.test_plans import buffers
@@ -294,7 +294,7 @@ def test_groups_of_a_fast_key_follow_what_its_runs_really_cost(db: Database, spe
     jobs: list[Held] = []
     for _ in range(3 * US // TICK_US):
         look(key.conn)
-        note_spent_sync(key.conn, db.schema, key.worker.session, [(job.id, job.token, spent) for job in jobs])
+        store_rate_costs_sync(key.conn, db.schema, key.worker.session, [(job.id, job.token, spent) for job in jobs])
         jobs, _ = key.claim(1000, acks=jobs)
         key.wait(TICK_US)
 

@@ -603,8 +603,8 @@ def test_a_transaction_with_one_snapshot_is_refused(db: Database) -> None:
 async def test_the_python_wrapper_returns_the_result_of_pass_gates(db: Database) -> None:
     async with await db.aconnect() as conn:
         gated(db.connect(), order="a")
-        passed = await parent_sql.pass_gates(conn, "supervisor", since=0.0, limit=10)
-        assert (passed.looked, passed.let_in, passed.next_s) == (1, 1, None)
+        passed = await parent_sql.process_timers(conn, "supervisor", since=0.0, limit=10)
+        assert (passed.processed_count, passed.admitted_count, passed.next_due_s) == (1, 1, None)
 
 
 # -- what it costs ------------------------------------------------------------------------------

@@ -8,7 +8,7 @@ from datetime import timedelta
 
 import pytest
 
-from supervisor.db.queries.run_ends import note_spent_sync
+from supervisor.db.queries.run_ends import store_rate_costs_sync
 from supervisor.db.statements import statement
 from tests.db.shared import shares_db
 from tests.support.database import Database
@@ -47,7 +47,7 @@ def wait_s(db: Database, worker: Holder) -> float:
 
 
 def spend(worker: Holder, held: Held, cost: int) -> None:
-    note_spent_sync(worker.conn, "supervisor", worker.session, [(held.id, held.token, cost)])
+    store_rate_costs_sync(worker.conn, "supervisor", worker.session, [(held.id, held.token, cost)])
 
 
 def test_the_next_start_is_delayed_by_the_cost_of_the_last(db: Database, worker: Holder) -> None:
@@ -105,8 +105,8 @@ def test_debts_of_jobs_that_ran_side_by_side_add_up_and_are_paid_once(db: Databa
 def test_a_cost_counts_only_for_the_run_that_holds_the_job(db: Database, worker: Holder) -> None:
     first, second = gated(worker.conn, rate=RATE, cost=10_000), gated(worker.conn, rate=RATE)
     held = start(worker, first)
-    note_spent_sync(worker.conn, "supervisor", worker.session, [(held.id, held.token - 1, 99_000)])
-    note_spent_sync(worker.conn, "supervisor", worker.session + 1, [(held.id, held.token, 99_000)])
+    store_rate_costs_sync(worker.conn, "supervisor", worker.session, [(held.id, held.token - 1, 99_000)])
+    store_rate_costs_sync(worker.conn, "supervisor", worker.session + 1, [(held.id, held.token, 99_000)])
     worker.ack(held)
     assert (at_gate(db, second), db.value("select count(*)::int from supervisor.rate_owed")) == ("rate", 0)
 

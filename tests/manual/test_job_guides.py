@@ -60,7 +60,7 @@ def test_a_periodic_job_reads_its_scheduled_time(capsys: pytest.CaptureFixture[s
 def test_the_table_of_missed_runs_shows_what_is_enqueued(missed: str | int, hours: list[int]) -> None:
     first = datetime(2030, 1, 31, 9, tzinfo=UTC)
     due = Timetable("0 * * * *").due(first, first.replace(hour=11, minute=30), check_missed(missed))
-    assert [tick.hour for tick in due.fire] == hours
+    assert [tick.hour for tick in due.to_fire] == hours
     page = (DOCS / "cron.md").read_text(encoding="utf-8")
     [jobs] = re.findall(rf'(?m)^\| `missed="?{missed}"?`.* \| (.+) \|$', page)
     assert [int(hour) for hour in re.findall(r"(\d\d):00", jobs)] == hours

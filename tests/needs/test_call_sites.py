@@ -146,10 +146,10 @@ def test_numbers_in_a_name_do_not_make_another_site():
 @pytest.mark.parametrize("error", [ConnectionError(), ExceptionGroup("", [Unavailable("bank")]), ValueError()])
 def test_an_outage_is_attributed_only_to_the_step_that_failed(error):
     calls = StepCalls()
-    assert calls.lacked_at(math.inf) == BETWEEN_STEPS
+    assert calls.outage_site(math.inf) == BETWEEN_STEPS
     calls.ended("handled", int, 0.0, KeyError())
     calls.ended("charge", int, 0.0, error)
     calls.ended("cancelled", int, 0.0, BaseException())
     calls.ended("slow", int, 0.0)
-    assert calls.lacked_at(math.inf) == site("charge", int)
-    assert calls.lacked_at(0.0) == site("slow", int), "the job's timeout has passed in it"
+    assert calls.outage_site(math.inf) == site("charge", int)
+    assert calls.outage_site(0.0) == site("slow", int), "the job's timeout has passed in it"

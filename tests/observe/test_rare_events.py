@@ -65,7 +65,7 @@ async def test_counts_add_up_in_few_series_and_expire(db: Database) -> None:
 
         counts = {("interruptions", "k"): 2, ("log_lines_dropped", ""): 1, ("leases_lost", ""): 1, ("future", ""): 1}
         for number in range(60):
-            await run_stats.add_rare(conn, "supervisor", f"pod-{number}", counts)
+            await run_stats.add_rare_events(conn, "supervisor", f"pod-{number}", counts)
         interruptions = {"recent_interruptions": (2, 120)}
         assert await after(0) == {**interruptions, "recent_log_lines_dropped": (51, 60), "recent_leases_lost": (1, 60)}
         assert await after(12) == interruptions

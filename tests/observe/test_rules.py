@@ -11,7 +11,7 @@ import yaml
 
 from supervisor.metrics.__main__ import document
 from supervisor.metrics.counters import Metrics
-from supervisor.metrics.gauges import FACTS
+from supervisor.metrics.gauges import GAUGE_DESCRIPTIONS
 from tests.support.prometheus import tool
 from tests.support.sizes import FULL
 
@@ -45,8 +45,8 @@ def expressions() -> list[str]:
 
 def described() -> dict[str, tuple[str, ...]]:
     """Every sample's name with the labels it has."""
-    known = {one.name: one.labels for one in FACTS.values()}
-    for one in Metrics().described:
+    known = {one.name: one.labels for one in GAUGE_DESCRIPTIONS.values()}
+    for one in Metrics().descriptions:
         if one.type == "histogram":
             known |= {f"{one.name}_bucket": (*one.labels, "le")}
             known |= {f"{one.name}_{part}": one.labels for part in ("sum", "count")}
@@ -142,7 +142,7 @@ def test_every_metric_is_on_the_dashboard() -> None:
     assert {name.removesuffix("_bucket").removesuffix("_count").removesuffix("_sum") for name in missing} <= {
         # For a histogram, either the buckets or the sums are enough.
         one.name
-        for one in Metrics().described
+        for one in Metrics().descriptions
         if one.type == "histogram"
     }
 

@@ -10,7 +10,7 @@ from psycopg.types.json import Jsonb
 
 from supervisor import NewEvent, publish, publish_many
 from supervisor.doctor import Level, Thresholds
-from supervisor.outbox.debezium import HEADERS, NAME, PACKED, default_name, unpacked
+from supervisor.outbox.debezium import HEADERS, NAME_PATTERN, PACKED, default_name, unpack_headers
 from supervisor.outbox.driver import split_headers
 from supervisor.outbox.event import Event
 from supervisor.outbox.queries import debezium as debezium_sql
@@ -33,7 +33,7 @@ def test_the_preparation_works_without_a_superuser_where_a_role_gives_replicatio
         conn.execute(f"create role master createrole in role {ROLE}; create role rds_replication admin master")
         conn.execute("set local role master")
         for _ in range(2):
-            conn.execute(debezium_sql.preparation(db.schema, "managed", db.name).encode())
+            conn.execute(debezium_sql.setup_script(db.schema, "managed", db.name).encode())
         assert conn.execute("select pg_has_role('managed', 'rds_replication', 'member')").fetchone() == (True,)
 
 
@@ -42,7 +42,7 @@ class Slot:
 
     def __init__(self, db: Database) -> None:
         self._db = db
-        self._admin(debezium_sql.preparation(db.schema, "cdc", db.name))
+        self._admin(debezium_sql.setup_script(db.schema, "cdc", db.name))
         self.create()
 
     def create(self) -> None:
@@ -52,7 +52,7 @@ class Slot:
         self._admin("select pg_drop_replication_slot('cdc')")
 
     def beat(self) -> None:
-        self._db.execute(debezium_sql.heartbeat(self._db.schema, "cdc"))
+        self._db.execute(debezium_sql.heartbeat_statement(self._db.schema, "cdc"))
 
     def read(self) -> list[dict[str, Any]]:
         """Confirm all of the log, between two heartbeats. Returns the events that were in it."""
@@ -141,11 +141,11 @@ def test_a_consumer_gets_the_headers_that_a_relay_would_send(db: Database, slot:
     event, plain = slot.read()
     sent = {name: event[f"h_{name}"].encode() for name in (*HEADERS, PACKED)}
     relayed = Event(1, 0, "t", None, event_id, b"", json.dumps(given), 0.0, 0)
-    assert split_headers(unpacked(sent)) == (relayed.attributes("/"), relayed.extras())
+    assert split_headers(unpack_headers(sent)) == (relayed.attributes("/"), relayed.extras())
     assert not set(json.loads(sent[PACKED])) & set(HEADERS)
     assert plain["h_ce_source"] == "/it's ü"
     for foreign in (None, b"[1]", b"\xff", b"[" * 100_000):
-        assert unpacked({PACKED: foreign}) == {PACKED: foreign}
+        assert unpack_headers({PACKED: foreign}) == {PACKED: foreign}
 
 
 def test_an_event_that_would_stop_the_connector_never_reaches_the_log(db: Database, slot: Slot) -> None:
@@ -271,7 +271,7 @@ def test_the_commands_keep_the_name_and_the_limit(db: Database, slot: Slot) -> N
     ):
         assert command(db, "outbox", *words)[0] == 2, words
     with pytest.raises(psycopg.OperationalError, match="events go to connector cdc, not to other"):
-        db.execute(debezium_sql.heartbeat(db.schema, "other"))
+        db.execute(debezium_sql.heartbeat_statement(db.schema, "other"))
 
 
 def test_the_dashboard_does_not_ask_for_a_relay(db: Database, slot: Slot) -> None:
@@ -286,4 +286,4 @@ def test_each_outbox_of_a_server_gets_a_name_of_its_own() -> None:
     places = [("a_b", "c"), ("a", "b_c"), ("a-b", "c"), ("A_b", "c"), ("ü" * 31, "c"), ("x" * 63, "c"), ("x" * 63, "d")]
     names = {default_name(*place) for place in places}
     assert len(names) == len(places)
-    assert all(map(NAME.fullmatch, names))
+    assert all(map(NAME_PATTERN.fullmatch, names))

@@ -21,15 +21,15 @@ class World:
         self.rows: dict[int, str | None] = {}
         self.attempts: dict[int, int] = {}
         self.wait_until: dict[int, float] = {}
-        self.buffer.gain(part, 1, -1)
+        self.buffer.add_part(part, 1, -1)
         self.part = self.buffer.parts[part]
         self.lowest_new = 10**9
         self.seen: tuple[int, list[tuple[int, str | None, float]]] | None = None
 
     def lead_again(self, held: Iterable[str] = ()) -> None:
         """The part is lost, and led again from its beginning."""
-        self.buffer.lose(self.part.number)
-        self.part = self.buffer.gain(self.part.number, 1, -1, held)
+        self.buffer.remove_part(self.part.number)
+        self.part = self.buffer.add_part(self.part.number, 1, -1, held)
 
     def look(self, limit: int = 1000) -> None:
         self.begin(limit)
@@ -38,11 +38,11 @@ class World:
     def begin(self, limit: int = 1000) -> None:
         """A look is on its way: this is what it has seen."""
         self.buffer.begin_read()
-        self.part.pos = min(self.part.pos, self.lowest_new - 1)
+        self.part.last_read_id = min(self.part.last_read_id, self.lowest_new - 1)
         self.lowest_new = 10**9
-        found = sorted(row for row in self.rows if row > self.part.pos)[:limit]
-        self.seen = (self.part.pos, [(row, self.rows[row], self.wait_until.get(row, 0.0)) for row in found])
-        self.part.more = len(found) == limit
+        found = sorted(row for row in self.rows if row > self.part.last_read_id)[:limit]
+        self.seen = (self.part.last_read_id, [(row, self.rows[row], self.wait_until.get(row, 0.0)) for row in found])
+        self.part.may_have_unread = len(found) == limit
 
     def end(self) -> None:
         """Its answer has come."""
@@ -53,7 +53,7 @@ class World:
             (Event(row, 0, "t", key, str(row), b"", "{}", 0.0, 0), max(0.0, until - self.now))
             for row, key, until in found
         ]
-        self.buffer.answer(events, {0: pos}, {0: found[-1][0]} if found else {})
+        self.buffer.add_events(events, {0: pos}, {0: found[-1][0]} if found else {})
 
     def commit(self, row: int, key: str | None) -> None:
         """A row becomes visible: the next look finds it, at its place, wherever the position is."""
@@ -67,7 +67,7 @@ class World:
         return taken
 
     def publish(self, event: Event) -> None:
-        self.buffer.sent(event)
+        self.buffer.mark_confirmed(event)
         del self.rows[event.id]
         self.buffer.remove(event)
 
@@ -104,7 +104,7 @@ def test_an_event_read_twice_is_buffered_once() -> None:
     world.rows = {1: "a", 2: None}
     world.look()
     assert len(world.take_all()) == 2
-    world.part.pos = -1
+    world.part.last_read_id = -1
     world.look()
     assert world.take_all() == []
 
@@ -125,13 +125,13 @@ def test_a_refused_event_keeps_its_key_and_nothing_else() -> None:
     world.rows = {1: "a", 2: "a", 3: "b", 4: None}
     world.look()
     bad = world.take_all()[0]
-    world.buffer.refused(bad, 5.0)
+    world.buffer.retry_later(bad, 5.0)
     world.rows[5] = "a"
     world.look()
     assert world.take_all() == []
     assert world.buffer.event_count == 2, "only what is in flight"
     world.now = 6.0
-    assert world.buffer.due() == 1
+    assert world.buffer.release_due_retries() == 1
     world.look()
     [again] = world.take_all()
     assert again.id == 1
@@ -146,13 +146,13 @@ def test_a_parked_event_holds_its_key_until_it_is_released() -> None:
     world.look()
     [bad] = world.take_all()
     del world.rows[1]
-    world.buffer.parked(bad)
+    world.buffer.mark_parked(bad)
     world.rows[3] = "a"
     world.look()
     assert world.take_all() == []
     assert world.buffer.any_held
-    assert world.buffer.released([(0, "a")]) == 0
-    assert world.buffer.released([]) == 1
+    assert world.buffer.update_held_keys([(0, "a")]) == 0
+    assert world.buffer.update_held_keys([]) == 1
     world.look()
     [second] = world.take_all()
     assert second.id == 2
@@ -164,7 +164,7 @@ def test_a_key_goes_on_if_parked_events_do_not_hold_it() -> None:
     world.look()
     [bad] = world.take_all()
     del world.rows[1]
-    world.buffer.parked(bad)
+    world.buffer.mark_parked(bad)
     assert ids(world.take_all()) == [2]
 
 
@@ -197,11 +197,11 @@ def test_losing_a_part_drops_its_buffered_events() -> None:
     world.rows = {1: "a", 2: None, 3: "a"}
     world.look()
     flying = world.take_all()
-    world.buffer.lose(0)
+    world.buffer.remove_part(0)
     assert world.buffer.event_count == 0
     for event in flying:
         assert world.buffer.token(event) is None
-        world.buffer.sent(event)
+        world.buffer.mark_confirmed(event)
         world.buffer.remove(event)
         world.buffer.put_back(event)
     assert world.take_all() == []
@@ -218,8 +218,8 @@ async def test_an_event_refused_after_its_part_was_lost_and_led_again_is_not_ove
     world.lead_again()
     world.rows[2] = "k"
     world.begin()
-    writer.refused(flying, "nack")
-    await wait_until_async(lambda: not writer.waiting, 5)
+    writer.record_refusal(flying, "nack")
+    await wait_until_async(lambda: not writer.unstored_count, 5)
     writing.cancel()
     world.end()
     assert ids(world.take_all()) == [1]
@@ -244,21 +244,21 @@ def test_a_key_parked_during_the_query_for_held_keys_stays_held() -> None:
     world.rows = {1: "a", 2: "a"}
     world.look()
     [bad] = world.take_all()
-    before = world.buffer.held()
+    before = world.buffer.held_keys()
     del world.rows[1]
-    world.buffer.parked(bad)
-    assert world.buffer.released([], before) == 0
+    world.buffer.mark_parked(bad)
+    assert world.buffer.update_held_keys([], before) == 0
     world.look()
     assert world.take_all() == []
-    assert world.buffer.released([], world.buffer.held()) == 1
+    assert world.buffer.update_held_keys([], world.buffer.held_keys()) == 1
 
 
 def test_an_answer_for_a_former_leadership_frees_no_key() -> None:
     world = World()
-    before = world.buffer.held()
+    before = world.buffer.held_keys()
     world.lead_again(held=["a"])
     world.rows = {2: "a"}
-    assert world.buffer.released([], before) == 0
+    assert world.buffer.update_held_keys([], before) == 0
     world.look()
     assert world.take_all() == []
 
@@ -294,12 +294,12 @@ def test_any_history_keeps_the_order_per_key_and_sends_every_event() -> None:
                     flying += world.take_all()
             elif what < 0.5 and world.seen is None:
                 world.now += rng.uniform(0, 3)
-                world.buffer.due()
+                world.buffer.release_due_retries()
             elif what < 0.52 and world.seen is None:
-                world.part.pos = -1
+                world.part.last_read_id = -1
             elif what < 0.56 and parked and world.seen is None:  # what is freed is asked for between two looks
                 world.commit(*parked.popitem())
-                world.buffer.released([(0, other) for other in parked.values() if other is not None])
+                world.buffer.update_held_keys([(0, other) for other in parked.values() if other is not None])
             elif flying:
                 event = flying.pop(rng.randrange(len(flying)))
                 assert all(event.key is None or other.key != event.key for other in flying), (seed, event)
@@ -315,11 +315,11 @@ def test_any_history_keeps_the_order_per_key_and_sends_every_event() -> None:
                 elif fate < 0.95:
                     wait = rng.uniform(0, 5)
                     world.wait_until[event.id] = world.now + wait
-                    world.buffer.refused(event, wait)
+                    world.buffer.retry_later(event, wait)
                 else:
                     parked[event.id] = event.key
                     del world.rows[event.id]
-                    world.buffer.parked(event)
+                    world.buffer.mark_parked(event)
                 flying += world.take_all()
         else:
             raise AssertionError((seed, world.rows, parked, world.part))

@@ -8,7 +8,7 @@ import pytest
 
 from supervisor.errors import InvalidJob
 from supervisor.outbox.driver import Delivery, split_headers
-from supervisor.outbox.event_content import content
+from supervisor.outbox.event_content import decode_content
 
 EVENT = {"specversion": "1.0", "id": "7", "source": "/s", "type": "t"}
 STRUCTURED = {"content-type": "application/cloudevents+json; charset=utf-8"}
@@ -23,7 +23,7 @@ def delivery(body: Any, headers: dict[str, Any] | None = None) -> Delivery:
 def test_an_envelope_is_unwrapped_even_without_its_header(headers: dict[str, str]) -> None:
     """NATS's binding knows no header for it."""
     one = delivery({**EVENT, "data": {"n": 1}}, headers)
-    assert content(one) == ('{"n": 1}', EVENT)
+    assert decode_content(one) == ('{"n": 1}', EVENT)
     assert (one.event_id, one.attributes["source"]) == ("7", "/s")
 
 
@@ -39,19 +39,19 @@ def test_an_envelope_is_unwrapped_even_without_its_header(headers: dict[str, str
 )
 def test_data_that_only_resembles_an_envelope_is_the_payload(body: Any, headers: dict[str, str]) -> None:
     one = delivery(body, headers)
-    assert json.loads(content(one)[0]) == body
+    assert json.loads(decode_content(one)[0]) == body
     assert one.event_id == "stream:1"
 
 
 def test_attributes_are_written_as_cloudevents_writes_them() -> None:
     one = delivery({**EVENT, "subject": None, "sampled": True, "tries": 3, "data_base64": "eyJuIjogMX0="}, STRUCTURED)
-    assert content(one) == ('{"n": 1}', {**EVENT, "sampled": "true", "tries": "3"})
+    assert decode_content(one) == ('{"n": 1}', {**EVENT, "sampled": "true", "tries": "3"})
 
 
 @pytest.mark.parametrize("data", ["eyJuIjogMX0", "/w==", "é", 7])
 def test_data_that_cannot_be_decoded_is_refused(data: Any) -> None:
     with pytest.raises(InvalidJob, match="data_base64"):
-        content(delivery({**EVENT, "data_base64": data}, STRUCTURED))
+        decode_content(delivery({**EVENT, "data_base64": data}, STRUCTURED))
 
 
 def test_headers_of_any_broker_are_texts_and_null_is_not_set() -> None:

@@ -57,7 +57,7 @@ async def test_an_event_stays_in_the_outbox_until_it_is_confirmed_and_a_stop_wai
     marker = await passes(db)
     assert (sorted(broker.sent), pending(db)) == ([first, marker], [first, second])
     stop.set()
-    await until(lambda: relay.lead.leaving)
+    await until(lambda: relay.leadership.leaving)
     await asyncio.wait([running], timeout=0.3)  # a relay that does not wait for the answer is gone by now
     assert db.value("select count(holder) from supervisor.outbox_part") == 64
     answer.set_result(None)
@@ -102,7 +102,7 @@ async def test_a_relay_whose_lease_has_ended_sends_nothing_although_it_has_not_d
         first = await passes(db)
         await until(lambda: db.value("select waiting from supervisor.relay"))
         asked = []
-        monkeypatch.setattr(Leadership, "holds", property(lambda _: asked.append(1)))
+        monkeypatch.setattr(Leadership, "has_valid_lease", property(lambda _: asked.append(1)))
         await until(lambda: asked)  # a read that was under way has ended
         events(db, "k")
         asked.clear()
@@ -119,7 +119,7 @@ class Reading:
     def __init__(self, link, led):
         self.buffer = EventBuffer(hold=True)
         for one in led.values():
-            self.buffer.gain(one.part, one.token, one.low - 1)
+            self.buffer.add_part(one.part, one.token, one.low - 1)
         self.reader = reader.Reader(link, Settings(), self.buffer, relay=1)
 
     async def publish_all(self, db):
@@ -129,7 +129,7 @@ class Reading:
             while event := self.buffer.take():
                 sent.append(event.id)
                 db.execute("delete from supervisor.outbox where id = %s", [event.id])
-                self.buffer.sent(event)
+                self.buffer.mark_confirmed(event)
                 self.buffer.remove(event)
         return sent
 
@@ -168,7 +168,7 @@ async def test_after_a_lost_connection_the_outbox_is_read_from_its_beginning(db)
             [first] = events(db, "k")
             await one.reader.read_new_events(1000)
             event = one.buffer.take()
-            one.buffer.sent(event)
+            one.buffer.mark_confirmed(event)
             one.buffer.remove(event)
             assert await one.publish_all(db) == []
             proxy.cut()
@@ -213,10 +213,10 @@ async def test_a_part_has_one_leader_and_answers_of_a_former_lead_of_the_same_re
     async with await db.aconnect() as conn:
         former = (part, (await lead(conn, relay=1))[part].token, only)
         assert await lead(conn, relay=2) == {}
-        await relay_sql.give_parts(conn, SCHEMA, relay=2, parts=[part])
+        await relay_sql.release_parts(conn, SCHEMA, relay=2, parts=[part])
         assert await lead(conn, relay=2) == {}, "only its leader can give a part away"
-        await relay_sql.relay_gone(conn, SCHEMA, relay=2)
-        await relay_sql.give_parts(conn, SCHEMA, relay=1, parts=[part])
+        await relay_sql.deregister_relay(conn, SCHEMA, relay=2)
+        await relay_sql.release_parts(conn, SCHEMA, relay=1, parts=[part])
         assert part in await lead(conn, relay=1)
         await relay_sql.confirm_events(conn, SCHEMA, relay=1, events=[former], keep=False, keep_payload=False)
         refused = [(*former, "no")]

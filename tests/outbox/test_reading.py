@@ -31,7 +31,13 @@ async def look(
 ) -> tuple[TransactionSnapshot, list[Row]]:
     """One look, and positions moved by what it found."""
     snapshot, rows = await relay_sql.read_outbox(
-        conn, SCHEMA, positions=list(positions.items()), each=limit, limit=limit, since=since, most_late=1000
+        conn,
+        SCHEMA,
+        positions=list(positions.items()),
+        limit_per_part=limit,
+        limit=limit,
+        since=since,
+        max_late_rows=1000,
     )
     for row in rows:
         if not row.late:
@@ -96,7 +102,7 @@ async def test_a_former_leader_changes_nothing(db: Database) -> None:
         assert await relay_sql.refuse_events(
             conn, SCHEMA, relay=1, events=refused, max_attempts=1, base_s=1, cap_s=1
         ) == []  # fmt: skip
-        await relay_sql.raise_low(conn, SCHEMA, relay=1, lows=[(part, old[part].token, 10**6)])
+        await relay_sql.advance_low_water_marks(conn, SCHEMA, relay=1, lows=[(part, old[part].token, 10**6)])
         assert db.rows("select attempts from supervisor.outbox") == [(0,)]
         assert db.value("select max(low) from supervisor.outbox_part") == 0
         event = (part, new[part].token, one.id)

@@ -65,7 +65,7 @@ async def lose_the_lease(db: Database, relay: Relay) -> None:
     """Hold up its renewals until the lease has passed, and let them go on."""
     other = db.connect(autocommit=False)
     other.execute("select from supervisor.relay for update")
-    await wait_until_async(lambda: not relay.lead.holds, 20)
+    await wait_until_async(lambda: not relay.leadership.has_valid_lease, 20)
     await wait_until_async(lambda: relay.figures()["in_hand"] == 0, 20)
     other.rollback()
 

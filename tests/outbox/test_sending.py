@@ -30,7 +30,7 @@ class Broker:
         self.answers = {}
         self.reachable = True
         self.buffer = EventBuffer(hold=True)
-        self.buffer.gain(0, 1, -1)
+        self.buffer.add_part(0, 1, -1)
         for one in events:
             self.buffer.add(one, 0.0)
         self.sender = Sender(
@@ -48,7 +48,7 @@ class Broker:
         self.sender.send()
 
     def sending(self):
-        return running(self.sender.keep_connected(), self.sender.end_silent())
+        return running(self.sender.keep_connected(), self.sender.cancel_unanswered())
 
     async def answer(self, event_id, error=None):
         await asyncio.sleep(0.01)
@@ -137,7 +137,7 @@ class Lead:
             self.buffer,
             broker="b",
             on_change=lambda: None,
-            unsent=self.unsent.__contains__,
+            has_unfinished_events=self.unsent.__contains__,
             detail=dict,
         )
 
@@ -163,10 +163,10 @@ async def test_a_relay_that_cannot_renew_stops_leading_before_its_lease_ends_cou
     lead.reply_s = 20
     async with running(lead.leadership.run()):
         await asyncio.sleep(21)
-        assert (lead.leadership.holds, set(lead.buffer.parts)) == (True, {0, 1})
+        assert (lead.leadership.has_valid_lease, set(lead.buffer.parts)) == (True, {0, 1})
         lead.reachable = False
         await asyncio.sleep(began + 0.9 * LEASE_S - time.monotonic())
-        assert not lead.leadership.holds
+        assert not lead.leadership.has_valid_lease
         await asyncio.sleep(LEASE_S / 3)
         assert lead.buffer.parts == {}
 
@@ -180,7 +180,7 @@ async def test_a_part_that_another_relay_has_led_meanwhile_is_read_again_with_it
     lead.tokens, lead.parked = {0: 3}, [(0, "parked")]
     await lead.leadership.renew()
     [part] = lead.buffer.parts.values()
-    assert (part.token, part.pos, part.held) == (3, 6, {"parked"})
+    assert (part.token, part.last_read_id, part.held) == (3, 6, {"parked"})
     assert lead.buffer.take() is None
 
 
@@ -206,6 +206,6 @@ async def test_a_broker_that_connects_but_confirms_nothing_is_reported_until_it_
     async with broker.sending():
         await asyncio.sleep(1.5 * TIMEOUT_S)
         assert broker.sender.connected
-        assert "no confirmation" in broker.sender.silence
+        assert "no confirmation" in broker.sender.stall_reason
         await broker.answer(1)
-        assert broker.sender.silence is None
+        assert broker.sender.stall_reason is None

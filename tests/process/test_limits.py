@@ -104,14 +104,14 @@ def test_limits_that_make_no_sense_are_reported_with_their_numbers() -> None:
     """B10: the service warns if the kernel would kill a worker before it reaches its limit."""
     gib = 2**30
     settings = Settings(processes=4, concurrency=10, max_rss_mb=400)
-    [said] = limit_warnings(settings, birth_rss=gib, memory=2 * gib)
+    [said] = limit_warnings(settings, initial_rss=gib, memory=2 * gib)
     assert "SUPERVISOR_MAX_RSS_MB=400" in said
     assert "2624 MiB" in said
     assert "2048 MiB" in said
-    assert limit_warnings(settings, birth_rss=gib, memory=4 * gib) == []
-    assert limit_warnings(Settings(max_jobs=5, concurrency=10), birth_rss=gib, memory=gib)
-    assert limit_warnings(Settings(max_age_s=1), birth_rss=gib, memory=gib)
-    assert limit_warnings(Settings(), birth_rss=gib, memory=1) == []
+    assert limit_warnings(settings, initial_rss=gib, memory=4 * gib) == []
+    assert limit_warnings(Settings(max_jobs=5, concurrency=10), initial_rss=gib, memory=gib)
+    assert limit_warnings(Settings(max_age_s=1), initial_rss=gib, memory=gib)
+    assert limit_warnings(Settings(), initial_rss=gib, memory=1) == []
 
 
 def _own_mb(one: Service) -> float:

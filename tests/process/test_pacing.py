@@ -124,7 +124,7 @@ async def test_jobs_that_started_as_light_hold_others_back_once_they_are_seen_to
     monkeypatch.setattr(rule, "RECENT_S", math.inf)
     async with inside.worker(db.conninfo, concurrency=10, prefetch=None) as one:
         pacer = one.executor.pacer
-        pacer.interpreter.learn("p.spin", 0.001, rule.HEAVY_S, has_ended=True)
+        pacer.interpreter.classify("p.spin", 0.001, rule.HEAVY_S, has_ended=True)
 
         def held():
             pacer.observe()

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from supervisor.runtime import exit_codes
-from supervisor.worker.starting.fork_hazards import of_application
+from supervisor.worker.starting.fork_hazards import application_locations
 from supervisor.worker.starting.gevent_check import ADVICE
 from tests.process.test_subprocesses import notes, until
 from tests.support import proc, warm
@@ -256,6 +256,6 @@ def test_a_fork_opens_its_own_connections(db: Database, service: Start, tmp_path
 
 
 def test_exit_functions_of_a_c_extension_are_not_taken_for_the_applications():
-    assert of_application(["<frozen importlib._bootstrap>:241", "<internal>:11", "/srv/shop.py:8"]) == [
+    assert application_locations(["<frozen importlib._bootstrap>:241", "<internal>:11", "/srv/shop.py:8"]) == [
         "/srv/shop.py:8"
     ]

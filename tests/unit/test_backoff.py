@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from supervisor import Backoff
-from supervisor.model.backoff import MAX_DELAY_S, evaluate
+from supervisor.model.backoff import MAX_DELAY_S, evaluate_backoff
 
 
 @settings(deadline=None)
@@ -73,13 +73,13 @@ def _raises(attempt: int) -> float:
     ],
 )
 def test_an_invalid_result_of_a_backoff_function_is_an_error(function: Callable[..., Any]) -> None:
-    seconds, problem = evaluate(function, 3)
+    seconds, problem = evaluate_backoff(function, 3)
     assert seconds is None
     assert problem is not None
     assert problem.startswith("backoff function ")
 
 
 def test_a_backoff_function_is_called_with_the_attempt() -> None:
-    assert evaluate(lambda attempt: attempt * 2, 3) == (6.0, None)
-    assert evaluate(lambda attempt: timedelta(minutes=attempt), 2) == (120.0, None)
-    assert evaluate(lambda _: 0, 1) == (0.0, None)
+    assert evaluate_backoff(lambda attempt: attempt * 2, 3) == (6.0, None)
+    assert evaluate_backoff(lambda attempt: timedelta(minutes=attempt), 2) == (120.0, None)
+    assert evaluate_backoff(lambda _: 0, 1) == (0.0, None)

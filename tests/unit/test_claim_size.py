@@ -16,7 +16,7 @@ def test_a_stream_has_stopped_after_a_pause_far_longer_than_its_jobs(monkeypatch
     capacity = claim_size.Capacity(10, None)
     for _ in range(100):
         capacity.ended(usual_s, 0.0)
-    assert capacity.stream_has_stopped() == stopped
+    assert capacity.is_stalled() == stopped
 
 
 @pytest.mark.parametrize(("took_s", "prefetches"), [(0.002, True), (0.02, False)])

@@ -12,8 +12,8 @@ import pytest
 from supervisor import NewJob, enqueue, enqueue_many, handler
 from supervisor.db.queries.enqueue import single
 from supervisor.errors import InvalidJob, SettingsInvalid
-from supervisor.model.new_job import SimilarJobs, elements
-from supervisor.model.payload import EMPTY
+from supervisor.model.new_job import SimilarJobs, json_elements
+from supervisor.model.payload import EMPTY_JSON_OBJECT
 from tests.unit.test_payload import jsonb
 
 LIGHT = (
@@ -176,7 +176,7 @@ def test_jobs_that_are_alike_are_those_made_one_by_one() -> None:
     options: dict[str, Any] = {"queue": "q", "unique_key": "k", "unique_for": 5, "headers": {"h": 1}}
     made = [NewJob("mail", {"n": n}, **options) for n in range(3)]
     alike = SimilarJobs(made[0], [job.payload_json for job in made])
-    assert list(elements(alike, "skip")) == [job.element("skip") for job in made]
+    assert list(json_elements(alike, "skip")) == [job.element("skip") for job in made]
     assert [job.element("skip") for job in alike] == [job.element("skip") for job in alike[:]]
     assert [job.payload_json for job in alike] == ['{"n":0}', '{"n":1}', '{"n":2}']
     assert (len(alike), alike[-1].payload_json, alike[1].more) == (3, '{"n":2}', {"unique_for": 5.0})
@@ -184,8 +184,10 @@ def test_jobs_that_are_alike_are_those_made_one_by_one() -> None:
 
 def test_default_options_are_not_sent() -> None:
     assert jsonb(NewJob("mail").element("skip")) == {"kind": "mail", "payload": {}}
-    assert single(NewJob("mail"), EMPTY, "raise")[1] == ("mail", "{}")
-    text, args = single(NewJob("mail", priority=1, unique_key="k", on_dead="hold", ordering_key="o"), EMPTY, "skip")
+    assert single(NewJob("mail"), EMPTY_JSON_OBJECT, "raise")[1] == ("mail", "{}")
+    text, args = single(
+        NewJob("mail", priority=1, unique_key="k", on_dead="hold", ordering_key="o"), EMPTY_JSON_OBJECT, "skip"
+    )
     assert args == ("mail", "{}", 1, "o", "hold", "k", "skip")
     assert "priority => %s::int, ordering_key => %s::text, on_dead => %s::text, unique_key => %s::text" in text
 

@@ -4,7 +4,12 @@ import pytest
 
 from supervisor.model.claims import Settlement
 from supervisor.parent.workers.processes.exit_reasons import describe_exit
-from supervisor.parent.workers.recovery.crash_policy import Death, culprit, settlements_after_crash, uncounted
+from supervisor.parent.workers.recovery.crash_policy import (
+    Death,
+    culprit,
+    runs_missing_from_metrics,
+    settlements_after_crash,
+)
 from supervisor.wire.scoreboard import Phase, Scoreboard, ScoreboardEntry, ScoreboardSnapshot, WorkerState
 
 BY_ITSELF = Death("worker 1 (pid 7): killed by SIGKILL (9)")
@@ -130,7 +135,7 @@ def test_a_kill_for_a_deadline_charges_no_other_job() -> None:
     late = board.claim(1, 1, "k")
     board.start(late, 1)
     [overdue] = board.overdue(2)
-    board.return_(late, "done")
+    board.note_returned(late, "done")
     board.free(late)
     other = board.claim(2, 1, "k")
     board.start(other)
@@ -161,7 +166,7 @@ def test_two_runs_of_one_job_are_one_culprit() -> None:
     verdicts = settlements_after_crash(seen, Death("killed by signal 11"), base_s=1, cap_s=1)
     board.close()
     assert [(one.token, one.outcome.event) for one in verdicts] == [(1, "crashed"), (2, "crashed")]
-    ended, released = uncounted(seen, verdicts, {7: "queued"}, live=True, already_counted=0)
+    ended, released = runs_missing_from_metrics(seen, verdicts, {7: "queued"}, live=True, already_counted=0)
     assert ([(entry.token, event) for entry, event in ended], released) == ([(2, "crashed")], [])
 
 

@@ -12,10 +12,10 @@ from starlette.datastructures import QueryParams
 from supervisor.control.selection import select
 from supervisor.dashboard import actions
 from supervisor.dashboard.actions import ActionResult
-from supervisor.dashboard.error_pages import RequestRefused, problem
+from supervisor.dashboard.error_pages import RequestRefused, page_for_error
 from supervisor.dashboard.pages.jobs import JobListQuery
 from supervisor.dashboard.pages.queues import MINUTES, as_minute_series, hour_summary
-from supervisor.dashboard.render import as_json, environment, pretty, visible
+from supervisor.dashboard.render import as_json, environment, pretty_json, visible
 from supervisor.dashboard.sparkline import spark
 from supervisor.db.queries.dashboard import MinuteCount
 from supervisor.db.queries.operator import StatementRefused
@@ -74,8 +74,8 @@ def test_values_of_any_depth_are_shown() -> None:
     deep: list[Any] = []
     for _ in range(100_000):
         deep = [deep]
-    assert pretty(deep) == "(nested too deeply to show)"
-    assert pretty({"ü": 1}) == '{\n  "ü": 1\n}'
+    assert pretty_json(deep) == "(nested too deeply to show)"
+    assert pretty_json({"ü": 1}) == '{\n  "ü": 1\n}'
 
 
 @pytest.mark.parametrize(
@@ -120,12 +120,16 @@ def test_lines_are_added_up_and_what_is_out_of_range_is_left_out() -> None:
 
 def test_the_result_of_a_command_is_passed_as_numbers_in_the_url() -> None:
     done = ActionResult("retry", done=2, taken=1)
-    again = ActionResult.read(QueryParams({name: str(value) for name, value in done.query().items()}))
+    again = ActionResult.from_query_params(
+        QueryParams({name: str(value) for name, value in done.to_query_params().items()})
+    )
     assert again == done
     assert again is not None
     assert again.text().startswith("2 jobs requeued")
-    assert ActionResult.read(QueryParams("said=<b>&done=1")) is None
-    assert ActionResult.read(QueryParams("said=retry&done=<b>&missing=9999999999999")) == ActionResult("retry")
+    assert ActionResult.from_query_params(QueryParams("said=<b>&done=1")) is None
+    assert ActionResult.from_query_params(QueryParams("said=retry&done=<b>&missing=9999999999999")) == ActionResult(
+        "retry"
+    )
 
 
 def test_times_of_a_form() -> None:
@@ -135,10 +139,10 @@ def test_times_of_a_form() -> None:
 
 
 def test_error_pages_hide_passwords_and_internal_details() -> None:
-    away = problem(DatabaseUnavailable("cannot connect to postgresql://u:secret-word@h/db"))
+    away = page_for_error(DatabaseUnavailable("cannot connect to postgresql://u:secret-word@h/db"))
     assert (away.status, "secret-word" in str(away.data)) == (503, False)
-    assert problem(StatementRefused("canceling statement", "57014")).status == 503
-    fault = problem(RuntimeError("internal detail"))
+    assert page_for_error(StatementRefused("canceling statement", "57014")).status == 503
+    fault = page_for_error(RuntimeError("internal detail"))
     assert (fault.status, "internal detail" in str(fault.data)) == (500, False)
 
 

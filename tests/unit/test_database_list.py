@@ -8,7 +8,7 @@ import pytest
 
 from supervisor.errors import SettingsInvalid
 from supervisor.runtime import secrets
-from supervisor.runtime.id_ranges import check_ranges, ids_of
+from supervisor.runtime.id_ranges import check_ranges, id_range_of
 from supervisor.settings import Settings
 from supervisor.settings.databases import parse_databases
 
@@ -81,7 +81,7 @@ def test_a_new_password_in_the_file_reaches_the_database_that_it_belongs_to(
 
 
 def test_the_range_of_a_name_is_the_same_in_every_release() -> None:
-    assert [ids_of(name)[0] for name in ("default", "eu", "shard_1")] == [
+    assert [id_range_of(name)[0] for name in ("default", "eu", "shard_1")] == [
         1,
         5_284_000_000_000_000,
         3_077_000_000_000_000,
@@ -89,13 +89,13 @@ def test_the_range_of_a_name_is_the_same_in_every_release() -> None:
 
 
 def test_numbered_names_share_no_range_and_all_ids_fit_into_javascript() -> None:
-    ranges = sorted((ids_of(f"shard_{number}") for number in range(9006)), key=lambda ids: ids[0])
-    assert all(one[-1] < other[0] for one, other in itertools.pairwise([ids_of("default"), *ranges]))
+    ranges = sorted((id_range_of(f"shard_{number}") for number in range(9006)), key=lambda ids: ids[0])
+    assert all(one[-1] < other[0] for one, other in itertools.pairwise([id_range_of("default"), *ranges]))
     assert ranges[-1][-1] < 2**53
 
 
 def test_two_names_with_one_range_are_refused() -> None:
-    twin = next(name for number in itertools.count() if ids_of(name := f"t{number}") == ids_of("eu"))
+    twin = next(name for number in itertools.count() if id_range_of(name := f"t{number}") == id_range_of("eu"))
     check_ranges(["eu", "us", "default"])
     with pytest.raises(SettingsInvalid, match=f"'eu' and '{twin}' would share"):
         Settings.load(databases=f"eu={EU},{twin}={US}")

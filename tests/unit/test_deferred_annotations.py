@@ -8,7 +8,7 @@ import pytest
 from supervisor import Batch
 from supervisor.errors import InvalidHandler
 from supervisor.model import batch, signature
-from supervisor.model.hooks import provided_to
+from supervisor.model.hooks import start_hooks_by_parameter
 from supervisor.model.return_values import returns_nothing
 
 
@@ -21,13 +21,13 @@ def function(head: str) -> Any:
 
 def test_a_return_type_may_be_missing() -> None:
     fn = function("(n: int) -> list[Missing] | None")
-    assert provided_to(fn) == {}
+    assert start_hooks_by_parameter(fn) == {}
     assert signature.annotations_of("k", fn, ()) == {"n": int}
-    assert signature.read("k", fn).job_parameter is None
-    assert not returns_nothing(fn, each=False)
+    assert signature.read_signature("k", fn).job_parameter is None
+    assert not returns_nothing(fn, per_batch_item=False)
     assert batch.signature_of("k", function("(items: Batch[dict[str, int]]) -> Missing"), 10).job_parameter is None
 
 
 def test_a_missing_type_of_a_parameter_is_named() -> None:
     with pytest.raises(InvalidHandler, match="name 'Missing', which is not there at run time"):
-        signature.read("k", function("(n: list[Missing]) -> None"))
+        signature.read_signature("k", function("(n: list[Missing]) -> None"))

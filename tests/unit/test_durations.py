@@ -4,28 +4,32 @@ import pytest
 
 from supervisor.errors import InvalidQueue
 from supervisor.features.queue_limits.api import read_rate
-from supervisor.runtime.durations import seconds
-from supervisor.runtime.formatting import length
-from supervisor.settings.quoting import amount
+from supervisor.runtime.durations import parse_seconds
+from supervisor.runtime.formatting import format_duration
+from supervisor.settings.quoting import parse_in_field_unit
 
 LENGTHS = {"10s": 10, "5m": 300, "5 min": 300, "1h30m": 5400, "1.5H": 5400, "2d": 172_800, "1 week": 604_800}
 
 
 @pytest.mark.parametrize(("text", "wanted"), LENGTHS.items())
 def test_all_parsers_read_a_duration_alike(text, wanted):
-    assert (seconds(text), float(amount(text, "lease_s")), read_rate(f"3/{text}")) == (wanted, wanted, (3, wanted))
-    assert seconds(length(wanted)) == wanted
+    assert (parse_seconds(text), float(parse_in_field_unit(text, "lease_s")), read_rate(f"3/{text}")) == (
+        wanted,
+        wanted,
+        (3, wanted),
+    )
+    assert parse_seconds(format_duration(wanted)) == wanted
 
 
 @pytest.mark.parametrize("text", ["5M", "5x", "1h and 2m", "-5s", "1,5h", "1.2.3s"])
 def test_all_parsers_refuse_a_bad_duration_alike(text):
     with pytest.raises(ValueError, match="not a duration"):
-        seconds(text)
+        parse_seconds(text)
     with pytest.raises(ValueError, match="with a valid unit"):
-        amount(text, "lease_s")
+        parse_in_field_unit(text, "lease_s")
     with pytest.raises(InvalidQueue, match="must be like 10/s"):
         read_rate(f"3/{text}")
 
 
 def test_an_option_takes_seconds_without_a_unit():
-    assert [seconds(text) for text in ("90", " 1.5 ", "1m30")] == [90, 1.5, 90]
+    assert [parse_seconds(text) for text in ("90", " 1.5 ", "1m30")] == [90, 1.5, 90]

@@ -28,8 +28,8 @@ def test_a_value_round_trips_with_any_of_the_keys(text: str) -> None:
     assert json.loads(old).keys() == {"key_id", "encrypted"}
     encryption.use(f" {NEW} , {OLD}")
     new = encryption.seal(text)
-    assert encryption.key_of(json.loads(new)) != encryption.key_of(json.loads(old))
-    assert [encryption.open_(one) for one in (old, new, text)] == [text] * 3
+    assert encryption.key_id_of(json.loads(new)) != encryption.key_id_of(json.loads(old))
+    assert [encryption.unseal(one) for one in (old, new, text)] == [text] * 3
     # As jsonb writes it.
     assert json.dumps(json.loads(new)) == new
 
@@ -40,13 +40,13 @@ def test_without_its_key_the_error_says_which_and_what_to_do() -> None:
     key = json.loads(sealed)["key_id"]
     encryption.use(None)
     with pytest.raises(CannotDecrypt, match=f"with key {key}, and SUPERVISOR_PAYLOAD_KEYS is not set here: add"):
-        encryption.open_(sealed)
+        encryption.unseal(sealed)
     encryption.use(NEW)
     with pytest.raises(CannotDecrypt, match=r"SUPERVISOR_PAYLOAD_KEYS has only [0-9a-f]{8}: add"):
-        encryption.open_(sealed)
+        encryption.unseal(sealed)
     encryption.use(OLD)
     with pytest.raises(CannotDecrypt, match="was changed"):
-        encryption.open_(sealed.replace('"}', 'A"}'))
+        encryption.unseal(sealed.replace('"}', 'A"}'))
 
 
 def test_a_job_whose_key_is_missing_is_put_back_and_a_damaged_one_is_dead() -> None:
@@ -66,7 +66,7 @@ def test_a_job_whose_key_is_missing_is_put_back_and_a_damaged_one_is_dead() -> N
 
 def test_payloads_that_only_look_encrypted_are_left_alone() -> None:
     for text in ('{"key_id": "x", "encrypted": "y"}', '{"key_id": "0123abcd"}'):
-        assert encryption.open_(text) == text
+        assert encryption.unseal(text) == text
 
 
 @pytest.mark.parametrize(
@@ -107,16 +107,16 @@ def test_a_producer_finds_the_keys_that_a_service_finds(
         (tmp_path / "keys").write_text(f"{OLD}\r\n", encoding=encoding)
         monkeypatch.setenv("SUPERVISOR_PAYLOAD_KEYS_FILE", str(tmp_path / "keys"))
     sealed = encryption.seal("1")
-    assert encryption.key_of(json.loads(sealed)) == encryption.Keyring(OLD).ids[0]
+    assert encryption.key_id_of(json.loads(sealed)) == encryption.Keyring(OLD).ids[0]
     encryption.use(None)
     Settings.load()
-    assert encryption.open_(sealed) == "1"
+    assert encryption.unseal(sealed) == "1"
 
 
 def test_a_key_decrypts_with_or_without_its_padding() -> None:
     for writer, reader in ((OLD, OLD.rstrip("=")), (OLD.rstrip("="), OLD)):
         encryption.use(reader)
-        assert encryption.open_(encryption.Keyring(writer).seal("1")) == "1"
+        assert encryption.unseal(encryption.Keyring(writer).seal("1")) == "1"
 
 
 def test_keys_come_from_the_environment_or_a_file(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

@@ -5,7 +5,7 @@ from supervisor.parent.workers.isolation.extra_policy import Activity, Budget, D
 
 def test_a_later_job_does_not_take_the_memory_for_which_a_process_is_evicted():
     idle = tuple(PoolProcess(pool, Activity.IDLE, age_s) for age_s, pool in enumerate(["large", "small", "unused"]))
-    budget = Budget(idle, limit=3, free_bytes=299, starts=1)
+    budget = Budget(idle, limit=3, free_bytes=299, starts_left=1)
 
     assert budget.assign(RunNeed("large", run_bytes=300)) == (Decision.EVICT, 2)
     assert budget.assign(RunNeed("small", run_bytes=100))[0] is Decision.AWAIT_MEMORY

@@ -15,7 +15,7 @@ from typing import Any, cast
 import pytest
 
 from supervisor import Batch, Job, Snooze, handler, on_enqueue
-from supervisor.client.inheriting import with_inherited
+from supervisor.client.inheriting import with_inherited_headers
 from supervisor.errors import InvalidHandler, LeaseLost
 from supervisor.features.needs.worker import KnownNeeds
 from supervisor.metrics import metrics
@@ -119,7 +119,7 @@ def claimed(job_id: int, kind: str = "x.wait", **changed: Any) -> ClaimedJob:
 async def test_a_timeout_before_the_first_step_calls_the_error_hooks(board: Scoreboard) -> None:
     sink, reported = Returned(), []
     slots = executor(board, sink)
-    slots.calls.invoker.hooks.errors = (Hook(lambda job, error: reported.append((job.id, type(error))), given=2),)
+    slots.calls.invoker.hooks.error_hooks = (Hook(lambda job, error: reported.append((job.id, type(error))), given=2),)
     slots.take([claimed(1), claimed(2)])
     slots.running[1, 1].stop("timeout")
     slots.running[2, 1].stop("drain")
@@ -160,7 +160,7 @@ async def test_a_suspect_of_an_unknown_kind_leaves_room_for_others(board: Scoreb
     sink = Returned()
     slots = executor(board, sink)
     await reserve(slots, empty=True)
-    slots.take_alone(claimed(1, "no.such.kind", suspect=True))
+    slots.take_suspect(claimed(1, "no.such.kind", suspect=True))
     await slots.wait_while(lambda: bool(slots.running))
     assert sink.events() == [(1, "unknown")]
     resume(slots)
@@ -179,7 +179,7 @@ async def test_becoming_quiet_hands_the_backlog_back_and_starts_nothing(board: S
     assert sink.events()[2:] == [(4, "released")]
     slots.running[1, 1].stop("cancel")
     await quiet
-    slots.take_alone(claimed(5, "x.short", suspect=True))
+    slots.take_suspect(claimed(5, "x.short", suspect=True))
     await slots.wait_while(lambda: bool(slots.running))
     resume(slots)
     assert sink.events()[3:] == [(1, "failed"), (5, "done")]
@@ -196,7 +196,7 @@ async def test_a_suspect_gets_the_next_free_slot_and_is_handed_over(board: Score
 
     slots.running[1, 1].stop("cancel")
     await reserved
-    slots.take_alone(claimed(4, suspect=True))
+    slots.take_suspect(claimed(4, suspect=True))
     resume(slots)
 
     assert sent == [
@@ -239,7 +239,7 @@ async def test_batches_that_wait_for_an_extra_worker_do_not_overflow_the_scorebo
 
 async def test_a_hand_over_that_is_confirmed_during_a_change_of_session_is_not_dropped_too(board: Scoreboard) -> None:
     slots = executor(board, Returned(), hand_overs=HandOvers(lambda _: None))
-    slots.jobs.hand_overs.learn(Offer(quarantined=("x.wait",)))
+    slots.jobs.hand_overs.update_offer(Offer(quarantined=("x.wait",)))
     slots.take([claimed(1)])
 
     async def move(_: object) -> set[object]:
@@ -247,7 +247,7 @@ async def test_a_hand_over_that_is_confirmed_during_a_change_of_session_is_not_d
         return set()
 
     results: Any = SimpleNamespace(all=list, drop=lambda _: set())
-    await SessionRecovery(cast(Any, SimpleNamespace(move=move)), results, lambda: slots).move()
+    await SessionRecovery(cast(Any, SimpleNamespace(move=move)), results, lambda: slots).move_to_new_session()
 
     assert board.room == board.entries
 
@@ -256,7 +256,7 @@ async def test_a_hand_over_that_is_confirmed_during_a_change_of_session_is_not_d
 async def test_a_job_that_no_extra_worker_has_taken_is_released_once(board: Scoreboard, why: str) -> None:
     sink = Returned()
     slots = executor(board, sink, hand_overs=HandOvers(lambda _: None))
-    slots.jobs.hand_overs.learn(Offer(quarantined=("x.wait",)))
+    slots.jobs.hand_overs.update_offer(Offer(quarantined=("x.wait",)))
     slots.take([claimed(1)])
     assert [run.key for run in slots.jobs.all()] == [(1, 1)]
 
@@ -275,7 +275,7 @@ async def test_a_suspect_that_arrives_in_a_stop_is_given_back(board: Scoreboard)
     slots = executor(board, sink)
     await reserve(slots, empty=True)
     slots.stop_starting()
-    slots.take_alone(claimed(1, suspect=True))
+    slots.take_suspect(claimed(1, suspect=True))
     assert sink.events() == [(1, "released")]
 
 
@@ -339,15 +339,15 @@ async def test_jobs_of_limited_queues_start_first_and_never_exceed_the_slots(boa
     """Such a job holds a permit from its claim on, so it must not wait in a backlog."""
     back = Returned()
     slots = executor(board, back, slots=3)
-    assert slots.room().limited == 3
+    assert slots.room().max_from_limited_queues == 3
     slots.take([claimed(1, "x.wait"), claimed(2, "x.wait")])
-    assert slots.room().limited == 1
+    assert slots.room().max_from_limited_queues == 1
     slots.take(
         [claimed(number, "x.wait") for number in (3, 4, 5)] + [claimed(6, "x.wait", queue="few")], frozenset({"few"})
     )
     assert sorted(job_id for job_id, _ in slots.running) == [1, 2, 6]
     slots.release_queue("default")
-    assert slots.room().limited == 0, "what runs is long, as far as is known"
+    assert slots.room().max_from_limited_queues == 0, "what runs is long, as far as is known"
     slots.stop_starting()
     for run in list(slots.running.values()):
         run.stop("drain")
@@ -442,7 +442,7 @@ async def test_a_run_whose_end_cannot_be_noted_comes_back(
     board: Scoreboard, monkeypatch: pytest.MonkeyPatch, kind: str, failures: int
 ) -> None:
     """If a write to the scoreboard fails for lack of memory, the job must still end and free its slot."""
-    real, asked = Scoreboard.return_, []
+    real, asked = Scoreboard.note_returned, []
 
     def short_of_memory(self: Scoreboard, *told: Any) -> None:
         asked.append(told)
@@ -450,7 +450,7 @@ async def test_a_run_whose_end_cannot_be_noted_comes_back(
             raise MemoryError
         real(self, *told)
 
-    monkeypatch.setattr(Scoreboard, "return_", short_of_memory)
+    monkeypatch.setattr(Scoreboard, "note_returned", short_of_memory)
     sink = Returned()
     slots = executor(board, sink)
     slots.take([claimed(1, kind)])
@@ -468,7 +468,7 @@ async def test_a_backlog_that_is_given_back_without_memory_comes_back_whole(
     sink = Returned()
     slots = executor(board, sink, slots=1)
     slots.take([claimed(1), claimed(2), claimed(3)])
-    monkeypatch.setattr(Scoreboard, "return_", no_memory)
+    monkeypatch.setattr(Scoreboard, "note_returned", no_memory)
     slots.stop_starting()
     assert sink.events() == [(2, "released"), (3, "released")]
 
@@ -541,7 +541,7 @@ async def test_jobs_of_a_voided_claim_do_not_start(board: Scoreboard) -> None:
     sink = Returned()
     slots = executor(board, sink)
     asked = time.monotonic()
-    board.void_claims()
+    board.withdraw_claims()
     slots.take([claimed(1, "x.short")], claim_sent=asked)
     assert sink.events() == [(1, "released")]
     slots.take([claimed(2, "x.short")], claim_sent=time.monotonic())
@@ -611,7 +611,7 @@ async def test_only_a_lost_lease_of_the_call_itself_costs_no_attempt(board, of_j
 
 @handler("x.of_tenant", batch=10)
 def of_tenant(items: Batch[Item]) -> None:
-    [child] = with_inherited([NewJob("child")])
+    [child] = with_inherited_headers([NewJob("child")])
     calls.append([json.loads(child.headers_json).get("tenant"), *(item.what for item in items)])
 
 
@@ -629,7 +629,7 @@ async def test_only_jobs_with_equal_inherited_headers_share_a_call_and_it_hands_
 
 @handler("x.by_tenant", batch=10, batch_by="tenant")
 def by_tenant(items: Batch[Item]) -> None:
-    [child] = with_inherited([NewJob("child")])
+    [child] = with_inherited_headers([NewJob("child")])
     headers = json.loads(child.headers_json)
     calls.append([headers.get("tenant"), headers.get("request"), *(item.what for item in items)])
 
@@ -688,7 +688,7 @@ async def test_with_an_enqueue_hook_also_headers_that_are_not_inherited_keep_job
 
 @handler("x.parent")
 def parent(what: str) -> None:
-    [child] = with_inherited([NewJob("child")])
+    [child] = with_inherited_headers([NewJob("child")])
     calls.append([json.loads(child.headers_json).get("tenant"), what])
 
 
@@ -766,7 +766,7 @@ async def test_a_worker_claims_more_jobs_when_they_run_in_batches(board: Scorebo
     await wait_until_async(lambda: len(sink.runs) == 1)
     assert room(slots) == 6, "a single job promises no more"
     slots.take([item(job_id, "wait") for job_id in (2, 3, 4)])
-    assert (room(slots), slots.room().free) == (3, 3)  # a full call for the free slot, and none for later
+    assert (room(slots), slots.room().startable_now) == (3, 3)  # a full call for the free slot, and none for later
     slots.take([item(5, "wait"), item(6, "a")])
     assert slots.room() is None
     slots.take([claimed(7, "x.short")])

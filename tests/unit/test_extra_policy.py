@@ -48,7 +48,7 @@ def test_connections_that_workers_have_open_are_not_spare():
     settings = Settings(processes=1, pool_size=4)
     worker = SimpleNamespace(role=Role.REGULAR, board=SimpleNamespace(connections=1))
     fleet = SimpleNamespace(
-        **vars(FleetEvents()), extra_roles=list, living=lambda: [worker], ready=list, starting=0, spawner_pid=None
+        **vars(FleetEvents()), extra_roles=list, live_workers=lambda: [worker], ready=list, starting=0, spawner_pid=None
     )
     room = ExtraRoom(settings, fleet, lambda: 7)
     assert room.shortage(is_first=True) is None
@@ -103,7 +103,7 @@ def test_isolation_ends_only_for_a_hook_that_keeps_failing_in_extra_workers_alon
 def test_a_quarantined_kind_spreads_before_it_shares(loads, may_start, processes, chosen):
     host = PoolProcess("feed", Activity.IDLE, role=Role.QUARANTINE, takes=3, entries=100)
     hosts = tuple(host._replace(activity=Activity.BUSY, kinds=("feed",) * load) if load else host for load in loads)
-    budget = Budget(hosts, 0, math.inf, starts=1, headroom=Headroom(5 if may_start else 0, 100, math.inf))
+    budget = Budget(hosts, 0, math.inf, starts_left=1, headroom=Headroom(5 if may_start else 0, 100, math.inf))
 
     decision, index = budget.assign(
         RunNeed("feed", role=Role.QUARANTINE, max_processes=max_quarantine_workers(processes))
@@ -118,13 +118,13 @@ def test_suspects_leave_a_slot_free_unless_it_is_the_only_one():
 
 def test_a_kind_is_released_after_its_period_and_a_run():
     quarantine = Quarantine(600)
-    quarantine.killed("feed", "timeout", now=0)
-    quarantine.ran("feed")
-    quarantine.killed("feed", "crash", now=100)
+    quarantine.note_kill("feed", "timeout", now=0)
+    quarantine.note_run_ended("feed")
+    quarantine.note_kill("feed", "crash", now=100)
 
     quarantine.release_due(10_000, observed=True)
     assert quarantine.causes == {"feed": "crash"}, "no run has ended since the last kill"
-    quarantine.ran("feed")
+    quarantine.note_run_ended("feed")
     quarantine.release_due(699, observed=True)
     assert quarantine.causes
     quarantine.release_due(700, observed=True)
@@ -134,7 +134,7 @@ def test_a_kind_is_released_after_its_period_and_a_run():
 def test_the_period_doubles_for_a_kind_that_returns_within_a_day():
     quarantine = Quarantine(600)
     for now, period_s in ((0, 600), (1000, 1200), (3000, 2400), (200_000, 600)):
-        quarantine.killed("feed", "timeout", now)
+        quarantine.note_kill("feed", "timeout", now)
         quarantine.release_due(now + period_s - 1, observed=False)
         assert quarantine.causes
         quarantine.release_due(now + period_s, observed=False)
@@ -147,24 +147,24 @@ def stored(*, left_s, has_run=False, kill=1):
 
 def test_a_run_in_any_supervisor_ends_a_shared_quarantine_unless_a_kill_has_followed_it():
     quarantine = Quarantine(600)
-    quarantine.learn(stored(left_s=100), now=0)
-    quarantine.ran("feed")
-    assert quarantine.learn(stored(left_s=90), now=10), "the run has to be stored"
+    quarantine.merge_row(stored(left_s=100), now=0)
+    quarantine.note_run_ended("feed")
+    assert quarantine.merge_row(stored(left_s=90), now=10), "the run has to be stored"
 
-    assert not quarantine.learn(stored(left_s=600, kill=2), now=20)
+    assert not quarantine.merge_row(stored(left_s=600, kill=2), now=20)
     quarantine.release_due(700, observed=True)
     assert quarantine.causes
-    quarantine.learn(stored(left_s=-80, kill=2, has_run=True), now=700)
+    quarantine.merge_row(stored(left_s=-80, kill=2, has_run=True), now=700)
     quarantine.release_due(700, observed=True)
     assert not quarantine.causes
 
 
 def test_an_expired_quarantine_is_not_adopted_but_doubles_the_next_period():
     quarantine = Quarantine(600)
-    quarantine.learn(stored(left_s=-1), now=0)
+    quarantine.merge_row(stored(left_s=-1), now=0)
     assert not quarantine.causes
 
-    quarantine.killed("feed", "timeout", now=0)
-    quarantine.learn(stored(left_s=-1), now=0)  # read before the kill was written
+    quarantine.note_kill("feed", "timeout", now=0)
+    quarantine.merge_row(stored(left_s=-1), now=0)  # read before the kill was written
 
     assert quarantine.terms["feed"].until == 1200

@@ -34,8 +34,9 @@ def heartbeat_on(link: Any) -> Heartbeat:
     health = HealthState()
     return Heartbeat(
         link, Settings(lease_s=3600, renew_every_s=1000), 7,
-        periodic=Periodic(health), fleet=cast("Fleet", SimpleNamespace(living=list)), health=health, clock=DbClock(),
-        throttle=cast("Any", SimpleNamespace(paused=False)), on_wanted=lambda: None,
+        periodic=Periodic(health), fleet=cast("Fleet", SimpleNamespace(live_workers=list)), health=health,
+        clock=DbClock(),
+        throttle=cast("Any", SimpleNamespace(paused=False)), on_notifications_enabled=lambda: None,
         slots=cast("Any", SimpleNamespace(count=10, set=lambda _: None)),
         quarantine=Quarantine(600),
     )  # fmt: skip
@@ -68,7 +69,7 @@ async def test_the_row_is_deleted_only_after_a_write_that_is_under_way() -> None
     await wait_until_async(lambda: len(events) == 5, 10, "the next one is sent")
     running.cancel()
     await asyncio.wait([running])
-    leaving = asyncio.create_task(heartbeat.gone())
+    leaving = asyncio.create_task(heartbeat.deregister())
     for _ in range(3):
         await asyncio.sleep(0)
         answers.release()

@@ -23,14 +23,14 @@ def made(listening: Callable[[], bool] = lambda: True) -> tuple[IdleBackoff, Clo
 async def test_a_supervisor_rests_after_a_time_without_work_and_only_while_listening() -> None:
     hears = {"now": True}
     rest, clock = made(lambda: hears["now"])
-    seen = [rest.resting]
+    seen = [rest.is_idle]
     clock.at += IDLE_AFTER_S
-    seen.append(rest.resting)
+    seen.append(rest.is_idle)
     hears["now"] = False
-    seen.append(rest.resting)
+    seen.append(rest.is_idle)
     hears["now"] = True
-    rest.work()
-    seen.append(rest.resting)
+    rest.record_activity()
+    seen.append(rest.is_idle)
     assert seen == [False, True, False, False]
 
 
@@ -49,7 +49,7 @@ async def test_at_rest_work_ends_the_long_wait_and_so_does_its_own_event() -> No
         done, _ = await asyncio.wait({waiting}, timeout=0.05)
         assert not done
         if ends == "work":
-            rest.work()
+            rest.record_activity()
             clock.at += IDLE_AFTER_S
         else:
             event.set()

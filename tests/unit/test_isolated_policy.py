@@ -8,7 +8,14 @@ from types import SimpleNamespace
 import pytest
 
 from supervisor.model.claims import DueJobs
-from supervisor.parent.workers.isolation.extra_policy import Activity, Budget, Decision, Loading, PoolProcess, RunNeed
+from supervisor.parent.workers.isolation.extra_policy import (
+    Activity,
+    Budget,
+    Decision,
+    LazyHookState,
+    PoolProcess,
+    RunNeed,
+)
 from supervisor.parent.workers.isolation.offers import divide, level
 from supervisor.wire.hand_over_messages import Offer
 from supervisor.wire.worker_config import Role
@@ -37,11 +44,11 @@ PDF = RunNeed("pdf", run_bytes=300, process_bytes=50)
     ],
 )
 def test_one_run_may_always_start_and_further_ones_need_a_place_and_memory(processes, free, decision):
-    assert Budget(tuple(processes), limit=2, free_bytes=free, starts=1).assign(PDF)[0] is decision
+    assert Budget(tuple(processes), limit=2, free_bytes=free, starts_left=1).assign(PDF)[0] is decision
 
 
 def test_the_size_of_one_process_is_awaited_before_a_second_loads_a_model():
-    budget = Budget((), limit=5, free_bytes=10_000, starts=5)
+    budget = Budget((), limit=5, free_bytes=10_000, starts_left=5)
     assert [budget.assign(PDF._replace(is_measured=False))[0] for _ in range(2)] == [
         Decision.START,
         Decision.AWAIT_PROCESS,
@@ -93,7 +100,7 @@ IDLE_PARSER = PARSER._replace(activity=Activity.IDLE, for_s=0.0)
     ],
 )
 def test_a_last_warm_process_goes_only_to_a_handler_that_would_get_no_other(others, need, decision):
-    assert Budget((MODEL, *others), 1 + len(others), math.inf, starts=1).assign(need) == decision
+    assert Budget((MODEL, *others), 1 + len(others), math.inf, starts_left=1).assign(need) == decision
 
 
 @pytest.mark.parametrize(
@@ -101,7 +108,7 @@ def test_a_last_warm_process_goes_only_to_a_handler_that_would_get_no_other(othe
 )
 def test_further_processes_go_to_the_most_urgent_jobs(priority, own, parsers, evicts):
     processes = (IDLE_PARSER, *[PARSER] * (parsers - 1), *[PoolProcess("pdf", Activity.BUSY)] * own)
-    decision, _ = Budget(processes, 7, math.inf, starts=1).assign(RunNeed("pdf", priority=priority))
+    decision, _ = Budget(processes, 7, math.inf, starts_left=1).assign(RunNeed("pdf", priority=priority))
     assert (decision is Decision.EVICT) == evicts
 
 
@@ -116,21 +123,24 @@ def test_further_processes_go_to_the_most_urgent_jobs(priority, own, parsers, ev
     ],
 )
 def test_an_isolated_process_gives_up_its_memory_for_an_automatic_worker(processes, victim):
-    assert Budget(tuple(processes), 5, 0, starts=1).eviction_candidate(Role.ISOLATED) == victim
+    assert Budget(tuple(processes), 5, 0, starts_left=1).eviction_candidate(Role.ISOLATED) == victim
 
 
 @pytest.mark.parametrize(
     ("loading", "need", "decision"),
     [
-        (Loading.SLOW_COMPUTING, RunNeed("pdf"), Decision.START),
-        (Loading.SLOW_WAITING, RunNeed("ocr", loads=True), Decision.START),
-        (Loading.SLOW_COMPUTING, RunNeed("ocr", loads=True), Decision.AWAIT_HOOK),
-        (Loading.SLOW_WAITING, RunNeed("model", loads=True), Decision.AWAIT_HOOK),
+        (LazyHookState.SLOW_COMPUTING, RunNeed("pdf"), Decision.START),
+        (LazyHookState.SLOW_WAITING, RunNeed("ocr", loads=True), Decision.START),
+        (LazyHookState.SLOW_COMPUTING, RunNeed("ocr", loads=True), Decision.AWAIT_HOOK),
+        (LazyHookState.SLOW_WAITING, RunNeed("model", loads=True), Decision.AWAIT_HOOK),
     ],
 )
 def test_a_slow_lazy_hook_delays_only_its_own_handler_and_hooks_that_need_its_core(loading, need, decision):
     loader = PoolProcess("model", Activity.STARTING, loading=loading)
-    assert Budget((loader,), 5, math.inf, starts=1, cores=1, promised=frozenset({0})).assign(need)[0] is decision
+    assert (
+        Budget((loader,), 5, math.inf, starts_left=1, cores=1, assigned_indexes=frozenset({0})).assign(need)[0]
+        is decision
+    )
 
 
 @pytest.mark.parametrize(
@@ -141,13 +151,13 @@ def test_a_slow_lazy_hook_delays_only_its_own_handler_and_hooks_that_need_its_co
         ([PARSER, IDLE_PARSER], RunNeed("parser", max_processes=3), 1, 1),
         ([PARSER], RunNeed("parser", max_processes=1), 0, 0),
         ([PoolProcess("parser", Activity.EXITING)], RunNeed("parser", max_processes=1), 0, 1),
-        ([PoolProcess("parser", Activity.STARTING, loading=Loading.SLOW_WAITING)], RunNeed("parser"), 0, 0),
+        ([PoolProcess("parser", Activity.STARTING, loading=LazyHookState.SLOW_WAITING)], RunNeed("parser"), 0, 0),
         ([], RunNeed("parser", is_paused=True), 0, 0),
         ([PARSER], RunNeed("parser", 400, 50), 1, 1),
     ],
 )
 def test_slots_are_kept_only_for_processes_that_can_come_soon(processes, need, calls, coming):
-    assert Budget(tuple(processes), 4, 1000, starts=1).offer(need, slots=10)[:2] == (calls, coming)
+    assert Budget(tuple(processes), 4, 1000, starts_left=1).offer(need, slots=10)[:2] == (calls, coming)
 
 
 def test_slots_are_kept_in_the_workers_that_have_them():
@@ -166,7 +176,7 @@ def test_room_is_offered_once_and_stays_with_a_worker_that_may_be_using_it():
 def offered(**room):
     """The kinds a and b are isolated, b in batches of three. Other kinds with room are quarantined."""
     found = OfferedRoom({"a": SimpleNamespace(isolated=True, batch=None), "b": SimpleNamespace(isolated=True, batch=3)})
-    found.learn(Offer(room=room))
+    found.update_offer(Offer(room=room))
     return found
 
 
@@ -193,12 +203,12 @@ def test_a_claim_ends_before_the_first_job_without_room(limited, free, limits):
 def test_a_hand_over_uses_room_until_an_offer_accounts_for_it():
     room = offered(a=1, b=1, q=1)
     room.handed_over("a")
-    room.learn(Offer(room={"a": 1, "b": 1, "q": 1}, seen=0))
-    assert room.left([]).full == {"a", "b"}
+    room.update_offer(Offer(room={"a": 1, "b": 1, "q": 1}, seen=0))
+    assert room.left([]).full_kinds == {"a", "b"}
 
-    room.learn(Offer(room={"a": 1, "b": 1, "q": 0}, seen=1))
+    room.update_offer(Offer(room={"a": 1, "b": 1, "q": 0}, seen=1))
 
-    assert room.left([]).full == {"q"}
+    assert room.left([]).full_kinds == {"q"}
 
 
 def test_a_claim_fits_whatever_jobs_arrive_after_the_read():
@@ -206,7 +216,7 @@ def test_a_claim_fits_whatever_jobs_arrive_after_the_read():
         rng = random.Random(seed)
         calls = {kind: rng.randrange(4) for kind in "aq"}
         room = offered(**calls)
-        skipped = room.left([]).full
+        skipped = room.left([]).full_kinds
         jobs = [kind for kind in rng.choices("aq..", k=20) if kind not in skipped]
 
         limit = (

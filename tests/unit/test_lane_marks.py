@@ -41,7 +41,7 @@ def test_a_claim_moves_the_mark_of_the_lanes_it_read() -> None:
     marks = LaneMarks({"*": 1})
     marks.publish([(A, at(0)), (C, at(0))])
     marks.plan()
-    marks.learn([A, C], answer({0: at(50)}, short=False), 0.0)
+    marks.update_from_reply([A, C], answer({0: at(50)}, short=False), 0.0)
     assert where(marks) == {A: at(50), C: at(0)}
 
 
@@ -50,7 +50,7 @@ def test_an_empty_claim_moves_all_marks_up_to_the_lookback_and_no_further() -> N
     marks.publish([(A, at(0))])
     lanes, _, lookback = marks.plan()
     assert lookback == LOOKBACK_S
-    marks.learn(lanes, answer(now=1000), lookback)
+    marks.update_from_reply(lanes, answer(now=1000), lookback)
     _, asked, _ = marks.plan()
     assert asked == [at(1000 - LOOKBACK_S)]
 
@@ -61,7 +61,7 @@ def test_a_mark_lowered_during_a_claim_stays_lowered() -> None:
     marks.publish([(A, at(0))])
     lanes, _, lookback = marks.plan()
     marks.set_back(A, at(3).at)
-    marks.learn(lanes, answer({0: at(900)}), lookback)
+    marks.update_from_reply(lanes, answer({0: at(900)}), lookback)
     _, asked, _ = marks.plan()
     assert asked == [at(3)]
 
@@ -72,7 +72,7 @@ def test_a_full_claim_moves_the_marks_up_to_its_last_job() -> None:
     marks.publish([(A, at(0)), (B, at(0)), (C, at(0))])
     _, _, lookback = marks.plan()
     lanes = [A, C, B]
-    marks.learn(lanes, answer({1: at(50)}, short=False, jobs=[job(51, 7), job(52, 9)]), lookback)
+    marks.update_from_reply(lanes, answer({1: at(50)}, short=False, jobs=[job(51, 7), job(52, 9)]), lookback)
     assert where(marks) == {A: at(1000 - LOOKBACK_S), C: Mark(at(52).at, 9), B: at(0)}
 
 
@@ -82,7 +82,7 @@ def test_a_lane_that_was_not_read_to_its_end_keeps_the_mark_of_its_first_job() -
     marks.publish([(A, at(0)), (C, at(0))])
     marks.plan()
     found = answer({1: at(50)}, short=False, jobs=[job(52, 9)])._replace(unread=frozenset({0, 1}))
-    marks.learn([A, C], found, LOOKBACK_S)
+    marks.update_from_reply([A, C], found, LOOKBACK_S)
     assert where(marks) == {A: at(0), C: at(50)}
 
 
@@ -97,7 +97,7 @@ def test_a_restart_begins_again_at_the_published_mark() -> None:
     marks = LaneMarks({"*": 1})
     marks.publish([(A, at(0))])
     lanes, _, lookback = marks.plan()
-    marks.learn(lanes, answer({0: at(900)}), lookback)
+    marks.update_from_reply(lanes, answer({0: at(900)}), lookback)
     marks.publish([(A, at(100))])
     assert marks.plan()[1] == [at(900)]
     marks.restart()
@@ -107,17 +107,17 @@ def test_a_restart_begins_again_at_the_published_mark() -> None:
 def test_marks_go_back_with_a_published_one_and_when_a_kind_is_no_longer_foreign() -> None:
     """It takes effect at once, even if a claim that was under way answers later."""
     marks = LaneMarks({"*": 1})
-    marks.leave_to_others(("theirs", "also theirs"))
+    marks.set_foreign_kinds(("theirs", "also theirs"))
     marks.publish([(A, at(100))])
     lanes, _, lookback = marks.plan()
     marks.publish([(A, at(50))])
-    marks.learn(lanes, answer({0: at(900)}), lookback)
+    marks.update_from_reply(lanes, answer({0: at(900)}), lookback)
     assert marks.plan()[1] == [at(50)]
-    marks.learn(lanes, answer({0: at(900)}), lookback)
-    marks.leave_to_others(("theirs", "also theirs", "new"))
+    marks.update_from_reply(lanes, answer({0: at(900)}), lookback)
+    marks.set_foreign_kinds(("theirs", "also theirs", "new"))
     assert marks.plan()[1] == [at(900)]
-    marks.leave_to_others(("theirs",))
-    marks.learn(lanes, answer({0: at(900)}), lookback)
+    marks.set_foreign_kinds(("theirs",))
+    marks.update_from_reply(lanes, answer({0: at(900)}), lookback)
     assert marks.plan()[1] == [at(50)]
 
 
@@ -150,7 +150,7 @@ def test_every_tenth_claim_reads_the_longest_waiting_jobs_first() -> None:
     orders = []
     for _ in range(20):
         asked, _, _ = marks.plan()
-        marks.learn(asked, answer(short=False, now=1000), 0.0)
+        marks.update_from_reply(asked, answer(short=False, now=1000), 0.0)
         orders.append(asked)
     assert [n for n, order in enumerate(orders, 1) if order != lanes] == [10, 20]
     assert orders[9] == [lanes[2], lanes[1], lanes[0]], "the oldest first, and what has not waited so long behind"
@@ -162,7 +162,7 @@ def test_nothing_ages_before_its_time_or_when_it_is_turned_off() -> None:
         marks.publish([(Lane("q", 0), at(830)), (Lane("q", 9), at(800))])
         for _ in range(20):
             asked, _, _ = marks.plan()
-            marks.learn(asked, answer(short=False, now=now), 0.0)
+            marks.update_from_reply(asked, answer(short=False, now=now), 0.0)
             assert asked == [Lane("q", 0), Lane("q", 9)]
 
 
@@ -171,7 +171,7 @@ def test_a_lane_that_is_not_read_follows_its_published_mark() -> None:
     marks = LaneMarks({"*": 1})
     marks.publish([(A, at(0)), (C, at(0))])
     marks.plan()
-    marks.learn([A, C], answer({0: at(900)}, short=False), 0.0)
+    marks.update_from_reply([A, C], answer({0: at(900)}, short=False), 0.0)
     marks.publish([(A, at(100)), (C, at(100))])
     assert where(marks) == {A: at(900), C: at(100)}
     # After a set-back, a mark that was read earlier is ignored. One that is read later counts.
@@ -187,7 +187,7 @@ def test_a_removed_lane_is_not_asked_for_and_its_late_answer_is_ignored() -> Non
     marks.publish([(A, at(0)), (C, at(0))])
     lanes, _, lookback = marks.plan()
     marks.publish([], [C])
-    marks.learn(lanes, answer({lanes.index(C): at(5)}), lookback)
+    marks.update_from_reply(lanes, answer({lanes.index(C): at(5)}), lookback)
     assert marks.plan()[0] == [A]
 
 
@@ -198,7 +198,7 @@ def test_a_lane_that_was_not_read_to_its_end_keeps_its_mark() -> None:
     marks.publish([(lane, Mark()) for lane in lanes])
     asked, _, _ = marks.plan()
     answer = WorkAnswer([], {}, 0, [], True, None, 1_800_000_000.0, unread=frozenset({asked.index(Lane("full", 0))}))
-    marks.learn(asked, answer, 0.25)
+    marks.update_from_reply(asked, answer, 0.25)
     marks._restart_at = float("inf")
     asked, found, _ = marks.plan()
     assert found[asked.index(Lane("full", 0))] == Mark()

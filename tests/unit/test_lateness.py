@@ -2,7 +2,7 @@
 
 import pytest
 
-from supervisor.runtime.lateness import Lateness, Limit
+from supervisor.runtime.lateness import Lateness, LatenessLimit
 
 
 class Clock:
@@ -19,14 +19,14 @@ def clock() -> Clock:
 
 @pytest.fixture
 def parts(clock: Clock) -> Lateness:
-    return Lateness({"reap": Limit(10, "nothing was reaped")}, now=clock)
+    return Lateness({"reap": LatenessLimit(10, "nothing was reaped")}, now=clock)
 
 
 def test_a_part_at_rest_is_never_late(parts: Lateness, clock: Clock) -> None:
     with parts.round("reap"):
         pass
     clock.at += 100_000
-    assert (parts.reasons(), parts.trying(), parts.since_success()) == ([], {"reap": 0}, {"reap": 100_000})
+    assert (parts.reasons(), parts.seconds_trying(), parts.since_success()) == ([], {"reap": 0}, {"reap": 100_000})
 
 
 def test_a_round_without_an_end_is_late(parts: Lateness, clock: Clock) -> None:
@@ -44,7 +44,7 @@ def test_lateness_counts_from_the_first_failure_and_needs_a_second(parts: Latene
             raise ValueError
         clock.at += 20
         assert bool(parts.reasons()) == late
-    assert parts.trying() == {"reap": 40}
+    assert parts.seconds_trying() == {"reap": 40}
 
 
 def test_a_part_stays_late_between_two_slow_attempts(parts: Lateness, clock: Clock) -> None:
@@ -52,10 +52,10 @@ def test_a_part_stays_late_between_two_slow_attempts(parts: Lateness, clock: Clo
     parts.begin("reap")
     clock.at += 15
     parts.failed("reap")
-    assert parts.trying() == {"reap": 15}
+    assert parts.seconds_trying() == {"reap": 15}
 
 
 def test_a_part_without_a_limit_never_fails_readiness(parts: Lateness, clock: Clock) -> None:
     parts.begin("vacuum")
     clock.at += 5000
-    assert (parts.reasons(), parts.trying()) == ([], {"vacuum": 5000})
+    assert (parts.reasons(), parts.seconds_trying()) == ([], {"vacuum": 5000})

@@ -34,15 +34,15 @@ def test_a_supervisor_is_gone_when_its_last_worker_is(tmp_path: Path) -> None:
         assert parent.stdout is not None
         worker = int(parent.stdout.readline())
         other = Lifeline(tmp_path, 8)
-        assert other.others_gone() == []
+        assert other.dead_supervisor_ids() == []
         parent.kill()
         parent.wait(10)
-        assert other.others_gone() == [], "its worker lives"
+        assert other.dead_supervisor_ids() == [], "its worker lives"
         os.kill(worker, signal.SIGKILL)
-        wait_until(lambda: other.others_gone() == [7], 10, "the last one is gone")
+        wait_until(lambda: other.dead_supervisor_ids() == [7], 10, "the last one is gone")
     with pytest.raises(OSError, match="unavailable"):
         hold_lock(tmp_path, 7)  # a worker that was forked just before: it must open no session now
-    assert Lifeline(tmp_path, 9).others_gone() == [], "one supervisor at a time closes its sessions"
+    assert Lifeline(tmp_path, 9).dead_supervisor_ids() == [], "one supervisor at a time closes its sessions"
     other.forget([7])
     assert not (tmp_path / "lifeline-7").exists()
     hold_lock(tmp_path, 7)  # later there is nothing to hold, and nothing that could be closed by mistake
@@ -70,13 +70,13 @@ def test_in_doubt_the_lease_decides(tmp_path: Path, monkeypatch: pytest.MonkeyPa
         monkeypatch.setattr(lifeline, "file_system", lambda _: "nfs4")
     else:
         left.write_text("{")
-    assert Lifeline(place, 8).others_gone() == []
+    assert Lifeline(place, 8).dead_supervisor_ids() == []
 
 
 def test_a_supervisor_that_ends_in_order_leaves_nothing(tmp_path: Path) -> None:
     left_by(tmp_path, 7)
     line = Lifeline(tmp_path, 8)
-    assert line.others_gone() == [7]
+    assert line.dead_supervisor_ids() == [7]
     line.remove()
     assert [path.name for path in tmp_path.iterdir()] == ["lifeline-7"], "the next one closes those sessions"
-    assert Lifeline(tmp_path, 9).others_gone() == [7]
+    assert Lifeline(tmp_path, 9).dead_supervisor_ids() == [7]

@@ -6,7 +6,7 @@ import pytest
 
 from supervisor.cli.app import app, run
 from supervisor.cli.mcp_answers import to_limited_json
-from supervisor.cli.mcp_tools import CHANGES, READS, tools
+from supervisor.cli.mcp_tools import READ_COMMANDS, WRITE_COMMANDS, build_tools
 from supervisor.runtime import exit_codes
 from tests.support.sizes import FULL
 
@@ -39,14 +39,14 @@ def test_nothing_makes_an_answer_longer_than_allowed(document):
 
 
 def test_each_tool_describes_itself_and_its_arguments():
-    for tool in tools(app, READS + CHANGES):
+    for tool in build_tools(app, READ_COMMANDS + WRITE_COMMANDS):
         assert tool.text
         for name, one in tool.arguments.model_json_schema()["properties"].items():
             assert one.get("description"), (tool.name, name)
 
 
 def test_values_are_never_options():
-    [retry, pause] = tools(app, ("jobs reschedule", "queues pause"))
+    [retry, pause] = build_tools(app, ("jobs reschedule", "queues pause"))
     assert pause.command_line({"queue": "--yes"}) == ["queues", "pause", "--json", "--", "--yes"]
     words = retry.command_line({"in": "5m", "ids": [4, 5], "kind": None})
     assert words == ["jobs", "reschedule", "--in=5m", "--json", "--", "4", "5"]

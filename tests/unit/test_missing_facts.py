@@ -51,7 +51,7 @@ def test_every_reader_accepts_missing_files_lines_and_fields(monkeypatch):
     for _ in range(100):
         assert cgroup.usable_cpus() >= 1
         assert this_process.resident_bytes() >= 0
-        assert processes.started(pid) is not None
+        assert processes.start_time_of(pid) is not None
         assert this_process.thread_name(pid) is not None
         for read in (cgroup.memory, cgroup.oom_kills, machine.boot_id, this_process.mapped_files):
             read()
@@ -59,7 +59,7 @@ def test_every_reader_accepts_missing_files_lines_and_fields(monkeypatch):
             read(pid)
         for sort in ("anonymous", "private", "inherited", "shared"):
             assert getattr(process_memory, f"{sort}_bytes")(pid) >= 0
-        this_process.handles(signal.SIGINT)
+        this_process.has_signal_handler(signal.SIGINT)
         machine.file_system(Path.cwd())
         cgroup.memory_limit_mb(cgroup.ROOT)
 
@@ -68,7 +68,7 @@ def test_children_and_signal_handlers_are_found_in_another_way(monkeypatch):
     change_files(monkeypatch, {"children": None, "status": b"Name:\tpython\n"}.get)
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
         assert child.pid in this_process.children()
-    assert not this_process.handles(signal.SIGURG)
+    assert not this_process.has_signal_handler(signal.SIGURG)
 
 
 def test_memory_is_unknown_if_the_page_cache_is(monkeypatch):

@@ -23,18 +23,18 @@ class Heard:
         self.notifications = Notifications(
             kinds=cast("Any", SimpleNamespace(foreign=("theirs",), refresh=self._note("kinds"))),
             lanes=cast("Any", SimpleNamespace(announce=self._note("lanes"), of_queue=lambda queue: [Lane(queue, 3)])),
-            waker=cast("Any", SimpleNamespace(job=self._note("job"))),
+            waker=cast("Any", SimpleNamespace(wake_for_job=self._note("job"))),
             poller=cast("Any", SimpleNamespace(poll_now=self._note("poll"))),
-            suspects=cast("Any", SimpleNamespace(due=self._note("suspects"))),
+            suspects=cast("Any", SimpleNamespace(note_due=self._note("suspects"))),
             cancellations=cast("Any", SimpleNamespace(handle_notification=self._note("cancel"))),
             throttle=cast("Any", SimpleNamespace(handle_notification=lambda: self.counted.append(self.now))),
             clock=cast("Any", SimpleNamespace(now=lambda: self.now, error_s=0.0)),
-            idle=cast("Any", SimpleNamespace(work=quiet)),
+            idle=cast("Any", SimpleNamespace(record_activity=quiet)),
             heartbeat=cast("Any", SimpleNamespace(beat_now=self._note("slots"))),
         )
         self.notifications.is_paused = lambda queue: queue == "paused"
-        self.notifications.on_gates.add(self._note("gates"))
-        self.notifications.on_waits.add(self._note("waits"))
+        self.notifications.on_gate_timer.add(self._note("gates"))
+        self.notifications.on_wait_timer.add(self._note("waits"))
         self.notifications.on_settings.add(self._note("settings"))
         self.notifications.on_dashboard_viewer.add(self._note("look"))
 

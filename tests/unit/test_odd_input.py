@@ -9,7 +9,7 @@ import pytest
 from supervisor.cli import plan
 from supervisor.cli.app import run
 from supervisor.cli.error_report import CommandFailed
-from supervisor.runtime.durations import seconds
+from supervisor.runtime.durations import parse_seconds
 from supervisor.settings import Settings, variable
 from tests.support.advice import advised
 
@@ -56,9 +56,9 @@ def test_a_list_in_an_option_for_one_name_gets_a_warning(capsys: pytest.CaptureF
 
 
 def test_a_number_without_a_unit_after_hours_gets_a_warning() -> None:
-    assert (seconds("90"), seconds("1m30"), seconds("1h30m")) == (90, 90, 5400)
+    assert (parse_seconds("90"), parse_seconds("1m30"), parse_seconds("1h30m")) == (90, 90, 5400)
     with advised("write 1h30m"):
-        assert seconds("1h30") == 3630
+        assert parse_seconds("1h30") == 3630
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import pytest
 
 from supervisor.worker.pacing.connections import ConnectionRule
-from supervisor.worker.pacing.rule import PacingRule, RecentJob, heavy_from_s
+from supervisor.worker.pacing.rule import PacingRule, RecentJob, heavy_threshold_s
 
 STEP_S = 0.002
 STEPS_PER_PERIOD = 5
@@ -45,7 +45,7 @@ def simulate(jobs, slots, *, paced=True, misreads_every=math.inf):
         most_held_s, most_idle_s = max(most_held_s, held_s), max(most_idle_s, idle_s)
         if step % STEPS_PER_PERIOD == 0:
             is_misread = step // STEPS_PER_PERIOD % misreads_every == 0
-            rule.observed(now, is_busy=not is_misread and not computing.isdisjoint(rule.recent or running))
+            rule.observed(now, is_busy=not is_misread and not computing.isdisjoint(rule.recent_jobs or running))
         for key, one in list(running.items()):
             progress_s = STEP_S / len(computing) if key in computing else STEP_S
             one.used_s += progress_s * (key in computing)
@@ -55,7 +55,7 @@ def simulate(jobs, slots, *, paced=True, misreads_every=math.inf):
             if not one.phases:
                 one.ended = now
                 del running[key]
-                rule.learn(one.kind, one.used_s, heavy_from_s(slots, math.inf), has_ended=True)
+                rule.classify(one.kind, one.used_s, heavy_threshold_s(slots, math.inf), has_ended=True)
                 if one.kind in rule.heavy:
                     rule.ended(key, one.started)
     return most_held_s, most_idle_s
@@ -117,8 +117,8 @@ def test_a_long_job_delays_shorter_ones_only_once():
 @pytest.fixture
 def busy():
     rule = PacingRule()
-    rule.learn("render", 0.2, 0.05, has_ended=True)
-    rule.learn("mail", 0.015, 0.05, has_ended=True)
+    rule.classify("render", 0.2, 0.05, has_ended=True)
+    rule.classify("mail", 0.015, 0.05, has_ended=True)
     rule.started((1, 1), RecentJob("render", 0, 0.0))
     rule.observed(0.01, is_busy=True)
     return rule
@@ -136,9 +136,9 @@ def test_a_busy_worker_admits_light_kinds_urgent_jobs_and_one_job_of_a_new_kind(
 def test_nothing_is_left_to_other_workers_because_of_a_kind_that_may_be_light():
     rule = PacingRule()
     rule.started((1, 1), RecentJob("new", 0, 0.0))
-    rule.learn("new", 0.04, 0.05, has_ended=False)
+    rule.classify("new", 0.04, 0.05, has_ended=False)
     assert (rule.admits("new", 0), rule.held_kinds()) == (False, set())
-    rule.learn("new", 0.06, 0.05, has_ended=False)
+    rule.classify("new", 0.06, 0.05, has_ended=False)
     assert rule.held_kinds() == {"new"}
 
 
@@ -146,17 +146,17 @@ def test_nothing_is_left_to_other_workers_because_of_a_kind_that_may_be_light():
 def test_a_kind_changes_its_class_after_several_unusual_runs_but_not_after_one(busy, kind, used_s):
     was_light, seen = kind in busy.light, []
     for _ in range(10):
-        busy.learn(kind, used_s, 0.05, has_ended=True)
+        busy.classify(kind, used_s, 0.05, has_ended=True)
         seen.append(kind in busy.light)
     assert (seen[0], seen[-1]) == (was_light, not was_light)
 
 
 def test_a_light_kind_is_measured_again_only_if_a_run_clearly_exceeds_its_mean(busy):
-    busy.doubt_light("mail", 0.02)
+    busy.recheck_light_kind("mail", 0.02)
     assert "mail" in busy.light
-    busy.doubt_light("mail", 0.03)
+    busy.recheck_light_kind("mail", 0.03)
     assert "mail" not in busy.light | busy.heavy
-    busy.learn("mail", 0.03, 0.05, has_ended=True)
+    busy.classify("mail", 0.03, 0.05, has_ended=True)
     assert "mail" in busy.light
 
 
@@ -165,7 +165,7 @@ def test_a_light_kind_is_measured_again_only_if_a_run_clearly_exceeds_its_mean(b
     [(1, math.inf, 0.05), (10, 60, 0.05), (25, 60, 0.02), (10, 0.4, 0.02), (999, 1, 0.01)],
 )
 def test_many_slots_or_a_short_timeout_make_lighter_kinds_heavy(slots, timeout_s, limit_s):
-    assert heavy_from_s(slots, timeout_s) == pytest.approx(limit_s)
+    assert heavy_threshold_s(slots, timeout_s) == pytest.approx(limit_s)
 
 
 def test_a_kind_is_limited_only_while_its_jobs_wait_long_for_connections():

@@ -8,7 +8,7 @@ import pytest
 from supervisor import handler
 from supervisor.errors import InvalidJob
 from supervisor.model.payload import MAX_PAYLOAD_BYTES
-from supervisor.model.payload_bulk import Columns, columns
+from supervisor.model.payload_bulk import Columns, as_columnar_payloads
 
 TYPES: dict[str, frozenset[type]] = {
     "n": frozenset({int}),
@@ -29,7 +29,7 @@ def rows() -> list[dict[str, Any]]:
 
 
 def test_every_plain_value_is_written_as_json_reads_it() -> None:
-    made = columns(rows(), TYPES)
+    made = as_columnar_payloads(rows(), TYPES)
     assert made is not None
     assert [json.loads(text) for text in made] == rows()
     assert [json.loads(text) for text in made.texts()] == rows()
@@ -39,14 +39,14 @@ def test_every_plain_value_is_written_as_json_reads_it() -> None:
 
 
 def test_the_order_of_names_does_not_matter() -> None:
-    made = columns([{"n": 1, "note": "a"}, {"note": "b", "n": 2}], TYPES)
+    made = as_columnar_payloads([{"n": 1, "note": "a"}, {"note": "b", "n": 2}], TYPES)
     assert made is not None
     assert list(made) == ['{"n":1,"note":"a"}', '{"n":2,"note":"b"}']
 
 
 def test_later_changes_to_the_callers_payloads_have_no_effect() -> None:
     payloads = [{"n": 1, "note": "a"}, {"n": 2, "note": "b"}]
-    made = columns(payloads, TYPES)
+    made = as_columnar_payloads(payloads, TYPES)
     payloads[0]["note"] = "\x00"
     payloads.clear()
     assert made is not None
@@ -77,9 +77,9 @@ class Text(str):
 )
 def test_one_non_plain_payload_disables_the_fast_path_for_all(payload: dict[str, Any]) -> None:
     usual: dict[str, Any] = {"n": 1, "note": "a"}
-    assert columns([usual, usual], TYPES) is not None
-    assert columns([usual, payload], TYPES) is None
-    assert columns([payload, usual], TYPES) is None
+    assert as_columnar_payloads([usual, usual], TYPES) is not None
+    assert as_columnar_payloads([usual, payload], TYPES) is None
+    assert as_columnar_payloads([payload, usual], TYPES) is None
 
 
 def test_a_handler_validates_a_bulk_enqueue_like_a_single_job() -> None:

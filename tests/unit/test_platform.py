@@ -136,15 +136,15 @@ def test_a_process_is_identified_by_its_start_time_and_arguments(
         monkeypatch.setattr(processes, "has_proc", lambda: False)
     word = "/a long path" * 30
     with subprocess.Popen([sys.executable, "-c", "import sys; sys.stdin.read()", word], stdin=subprocess.PIPE) as child:
-        first = processes.started(child.pid)
+        first = processes.start_time_of(child.pid)
         monkeypatch.setenv("TZ", "Asia/Tokyo")
         assert first
-        assert processes.started(child.pid) == first
+        assert processes.start_time_of(child.pid) == first
         wait_until(lambda: str(processes.command_line(child.pid)).endswith(word))
         child.kill()
         wait_until(lambda: (found := proc.look(child.pid)) and not found.alive)
-        assert (processes.started(child.pid), processes.command_line(child.pid)) == (None, None)
-    assert (processes.started(child.pid), processes.command_line(child.pid)) == (None, None)
+        assert (processes.start_time_of(child.pid), processes.command_line(child.pid)) == (None, None)
+    assert (processes.start_time_of(child.pid), processes.command_line(child.pid)) == (None, None)
 
 
 def test_a_note_marks_no_process_that_has_got_the_pid_later(tmp_path: Path) -> None:
@@ -155,7 +155,7 @@ def test_a_note_marks_no_process_that_has_got_the_pid_later(tmp_path: Path) -> N
             assert program.stdout is not None
             marks.note(program.pid, 7)
             marks.note(int(program.stdout.readline()), 8)  # it neither leads a session, nor is in ours
-            assert (marks.marked(range(7, 9)), marks.marked(range(8, 9))) == ([program.pid], [])
+            assert (marks.pids_with(range(7, 9)), marks.pids_with(range(8, 9))) == ([program.pid], [])
         finally:
             marks.send(program.pid, 9)
     wait_until(lambda: not proc.in_session(program.pid))

@@ -2,9 +2,9 @@
 
 import pytest
 
-from supervisor.db.queries.database_health import IndexFigures
+from supervisor.db.queries.database_health import IndexStats
 from supervisor.db.queries.reindex import LastRebuild, Obstacle, Rights
-from supervisor.parent.maintenance.reindex_policy import blocks_rebuild, next_wait, problem
+from supervisor.parent.maintenance.reindex_policy import blocks_rebuild, rebuild_refusal, retry_delay_after
 
 HOUR = 3600.0
 DAY = 24 * HOUR
@@ -34,7 +34,7 @@ def past(outcome: str, wait_s: float, ago_s: float) -> LastRebuild:
     ],
 )
 def test_rebuilds_that_save_little_back_off(before: LastRebuild | None, outcome: str, expected: float) -> None:
-    assert next_wait(before, outcome) == expected
+    assert retry_delay_after(before, outcome) == expected
 
 
 def test_every_obstacle_but_a_young_transaction_postpones_a_rebuild() -> None:
@@ -63,7 +63,7 @@ def test_every_obstacle_but_a_young_transaction_postpones_a_rebuild() -> None:
     ],
 )
 def test_a_rebuild_that_the_server_or_role_prevents_has_a_remedy(found: Rights, drops: bool, words: str | None) -> None:
-    why = problem(found, IndexFigures("job", "job_lane", 2**27, 2**26, True, 2**26), "supervisor", drops=drops)
+    why = rebuild_refusal(found, IndexStats("job", "job_lane", 2**27, 2**26, True, 2**26), "supervisor", drops=drops)
     if words is None:
         assert why is None
     else:

@@ -10,19 +10,19 @@ from prometheus_client.samples import Sample
 
 from supervisor.db.queries.database_health import HolderKind, SnapshotHolder, TableHealth
 from supervisor.db.queries.depths import Depth, Depths
-from supervisor.db.queries.gates import Gate, Gates
+from supervisor.db.queries.gates import GateCount, WaitingCounts
 from supervisor.features.forecast.estimate import Load
 from supervisor.features.forecast.parent import workers_wanted_gauges
-from supervisor.features.forecast.queries import Recent
+from supervisor.features.forecast.queries import RecentRunStats
 from supervisor.features.queue_limits.parent import settings_gauges
 from supervisor.features.queue_limits.queries import QueueSettings
 from supervisor.metrics import BatchedCounter, BatchedHistogram, Gauges, metrics, register_labels
-from supervisor.metrics.gauges import FACTS
+from supervisor.metrics.gauges import GAUGE_DESCRIPTIONS
 from supervisor.model.claims import Settlement
 from supervisor.model.outcome import Outcome
 from supervisor.parent.reporting.database_metrics import gate_gauges, queue_gauges, table_gauges
 from supervisor.parent.workers.processes.exit_reasons import crash_label
-from supervisor.parent.workers.recovery.crash_policy import uncounted
+from supervisor.parent.workers.recovery.crash_policy import runs_missing_from_metrics
 from supervisor.wire.scoreboard import Phase, Scoreboard, ScoreboardEntry
 from supervisor.worker.results import run_metrics
 from supervisor.worker.results.run_metrics import RunMetrics
@@ -120,7 +120,7 @@ def entry(board: Scoreboard, job_id: int, event: str | None, queue: int = 1) -> 
     index = board.claim(job_id, 1, "welcome", queue=queue)
     board.start(index)
     if event is not None:
-        board.return_(index, event)
+        board.note_returned(index, event)
     return next(found for found in board.read().entries if found.job_id == job_id)
 
 
@@ -136,7 +136,7 @@ def test_runs_that_were_stored_before_the_death_are_counted_as_far_as_the_worker
     for job_id in (1, 2, 3):
         entry(board, job_id, "done", queue=2)
     told = [settlement(job_id, "done") for job_id in (1, 2, 3)]
-    ended, released = uncounted(board.read(), told, {}, live=True, already_counted=begun)
+    ended, released = runs_missing_from_metrics(board.read(), told, {}, live=True, already_counted=begun)
     assert [(one.queue, outcome) for one, outcome in ended] == [(2, "done")] * counted
     assert released == []
     board.close()
@@ -145,7 +145,10 @@ def test_runs_that_were_stored_before_the_death_are_counted_as_far_as_the_worker
 def test_a_run_whose_lease_was_lost_is_not_counted() -> None:
     board = Scoreboard.create(8)
     entry(board, 1, "done")
-    assert uncounted(board.read(), [settlement(1, "done")], {}, live=False, already_counted=0) == ([], [])
+    assert runs_missing_from_metrics(board.read(), [settlement(1, "done")], {}, live=False, already_counted=0) == (
+        [],
+        [],
+    )
     board.close()
 
 
@@ -157,13 +160,13 @@ def test_jobs_that_the_parent_settles_are_counted_by_outcome() -> None:
     entry(board, 4, None)
     waiting = board.claim(5, 1, "welcome")
     gave_back = board.claim(6, 1, "welcome")
-    board.return_(gave_back, "released", reason="drain")
+    board.note_returned(gave_back, "released", reason="drain")
     told = [
         settlement(1, "done"), settlement(2, "failed"), settlement(3, "failed"), settlement(4, "crashed"),
         settlement(5, "released"), settlement(6, "released"),
     ]  # fmt: skip
     became = {1: "done", 2: "queued", 3: "dead", 4: "queued", 5: "queued", 6: "queued"}
-    ended, released = uncounted(board.read(), told, became, live=True, already_counted=0)
+    ended, released = runs_missing_from_metrics(board.read(), told, became, live=True, already_counted=0)
     assert {one.job_id: outcome for one, outcome in ended} == {1: "done", 2: "failed", 3: "dead", 4: "crashed"}
     assert [one.job_id for one in released] == [5, 6]
     assert next(one for one in board.read().entries if one.index == waiting).phase is Phase.CLAIMED
@@ -184,7 +187,7 @@ def test_worker_deaths_have_few_distinct_labels() -> None:
 def test_no_more_workers_are_wanted_than_the_limits_of_a_queue_can_use(
     max_running: int | None, rate_limit: int | None, workers: int
 ) -> None:
-    recent = Recent([Load("mail", 0, "welcome", runs=10, took_s=20.0)], [[2.0]], seen_s=60.0)
+    recent = RecentRunStats([Load("mail", 0, "welcome", runs=10, took_s=20.0)], [[2.0]], seen_s=60.0)
     limits = QueueSettings("mail", None, None, max_running, None, True, None, rate_limit, 1.0)
     depths = Depths((Depth("mail", due=5000),), limit=10_000, lanes=1)
     assert (
@@ -194,7 +197,7 @@ def test_no_more_workers_are_wanted_than_the_limits_of_a_queue_can_use(
 
 def test_workers_are_wanted_for_long_jobs_of_which_none_has_ended_yet() -> None:
     depths = Depths((Depth("mail", running=12),), limit=10_000, lanes=1)
-    wanted = workers_wanted_gauges(Recent([], [], seen_s=60.0), [], depths, slots=10, target_s=10.0)
+    wanted = workers_wanted_gauges(RecentRunStats([], [], seen_s=60.0), [], depths, slots=10, target_s=10.0)
     assert wanted["workers_wanted"]["mail",] == 2
 
 
@@ -246,8 +249,8 @@ def test_a_paused_queue_is_reported_and_a_limit_shown() -> None:
 
 def test_gate_metrics_are_missing_while_counting_takes_too_long() -> None:
     assert gate_gauges(None) == {}
-    steps = {"sleep": Gate(9, 80.0), "signal": Gate(2, 60.0), "jobs": Gate(0, 0.0)}
-    found = gate_gauges(Gates({"order": Gate(3, 7.5), "rate": Gate(0, 0.0)}, steps, 1.5))
+    steps = {"sleep": GateCount(9, 80.0), "signal": GateCount(2, 60.0), "jobs": GateCount(0, 0.0)}
+    found = gate_gauges(WaitingCounts({"order": GateCount(3, 7.5), "rate": GateCount(0, 0.0)}, steps, 1.5))
     assert found == {
         "gate_jobs": {("order",): 3, ("rate",): 0},
         "gate_oldest_seconds": {("order",): 7.5, ("rate",): 0.0},
@@ -305,4 +308,4 @@ def test_only_described_metrics_can_be_shown() -> None:
     facts.put("x", {"nobody_described": {(): 1.0}}, good_for_s=30)
     with pytest.raises(KeyError):
         list(facts.collect())
-    assert all(one.help.endswith(".") for one in FACTS.values())
+    assert all(one.help.endswith(".") for one in GAUGE_DESCRIPTIONS.values())

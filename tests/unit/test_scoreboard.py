@@ -15,7 +15,7 @@ import pytest
 
 from supervisor.model.transitions import JobEvent
 from supervisor.wire.scoreboard import Phase, Scoreboard, ScoreboardFull, WorkerState
-from supervisor.wire.scoreboard_layout import ENTRY, EVENT_INDEX, EVENTS, FAULT, HEADER
+from supervisor.wire.scoreboard_layout import ENTRY_BYTES, EVENT_INDEX, EVENTS, HEADER_BYTES, TRACEBACK_BYTES
 from tests.support.forking import in_new_interpreter
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
@@ -47,7 +47,7 @@ def test_the_life_of_a_job_on_the_board(board: Scoreboard) -> None:
     assert (entry.phase, entry.deadline_ns) == (Phase.STARTED, 123)
     assert entry.started_ns >= entry.claimed_ns
 
-    board.return_(index, "failed", "ValueError: no", 2.5, "cancel")
+    board.note_returned(index, "failed", "ValueError: no", 2.5, "cancel")
     [entry] = board.read().entries
     assert (entry.phase, entry.event, entry.error, entry.delay) == (Phase.RETURNED, "failed", "ValueError: no", 2.5)
     assert entry.reason == "cancel"
@@ -60,14 +60,14 @@ def test_the_life_of_a_job_on_the_board(board: Scoreboard) -> None:
 def test_an_entry_keeps_nothing_of_the_job_before(board: Scoreboard) -> None:
     first = board.claim(1, 1, "a.long.kind", suspect=True)
     board.start(first, 99)
-    board.return_(first, "failed", "an error", 1.0, "payload")
+    board.note_returned(first, "failed", "an error", 1.0, "payload")
     board.free(first)
     again = board.claim(2, 5, "b")
     assert again == first
     board.start(again)
     [entry] = board.read().entries
     assert (entry.kind, entry.suspect, entry.deadline_ns, entry.event, entry.error) == ("b", False, 0, None, None)
-    board.return_(again, "done")
+    board.note_returned(again, "done")
     [entry] = board.read().entries
     assert (entry.event, entry.error, entry.delay, entry.reason) == ("done", None, None, None)
 
@@ -87,7 +87,7 @@ def test_the_jobs_of_a_claim_get_an_entry_each_or_none_at_all(board: Scoreboard)
 def test_long_texts_are_cut_between_characters(board: Scoreboard) -> None:
     index = board.claim(1, 1, "é" * 40)
     board.start(index)
-    board.return_(index, "failed", "x" + "€" * 100 + "\ud800")
+    board.note_returned(index, "failed", "x" + "€" * 100 + "\ud800")
     [entry] = board.read().entries
     assert entry.kind == "é" * 24
     assert entry.error == "x" + "€" * 41 + "..."
@@ -105,7 +105,7 @@ def test_an_unknown_event_changes_nothing(board: Scoreboard) -> None:
     index = board.claim(1, 1, "a")
     board.start(index)
     with pytest.raises(KeyError):
-        board.return_(index, "vanished")
+        board.note_returned(index, "vanished")
     [entry] = board.read().entries
     assert (entry.phase, entry.torn) == (Phase.STARTED, False)
 
@@ -128,7 +128,7 @@ def test_overdue_jobs_are_listed_and_marked_as_killed(board: Scoreboard) -> None
     assert [entry.job_id for entry in board.overdue(9_000)] == [0, 2]
     board.mark_killed(entries[0])
     assert [entry.killed for entry in board.read().entries] == [True, False, False]
-    board.return_(entries[2], "done")
+    board.note_returned(entries[2], "done")
     assert [entry.job_id for entry in board.overdue(9_000)] == [0]
 
 
@@ -145,15 +145,15 @@ def test_header_fields_round_trip(board: Scoreboard) -> None:
 
 
 def test_the_pending_time_is_that_of_the_first_unanswered_request(board: Scoreboard) -> None:
-    assert board.read().owed_ns == 0
+    assert board.read().db_wait_since_ns == 0
     before = time.monotonic_ns()
     board.note_request()
-    since = board.read().owed_ns
+    since = board.read().db_wait_since_ns
     assert before <= since <= time.monotonic_ns()
     board.note_request()
-    assert board.read_header().owed_ns == since
+    assert board.read_header().db_wait_since_ns == since
     board.note_answer()
-    assert board.read().owed_ns == 0
+    assert board.read().db_wait_since_ns == 0
 
 
 def test_the_scoreboard_can_be_passed_only_to_a_process_of_the_fork_server() -> None:
@@ -174,7 +174,7 @@ def test_the_scoreboard_can_be_passed_only_to_a_process_of_the_fork_server() -> 
 @needs_seals
 def test_a_worker_cannot_take_the_memory_away(board: Scoreboard) -> None:
     """A truncated file under a mapping is a SIGBUS for its reader: the parent."""
-    for size in (0, HEADER, 10 * (HEADER + 16 * ENTRY)):
+    for size in (0, HEADER_BYTES, 10 * (HEADER_BYTES + 16 * ENTRY_BYTES)):
         with pytest.raises(OSError):
             os.ftruncate(board._fd, size)
     assert board.read().entries == []
@@ -183,11 +183,11 @@ def test_a_worker_cannot_take_the_memory_away(board: Scoreboard) -> None:
 def test_scribbled_memory_reads_as_nonsense_and_not_as_an_error(board: Scoreboard) -> None:
     generator = random.Random(7)
     for _ in range(200):
-        board._bytes[HEADER:] = generator.randbytes(16 * ENTRY + FAULT)
-        board._bytes[64:HEADER] = generator.randbytes(HEADER - 64)
+        board._bytes[HEADER_BYTES:] = generator.randbytes(16 * ENTRY_BYTES + TRACEBACK_BYTES)
+        board._bytes[64:HEADER_BYTES] = generator.randbytes(HEADER_BYTES - 64)
         seen = board.read()
         board.overdue(2**62)
-        board.fault()
+        board.fatal_traceback()
         for entry in seen.entries:
             assert entry.phase is not Phase.FREE
             assert entry.delay is None or math.isfinite(entry.delay)
@@ -198,14 +198,14 @@ def test_scribbled_memory_reads_as_nonsense_and_not_as_an_error(board: Scoreboar
 @needs_seals
 def test_a_fatal_traceback_is_readable_and_cannot_grow_the_scoreboard(board: Scoreboard) -> None:
     """If a fatal error's traceback went to the log's pipe, a full pipe would keep the worker from dying."""
-    assert board.fault() == ""
-    os.write(board.fault_fd(), b"Fatal Python error: Segmentation fault\n")
-    assert board.fault() == "Fatal Python error: Segmentation fault"
+    assert board.fatal_traceback() == ""
+    os.write(board.faulthandler_fd(), b"Fatal Python error: Segmentation fault\n")
+    assert board.fatal_traceback() == "Fatal Python error: Segmentation fault"
     assert board.read().entries == []
     size = os.fstat(board._fd).st_size
     with pytest.raises(PermissionError):
         for _ in range(3):  # the first ones are cut short at the end
-            os.write(board._fd, bytes(FAULT))
+            os.write(board._fd, bytes(TRACEBACK_BYTES))
     assert os.fstat(board._fd).st_size == size
 
 
@@ -231,7 +231,7 @@ def work(board: Scoreboard, first: int, step: int) -> None:
     while True:
         index = board.claim(n, 3 * n, f"k.{n}", suspect=n % 2 == 0)
         board.start(index, 7 * n)
-        board.return_(index, "done" if n % 3 else "failed", None if n % 3 else f"error {n}")
+        board.note_returned(index, "done" if n % 3 else "failed", None if n % 3 else f"error {n}")
         board.free(index)
         n += step
 
@@ -248,7 +248,7 @@ def test_a_worker_killed_in_the_middle_of_writing_leaves_whole_entries() -> None
             with contextlib.suppress(BaseException):
                 work(board, 1, 1)
             os._exit(1)
-        wait_until(lambda board=board: board._words[HEADER >> 3], what="the worker writes")  # type: ignore[misc]
+        wait_until(lambda board=board: board._words[HEADER_BYTES >> 3], what="the worker writes")  # type: ignore[misc]
         spin = time.perf_counter_ns() + generator.randrange(2_000_000)
         while time.perf_counter_ns() < spin:
             check(board)
@@ -265,12 +265,12 @@ def test_a_worker_killed_in_the_middle_of_writing_leaves_whole_entries() -> None
 def test_a_torn_entry_reads_as_the_earlier_phase(board: Scoreboard) -> None:
     """What a death between two stores leaves, made by hand: sequence odd, fields new, phase old."""
     index = board.claim(5, 15, "k.5")
-    offset = HEADER + index * ENTRY
+    offset = HEADER_BYTES + index * ENTRY_BYTES
     board._words[offset >> 3] += 1
     [entry] = board.read().entries
     assert (entry.phase, entry.torn, entry.started_ns) == (Phase.CLAIMED, True, 0)
     board._phases[index] = Phase.STARTED
-    board._bytes[offset + 64] = EVENTS.index("done")  # the first part of return_
+    board._bytes[offset + 64] = EVENTS.index("done")  # the first part of note_returned
     [entry] = board.read().entries
     assert (entry.phase, entry.torn, entry.event) == (Phase.STARTED, True, None)
     board._phases[index] = Phase.FREE  # claimed half way: not there yet
@@ -287,7 +287,7 @@ def test_several_threads_write_their_own_entries_while_the_parent_reads(board: S
             while not stop.is_set():
                 index = board.claim(n, 3 * n, f"k.{n}", suspect=n % 2 == 0)
                 board.start(index, 7 * n)
-                board.return_(index, "done" if n % 3 else "failed", None if n % 3 else f"error {n}")
+                board.note_returned(index, "done" if n % 3 else "failed", None if n % 3 else f"error {n}")
                 board.free(index)
                 n += 4
         except BaseException as error:

@@ -7,7 +7,7 @@ import pytest
 
 from supervisor.errors import DatabaseUnavailable
 from supervisor.parent.shutdown_cleanup import ShutdownCleanup
-from supervisor.runtime.stop_budget import HANG_UP_S, SETTLE_S
+from supervisor.runtime.stop_budget import CLOSE_CONNECTIONS_S, SETTLE_S
 from tests.support.virtual_time import in_virtual_time
 
 
@@ -35,7 +35,7 @@ async def test_a_silent_database_is_waited_for_once_however_many_statements_rema
     for _ in range(3):
         await cleanup.send("parent.row_left", Silent().close, "left it")
     await cleanup.close_connections([Silent(), Silent()])
-    assert SETTLE_S <= time.monotonic() - began <= SETTLE_S + HANG_UP_S
+    assert SETTLE_S <= time.monotonic() - began <= SETTLE_S + CLOSE_CONNECTIONS_S
 
 
 @pytest.mark.parametrize(("unsure", "sent", "succeeds"), [(True, 2, True), (False, 1, False)])

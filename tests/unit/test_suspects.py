@@ -54,7 +54,7 @@ class World:
             answered.set()
             return at_risk
 
-        self.turns.due()
+        self.turns.note_due()
         watch = asyncio.create_task(self.turns.watch_risk(SimpleNamespace(run=lambda work, _: work()), answer))
         await asyncio.wait_for(answered.wait(), 10)
         watch.cancel()
@@ -126,7 +126,7 @@ async def test_without_extra_workers_ordinary_jobs_get_a_turn_between_two_suspec
     world.on_isolated(world.workers[1], Isolated(True))
     assert world.asked() == [0, 1]
     world.workers[1].hungry = True
-    world.turns.idle(world.workers[1])
+    world.turns.note_worker_idle(world.workers[1])
 
     assert world.asked() == [0, 2]
 

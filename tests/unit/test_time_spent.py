@@ -5,7 +5,7 @@ from itertools import pairwise
 
 import pytest
 
-from supervisor.control.time_spent import ACTIVITIES, Period, divide_time, summary
+from supervisor.control.time_spent import ACTIVITIES, Period, divide_time, totals_by_activity
 from supervisor.story import tell
 from tests.unit.test_story import at, entry, of_handler, row, told
 
@@ -52,7 +52,7 @@ def test_where_the_time_of_a_job_went(job, spent):
 
 def test_the_summary_adds_up_and_begins_with_the_longest():
     periods = [Period("run", at(0), at(0.1)), Period("sleep", at(0.1), at(60.1)), Period("run", at(60.1), at(60.3))]
-    assert list(summary(periods).values()) == ["1 min sleeping", "300 ms running"]
+    assert list(totals_by_activity(periods).values()) == ["1 min sleeping", "300 ms running"]
 
 
 def test_a_run_starts_before_its_steps_even_if_its_end_was_stored_late():

@@ -42,7 +42,7 @@ def declared(function, **options):
 
 
 def expect(stage, release):
-    stage.conn.execute(render(expected_release.storing(release), "supervisor"))
+    stage.conn.execute(render(expected_release.store_sql(release), "supervisor"))
 
 
 @pytest.fixture(params=[("0.3", None, True), ("0.5", "0.3", True), ("0.3-via-0.4", None, False), ("0.3", "0.4", False)])

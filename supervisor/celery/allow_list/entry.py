@@ -11,7 +11,7 @@ WARNING: Final = "ignored"
 NOTE: Final = "differs"
 
 
-class ListEntry(NamedTuple):
+class AllowListEntry(NamedTuple):
     """The classification of one or more names.
 
     Attributes:
@@ -38,22 +38,22 @@ def checked_separately(_: Any) -> bool:
     return False
 
 
-def supported(text: str = "") -> ListEntry:
+def supported(text: str = "") -> AllowListEntry:
     """A feature that works as in Celery."""
-    return ListEntry("supported", text)
+    return AllowListEntry("supported", text)
 
 
-def different(text: str, rule: str | None = NOTE, **conditions: Any) -> ListEntry:
+def different(text: str, rule: str | None = NOTE, **conditions: Any) -> AllowListEntry:
     """A feature that works, but not exactly as in Celery."""
-    return ListEntry("different", text, rule, **conditions)
+    return AllowListEntry("different", text, rule, **conditions)
 
 
-def unsupported(text: str, rule: str | None = WARNING, **conditions: Any) -> ListEntry:
+def unsupported(text: str, rule: str | None = WARNING, **conditions: Any) -> AllowListEntry:
     """A feature that has no effect, or cannot be used."""
-    return ListEntry("unsupported", text, rule, **conditions)
+    return AllowListEntry("unsupported", text, rule, **conditions)
 
 
-def table(*rows: tuple[str, ListEntry]) -> dict[str, ListEntry]:
+def build_allow_list(*rows: tuple[str, AllowListEntry]) -> dict[str, AllowListEntry]:
     """Map each name to its entry. A row lists its names separated by spaces."""
     pairs = [(name, entry) for names, entry in rows for name in names.split()]
     if len(entries := dict(pairs)) != len(pairs):
@@ -61,7 +61,7 @@ def table(*rows: tuple[str, ListEntry]) -> dict[str, ListEntry]:
     return entries
 
 
-UNKNOWN: Final = unsupported(
+UNKNOWN_FEATURE: Final = unsupported(
     "This release of pg-supervisor does not know this feature of Celery, so it may have no effect. Test it, or "
     "upgrade pg-supervisor."
 )
@@ -71,9 +71,9 @@ UNKNOWN: Final = unsupported(
 class FeatureUse(NamedTuple):
     """Something in an application that an *entry* applies to.
 
-    *user* names the setting, signal, task or queue. If it is a task or a queue, *feature* names its option.
+    *used_by* names the setting, signal, task or queue. If it is a task or a queue, *feature* names its option.
     """
 
-    entry: ListEntry
-    user: str
+    entry: AllowListEntry
+    used_by: str
     feature: str = ""

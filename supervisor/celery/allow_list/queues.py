@@ -5,10 +5,10 @@ from typing import Final
 from supervisor.celery.allow_list.entry import (
     NOTE,
     PROBLEM,
+    build_allow_list,
     checked_separately,
     different,
     supported,
-    table,
     unsupported,
 )
 
@@ -16,7 +16,7 @@ EXCHANGE_TYPES: Final = ("direct", "topic", "fanout")
 _TTL: Final = "Tasks do not expire because of their queue. Give the tasks the option `expires` instead."
 _LENGTH: Final = "A queue has no maximum length, so no task is dropped or rejected."
 
-QUEUE_OPTIONS: Final = table(
+QUEUE_OPTIONS: Final = build_allow_list(
     ("name alias routing_key bindings channel on_declared max_priority", supported()),
     ("queue_arguments", supported("See the next table.")),
     ("exchange", different(
@@ -33,7 +33,7 @@ QUEUE_OPTIONS: Final = table(
     ("no_ack binding_arguments consumer_arguments", unsupported("These options of RabbitMQ have no effect.", NOTE)),
 )  # fmt: skip
 
-QUEUE_ARGUMENTS: Final = table(
+QUEUE_ARGUMENTS: Final = build_allow_list(
     ("x-max-priority", supported()),
     ("x-queue-type", unsupported("Every queue is as durable as the database.", None)),
     ("x-message-ttl", unsupported(_TTL)),

@@ -8,10 +8,10 @@ from supervisor.celery.allow_list.entry import (
     NOTE,
     PROBLEM,
     WARNING,
+    build_allow_list,
     checked_separately,
     different,
     supported,
-    table,
     unsupported,
 )
 from supervisor.celery.allow_list.tasks import CALL_OPTIONS, TASK_OPTIONS
@@ -29,7 +29,7 @@ def has_our_backend(app: Any) -> bool:
     return "supervisor.celery" in backend_of(app)
 
 
-def has_left_broker(app: Any) -> bool:
+def has_moved_all_queues(app: Any) -> bool:
     """Whether all queues of *app* have moved. Until then, settings for the old broker are still in use."""
     return moved_queues(app.conf.broker_transport_options) is None
 
@@ -104,7 +104,7 @@ _TASKS: Final = (
     ("task_publish_retry task_publish_retry_policy", CALL_OPTIONS["retry"]),
     ("task_protocol", unsupported("Only protocol 2 works. Remove this setting.", PROBLEM)),
     ("task_default_queue_type task_create_missing_queue_type",
-     unsupported("Every queue is as durable as the database.", NOTE, when=has_left_broker)),
+     unsupported("Every queue is as durable as the database.", NOTE, when=has_moved_all_queues)),
 )  # fmt: skip
 
 _WORKERS: Final = (
@@ -159,7 +159,7 @@ _WORKERS: Final = (
     (_prefixed("event", "queue_expires queue_ttl queue_prefix queue_exclusive queue_durable serializer exchange"),
      unsupported("No events are sent.", NOTE)),
     (_prefixed("control", "queue_ttl queue_expires queue_exclusive queue_durable exchange"),
-     unsupported("Remote control uses the database instead of queues.", NOTE, when=has_left_broker)),
+     unsupported("Remote control uses the database instead of queues.", NOTE, when=has_moved_all_queues)),
 )  # fmt: skip
 
 _BEAT: Final = (
@@ -186,7 +186,7 @@ _BROKER: Final = (
                "heartbeat_checkrate connection_timeout connection_retry connection_retry_on_startup "
                "connection_max_retries channel_error_retry native_delayed_delivery_queue_type"),
      unsupported("Settings for the old broker do not apply to the database. A supervisor always reconnects.",
-                 NOTE, when=has_left_broker)),
+                 NOTE, when=has_moved_all_queues)),
 )  # fmt: skip
 
 _RESULTS: Final = (
@@ -217,16 +217,16 @@ _RESULTS: Final = (
 )  # fmt: skip
 
 SECTIONS: Final = {
-    "General": table(*_GENERAL),
-    "Tasks": table(*_TASKS),
-    "Workers": table(*_WORKERS),
-    "Beat": table(*_BEAT),
-    "Broker": table(*_BROKER),
-    "Results": table(*_RESULTS),
+    "General": build_allow_list(*_GENERAL),
+    "Tasks": build_allow_list(*_TASKS),
+    "Workers": build_allow_list(*_WORKERS),
+    "Beat": build_allow_list(*_BEAT),
+    "Broker": build_allow_list(*_BROKER),
+    "Results": build_allow_list(*_RESULTS),
 }
 SETTINGS: Final = {name: entry for section in SECTIONS.values() for name, entry in section.items()}
 
-TRANSPORT_OPTIONS: Final = table(
+TRANSPORT_OPTIONS: Final = build_allow_list(
     ("queues", supported("The queues that have moved. Tasks of other queues go to `broker_url`.")),
     ("beat", supported("Whether supervisors run beat. By default they do, unless `queues` is set.")),
     ("max_retries interval_start interval_step interval_max connect_retries_timeout errback callback",

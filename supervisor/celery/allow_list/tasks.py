@@ -6,10 +6,10 @@ from supervisor.celery.allow_list.entry import (
     NOTE,
     PROBLEM,
     WARNING,
+    build_allow_list,
     checked_separately,
     different,
     supported,
-    table,
     unsupported,
 )
 from supervisor.model.options import DEFAULT_MAX_CRASHES
@@ -44,7 +44,7 @@ _SHARED_OPTIONS: Final = (
     ("compression", _COMPRESSION),
 )
 
-TASK_OPTIONS: Final = table(
+TASK_OPTIONS: Final = build_allow_list(
     ("name bind base shared lazy filter typing abstract backend trail resultrepr_maxsize expires", supported()),
     ("ignore_result store_errors_even_if_ignored store_eager_result track_started", supported()),
     ("pydantic pydantic_strict pydantic_context pydantic_dump_kwargs", supported()),
@@ -94,7 +94,7 @@ TASK_OPTIONS: Final = table(
 )  # fmt: skip
 """The keywords of `@app.task`, and the attributes of a task class."""
 
-CALL_OPTIONS: Final = table(
+CALL_OPTIONS: Final = build_allow_list(
     ("args kwargs task_id countdown eta expires link link_error shadow headers ignore_result", supported()),
     ("add_to_parent router route_name result_cls declare retries", supported()),
     ("chain chord group_id group_index parent_id root_id reply_to task_type replaced_task_nesting stamped_headers",
@@ -117,7 +117,7 @@ CALL_OPTIONS: Final = table(
 )  # fmt: skip
 """The keywords of `apply_async` and `send_task`. Routes and schedules can have them too."""
 
-SIGNALS: Final = table(
+SIGNALS: Final = build_allow_list(
     ("before_task_publish after_task_publish task_sent task_prerun task_postrun task_success task_retry task_failure "
      "task_internal_error task_revoked", supported()),
     ("import_modules worker_process_init worker_process_shutdown beat_init", supported()),

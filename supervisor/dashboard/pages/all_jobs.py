@@ -22,11 +22,11 @@ from starlette.datastructures import QueryParams
 
 from supervisor.control import paging
 from supervisor.control.commands import JobCommand
-from supervisor.control.paging import Place
+from supervisor.control.paging import BatchCursor
 from supervisor.control.selection import CONDITIONS, Selection
 from supervisor.dashboard import actions, parameters
 from supervisor.dashboard.actions import JOB_COMMANDS, ActionResult
-from supervisor.dashboard.error_pages import RequestRefused, problem
+from supervisor.dashboard.error_pages import RequestRefused, page_for_error
 from supervisor.dashboard.pages import confirmation
 from supervisor.dashboard.pages.jobs import FILTERS, JobListQuery
 from supervisor.dashboard.render import Page
@@ -35,7 +35,7 @@ from supervisor.errors import InvalidJob, SupervisorError
 
 REQUEST_BUDGET_S: Final = 1.0
 _COUNTS: Final = ("done", "asked", "taken", "missing")
-_KNOWN_PARAMETERS: Final = frozenset({*FILTERS, *_COUNTS, *Place._fields, "order", "in", "unit", "dependent"})
+_KNOWN_PARAMETERS: Final = frozenset({*FILTERS, *_COUNTS, *BatchCursor._fields, "order", "in", "unit", "dependent"})
 _MAX_EPOCH_S: Final = 2**37
 
 
@@ -44,7 +44,7 @@ async def confirmation_page(answers: SharedAnswers, params: Mapping[str, str]) -
     command, selection = _command(params)
     job_command = actions.job_command(command, _fields(params))
     await _check(answers, job_command, selection)
-    place = await answers.read(partial(paging.begin, timed=True))
+    place = await answers.read(partial(paging.initial_cursor, timed=True))
     async with answers.searching() as budget_s:
         count = partial(
             paging.count, selection=selection, start=place, budget_s=budget_s, kept=confirmation.MAX_PREVIEWED_JOBS
@@ -55,7 +55,7 @@ async def confirmation_page(answers: SharedAnswers, params: Mapping[str, str]) -
     return replace(
         page,
         data={**page.data, **preview.document()},
-        hints={**page.hints, "lines": preview.lines, "choices": confirmation.choices(preview, params)},
+        extra_context={**page.extra_context, "lines": preview.lines, "choices": confirmation.choices(preview, params)},
     )
 
 
@@ -68,7 +68,7 @@ async def run_next_part(answers: SharedAnswers, params: Mapping[str, str]) -> Pa
         raise RequestRefused(400, "GET this URL as JSON first, then POST to the URL in the response's `next` field.")
     round_ = parameters.number(params, "round", "0 or 1", 1)
     after = parameters.number(params, "after")
-    place: Place | None = Place(upto, at, round_ or 0, after or 0)
+    place: BatchCursor | None = BatchCursor(upto, at, round_ or 0, after or 0)
     result = ActionResult(command, *(parameters.number(params, name, "a count") or 0 for name in _COUNTS))
     job_command = actions.job_command(command, _fields(params))
     deadline = time.monotonic() + REQUEST_BUDGET_S
@@ -83,7 +83,7 @@ async def run_next_part(answers: SharedAnswers, params: Mapping[str, str]) -> Pa
             for part in parts:
                 async for ids, _ in answers.batches(part, place, paging.BATCH):
                     if ids:
-                        result += await actions.carry_out(answers, command, ids, _fields(params))
+                        result += await actions.run_job_action(answers, command, ids, _fields(params))
                         unprocessed.difference_update(ids)
             result += ActionResult(
                 command, len(await answers.read_long(partial(job_command.changed_by_cascade, unprocessed=unprocessed)))
@@ -91,12 +91,12 @@ async def run_next_part(answers: SharedAnswers, params: Mapping[str, str]) -> Pa
             return _page(params, selection, result, None, {})
         async for ids, next_place in answers.batches(selection, place, paging.BATCH):
             if ids:
-                result += await actions.carry_out(answers, command, ids, _fields(params))
+                result += await actions.run_job_action(answers, command, ids, _fields(params))
             place = next_place
             if time.monotonic() >= deadline:
                 break
     except SupervisorError as error:
-        error_page = problem(error)
+        error_page = page_for_error(error)
         return replace(_page(params, selection, result, place, error_page.data), status=error_page.status)
     return _page(params, selection, result, place, {})
 
@@ -135,7 +135,7 @@ def _page(
     params: Mapping[str, str],
     selection: Selection,
     result: ActionResult,
-    place: Place | None,
+    place: BatchCursor | None,
     extra_data: Mapping[str, Any],
 ) -> Page:
     filters = {name: value for name, value in JobListQuery.read(params).filters.items() if value}

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from supervisor.dashboard import parameters
 from supervisor.dashboard.actions import ActionResult, log_action
 from supervisor.dashboard.error_pages import RequestRefused
-from supervisor.dashboard.pages.queues import matching, read_queue_overview
+from supervisor.dashboard.pages.queues import filter_queues_by_name, read_queue_overview
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.db.connections.dashboard_pool import Conn
@@ -26,12 +26,12 @@ async def confirmation_page(answers: SharedAnswers, params: Mapping[str, str]) -
         raise RequestRefused(400, "order must be one of pause, resume")
     depths, settings, *_ = await read_queue_overview(answers)
     paused = {name for name, queue in settings.items() if queue.paused_at}
-    names = {depth.queue for depth in matching(depths, text)}
+    names = {depth.queue for depth in filter_queues_by_name(depths, text)}
     data = {"order": command, "q": text, "queues": sorted(names - paused if command == "pause" else names & paused)}
     return Page("all_queues.html", f"{command.capitalize()} all that match", data)
 
 
-async def carry_out(answers: SharedAnswers, params: Mapping[str, str], author: str) -> ActionResult:
+async def pause_or_resume(answers: SharedAnswers, params: Mapping[str, str], author: str) -> ActionResult:
     """Pause or resume the queues that match now."""
     data = (await confirmation_page(answers, params)).data
     command, names = data["order"], data["queues"]
@@ -41,7 +41,7 @@ async def carry_out(answers: SharedAnswers, params: Mapping[str, str], author: s
             return sum(pause_queue(conn, name, by=author, schema=schema) for name in names)
         return sum(resume_queue(conn, name, schema=schema) for name in names)
 
-    changed = await answers.pool.command(change)
+    changed = await answers.pool.run_and_commit(change)
     answers.invalidate()
     for name in names:
         log_action("dashboard.queue_order", order=command, queue=name)

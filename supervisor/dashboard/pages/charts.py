@@ -22,7 +22,7 @@ from supervisor.db.queries import dashboard as dashboard_sql
 from supervisor.db.queries import run_stats
 from supervisor.db.queries.backlog import ALL_QUEUES, BacklogSize
 from supervisor.db.queries.depths import MAX_COUNTED
-from supervisor.db.queries.run_stats import ENDS, MINUTE_S, Stats, StatsSelection, Times
+from supervisor.db.queries.run_stats import ENDS, MINUTE_S, DurationHistogram, Stats, StatsSelection
 from supervisor.metrics import MAX_LABELS, OTHER
 
 MAX_SHOWN: Final = 50
@@ -30,11 +30,11 @@ _FAILURE_OUTCOMES: Final = ("failed", "crashed", "dead")
 
 
 def _failure_count(stats: Stats) -> int:
-    return sum(stats.ends.get(end, 0) for end in _FAILURE_OUTCOMES)
+    return sum(stats.outcome_counts.get(end, 0) for end in _FAILURE_OUTCOMES)
 
 
 SORTS: Final[Mapping[str, Callable[[Stats], float]]] = {
-    "done": lambda stats: stats.ends["done"],
+    "done": lambda stats: stats.outcome_counts["done"],
     "bad": _failure_count,
     "run": lambda stats: stats.run.mean_s or 0,
     "busy": lambda stats: stats.run.total_s,
@@ -52,7 +52,7 @@ async def page(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
         "by": parameters.choice(params, "by", ("kind", "queue")) or ("queue" if kind else "kind"),
         "sort": parameters.choice(params, "sort", SORTS) or "done",
     }
-    return await answers.shared(f"charts {filters}", 2.0, lambda: _load_data(answers, filters))
+    return await answers.read_cached(f"charts {filters}", 2.0, lambda: _load_data(answers, filters))
 
 
 async def _load_data(answers: SharedAnswers, filters: Mapping[str, Any]) -> Page:
@@ -60,7 +60,7 @@ async def _load_data(answers: SharedAnswers, filters: Mapping[str, Any]) -> Page
     if not filters["kind"]:  # backlogs are counted by queue only
         queues = await read_queue_overview(answers)
         depths = [depth for depth in queues.depths if filters["queue"] in (None, depth.queue)]
-        due = backlog.described(depths, filters["queue"] or ALL_QUEUES, queues.history, 0)
+        due = backlog.describe_backlog(depths, filters["queue"] or ALL_QUEUES, queues.history, 0)
     return await answers.pool.run_read_only(_read, filters, due)
 
 
@@ -83,7 +83,7 @@ def _read(conn: Conn, schema: str, filters: Mapping[str, Any], due: Mapping[str,
     selection = StatsSelection(span.period_s, start_s, span.points, filters["by"], filters["queue"], filters["kind"])
     periods, stats_by_name = run_stats.sums(conn, schema, selection)
     names = sorted(stats_by_name, key=lambda name: (-SORTS[filters["sort"]](stats_by_name[name]), name))
-    lines = run_stats.lines(conn, schema, selection, names[:MAX_SHOWN], bars=span.bars)
+    lines = run_stats.outcome_series(conn, schema, selection, names[:MAX_SHOWN], bars=span.bars)
     total_stats = sum(stats_by_name.values(), Stats())
     starts = [datetime.fromtimestamp(at, UTC) for at in range(start_s, start_s + span.seconds, span.period_s)]
     sizes = _backlogs(conn, schema, filters, BacklogSize(due["jobs"], due["margin"], due["at_least"])) if due else []
@@ -121,12 +121,12 @@ def _read(conn: Conn, schema: str, filters: Mapping[str, Any], due: Mapping[str,
 
 
 def _document(stats: Stats) -> dict[str, Any]:
-    ends = {end: stats.ends.get(end, 0) for end in ENDS}
+    ends = {end: stats.outcome_counts.get(end, 0) for end in ENDS}
     return {**ends, "bad": _failure_count(stats), "run": _times(stats.run), "wait": _times(stats.wait)}
 
 
-def _times(times: Times) -> dict[str, float | None]:
-    bounds = {f"p{percent}_within_s": times.within_s(percent) for percent in (50, 95, 99)}
+def _times(times: DurationHistogram) -> dict[str, float | None]:
+    bounds = {f"p{percent}_within_s": times.percentile_bound_s(percent) for percent in (50, 95, 99)}
     return {
         "count": sum(times.buckets.values()),
         "total_s": times.total_s,

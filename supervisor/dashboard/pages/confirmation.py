@@ -11,7 +11,7 @@ from typing import Final
 
 from supervisor.control import consequences, paging
 from supervisor.control.commands import JobCommand
-from supervisor.control.job_commands import CHOICES, RetryJobs
+from supervisor.control.job_commands import DEPENDENT_WORK_CHOICES, RetryJobs
 from supervisor.dashboard import actions, csrf
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
@@ -19,7 +19,7 @@ from supervisor.dashboard.shared_answers import SharedAnswers
 MAX_PREVIEWED_JOBS: Final = 20_000
 
 
-async def preview(answers: SharedAnswers, command: JobCommand, matches: paging.Counted) -> consequences.Preview:
+async def preview(answers: SharedAnswers, command: JobCommand, matches: paging.MatchCount) -> consequences.Preview:
     """The consequences of *command* for the jobs that were *matches*."""
     has_more = matches.more or matches.total > len(matches.ids)
     return await answers.read_long(partial(consequences.preview, command=command, ids=matches.ids, more=has_more))
@@ -27,7 +27,11 @@ async def preview(answers: SharedAnswers, command: JobCommand, matches: paging.C
 
 def choices(effects: consequences.Preview, fields: Mapping[str, str]) -> Mapping[str, str]:
     """The buttons for dependent work, if a retry has such work and its form has no choice yet."""
-    return CHOICES if effects.has_choice and fields.get("order") == "retry" and not fields.get("dependent") else {}
+    return (
+        DEPENDENT_WORK_CHOICES
+        if effects.has_choice and fields.get("order") == "retry" and not fields.get("dependent")
+        else {}
+    )
 
 
 async def page_for_jobs(answers: SharedAnswers, ids: list[int], form: Sequence[tuple[str, str]]) -> Page | None:
@@ -36,10 +40,12 @@ async def page_for_jobs(answers: SharedAnswers, ids: list[int], form: Sequence[t
     order = fields.get("order", "")
     if order == "correct" and not fields.get("retry"):
         return None
-    command = actions.retry(fields) if order in ("retry", "answer", "correct") else actions.job_command(order, fields)
+    command = (
+        actions.retry_command(fields) if order in ("retry", "answer", "correct") else actions.job_command(order, fields)
+    )
     back_path = f"/jobs/{ids[0]}" if len(ids) == 1 else "/jobs"
     return await _confirmation_page(
-        answers, command, paging.Counted(len(ids), ids, False), form, "/jobs/order", back_path
+        answers, command, paging.MatchCount(len(ids), ids, False), form, "/jobs/order", back_path
     )
 
 
@@ -53,7 +59,7 @@ async def page_for_failure(answers: SharedAnswers, fields: Mapping[str, str], qu
     )
     return await _confirmation_page(
         answers,
-        actions.retry(actions.failure_retry_fields(fields)),
+        actions.retry_command(actions.failure_retry_fields(fields)),
         matches,
         list(fields.items()),
         f"/failures/order?{query}",
@@ -64,7 +70,7 @@ async def page_for_failure(answers: SharedAnswers, fields: Mapping[str, str], qu
 async def _confirmation_page(
     answers: SharedAnswers,
     command: JobCommand,
-    matches: paging.Counted,
+    matches: paging.MatchCount,
     form: Sequence[tuple[str, str]],
     action: str,
     back_path: str,

@@ -23,8 +23,8 @@ _THRESHOLDS: Final = Thresholds(statement_timeout_s=STATEMENT_TIMEOUT_S, check_s
 async def page(answers: SharedAnswers, settings: Settings) -> Page:
     """The page, with the doctor's findings if they are ready."""
     data, report = await asyncio.gather(
-        answers.shared("health", _HEALTH_TTL_S, lambda: _load_data(answers, settings)),
-        answers.shared_if_ready("doctor", _DOCTOR_TTL_S, lambda: _run_doctor(answers, settings), _DOCTOR_WAIT_S),
+        answers.read_cached("health", _HEALTH_TTL_S, lambda: _load_data(answers, settings)),
+        answers.read_cached_if_ready("doctor", _DOCTOR_TTL_S, lambda: _run_doctor(answers, settings), _DOCTOR_WAIT_S),
     )
     if report is not None and any(finding.check == "database" for finding in report.findings):
         answers.invalidate("doctor")  # the database did not answer: check again for the next page
@@ -39,12 +39,14 @@ async def page(answers: SharedAnswers, settings: Settings) -> Page:
 
 async def _run_doctor(answers: SharedAnswers, settings: Settings) -> Report:
     purpose = "reader" if settings.dashboard_read_only else "operator"
-    return await answers.pool.examine(lambda conn: examine(conn, settings, purpose=purpose, limits=_THRESHOLDS))
+    return await answers.pool.run_on_new_connection(
+        lambda conn: examine(conn, settings, purpose=purpose, limits=_THRESHOLDS)
+    )
 
 
 async def _load_data(answers: SharedAnswers, settings: Settings) -> dict[str, Any]:
     schema = settings.schema_
-    health = await answers.pool.examine(lambda conn: table_health(conn, schema))
+    health = await answers.pool.run_on_new_connection(lambda conn: table_health(conn, schema))
     tables = sorted(health.tables, key=lambda table: -table.total_bytes)
     indexes = sorted(health.indexes, key=lambda index: (index.valid, -index.bytes))
     return {

@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Any, Final
 
-from supervisor.dashboard.error_pages import problem
+from supervisor.dashboard.error_pages import page_for_error
 from supervisor.dashboard.navigation import database_path
 from supervisor.dashboard.pages import overview
 from supervisor.dashboard.pages.queues import MINUTES
@@ -62,7 +62,7 @@ class DatabaseLine:
     async def may_have_issued(self, job_id: int) -> bool:
         """Whether the database gave out this id before it had its name, or does not say so in time."""
         try:
-            identity = await self._answers.shared_if_ready(
+            identity = await self._answers.read_cached_if_ready(
                 "identity", _RECENT_S, partial(self._answers.pool.run_read_only, naming.identity), _WAIT_S
             )
         except SupervisorError:
@@ -71,10 +71,10 @@ class DatabaseLine:
 
     async def _refresh(self) -> None:
         try:
-            data = await overview.figures(self._answers)
+            data = await overview.read_page_data(self._answers)
         except SupervisorError as error:
             state = "down" if is_outage(error) else "refused"
-            self._last_status = {"state": state, "reason": problem(error).data["reason"]}
+            self._last_status = {"state": state, "reason": page_for_error(error).data["reason"]}
         else:
             workers = sum(len(supervisor["workers"]) for supervisor in data["supervisors"] if supervisor["alive"])
             self._last_status = {

@@ -21,7 +21,7 @@ MAX_SHOWN: Final = 50
 async def page(answers: SharedAnswers, trials: Trials, params: Mapping[str, str]) -> Page:
     """The page with the latest failures that match the parameters."""
     text, span = parameters.text(params, "q"), parameters.choice(params, "range", RANGES)
-    data = await answers.shared(f"failures {text!r} {span}", 2.0, lambda: _load_data(answers, text, span))
+    data = await answers.read_cached(f"failures {text!r} {span}", 2.0, lambda: _load_data(answers, text, span))
     texts = trials.texts()
     busy = any(trial["running"] for trial in texts.values())
     return Page("failures.html", "Failures", {**data, "trials": texts}, refresh_s=1.0 if busy else 5.0)
@@ -31,7 +31,9 @@ async def _load_data(answers: SharedAnswers, text: str | None, span: str | None)
     within_s = RANGES[span].seconds if span else None
     failures = await answers.pool.run_read_only(failures_sql.failures, limit=MAX_SHOWN, text=text, within_s=within_s)
     latest_job_ids = [failure.job_id for failure in failures if failure.dead]
-    jobs = await answers.pool.run_read_only(operator_sql.job_names, latest_job_ids) if latest_job_ids else {}
+    jobs = (
+        await answers.pool.run_read_only(operator_sql.job_kinds_and_statuses, latest_job_ids) if latest_job_ids else {}
+    )
     return {
         "no_plain_retry": [job_id for job_id, job in jobs.items() if job["reason"] in NO_PLAIN_RETRY],
         "filter": {"q": text, "range": span},

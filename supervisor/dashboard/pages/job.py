@@ -13,10 +13,10 @@ from supervisor.client.signals import DEFAULT_KEEP_S
 from supervisor.control.describe import JobDescription, describe
 from supervisor.control.handler_steps import HandlerStep, steps_of
 from supervisor.control.signals import awaited_signals
-from supervisor.control.time_spent import Period, fine_length, summary
+from supervisor.control.time_spent import Period, format_precise_duration, totals_by_activity
 from supervisor.dashboard import family
 from supervisor.dashboard.actions import FORCE_GRACE_S, JOB_COMMANDS
-from supervisor.dashboard.correction import editable
+from supervisor.dashboard.correction import edit_form_fields
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.pages import retry
 from supervisor.dashboard.render import Page
@@ -37,7 +37,7 @@ from supervisor.features.stacks import queries as stacks_sql
 from supervisor.features.stacks.api import POLL_EVERY_S, JobStack, as_job_stack
 from supervisor.model.steps import CANCEL_HEADER, SKIPPED_PREFIX
 from supervisor.runtime import id_ranges
-from supervisor.runtime.encryption import key_of
+from supervisor.runtime.encryption import key_id_of
 from supervisor.runtime.tracebacks import shorten_traceback
 
 MAX_SHOWN_BYTES: Final = 256 * 1024
@@ -59,8 +59,8 @@ async def _stack(answers: SharedAnswers, job_id: int) -> JobStack | None:
         return None
     if initial.alive:
         try:
-            request_stack = partial(answers.send, partial(stacks_sql.request, job_id=job_id))
-            await answers.shared(f"stack {job_id}", 1.0, request_stack)
+            request_stack = partial(answers.run_and_commit, partial(stacks_sql.request, job_id=job_id))
+            await answers.read_cached(f"stack {job_id}", 1.0, request_stack)
         except SupervisorError as error:  # the rest of the page is right without it
             return JobStack(
                 job_id, initial.status, initial.worker, None, None, (), f"Could not request the stack: {error}"
@@ -139,11 +139,11 @@ async def refusal_page(answers: SharedAnswers, job_id: int, fields: Mapping[str,
     except RequestRefused:  # there is no such job
         raise refusal from None
     hints = {
-        **job_page.hints,
+        **job_page.extra_context,
         "refused": {"fields": fields, "text": refusal.detail},
         "document": f"/jobs/{job_id}.json",
     }
-    return replace(job_page, hints=hints, refresh_s=None, status=refusal.status_code)
+    return replace(job_page, extra_context=hints, refresh_s=None, status=refusal.status_code)
 
 
 async def page(answers: SharedAnswers, job_id: int) -> Page:
@@ -158,7 +158,9 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             + (" It may also belong to another database." if job_id >= id_ranges.SIZE else ""),
         )
     row, step_rows, mailbox = job.row, job.steps, job.mailbox
-    holder = await answers.pool.run_read_only(dashboard_sql.holder, job_id) if row["status"] == "running" else None
+    holder = (
+        await answers.pool.run_read_only(dashboard_sql.worker_of_job, job_id) if row["status"] == "running" else None
+    )
     stack = await _stack(answers, job_id) if row["status"] == "running" else None
     gate = await answers.pool.run_read_only(gates_sql.of_job, job_id)
     steps = steps_of({**row, "steps": step_rows})
@@ -173,7 +175,9 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
     tree = await answers.read(partial(family.tree, job_id=job_id)) if steps else None
     descendants = [] if tree is None else list(tree.descendants())
     linked_ids += [member.id for member in descendants]
-    linked_jobs = await answers.pool.run_read_only(operator_sql.job_names, linked_ids) if linked_ids else {}
+    linked_jobs = (
+        await answers.pool.run_read_only(operator_sql.job_kinds_and_statuses, linked_ids) if linked_ids else {}
+    )
     compensation_steps = (
         await answers.pool.run_read_only(_compensation_steps, row["follow_up"])
         if steps and row["follow_up"] in linked_jobs
@@ -225,7 +229,9 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             ],
             "repeats": await retry.repeated_steps(answers, job_id) if can_retry and steps else None,
             "family": asdict(tree) if tree and descendants else None,
-            "workflow_fate": await answers.read(partial(family.fate, row=row)) if row["parent"] else None,
+            "workflow_fate": await answers.read(partial(family.replacing_or_compensated_ancestor, row=row))
+            if row["parent"]
+            else None,
             "messages_all": mailbox.total,
             "steps_all": step_rows[0]["steps_all"] if step_rows else 0,
             "logs": [run._asdict() | {"lines": [line._asdict() for line in run.lines]} for run in logs],
@@ -250,20 +256,20 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
                 name: value for name, value in headers.items() if name.startswith(_INTERNAL_HEADER_PREFIX)
             },
             "lifetime": story.periods,
-            "time_spent": summary(story.periods),
+            "time_spent": totals_by_activity(story.periods),
             "last_runs": {
                 related["id"]: Period("run", related["started_at"], related["finished_at"] or datetime.now(UTC))
                 for related in linked_jobs.values()
                 if related["started_at"] and related["status"] in ("running", "done")
             },
             "bars": bars,
-            "fine_length": fine_length,
+            "fine_length": format_precise_duration,
             "forecast_text": None if forecast is None else format_forecast(forecast, datetime.now(UTC)),
             "steps": steps,
             "unanswered_steps": unanswered_steps,
             "refused": None,
             "stuck": stuck[0].words if stuck else None,
-            "editable": editable(row["payload"]),
+            "editable": edit_form_fields(row["payload"]),
             "waits": [step for step in steps if step.waits and (row["waiting"] or row["status"] == "running")],
             "linked_jobs": linked_jobs,
             "has_children": any(step.jobs for step in steps),
@@ -273,8 +279,8 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "errors_shown": bool(errors),
             "last_error": errors[-1] if errors and row["status"] != "done" else None,
             "payload_shown": row["payload"] is not None,
-            "payload_key": key_of(row["payload"]),
-            "result_key": key_of(row["result"]),
+            "payload_key": key_id_of(row["payload"]),
+            "result_key": key_id_of(row["result"]),
             "payload_kept": row["payload_bytes"] is not None,
             "max_value_chars": _MAX_VALUE_CHARS,
             "max_json_chars": _MAX_JSON_CHARS,
@@ -295,7 +301,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
                 for order, command_class in JOB_COMMANDS.items()
                 if order not in _COMMANDS_WITH_OWN_BUTTON
                 and row["status"] in command_class.statuses
-                and not (command_class.spares_running and row["status"] == "running")
+                and not (command_class.skips_running and row["status"] == "running")
             },
             "can_release": gate is not None and gate.holds,
             "waits_for": None if gate is None else gate.words,

@@ -15,7 +15,7 @@ from starlette.datastructures import QueryParams
 
 from supervisor.control import filter_choices, paging
 from supervisor.control.retry_preview import NO_PLAIN_RETRY
-from supervisor.control.selection import CONDITIONS, Selection, from_texts, select, status_choices
+from supervisor.control.selection import CONDITIONS, Selection, parse_filter_values, select, status_choices
 from supervisor.dashboard import job_counts, parameters
 from supervisor.dashboard.actions import JOB_COMMANDS
 from supervisor.dashboard.error_pages import RequestRefused
@@ -65,7 +65,7 @@ class JobListQuery:
         """What *select* makes of the filters. Raises RequestRefused."""
         try:
             texts = {name: self.filters[parameter] or None for parameter, name in FILTERS.items()}
-            return select(from_texts(texts), any_name=True)
+            return select(parse_filter_values(texts), any_name=True)
         except InvalidJob as error:
             raise RequestRefused(400, f"{CONDITIONS[error.field].address or error.field} {error.reason}") from None
 
@@ -76,7 +76,7 @@ async def page(answers: SharedAnswers, params: Mapping[str, str], *, data_only: 
     selection = query.selection()
     totals = counts = await job_counts.queue_counts(answers, query.filters)
     is_running = selection.statuses == ("running",)
-    is_search = bool(selection.conditions) if is_running else selection.narrow
+    is_search = bool(selection.conditions) if is_running else selection.is_selective
     async with answers.searching() if is_search else nullcontext(SEARCH_BUDGET_S) as budget_s:
         refresh_s: float | None = 2.0
         if is_running:
@@ -104,9 +104,13 @@ async def page(answers: SharedAnswers, params: Mapping[str, str], *, data_only: 
     blocked_by_need = [row.id for row in job_page.rows if row.waits_for == "need"]
     hints = {
         "needs": await answers.pool.run_read_only(needs_sql.of_jobs, blocked_by_need) if blocked_by_need else {},
-        "payloads": await answers.pool.run_read_only(dashboard_sql.payload_starts, ids, _MAX_CHARS + 1) if ids else {},
+        "payloads": await answers.pool.run_read_only(dashboard_sql.payload_previews, ids, _MAX_CHARS + 1)
+        if ids
+        else {},
         "stuck": {stuck_job.id for stuck_job in await answers.stuck_jobs()} if has_running else (),
-        "compensated_ids": await answers.pool.run_read_only(dashboard_sql.with_new_keys, ended) if ended else (),
+        "compensated_ids": await answers.pool.run_read_only(dashboard_sql.ids_with_new_idempotency_keys, ended)
+        if ended
+        else (),
         "totals": totals,
         "suggestions": await _filter_suggestions(answers, job_page),
         "choices": status_choices(),
@@ -122,7 +126,7 @@ async def page(answers: SharedAnswers, params: Mapping[str, str], *, data_only: 
 
 async def _filter_suggestions(answers: SharedAnswers, job_page: paging.JobPage) -> dict[str, list[str]]:
     """The values that the fields suggest, including the names on this page, which may be new."""
-    choices = await answers.shared("choices", _CHOICES_TTL_S, lambda: answers.read(filter_choices.choices))
+    choices = await answers.read_cached("choices", _CHOICES_TTL_S, lambda: answers.read(filter_choices.choices))
     on_page = {"kind": {row.kind for row in job_page.rows}, "queue": {row.queue for row in job_page.rows}}
     return choices | {name: sorted(values.union(choices[name])) for name, values in on_page.items()}
 
@@ -183,5 +187,5 @@ async def _without_key(answers: SharedAnswers, dead: list[int]) -> list[int]:
     if not dead:
         return []
     key_holders = Selection(("dead",), {"holds_order": True}, only_ids=tuple(sorted(dead)))
-    ids, _ = await answers.read(partial(paging.next_batch, selection=key_holders, place=paging.Place(max(dead))))
+    ids, _ = await answers.read(partial(paging.next_batch, selection=key_holders, place=paging.BatchCursor(max(dead))))
     return [job_id for job_id in dead if job_id not in ids]

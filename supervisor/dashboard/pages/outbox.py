@@ -16,7 +16,7 @@ MAX_SHOWN: Final = 100
 
 async def page(answers: SharedAnswers) -> Page:
     """The page with the counts, the relays and the first parked events."""
-    data = await answers.shared("outbox", 1.0, lambda: _load_data(answers))
+    data = await answers.read_cached("outbox", 1.0, lambda: _load_data(answers))
     return Page("outbox.html", "Outbox", data, refresh_s=5.0)
 
 

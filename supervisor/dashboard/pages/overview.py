@@ -23,7 +23,7 @@ from supervisor.db.queries import status as status_sql
 from supervisor.db.queries.backlog import ALL_QUEUES
 from supervisor.features.needs import queries as needs_sql
 from supervisor.features.paused_kinds import queries as paused_sql
-from supervisor.runtime.formatting import count, length
+from supervisor.runtime.formatting import count, format_duration
 
 _MAX_SHOWN: Final = 50
 _DEAD_SHOWN: Final = 5
@@ -35,12 +35,12 @@ _STRANDED_TTL_S: Final = 15.0
 async def page(answers: SharedAnswers) -> Page:
     """The first page of the dashboard."""
     await answers.report_viewer()
-    return Page("overview.html", "Overview", await figures(answers), refresh_s=2.0)
+    return Page("overview.html", "Overview", await read_page_data(answers), refresh_s=2.0)
 
 
-async def figures(answers: SharedAnswers) -> dict[str, Any]:
+async def read_page_data(answers: SharedAnswers) -> dict[str, Any]:
     """The data of the page."""
-    return await answers.shared("overview", 0.9, lambda: _load_data(answers))
+    return await answers.read_cached("overview", 0.9, lambda: _load_data(answers))
 
 
 async def _load_data(answers: SharedAnswers) -> dict[str, Any]:
@@ -51,8 +51,10 @@ async def _load_data(answers: SharedAnswers) -> dict[str, Any]:
     )
     running = sum(worker["running"] for supervisor in supervisors for worker in supervisor["workers"])
     stuck = await answers.stuck_jobs() if running else []
-    held = await answers.read(held_sql.held) if any(depth.dead for depth in depths) else []
-    stranded = await answers.shared("stranded", _STRANDED_TTL_S, lambda: answers.read(held_sql.stranded))
+    held = await answers.read(held_sql.count_held_compensations) if any(depth.dead for depth in depths) else []
+    stranded = await answers.read_cached(
+        "stranded", _STRANDED_TTL_S, lambda: answers.read(held_sql.count_stranded_workflows)
+    )
     data = {
         "stranded": [workflow._asdict() | {"words": workflow.words} for workflow in stranded[:_DEAD_SHOWN]],
         "held_compensations": [
@@ -67,7 +69,7 @@ async def _load_data(answers: SharedAnswers) -> dict[str, Any]:
         "totals": {
             "due": sum(depth.due for depth in depths),
             "due_at_least": any("due" in depth.at_least for depth in depths),
-            "backlog": backlog.described(depths, ALL_QUEUES, history, MINUTES),
+            "backlog": backlog.describe_backlog(depths, ALL_QUEUES, history, MINUTES),
             "scheduled": sum(depth.scheduled for depth in depths),
             "scheduled_at_least": any("scheduled" in depth.at_least for depth in depths),
             "waiting": sum(depth.waiting or 0 for depth in depths),
@@ -93,8 +95,8 @@ def _read(
 ) -> tuple[MinuteSeries, MinuteSeries, list[needs_sql.Need], list[paused_sql.PausedKind], list[status_sql.DeadJob]]:
     """The last hour of *queues* and of all queues, unavailable dependencies, paused kinds, and the latest dead jobs."""
     return (
-        as_minute_series(dashboard_sql.lines(conn, schema, minutes=MINUTES, queues=queues)),
-        as_minute_series(dashboard_sql.lines(conn, schema, minutes=MINUTES)),
+        as_minute_series(dashboard_sql.counts_per_minute(conn, schema, minutes=MINUTES, queues=queues)),
+        as_minute_series(dashboard_sql.counts_per_minute(conn, schema, minutes=MINUTES)),
         [need for need in needs_sql.needs(conn, schema) if need.away],
         paused_sql.paused(conn, schema),
         status_sql.recent_dead(conn, schema, limit=_DEAD_SHOWN),
@@ -171,7 +173,7 @@ def _remarks(data: dict[str, Any]) -> Iterator[dict[str, str]]:
         }
     late = [queue for queue in data["queues"] if (queue["oldest_due_s"] or 0) >= _LATE_S and not queue["paused_at"]]
     for queue in late[:3]:
-        text = f"In queue {queue['queue']} a job has waited for {length(queue['oldest_due_s'])}."
+        text = f"In queue {queue['queue']} a job has waited for {format_duration(queue['oldest_due_s'])}."
         size = f" Its backlog is {backlog.format_backlog_size(queue['backlog'])}"
         text += f"{size}, {trend}." if (trend := queue["backlog"]["trend"]) else f"{size}."
         if cause := queue["limited_by"]:

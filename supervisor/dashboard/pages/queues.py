@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from supervisor.dashboard import backlog, bottlenecks, parameters
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
-from supervisor.dashboard.worker_reports import fleet
+from supervisor.dashboard.worker_reports import read_supervisors
 from supervisor.db.connections.dashboard_pool import Conn
 from supervisor.db.queries import backlog as backlog_sql
 from supervisor.db.queries import dashboard as dashboard_sql
@@ -53,23 +53,25 @@ async def queues(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
     """The page with the queues that have `q` in their name. Those whose jobs have waited longest come first."""
     text = parameters.text(params, "q")
     await answers.report_viewer()
-    data = await answers.shared(f"queues {text!r}", 1.0, lambda: _load_data(answers, text))
+    data = await answers.read_cached(f"queues {text!r}", 1.0, lambda: _load_data(answers, text))
     return Page("queues.html", "Queues", data, refresh_s=5.0)
 
 
-def matching(depths: Iterable[QueueDepth], text: str | None) -> list[QueueDepth]:
+def filter_queues_by_name(depths: Iterable[QueueDepth], text: str | None) -> list[QueueDepth]:
     """The queues with *text* in their name, in any case."""
     return [depth for depth in depths if (text or "").casefold() in depth.queue.casefold()]
 
 
 async def _load_data(answers: SharedAnswers, text: str | None) -> dict[str, Any]:
     depths, settings, supervisors, history = await read_queue_overview(answers)
-    depths = matching(depths, text)
+    depths = filter_queues_by_name(depths, text)
     shown = depths[:MAX_SHOWN]
     lines = as_minute_series(
-        await answers.pool.run_read_only(dashboard_sql.lines, minutes=MINUTES, queues=[depth.queue for depth in shown])
+        await answers.pool.run_read_only(
+            dashboard_sql.counts_per_minute, minutes=MINUTES, queues=[depth.queue for depth in shown]
+        )
     )
-    waiting, gates_age_s = await answers.shared(
+    waiting, gates_age_s = await answers.read_cached(
         "gates", _GATES_TTL_S, lambda: answers.pool.run_read_only(_read_waiting)
     )
     needs = await answers.pool.run_read_only(needs_sql.needs)
@@ -88,11 +90,11 @@ async def _load_data(answers: SharedAnswers, text: str | None) -> dict[str, Any]
     }
 
 
-def _read_waiting(conn: Conn, schema: str) -> tuple[gates_sql.Gates | None, float | None]:
-    return figures.GATES.shared(conn, schema) or (gates_sql.waiting(conn, schema), None)
+def _read_waiting(conn: Conn, schema: str) -> tuple[gates_sql.WaitingCounts | None, float | None]:
+    return figures.GATES.read_cached(conn, schema) or (gates_sql.count_waiting(conn, schema), None)
 
 
-def _dicts(by_name: Mapping[str, gates_sql.Gate]) -> dict[str, dict[str, Any]]:
+def _dicts(by_name: Mapping[str, gates_sql.GateCount]) -> dict[str, dict[str, Any]]:
     return {name: record._asdict() for name, record in by_name.items()}
 
 
@@ -101,8 +103,12 @@ async def read_queue_overview(answers: SharedAnswers) -> QueueOverview:
 
     Running jobs are counted from the workers' reports, so a job that is claimed but not started does not count.
     """
-    await answers.shared("lanes", _REGISTER_EVERY_S, lambda: answers.pool.command(status_sql.register_lanes))
-    counted, history = await answers.shared("depths", _COSTLY_TTL_S, lambda: answers.pool.run_read_only(_read_depths))
+    await answers.read_cached(
+        "lanes", _REGISTER_EVERY_S, lambda: answers.pool.run_and_commit(status_sql.register_lanes)
+    )
+    counted, history = await answers.read_cached(
+        "depths", _COSTLY_TTL_S, lambda: answers.pool.run_read_only(_read_depths)
+    )
     rows_read = sum(
         depth.due + depth.scheduled + (depth.waiting or 0) + depth.dead
         for depth in counted
@@ -112,7 +118,7 @@ async def read_queue_overview(answers: SharedAnswers) -> QueueOverview:
         answers.invalidate("depths")  # a small database shows each change at once
     depths = [replace(depth) for depth in counted]
     all_settings, supervisors = await answers.pool.run_read_only(
-        lambda conn, schema: (queues_sql.settings(conn, schema), fleet(conn, schema))
+        lambda conn, schema: (queues_sql.settings(conn, schema), read_supervisors(conn, schema))
     )
     settings = {queue.name: queue for queue in all_settings}
     idle = sorted(settings.keys() - {depth.queue for depth in depths})
@@ -150,7 +156,7 @@ def describe_queue(
         **asdict(depth),
         **hour_counts,
         "limited_by": cause and cause._asdict(),
-        "backlog": backlog.described([depth], depth.queue, history, MINUTES),
+        "backlog": backlog.describe_backlog([depth], depth.queue, history, MINUTES),
         "paused_at": settings.paused_at if settings else None,
         "paused_by": settings.paused_by if settings else None,
         "max_running": settings.max_running if settings else None,

@@ -17,7 +17,7 @@ NEXT_RUNS_SHOWN: Final = 3
 
 async def page(answers: SharedAnswers) -> Page:
     """The page with all entries, the retired ones last."""
-    data = await answers.shared("schedules", 1.0, lambda: _load_data(answers))
+    data = await answers.read_cached("schedules", 1.0, lambda: _load_data(answers))
     return Page("schedules.html", "Schedules", data, refresh_s=5.0)
 
 

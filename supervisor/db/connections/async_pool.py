@@ -166,7 +166,7 @@ class AsyncPool:
         now = time.monotonic()
         for request, deadline, _, _ in self._requests:
             if (self._closed or deadline <= now) and not request.done():
-                _call_in_loop(request.get_loop(), _time_out, request, self.limits.timed_out(len(self._expires_at)))
+                _call_in_loop(request.get_loop(), _time_out, request, self.limits.timeout_error(len(self._expires_at)))
         while self._idle and (self._closed or self.limits.has_expired(now - self._idle[0][1], len(self._expires_at))):
             self._drop(self._idle.pop(0)[0])
         if self._idle or self._has_requests():

@@ -19,7 +19,7 @@ C = TypeVar("C", bound=AsyncConnection[Any])
 DRIVER_LOSES_CANCELLATIONS: Final = sys.version_info < (3, 12) and hasattr(waiting, "wait_for")
 
 
-async def cancellably(connecting: Awaitable[C]) -> C:
+async def connect_cancellably(connecting: Awaitable[C]) -> C:
     """Await a new connection. If the driver has dropped a cancellation meanwhile, close it and raise that."""
     task = asyncio.current_task()
     conn = None

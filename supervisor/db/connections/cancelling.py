@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import psycopg
 
-from supervisor.patches.statement_hook import watched
+from supervisor.patches.statement_hook import watching_statements
 
 _POLL_INTERVAL_S: Final = 0.1
 _CANCEL_TIMEOUT_S: Final = 5.0
@@ -41,7 +41,7 @@ def cancelled_when(conn: psycopg.Connection[Any], is_due: Callable[[], bool], *,
     watcher = threading.Thread(target=watch, name="supervisor-cancel", daemon=True)
     watcher.start()
     try:
-        with watched(conn, refuse_if_due):
+        with watching_statements(conn, refuse_if_due):
             yield
     finally:
         block_exited.set()

@@ -28,9 +28,9 @@ import psycopg
 from psycopg import AsyncConnection, Connection
 
 from supervisor.db.connections.link import connect, connect_sync, service_conninfo
-from supervisor.db.connections.service_connection import hang_up
+from supervisor.db.connections.service_connection import shut_down_socket
 from supervisor.db.queries.depths import PLANS
-from supervisor.db.queries.operator import refusals
+from supervisor.db.queries.operator import translate_database_errors
 from supervisor.db.schema import naming
 from supervisor.errors import DatabaseUnavailable
 
@@ -99,7 +99,7 @@ class DashboardPool:
         """
         return await self._submit(True, lambda conn: query(conn, self.schema, *args, **kwargs))
 
-    async def command(
+    async def run_and_commit(
         self, action: Callable[Concatenate[Connection, str, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """Like `run_read_only`, but *action* may write. Its transaction has committed when this returns."""
@@ -112,9 +112,9 @@ class DashboardPool:
 
         return await self._submit(self._read_only, as_user)
 
-    async def examine(self, work: Callable[[AsyncConnection], Coroutine[Any, Any, T]]) -> T:
+    async def run_on_new_connection(self, work: Callable[[AsyncConnection], Coroutine[Any, Any, T]]) -> T:
         """Call *work* with a new async connection outside the pool. Returns and raises like `run_read_only`."""
-        with refusals(self.schema):
+        with translate_database_errors(self.schema):
             async with await connect(
                 self._conninfo,
                 statement_timeout_s=self._statement_timeout_s,
@@ -141,7 +141,7 @@ class DashboardPool:
         timeout_s = 2 * self._statement_timeout_s + self._connect_timeout_s + _GRACE_S
         if not (await asyncio.wait({future}, timeout=timeout_s))[0]:
             for conn in checked_out:
-                hang_up(conn)
+                shut_down_socket(conn)
             raise DatabaseUnavailable(f"no answer within {timeout_s:g} s", unsure=not read_only)
         return future.result()
 
@@ -155,7 +155,7 @@ class DashboardPool:
     # ---- in a thread
 
     def _run_query(self, read_only: bool, query: Callable[[Connection], T], checked_out: list[Connection]) -> T:
-        with refusals(self.schema):
+        with translate_database_errors(self.schema):
             conn = self._take()
             checked_out.append(conn)
             self._busy.add(conn)
@@ -164,7 +164,7 @@ class DashboardPool:
                     timeout = f"{int(self._statement_timeout_s * 1000)}ms"
                     conn.execute(_TRANSACTION_SETTINGS, (timeout, timeout, "on" if read_only else "off"))
                     if self._name is not None:
-                        naming.identity(conn, self.schema).require(self._name, self.schema)
+                        naming.identity(conn, self.schema).require_name(self._name, self.schema)
                     return query(conn)
             finally:
                 self._busy.discard(conn)
@@ -204,7 +204,7 @@ class DashboardPool:
         for _, conn in idle:
             conn.close()
         for conn in tuple(self._busy):
-            hang_up(conn)
+            shut_down_socket(conn)
         self._threads.shutdown(wait=False)
 
 

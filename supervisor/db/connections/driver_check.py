@@ -4,11 +4,11 @@ from typing import Final
 
 from psycopg import AsyncConnection, Connection, waiting
 
-from supervisor.db.connections.service_connection import Prepared
-from supervisor.db.connections.shared_links import Caller
+from supervisor.db.connections.service_connection import PreparedStatement
+from supervisor.db.connections.shared_links import AnyLink
 from supervisor.runtime.driver_support import DriverUnsupported
 
-_ECHO: Final = Prepared("driver check", b"select $1::bigint, $1::bigint::text", ("number",))
+_ECHO: Final = PreparedStatement("driver check", b"select $1::bigint, $1::bigint::text", ("number",))
 # The statement does not show these: an override would no longer be called, and a fast answer needs no wait.
 _REQUIRED_ATTRIBUTES: Final = (
     (Connection, "wait"),
@@ -18,7 +18,7 @@ _REQUIRED_ATTRIBUTES: Final = (
 )
 
 
-async def check_driver(link: Caller) -> None:
+async def check_driver(link: AnyLink) -> None:
     """Raise DriverUnsupported if workers could not claim jobs. Errors of the database pass through."""
     try:
         for owner, name in _REQUIRED_ATTRIBUTES:

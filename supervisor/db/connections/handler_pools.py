@@ -30,7 +30,7 @@ from supervisor.db.connections.async_pool import AsyncPool
 from supervisor.db.connections.lasting import Borrower
 from supervisor.db.connections.lent_connection import AsyncLentConnection, LentConnection, is_rollback
 from supervisor.db.connections.link import await_or_close, service_conninfo
-from supervisor.db.connections.pool_limits import NAME, Waiter
+from supervisor.db.connections.pool_limits import POOL_NAME, Waiter
 from supervisor.db.connections.pool_sizer import ConnectionLimit, PoolSizer
 from supervisor.db.connections.pooler_probe import free_connections
 from supervisor.db.connections.thread_pool import ThreadPool
@@ -54,7 +54,7 @@ class _OnceASecond(logging.Filter):
     def filter(self, record: logging.LogRecord) -> bool:
         """Whether the message is logged."""
         text = record.getMessage()
-        return repr(NAME) not in text or self._throttle.allow(text) is not None
+        return repr(POOL_NAME) not in text or self._throttle.allow(text) is not None
 
 
 logging.getLogger("psycopg.pool").addFilter(_OnceASecond())
@@ -159,7 +159,7 @@ class HandlerPools:
         return ""
 
     @property
-    def is_automatic(self) -> bool:
+    def is_auto_sized(self) -> bool:
         """Whether `size_automatically` was called."""
         return self._sizer is not None
 

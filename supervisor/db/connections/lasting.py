@@ -36,11 +36,11 @@ class RunSessionState:
     """The session state to restore for a run's next block.
 
     Attributes:
-        custom: The names of the custom settings that its statements mention.
+        custom_setting_names: The names of the custom settings that its statements mention.
         attributes: The attributes of the psycopg connection that it has changed.
     """
 
-    custom: set[str] = field(default_factory=set)
+    custom_setting_names: set[str] = field(default_factory=set)
     settings: dict[str, str] = field(default_factory=dict)
     attributes: dict[str, Any] = field(default_factory=dict)
 
@@ -55,12 +55,12 @@ def record_state_reuse(run: Borrower) -> None:
     compatibility.keeps("session_state", run.job.kind)
 
 
-def keeps_prepared() -> bool:
+def keeps_prepared_statements() -> bool:
     """Whether a statement made by PREPARE stays on its connection."""
     return compatibility.is_kept(_PREPARE_SWITCH)
 
 
-def explain_failure(run: Borrower, error: BaseException) -> None:
+def warn_if_prepare_error(run: Borrower, error: BaseException) -> None:
     """Warn if *error* suggests that the handler of *run* expects the other behaviour of PREPARE."""
     if (code := sqlstate(error)) not in (_NOT_PREPARED, _PREPARED_TWICE) or _PSYCOPG_PREFIX in str(error):
         return

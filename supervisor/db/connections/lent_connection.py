@@ -26,13 +26,13 @@ import psycopg
 from psycopg import AsyncConnection, Connection, IsolationLevel, pq
 from psycopg.generators import execute, fetch_many
 
-from supervisor.adapters.exactly_once import may_end_early
+from supervisor.adapters.exactly_once import may_end_transaction_early
 from supervisor.adapters.psycopg import raise_first_error, read_missing_settings
 from supervisor.db.connections import lasting, session_state
 from supervisor.db.connections.lasting import Borrower, RunSessionState
-from supervisor.db.connections.link import set_up, set_up_sync
+from supervisor.db.connections.link import set_session_timeouts, set_session_timeouts_sync
 from supervisor.db.connections.server_choice import AsyncServerConnection, ServerConnection
-from supervisor.db.connections.service_connection import Prepared, hang_up, wait_or_close
+from supervisor.db.connections.service_connection import PreparedStatement, shut_down_socket, wait_or_close
 from supervisor.errors import DatabaseUnavailable
 from supervisor.patches import connection_twin, statement_hook
 from supervisor.patches.sql_text import custom_settings, ends_transaction, text_of
@@ -88,12 +88,12 @@ class _LoanMixin:
         self._run_states: dict[Borrower, RunSessionState] = {}
         self._reads_sql = statement_hook.patch.on
         self._keeps_state = lasting.state_persists_in_run()
-        self._deallocates = not lasting.keeps_prepared()
+        self._deallocates = not lasting.keeps_prepared_statements()
         self._release_sql = session_state.release_locks(deallocate=self._deallocates)
         self._schema = schema
         self._before_commit: tuple[str, ...] = ()
         self._resets: dict[str, str] = {}  # by schema
-        [sources] = yield from self._query_gen(session_state.setters(always=self._is_pooled))
+        [sources] = yield from self._query_gen(session_state.setter_sources_query(always=self._is_pooled))
         self._custom = {name for source in self._column(sources, 0) for name in custom_settings(source)}
         if self._is_pooled:
             self._before_commit = (session_state.before_commit(schema, deallocate=self._deallocates),)
@@ -115,7 +115,9 @@ class _LoanMixin:
         if self._last_run in self._run_states:
             factories = zip(_FACTORIES, self._factories, strict=True)
             changed = {name: current for name, initial in factories if (current := getattr(self, name)) is not initial}
-            self._run_states[self._last_run].attributes = changed | (self._twins.changes(self) if self._twins else {})
+            self._run_states[self._last_run].attributes = changed | (
+                self._twins.changed_attributes(self) if self._twins else {}
+            )
         handler_conn: Self = self if self._twins is None else self._twins.of(self)
         self.row_factory, self.cursor_factory, self.server_cursor_factory = self._factories
         self.prepare_threshold = self._threshold
@@ -141,11 +143,11 @@ class _LoanMixin:
         if self._is_pooled:
             return read_missing_settings(self, custom_settings(text, parameters), self._initial_settings)
         if self._last_run in self._run_states:
-            self._run_states[self._last_run].custom |= custom_settings(text, parameters)
+            self._run_states[self._last_run].custom_setting_names |= custom_settings(text, parameters)
         return None
 
     def _may_end_early(self) -> bool:
-        return self._last_run is not None and may_end_early(self._last_run.job.kind)
+        return self._last_run is not None and may_end_transaction_early(self._last_run.job.kind)
 
     @property
     def _is_returned(self) -> bool:
@@ -168,7 +170,7 @@ class _LoanMixin:
                 raise psycopg.ProgrammingError(
                     f"COMMIT or ROLLBACK in SQL has ended the transaction of a job early. Remove it: {_HOW_IT_ENDS}"
                 )
-            gen = statement_hook.show(self.watchers, gen, reads=of_cursor and self._reads_sql)
+            gen = statement_hook.call_watchers(self.watchers, gen, reads=of_cursor and self._reads_sql)
         return super().wait(gen, *args, **kwargs)  # type: ignore[misc]
 
     def __del__(self, *args: Any, **kwargs: Any) -> None:
@@ -211,13 +213,15 @@ class _LoanMixin:
         target = states[run].settings if run in states else self._initial_settings
         change = () if run is self._last_run and run in states else session_state.reset(target, self._custom)
         queries = (
-            session_state.settings(self._custom | previous.custom),
-            session_state.LEFTOVERS,
-            session_state.UNLOCKS,
+            session_state.settings(self._custom | previous.custom_setting_names),
+            session_state.CLEANUPS_QUERY,
+            session_state.UNLOCKS_QUERY,
         )
         _, settings, objects, locks, *results = yield from self._query_gen("begin", *queries, *change, "commit", _BEGIN)
         previous.settings = {
-            name: value for name, value in self._settings(settings).items() if value or name not in previous.custom
+            name: value
+            for name, value in self._settings(settings).items()
+            if value or name not in previous.custom_setting_names
         }
         if run in states and (states[run].settings != self._initial_settings or objects.ntuples or locks.ntuples):
             lasting.record_state_reuse(run)
@@ -228,7 +232,7 @@ class _LoanMixin:
         self._run_states = self._run_states and lasting.without_ended_runs(self._run_states)
         if self._is_pooled:
             return session_state.restore_pooled(self._initial_settings, self._schema, deallocate=self._deallocates)
-        return [session_state.HAD_TABLES] if self._run_states else [*self._release_sql]
+        return [session_state.HAD_TEMP_TABLES_QUERY] if self._run_states else [*self._release_sql]
 
     def _verify_cleanup(self, results: _Results) -> None:
         """Check the results of the `_cleanup` statements. If one failed, close the connection to clean up instead."""
@@ -240,7 +244,7 @@ class _LoanMixin:
             self._threshold = None  # prepared plans may not fit a later temporary table
 
     def _commit_after_gen(
-        self, last: Prepared, parameters: Mapping[str, object], schema: str
+        self, last: PreparedStatement, parameters: Mapping[str, object], schema: str
     ) -> Generator[Any, Any, None]:
         session = self.pgconn
         if session.pipeline_status or connection_twin.open_blocks(self):
@@ -278,7 +282,7 @@ class _LoanMixin:
             session.finish()
 
     def _pipeline_send_gen(
-        self, last: Prepared, parameters: Mapping[str, object], following: Sequence[str], critical_count: int
+        self, last: PreparedStatement, parameters: Mapping[str, object], following: Sequence[str], critical_count: int
     ) -> Generator[Any, Any, _Results]:
         """Send *last* and, unless it fails, the statements *following*. Return one result for each statement."""
         session, encoding = self.pgconn, self.info.encoding
@@ -350,7 +354,7 @@ class AsyncLentConnection(_LoanMixin, AsyncServerConnection):
         """Set up a new connection."""
         self._io_lock = getattr(self, "lock", None) or asyncio.Lock()  # psycopg does not document its lock
         await self.set_autocommit(True)
-        await set_up(self, "0")
+        await set_session_timeouts(self, "0")
         await self._run(self._snapshot_gen(schema))
         await self.set_autocommit(False)
         await self.set_isolation_level(IsolationLevel.READ_COMMITTED)
@@ -368,7 +372,7 @@ class AsyncLentConnection(_LoanMixin, AsyncServerConnection):
             psycopg.Error, DatabaseUnavailable: The connection is no longer usable.
         """
         if not self.begun_ahead:
-            timer = asyncio.get_running_loop().call_later(timeout_s, hang_up, self)
+            timer = asyncio.get_running_loop().call_later(timeout_s, shut_down_socket, self)
             try:
                 await self._run(self._begin_loan_gen(run))
             finally:
@@ -378,13 +382,13 @@ class AsyncLentConnection(_LoanMixin, AsyncServerConnection):
     async def roll_back_unused(self, timeout_s: float) -> None:
         """Roll back the transaction that was begun ahead for a loan. Raises like `begin_loan`."""
         self.begun_ahead = False
-        timer = asyncio.get_running_loop().call_later(timeout_s, hang_up, self)
+        timer = asyncio.get_running_loop().call_later(timeout_s, shut_down_socket, self)
         try:
             await self._run(self._undo_begin_gen())
         finally:
             timer.cancel()
 
-    async def commit_after(self, last: Prepared, parameters: Mapping[str, object], schema: str) -> None:
+    async def commit_after(self, last: PreparedStatement, parameters: Mapping[str, object], schema: str) -> None:
         """Run *last*, and commit unless it fails. Parameters are sent as in `ServiceConnection.fetch`."""
         async with self._io_lock:
             await self.wait(self._commit_after_gen(last, parameters, schema), of_cursor=False)
@@ -420,7 +424,7 @@ class LentConnection(_LoanMixin, ServerConnection):
         """Set up a new connection."""
         self._io_lock = getattr(self, "lock", None) or threading.Lock()
         self.autocommit = True
-        set_up_sync(self, "0")
+        set_session_timeouts_sync(self, "0")
         self._run(self._snapshot_gen(schema))
         self.autocommit = False
         self.isolation_level = IsolationLevel.READ_COMMITTED
@@ -430,7 +434,7 @@ class LentConnection(_LoanMixin, ServerConnection):
             self.wait(gen)
 
     def begin_loan(self, run: Borrower | None) -> Self:
-        """Begin a handler's transaction, and return the handler's object. Another thread may call `hang_up`."""
+        """Begin a handler's transaction, and return its connection. Another thread may call `shut_down_socket`."""
         if self.pgconn.transaction_status == _ACTIVE:
             self._run(self._await_rollback_gen())
         if not self.begun_ahead:
@@ -449,7 +453,7 @@ class LentConnection(_LoanMixin, ServerConnection):
     def _await_rollback_gen(self) -> Generator[Any, Any, None]:
         raise_first_error(self, (yield from fetch_many(self.pgconn)))
 
-    def commit_after(self, last: Prepared, parameters: Mapping[str, object], schema: str) -> None:
+    def commit_after(self, last: PreparedStatement, parameters: Mapping[str, object], schema: str) -> None:
         """Run *last*, and commit unless it fails."""
         self._run(self._commit_after_gen(last, parameters, schema))
 

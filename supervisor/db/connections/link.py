@@ -35,7 +35,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from psycopg.rows import tuple_row
 
 from supervisor.db.connections.server_choice import IS_READ_ONLY, ServerConnection
-from supervisor.db.connections.service_connection import ServiceConnection, hang_up
+from supervisor.db.connections.service_connection import ServiceConnection, shut_down_socket
 from supervisor.errors import DatabaseUnavailable, SessionClosed
 from supervisor.runtime import direct_hosts, secrets
 from supervisor.runtime.database_faults import fault_of
@@ -45,10 +45,10 @@ T = TypeVar("T")
 DatabaseError = psycopg.Error
 """The error for a statement that the server rejects, for layers that do not import the driver."""
 
-TIMEOUTS: Final = frozenset({"55P03", "57014"})  # of a wait for a lock, and of a statement
+TIMEOUT_SQLSTATES: Final = frozenset({"55P03", "57014"})  # of a wait for a lock, and of a statement
 # After these errors the statement has been rolled back and may be retried: serialization failure, deadlock, lock not
 # available, and statement timeout.
-RETRYABLE: Final = TIMEOUTS | {"40001", "40P01"}
+RETRYABLE_SQLSTATES: Final = TIMEOUT_SQLSTATES | {"40001", "40P01"}
 # The server is up but unusable: it is read-only (a standby), starting, shutting down, or out of connections.
 _WRONG_SERVER: Final = frozenset({"25006", "57P03", "57P01", "57P02", "53300"})
 IDLE_MS: Final = 10_000
@@ -148,7 +148,7 @@ async def await_or_close(conn: AsyncConnection, work: Awaitable[T], timeout_s: f
     try:
         return await work
     except (TimeoutError, asyncio.CancelledError) as error:
-        hang_up(conn)
+        shut_down_socket(conn)
         if expired and task.cancelling() <= cancelled_before + 1:
             raise TimeoutError from error
         raise
@@ -224,7 +224,7 @@ def is_outage(error: Exception) -> bool:
     return not any(_REFUSAL.search(part) and not _TEMPORARY_REFUSAL.search(part) for part in error.reason.split("; "))
 
 
-async def set_up(conn: AsyncConnection, statement_timeout: str) -> None:
+async def set_session_timeouts(conn: AsyncConnection, statement_timeout: str) -> None:
     """Set the timeouts of a session that handlers borrow. Value formats such as DateStyle are left unchanged.
 
     Nothing is set behind a pooler, where each transaction may use another session: our settings and prepared statements
@@ -234,8 +234,8 @@ async def set_up(conn: AsyncConnection, statement_timeout: str) -> None:
     await _set_up(conn, statement_timeout, for_service=False)
 
 
-def set_up_sync(conn: Connection, statement_timeout: str) -> None:
-    """Do what `set_up` does, on a sync connection."""
+def set_session_timeouts_sync(conn: Connection, statement_timeout: str) -> None:
+    """Do what `set_session_timeouts` does, on a sync connection."""
     _set_up_sync(conn, statement_timeout, for_service=False)
 
 
@@ -317,7 +317,7 @@ class Link:
         self._conn: ServiceConnection | None = None
         self._in_use = False
         self._waiters: deque[asyncio.Future[None]] = deque()  # of the callers that wait, in their order
-        self.callers = 0
+        self.caller_count = 0
         """The number of calls that use the link or wait for it."""
         self.used_at = time.monotonic()
         """When the last call ended."""
@@ -334,7 +334,7 @@ class Link:
     @property
     def busy(self) -> bool:
         """Whether a call uses the link."""
-        return self.callers > 0
+        return self.caller_count > 0
 
     async def call(self, work: Callable[[ServiceConnection], Awaitable[T]], *, max_wait_s: float = float("inf")) -> T:
         """Run *work* once with the connection.
@@ -348,7 +348,7 @@ class Link:
             SessionClosed: The worker's session was closed in the database. The statement did nothing.
             psycopg.Error: The server refused the statement and undid it. The connection is kept.
         """
-        self.callers += 1
+        self.caller_count += 1
         try:
             if self._in_use:
                 await self._wait_for_turn()
@@ -360,7 +360,7 @@ class Link:
             finally:
                 self._pass_turn()
         finally:
-            self.callers -= 1
+            self.caller_count -= 1
             self.used_at = time.monotonic()
 
     async def _wait_for_turn(self) -> None:

@@ -110,7 +110,7 @@ class Listener:
         on_notice: Called with the payload of each notification.
         on_listening: Awaited each time LISTEN has become active, before the first wait. It should poll for jobs.
         on_lost: Called with the reason each time the connection is lost or cannot be opened.
-        on_self_test_failed: Called when the self-test fails. The cause is `elsewhere`, or a pooler.
+        on_self_test_failed: Called when the self-test fails. The cause is `wrong_database`, or a pooler.
         around_batch: Entered while several notifications that have arrived at once are delivered.
         suffix: Added to the name of the schema's channel.
         queue_url: The queue's connection string, if *conninfo* is a separate one for LISTEN.
@@ -138,7 +138,7 @@ class Listener:
         self._queue_conninfo = service_conninfo(queue_url or conninfo, "pg-supervisor self-test", connect_timeout_s)
         self._has_separate_url = queue_url not in (None, conninfo)
         self._schema = schema
-        self.elsewhere: str | None = None
+        self.wrong_database: str | None = None
         self._connect_timeout_s = connect_timeout_s
         self._channel = channel(schema) + suffix
         self._on_notice = on_notice
@@ -179,10 +179,10 @@ class Listener:
         async with listening(conn, self._channel, PING_TIMEOUT_S):
             async with await self._connect(self._queue_conninfo) as sender:
                 if self._has_separate_url:
-                    self.elsewhere = await describe_wrong_database(conn, sender, self._schema)
+                    self.wrong_database = await describe_wrong_database(conn, sender, self._schema)
                 notify = sender.execute("select pg_notify(%s, %s)", (self._channel, nonce))
                 await await_or_close(sender, notify, PING_TIMEOUT_S)
-            if not self.elsewhere and await self._await_self_test(conn, nonce):
+            if not self.wrong_database and await self._await_self_test(conn, nonce):
                 await self._serve(conn)
             self._on_self_test_failed()
         # No notification will arrive, so polling has to find the jobs. Try again with a new connection in a minute.

@@ -15,7 +15,7 @@ from supervisor.db.connections.link import describe_connect_error
 from supervisor.runtime.clock import jitter
 from supervisor.runtime.secrets import mask
 
-NAME: Final = "handlers"
+POOL_NAME: Final = "handlers"
 RECONNECT_DELAY_S: Final = 0.5
 """The pause after a failed attempt to connect."""
 EXPIRY_INTERVAL_S: Final = 1.0
@@ -54,7 +54,7 @@ class PoolLimits:
         """The most connections that may be open now."""
         self.minimum = size
         """The configured size. Connections beyond it are closed sooner."""
-        self.closes_soon = False
+        self.closes_idle_early = False
         """Whether connections beyond `minimum` are closed almost as soon as they are idle."""
         self.on_full: Callable[[], None] | None = None
         """Called, in any thread, when a handler has to wait and the pool may not open another connection."""
@@ -75,10 +75,10 @@ class PoolLimits:
 
     def has_expired(self, idle_s: float, open_count: int) -> bool:
         """Whether to close a connection that has been idle for *idle_s* seconds, if *open_count* are open."""
-        extra_max_idle_s = _SHORT_IDLE_S if self.closes_soon else MAX_EXTRA_IDLE_S
+        extra_max_idle_s = _SHORT_IDLE_S if self.closes_idle_early else MAX_EXTRA_IDLE_S
         return open_count > self.size or idle_s >= (extra_max_idle_s if open_count > self.minimum else MAX_IDLE_S)
 
-    def timed_out(self, open_count: int) -> PoolTimeout:
+    def timeout_error(self, open_count: int) -> PoolTimeout:
         """The error for a handler that got no connection in time, if *open_count* connections are open."""
         if open_count < self.size and self.connect_error:
             return PoolUnavailable(f"no connection was available in time, because of this error: {self.connect_error}")
@@ -97,4 +97,4 @@ def new_expiry_time() -> float:
 
 def warn_of_failure(error: Exception) -> None:
     """Log a failed attempt to connect."""
-    _log.warning("error connecting in %r: %s", NAME, str(error) or type(error).__name__)
+    _log.warning("error connecting in %r: %s", POOL_NAME, str(error) or type(error).__name__)

@@ -176,7 +176,7 @@ class PoolSizer:
 
     async def _step_behind_pooler(self, share: float, limit: ConnectionLimit) -> float:
         for pool in self._pools:
-            pool.limits.closes_soon = limit.is_pooled  # other workers' probes count an idle connection as free
+            pool.limits.closes_idle_early = limit.is_pooled  # other workers' probes count an idle connection as free
         self._resize(self._pools, min(0, share))
         if share <= 0:  # a probe would make the pooler open more connections
             return _EVERY_S

@@ -12,7 +12,7 @@ Elsewhere: connections that broke (link.py).
 
 from typing import Final
 
-from supervisor.db.connections.link import RETRYABLE
+from supervisor.db.connections.link import RETRYABLE_SQLSTATES
 
 _SERVER_STATE_CLASSES: Final = frozenset({"08", "25", "26", "28", "3D", "3F", "42", "53", "57", "58", "F0", "XX"})
 """The SQLSTATE classes caused by the server's state. Class 26 means that psycopg has deallocated the prepared
@@ -25,4 +25,4 @@ def is_transient_sqlstate(sqlstate: str | None) -> bool:
 
     None means an error in the driver itself, that is, a failed connection.
     """
-    return sqlstate is None or sqlstate in RETRYABLE or sqlstate[:2] in _SERVER_STATE_CLASSES
+    return sqlstate is None or sqlstate in RETRYABLE_SQLSTATES or sqlstate[:2] in _SERVER_STATE_CLASSES

@@ -26,7 +26,7 @@ from psycopg import AsyncConnection, Connection, pq
 from psycopg.conninfo import conninfo_attempts, conninfo_attempts_async, conninfo_to_dict, make_conninfo
 from psycopg.rows import tuple_row
 
-from supervisor.db.connections.cancellation import DRIVER_LOSES_CANCELLATIONS, cancellable, cancellably
+from supervisor.db.connections.cancellation import DRIVER_LOSES_CANCELLATIONS, cancellable, connect_cancellably
 from supervisor.runtime import secrets
 
 _FAILURE_PENALTY_S: Final = 60.0
@@ -98,7 +98,7 @@ class AsyncServerConnection(AsyncConnection[tuple[Any, ...]]):
             try:
                 # psycopg's timeout covers only connecting. This one also covers the query for writability.
                 async with asyncio.timeout(target.timeout_s + 1):
-                    conn = await cancellably(super().connect(make_conninfo("", **attempt), **options))
+                    conn = await connect_cancellably(super().connect(make_conninfo("", **attempt), **options))
                     _connections.add(conn)
                     if target.needs_writable:
                         try:
@@ -159,7 +159,9 @@ def _keywords() -> frozenset[str]:
 def _reload_from_file(parameters: dict[str, Any]) -> dict[str, Any]:
     """If the connection string came from a file, replace its original values in *parameters* with the current ones."""
     for source in secrets.sources():
-        original = {key: value for key, value in conninfo_to_dict(source.first).items() if key != "client_encoding"}
+        original = {
+            key: value for key, value in conninfo_to_dict(source.initial_url).items() if key != "client_encoding"
+        }
         if original.items() <= parameters.items():
             added = {key: value for key, value in parameters.items() if key not in original}
             return {**conninfo_to_dict(source.read().text), **added}

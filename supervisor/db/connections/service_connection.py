@@ -40,7 +40,7 @@ _STALE_STATEMENT_ERRORS: Final = frozenset({"26000", "0A000"})
 _TEXT_TYPES: Final = ("text", "varchar", "name", "bpchar")
 
 
-def hang_up(conn: AsyncConnection | Connection) -> None:
+def shut_down_socket(conn: AsyncConnection | Connection) -> None:
     """Shut down the socket of *conn* without notifying the server. A caller waiting for a response fails at once."""
     with suppress(psycopg.Error, OSError), socket.socket(fileno=socket.dup(conn.fileno())) as sock:
         sock.shutdown(socket.SHUT_RDWR)
@@ -57,7 +57,7 @@ async def wait_or_close(
             return await waiting.wait_async(gen, conn.pgconn.socket, interval)
         return await waiting.wait_async(gen, conn.pgconn.socket, interval, timeout)
     except (asyncio.CancelledError, KeyboardInterrupt):
-        hang_up(conn)
+        shut_down_socket(conn)
         conn.pgconn.finish()
         raise
 
@@ -71,7 +71,7 @@ class _LenientTextLoader(Loader):
         return bytes(data).decode("utf-8", "backslashreplace")
 
 
-class Prepared(NamedTuple):
+class PreparedStatement(NamedTuple):
     """A statement with numbered parameters."""
 
     name: str
@@ -81,12 +81,12 @@ class Prepared(NamedTuple):
 
 
 @cache
-def prepared(name: str, schema: str) -> Prepared:
+def prepared_statement(name: str, schema: str) -> PreparedStatement:
     """The named statement of queries/*.sql, for `ServiceConnection.fetch`."""
     source = statement(name, schema)
     order = {key: number for number, key in enumerate(dict.fromkeys(_PLACEHOLDER.findall(source)), 1)}
     text = _PLACEHOLDER.sub(lambda match: b"$%d" % order[match[1]], source)
-    return Prepared(f"{schema}.{name}", text, tuple(key.decode() for key in order))
+    return PreparedStatement(f"{schema}.{name}", text, tuple(key.decode() for key in order))
 
 
 class ServiceConnection(AsyncServerConnection):
@@ -107,7 +107,7 @@ class ServiceConnection(AsyncServerConnection):
         """
         return await wait_or_close(self, gen, interval, timeout)
 
-    async def fetch(self, statement: Prepared, parameters: Mapping[str, object]) -> list[tuple[Any, ...]]:
+    async def fetch(self, statement: PreparedStatement, parameters: Mapping[str, object]) -> list[tuple[Any, ...]]:
         """Run *statement* outside of a transaction and return its rows.
 
         Parameters are sent as text. The statement casts them, or the server infers their types. None is sent as null,
@@ -138,7 +138,7 @@ class ServiceConnection(AsyncServerConnection):
         self._transformer.set_pgresult(result, format=pq.Format.BINARY)
         return self._transformer.load_rows(0, result.ntuples, tuple)
 
-    async def _rerun_as_sql_ascii(self, statement: Prepared, values: list[bytes | None]) -> pq.abc.PGresult:
+    async def _rerun_as_sql_ascii(self, statement: PreparedStatement, values: list[bytes | None]) -> pq.abc.PGresult:
         """Rerun *statement* after it failed, and was rolled back, because its result had text that is not UTF-8.
 
         A SQL_ASCII database stores any byte, but refuses to send invalid ones to a client that declares an encoding. So
@@ -158,7 +158,7 @@ class ServiceConnection(AsyncServerConnection):
         self.pgconn.send_query_params(b"set client_encoding = " + name, None)
         await self._result()
 
-    async def _prepare(self, statement: Prepared) -> bytes:
+    async def _prepare(self, statement: PreparedStatement) -> bytes:
         self._prepare_count += 1
         name = b"%s %d" % (statement.name.encode(), self._prepare_count)
         self.pgconn.send_prepare(name, statement.text)
@@ -200,7 +200,7 @@ class ServiceConnection(AsyncServerConnection):
         except OSError as error:
             raise psycopg.OperationalError("connection socket closed") from error
         except (asyncio.CancelledError, KeyboardInterrupt):
-            hang_up(self)
+            shut_down_socket(self)
             self.pgconn.finish()
             raise
 

@@ -19,16 +19,18 @@ from psycopg.sql import quote
 
 from supervisor.db.statements import render
 
-HAD_TABLES: Final = "select pg_my_temp_schema() <> 0"
+HAD_TEMP_TABLES_QUERY: Final = "select pg_my_temp_schema() <> 0"
 """A query for whether the session has had temporary tables."""
-DEALLOCATIONS: Final = (
+DEALLOCATIONS_QUERY: Final = (
     "select 'deallocate ' || pg_catalog.quote_ident(name) from pg_catalog.pg_prepared_statement() where from_sql"
 )
 """A query that generates a DEALLOCATE for each PREPARE. `deallocate all` would also remove psycopg's statements."""
-_DEALLOCATE: Final = f"do $$ declare cmd text; begin for cmd in {DEALLOCATIONS} loop execute cmd; end loop; end $$"
+_DEALLOCATE: Final = (
+    f"do $$ declare cmd text; begin for cmd in {DEALLOCATIONS_QUERY} loop execute cmd; end loop; end $$"
+)
 DISCARD: Final = ("close all", "discard temp")
 
-LEFTOVERS: Final = """
+CLEANUPS_QUERY: Final = """
 select 'close ' || quote_ident(c.name) from pg_catalog.pg_cursors c where c.name <> ''
 union all
 select 'unlisten ' || quote_ident(channel) from pg_listening_channels() as channel
@@ -42,7 +44,7 @@ select 'drop ' || o.type || ' if exists ' || o.identity || ' cascade'
 """
 """A query that generates the statements to remove each cursor, LISTEN and temporary object."""
 
-UNLOCKS: Final = """
+UNLOCKS_QUERY: Final = """
 select 'select pg_advisory_unlock' || case l.mode when 'ShareLock' then '_shared(' else '(' end
        || case l.objsubid when 1 then (l.classid::bigint << 32 | l.objid::bigint)::text
                           else l.classid::integer || ', ' || l.objid::integer end || ')'
@@ -59,8 +61,11 @@ where source = 'session' and (context = 'user' or has_parameter_privilege(sessio
 
 
 def release_locks(*, deallocate: bool) -> list[str]:
-    """Return the statements that end advisory locks, LISTEN and optionally PREPARE. The first answers as HAD_TABLES."""
-    return [f"{HAD_TABLES}, pg_advisory_unlock_all()", "unlisten *", *([_DEALLOCATE] if deallocate else [])]
+    """Return the statements that end advisory locks, LISTEN and optionally PREPARE.
+
+    The first has the result of HAD_TEMP_TABLES_QUERY.
+    """
+    return [f"{HAD_TEMP_TABLES_QUERY}, pg_advisory_unlock_all()", "unlisten *", *([_DEALLOCATE] if deallocate else [])]
 
 
 def before_commit(schema: str, *, deallocate: bool) -> str:
@@ -90,7 +95,7 @@ def _restore_pooled(initial: tuple[tuple[str, str], ...], schema: str, deallocat
     )
 
 
-def setters(*, always: bool) -> str:
+def setter_sources_query(*, always: bool) -> str:
     """Return a query for the source of functions that may change settings: *always*, or if a login trigger exists."""
     at_login = "exists (select from pg_catalog.pg_event_trigger where evtevent = 'login')"
     return f"select prosrc from pg_catalog.pg_proc where oid >= 16384 and prosrc ~* 'set' and ({always} or {at_login})"
@@ -115,7 +120,9 @@ def reset(initial: Mapping[str, str], custom: Iterable[str]) -> list[str]:
 
 
 def reset_by_function(initial: Mapping[str, str], custom: Iterable[str], schema: str, *, deallocate: bool) -> str:
-    """Return one statement that does the work of `release_locks`, `reset` and DISCARD. It answers as HAD_TABLES does.
+    """Return one statement that does the work of `release_locks`, `reset` and DISCARD.
+
+    It has the result of HAD_TEMP_TABLES_QUERY.
 
     The current role must have the worker's privileges on *schema*.
     """

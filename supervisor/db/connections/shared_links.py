@@ -28,7 +28,7 @@ _POLL_INTERVAL_S: Final = 0.005
 _REFUSED_SQLSTATES: Final = frozenset({"28P01", "53300"})
 
 
-class Caller(Protocol):
+class AnyLink(Protocol):
     """An object that runs statements on a connection: Link, SharedLinks or PriorityLink."""
 
     async def call(self, work: Callable[[ServiceConnection], Awaitable[T]]) -> T:
@@ -51,7 +51,7 @@ class SharedLinks:
         self._links = [make_link()]
 
     @property
-    def opened(self) -> int:
+    def open_count(self) -> int:
         """How many of the connections are open."""
         return sum(link.open for link in self._links)
 
@@ -61,7 +61,7 @@ class SharedLinks:
 
     def least_busy(self) -> Link | None:
         """The open link with the fewest callers."""
-        return min((link for link in self._links if link.open), key=lambda link: link.callers, default=None)
+        return min((link for link in self._links if link.open), key=lambda link: link.caller_count, default=None)
 
     async def soon_free(self) -> Link | None:
         """Return an open link that is free or becomes free within a moment, or None.
@@ -98,7 +98,7 @@ class SharedLinks:
         if len(self._links) < self._max_links:
             self._links.append(self._make_link())
             return self._links[-1]
-        return min(self._links, key=lambda link: link.callers)
+        return min(self._links, key=lambda link: link.caller_count)
 
     async def _close_idle(self) -> None:
         for link in self._links[1:]:

@@ -69,7 +69,7 @@ class ThreadPool:
                 self.give_back(conn)
             raise
         if (conn := request.conn or self._withdraw(request)) is None:
-            raise self.limits.timed_out(len(self._expires_at))
+            raise self.limits.timeout_error(len(self._expires_at))
         return conn
 
     def _withdraw(self, request: _Request) -> LentConnection | None:

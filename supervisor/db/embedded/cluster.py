@@ -46,9 +46,9 @@ class Cluster:
     @property
     def conninfo(self) -> str:
         """The URI of the database `postgres` on the server's socket."""
-        return self.address("postgres")
+        return self.database_url("postgres")
 
-    def address(self, database: str) -> str:
+    def database_url(self, database: str) -> str:
         """The URI of *database* on the server's socket."""
         return (
             f"postgresql://postgres@/{quote(database, safe='')}?host={quote(str(self.socket_dir), safe='')}&port={PORT}"

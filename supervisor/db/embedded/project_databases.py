@@ -38,7 +38,7 @@ def name_of(project: Path) -> str:
     return f"{slug}_{hashlib.sha256(str(project).encode()).hexdigest()[:8]}"
 
 
-def database_of(server_url: str, project: Path) -> str:
+def get_or_create_database(server_url: str, project: Path) -> str:
     """Return the name of the database of *project*. Create the database if it does not exist.
 
     *server_url* is the URL of the server's first database. The caller holds the lock of the server's directory, so only

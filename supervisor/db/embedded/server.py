@@ -39,7 +39,7 @@ from typing import Final, Self
 
 from supervisor.db.embedded.cluster import PORT, START_DEADLINE_S, Cluster
 from supervisor.db.embedded.installation import Account, closed_to, find_programs, server_account, state_root
-from supervisor.db.embedded.project_databases import database_of
+from supervisor.db.embedded.project_databases import get_or_create_database
 from supervisor.errors import DatabaseUnavailable, SettingsInvalid
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.platform.windows import is_windows, refuse_on_windows
@@ -99,8 +99,8 @@ class EmbeddedPostgres:
             self._users_fd = os.open(home / "users.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
             fcntl.lockf(self._users_fd, fcntl.LOCK_SH)
             self._pid = os.getpid()
-            name = "postgres" if project is None else database_of(self.cluster.conninfo, project)
-            self._url = self.cluster.address(name)
+            name = "postgres" if project is None else get_or_create_database(self.cluster.conninfo, project)
+            self._url = self.cluster.database_url(name)
         atexit.register(self.stop)
         self._log_event(
             "embedded_postgres.joined" if joined else "embedded_postgres.started",

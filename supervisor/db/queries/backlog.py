@@ -19,11 +19,11 @@ from typing import Final, NamedTuple, Protocol
 from psycopg import AsyncConnection, Connection
 
 from supervisor.db.fetch import execute, rows_sync
-from supervisor.db.queries.run_stats import MINUTE_S, QUARTER_S, SIX_HOURS_S
+from supervisor.db.queries.run_stats import MINUTE_S, QUARTER_HOUR_S, SIX_HOURS_S
 
 ALL_QUEUES: Final = ""
 MAX_QUEUES: Final = 100
-_SLOTS: Final = {MINUTE_S: 60, QUARTER_S: 96, SIX_HOURS_S: 120}
+_SLOTS: Final = {MINUTE_S: 60, QUARTER_HOUR_S: 96, SIX_HOURS_S: 120}
 
 
 class CountedQueue(Protocol):

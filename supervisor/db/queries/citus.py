@@ -24,22 +24,23 @@ class CitusFacts(NamedTuple):
     """A server with Citus.
 
     Attributes:
-        place: "alone" if it belongs to no cluster yet.
-        others: How many other servers the cluster has.
-        managed: The tables of the queue that Citus manages.
-        one_phase: Whether this is a coordinator that may commit a write to the queue later than a write to a node.
+        node_role: "alone" if it belongs to no cluster yet.
+        other_server_count: How many other servers the cluster has.
+        managed_tables: The tables of the queue that Citus manages.
+        commits_in_one_phase: Whether this is a coordinator that may commit a write to the queue later than a write to a
+            node.
     """
 
-    place: Literal["coordinator", "node", "alone"]
-    others: int
-    managed: list[str]
-    one_phase: bool
+    node_role: Literal["coordinator", "node", "alone"]
+    other_server_count: int
+    managed_tables: list[str]
+    commits_in_one_phase: bool
 
 
 class Placement(NamedTuple):
     """A row of node_of in citus.sql."""
 
-    by_column: bool
+    is_distributed_by_column: bool
     host: str | None
     port: int
     is_here: bool
@@ -58,15 +59,15 @@ async def facts(conn: AsyncConnection[Any], schema: str) -> CitusFacts | None:
     return CitusFacts(place, other_servers, managed, one_phase)
 
 
-def managed_problem(citus: CitusFacts, schema: str) -> str:
+def describe_managed_tables(citus: CitusFacts, schema: str) -> str:
     """The message about the tables of the queue that Citus manages. Its remedy is MANAGED_REMEDY."""
-    return f"Citus manages these tables of schema {schema}: {', '.join(citus.managed)}"
+    return f"Citus manages these tables of schema {schema}: {', '.join(citus.managed_tables)}"
 
 
-def refuse_managed(citus: CitusFacts | None, schema: str) -> None:
+def refuse_managed_tables(citus: CitusFacts | None, schema: str) -> None:
     """Raise CitusUnsupported if Citus manages a table of the queue."""
-    if citus is not None and citus.managed:
-        raise CitusUnsupported(f"{managed_problem(citus, schema)}. {MANAGED_REMEDY}")
+    if citus is not None and citus.managed_tables:
+        raise CitusUnsupported(f"{describe_managed_tables(citus, schema)}. {MANAGED_REMEDY}")
 
 
 def placements(table: str, tenant: str | None) -> Operation[list[Placement] | None]:

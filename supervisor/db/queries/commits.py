@@ -14,10 +14,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from supervisor.adapters.operation import Block, Statement
+from supervisor.adapters.operation import RunAtomically, Statement
 from supervisor.db.connections import session_state
-from supervisor.db.connections.lasting import keeps_prepared, state_persists_in_run
-from supervisor.db.connections.session_state import DEALLOCATIONS, LEFTOVERS, UNLOCKS
+from supervisor.db.connections.lasting import keeps_prepared_statements, state_persists_in_run
+from supervisor.db.connections.session_state import CLEANUPS_QUERY, DEALLOCATIONS_QUERY, UNLOCKS_QUERY
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
@@ -52,7 +52,7 @@ $$
 """
 
 
-class BeforeBlock(NamedTuple):
+class SessionSnapshot(NamedTuple):
     """The state of the session at the start of a block.
 
     Attributes:
@@ -69,20 +69,20 @@ class BeforeBlock(NamedTuple):
     prepared: set[str]
 
 
-def never_commit() -> Operation[None]:
+def forbid_commit() -> Operation[None]:
     """Make each commit of this transaction fail."""
     yield Statement(_NEVER_COMMIT)
 
 
 def allow_commit() -> Operation[None]:
-    """Undo `never_commit`."""
+    """Undo `forbid_commit`."""
     yield Statement("close supervisor_never_commit")
 
 
 def commit_problem() -> Operation[str | None]:
     """Check deferred constraints and run deferred triggers. Return any error, without aborting the transaction."""
     try:
-        yield Block(_check_constraints())
+        yield RunAtomically(_check_constraints())
     except Exception as error:  # a trigger may raise any error, and Django wraps it
         return f"{type(error).__name__}: {error}"
     return None
@@ -92,53 +92,55 @@ def _check_constraints() -> Operation[None]:
     yield Statement(_CHECK)
 
 
-def setters() -> Operation[list[str]]:
+def setter_function_sources() -> Operation[list[str]]:
     """The source of the functions that may change a setting."""
-    return [row[0] for row in (yield Statement(session_state.setters(always=True)))]
+    return [row[0] for row in (yield Statement(session_state.setter_sources_query(always=True)))]
 
 
-def note(custom: Iterable[str]) -> Operation[BeforeBlock]:
+def capture_session_state(custom: Iterable[str]) -> Operation[SessionSnapshot]:
     """Capture the session's state. *custom* names settings such as `app.tenant`, which PostgreSQL does not list."""
     settings = {row[0]: row[1] for row in (yield Statement(session_state.settings(custom)))}
     [(has_deferrable,)] = yield Statement("select exists (select from pg_catalog.pg_trigger where tgdeferrable)")
     sound = not has_deferrable or (yield from commit_problem()) is None
-    leftovers, unlocks = (yield from _fetch_set(LEFTOVERS)), (yield from _fetch_set(UNLOCKS))
-    return BeforeBlock(settings, leftovers, unlocks, sound, (yield from _fetch_set(DEALLOCATIONS)))
+    leftovers, unlocks = (yield from _fetch_set(CLEANUPS_QUERY)), (yield from _fetch_set(UNLOCKS_QUERY))
+    return SessionSnapshot(settings, leftovers, unlocks, sound, (yield from _fetch_set(DEALLOCATIONS_QUERY)))
 
 
-def emulate_commit(before: BeforeBlock) -> Operation[None]:
+def emulate_commit(before: SessionSnapshot) -> Operation[None]:
     """End a block. Raises what its commit would raise."""
     if before.sound:
         yield from _check_constraints()
     yield from _reset(before, local=True)
 
 
-def after_commit(before: BeforeBlock, own_session: Statement) -> Operation[None]:
+def after_commit(before: SessionSnapshot, own_session: Statement) -> Operation[None]:
     """Reset the session after a block that really committed, unless a pooler has already reassigned it."""
     [(is_own,)] = yield own_session
     if is_own:
         yield from _reset(before, local=False)
 
 
-def unlock(before: BeforeBlock) -> Operation[None]:
+def unlock(before: SessionSnapshot) -> Operation[None]:
     """Remove the advisory locks and prepared statements that a block has left. These survive a rollback."""
     if state_persists_in_run():
         return
-    if not keeps_prepared():
-        for statement in (yield from _fetch_set(DEALLOCATIONS)) - before.prepared:
+    if not keeps_prepared_statements():
+        for statement in (yield from _fetch_set(DEALLOCATIONS_QUERY)) - before.prepared:
             yield Statement(statement)
     ignored = set(before.unlocks)
-    while remaining := (yield from _fetch_set(UNLOCKS)) - ignored:  # a lock may be held several times
+    while remaining := (yield from _fetch_set(UNLOCKS_QUERY)) - ignored:  # a lock may be held several times
         for statement in remaining:
             [(was_held,)] = yield Statement(statement)
             if not was_held:  # a transaction-level lock, which cannot be released
                 ignored.add(statement)
 
 
-def _reset(before: BeforeBlock, *, local: bool) -> Operation[None]:
+def _reset(before: SessionSnapshot, *, local: bool) -> Operation[None]:
     if state_persists_in_run():
         return
-    cleanups = sorted((yield from _fetch_set(LEFTOVERS)) - before.leftovers)  # a cursor is closed before its table goes
+    cleanups = sorted(
+        (yield from _fetch_set(CLEANUPS_QUERY)) - before.leftovers
+    )  # a cursor is closed before its table goes
     for text in (*cleanups, *session_state.restore(before.settings, local=local)):
         yield Statement(text)
 

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 _INVALID_PARAMETER: Final = "22023"
 
 
-def command(schema: str, name: str, /, **arguments: object) -> Operation[Row]:
+def run_edit_statement(schema: str, name: str, /, **arguments: object) -> Operation[Row]:
     """Send the statement *name* of correction.sql, and return its row. Raises InvalidJob if the database refuses."""
     try:
         [row] = yield from ask(schema, name, **arguments)

@@ -31,13 +31,13 @@ class PayloadStart(NamedTuple):
     encrypted: bool
 
 
-def payload_starts(conn: Connection, schema: str, ids: Sequence[int], chars: int = 200) -> dict[int, PayloadStart]:
+def payload_previews(conn: Connection, schema: str, ids: Sequence[int], chars: int = 200) -> dict[int, PayloadStart]:
     """The first *chars* characters of the payloads of *ids*, as far as they are kept."""
     rows = rows_sync(conn, schema, "payload_starts", ids=list(ids), chars=chars, most=_PAYLOAD_BYTES)
     return {row[0]: PayloadStart(*row[1:]) for row in rows}
 
 
-def with_new_keys(conn: Connection, schema: str, ids: Sequence[int]) -> set[int]:
+def ids_with_new_idempotency_keys(conn: Connection, schema: str, ids: Sequence[int]) -> set[int]:
     """Those of *ids* whose plain retry may repeat a step with a new idempotency key."""
     return {row[0] for row in rows_sync(conn, schema, "with_new_keys", ids=list(ids))}
 
@@ -74,7 +74,7 @@ class JobSummary(NamedTuple):
     crashes: int
 
 
-def named(conn: Connection, schema: str, ids: Sequence[int]) -> dict[int, JobSummary]:
+def job_summaries(conn: Connection, schema: str, ids: Sequence[int]) -> dict[int, JobSummary]:
     """The jobs of *ids* that are queued or running, by id."""
     return {row[0]: JobSummary(*row) for row in rows_sync(conn, schema, "named_jobs", ids=list(ids))}
 
@@ -88,7 +88,7 @@ class JobHolder(NamedTuple):
     doing: Any
 
 
-def holder(conn: Connection, schema: str, job_id: int) -> JobHolder | None:
+def worker_of_job(conn: Connection, schema: str, job_id: int) -> JobHolder | None:
     """The worker that runs a job. None if the job does not run."""
     rows = rows_sync(conn, schema, "holder", id=job_id)
     return JobHolder(*rows[0]) if rows else None
@@ -103,7 +103,9 @@ class MinuteCount(NamedTuple):
     jobs: int
 
 
-def lines(conn: Connection, schema: str, *, minutes: int, queues: Iterable[str] | None = None) -> list[MinuteCount]:
+def counts_per_minute(
+    conn: Connection, schema: str, *, minutes: int, queues: Iterable[str] | None = None
+) -> list[MinuteCount]:
     """The counts of the last *minutes* for each of *queues*. None: for all queues together, under the name ''."""
     names = None if queues is None else list(queues)
     return [MinuteCount(*row) for row in rows_sync(conn, schema, "tally_lines", minutes=minutes, queues=names)]

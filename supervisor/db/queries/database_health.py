@@ -84,7 +84,7 @@ class Table:
 
 
 @dataclass(frozen=True, slots=True)
-class IndexFigures:
+class IndexStats:
     """One index.
 
     Attributes:
@@ -102,7 +102,7 @@ class IndexFigures:
 
 
 @dataclass(frozen=True, slots=True)
-class Slot:
+class ReplicationSlot:
     """One replication slot of the server. retained_bytes is the size of the write-ahead log that it keeps."""
 
     name: str
@@ -128,9 +128,9 @@ class TableHealth:
     """
 
     tables: tuple[Table, ...]
-    indexes: tuple[IndexFigures, ...]
+    indexes: tuple[IndexStats, ...]
     holders: tuple[SnapshotHolder, ...]
-    slots: tuple[Slot, ...]
+    slots: tuple[ReplicationSlot, ...]
     notification_queue: float
     connections: int
     max_connections: int
@@ -171,7 +171,7 @@ async def table_health(conn: AsyncConnection, schema: str, *, holders: int = MAX
             SnapshotHolder(HolderKind(kind), name or "", *columns)
             for kind, name, *columns in await rows(conn, schema, "health_horizon", limit=holders)
         ),
-        slots=tuple(Slot(*row) for row in await rows(conn, schema, "health_slots")),
+        slots=tuple(ReplicationSlot(*row) for row in await rows(conn, schema, "health_slots")),
         notification_queue=server[0],
         connections=server[1],
         max_connections=server[2],
@@ -182,6 +182,6 @@ async def table_health(conn: AsyncConnection, schema: str, *, holders: int = MAX
     )
 
 
-async def indexes(conn: AsyncConnection, schema: str) -> tuple[IndexFigures, ...]:
+async def indexes(conn: AsyncConnection, schema: str) -> tuple[IndexStats, ...]:
     """The indexes of the queue's tables, except those of the history."""
-    return tuple(IndexFigures(*row) for row in await rows(conn, schema, "health_indexes"))
+    return tuple(IndexStats(*row) for row in await rows(conn, schema, "health_indexes"))

@@ -18,8 +18,8 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from supervisor.db.connections.link import connect, connect_sync, is_pooled, service_conninfo
 from supervisor.db.connections.service_connection import ServiceConnection
-from supervisor.db.queries.operator import refusals
-from supervisor.db.schema.citus import removal
+from supervisor.db.queries.operator import translate_database_errors
+from supervisor.db.schema.citus import drop_queue_sql
 from supervisor.db.schema.migrate import migrate
 from supervisor.errors import SettingsInvalid, SupervisorError
 
@@ -85,11 +85,11 @@ class LabDatabase:
         """The number of jobs in each status."""
         return dict(self._rows("select status, count(*) from {schema}.jobs group by 1"))
 
-    def calls(self, ids: Sequence[int]) -> int:
+    def count_handler_calls(self, ids: Sequence[int]) -> int:
         """How often handlers were called for the jobs *ids*."""
         return int(self._rows("select count(*) from {schema}.lab_call where job_id = any (%s)", [list(ids)])[0][0])
 
-    def callers(self, ids: Sequence[int]) -> set[int]:
+    def handler_pids(self, ids: Sequence[int]) -> set[int]:
         """The pids of the processes that ran handlers for the jobs *ids*."""
         return {row[0] for row in self._rows("select pid from {schema}.lab_call where job_id = any (%s)", [list(ids)])}
 
@@ -101,21 +101,21 @@ class LabDatabase:
         )
         return float(self._rows(query, [list(ids)])[0][0] or 0.0)
 
-    def living(self, ids: Sequence[int]) -> int:
+    def count_unfinished(self, ids: Sequence[int]) -> int:
         """How many of the jobs are queued or running."""
         return int(self._rows("select count(*) from {schema}.job where id = any (%s)", [list(ids)])[0][0])
 
-    def claimed(self, ids: Sequence[int]) -> int:
+    def count_claimed(self, ids: Sequence[int]) -> int:
         """How many of the jobs are held by a session."""
         query: LiteralString = "select count(*) from {schema}.job where id = any (%s) and lease is not null"
         return int(self._rows(query, [list(ids)])[0][0])
 
-    def held_by(self, session: int, ids: Sequence[int]) -> int:
+    def count_held_by(self, session: int, ids: Sequence[int]) -> int:
         """How many of the jobs *session* still holds."""
         query: LiteralString = "select count(*) from {schema}.job where id = any (%s) and lease = %s"
         return int(self._rows(query, [list(ids), session])[0][0])
 
-    def holder(self, job_id: int) -> SessionJobs | None:
+    def session_running(self, job_id: int) -> SessionJobs | None:
         """The session that holds *job_id* while its handler runs, with all its jobs; None before that."""
         query: LiteralString = (
             "select s.id, s.name, j.id, exists (select from {schema}.lab_call c where c.job_id = j.id) "
@@ -158,7 +158,7 @@ def lab_database(conninfo: str) -> Iterator[LabDatabase]:
         StatementRefused: The server refused a statement.
     """
     with (
-        refusals(SCHEMA),
+        translate_database_errors(SCHEMA),
         connect_sync(service_conninfo(conninfo, "pg-supervisor demo", 5.0), statement_timeout_s=0) as conn,
     ):
         _lock_schema(conn)
@@ -200,4 +200,4 @@ def _lock_schema(conn: Connection) -> None:
 
 def _drop(conn: Connection) -> None:
     conn.execute("set client_min_messages = warning")
-    conn.execute(removal(SCHEMA).encode())
+    conn.execute(drop_queue_sql(SCHEMA).encode())

@@ -15,8 +15,8 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.db.arrays import numbers
-from supervisor.db.queries.lookups import permitted
-from supervisor.db.sending import moment, send
+from supervisor.db.queries.lookups import adapt_to_privileges
+from supervisor.db.sending import parse_timestamp, send
 from supervisor.db.statements import statement
 
 if TYPE_CHECKING:
@@ -41,9 +41,9 @@ def _details_query(schema: str) -> str:
     )
 
 
-def details(schema: str, ids: Sequence[int]) -> Operation[list[dict[str, Any]]]:
+def fetch_job_details(schema: str, ids: Sequence[int]) -> Operation[list[dict[str, Any]]]:
     """The jobs of *ids* that exist, in this order, with their `steps`. Payload, headers and result are JSON texts."""
-    text = yield from permitted(schema, _details_query(schema))
+    text = yield from adapt_to_privileges(schema, _details_query(schema))
     return [
         _parse_times(json.loads(job))
         | dict(zip(_JSON_COLUMNS, texts, strict=True))
@@ -53,4 +53,4 @@ def details(schema: str, ids: Sequence[int]) -> Operation[list[dict[str, Any]]]:
 
 
 def _parse_times(row: dict[str, Any]) -> dict[str, Any]:
-    return row | {name: moment(text) for name, text in row.items() if name.endswith(_TIME_SUFFIXES)}
+    return row | {name: parse_timestamp(text) for name, text in row.items() if name.endswith(_TIME_SUFFIXES)}

@@ -30,7 +30,7 @@ from supervisor.db.queries import stuck as stuck_sql
 from supervisor.db.queries.held import MAX_HELD, HeldCompensations, StrandedWorkflows
 from supervisor.db.queries.status import ParentRow
 from supervisor.db.schema import expected_release, naming
-from supervisor.db.schema.migrate import Installed
+from supervisor.db.schema.migrate import InstalledSchema
 from supervisor.db.schema.rights import TABLES
 from supervisor.db.statements import channel, statement
 from supervisor.errors import DatabaseUnavailable
@@ -80,9 +80,9 @@ class ServerFacts(NamedTuple):
 
 
 class MissingPrivilege(NamedTuple):
-    """A privilege that the role lacks. *what* is the type of the object: schema, table or function."""
+    """A privilege that the role lacks. *object_type* is the type of the object: schema, table or function."""
 
-    what: str
+    object_type: str
     name: str
     right: str
 
@@ -103,18 +103,19 @@ class IndexFacts(NamedTuple):
 class HistoryFacts(NamedTuple):
     """The next days (from today) that have no partition, and the number of rows in the default partition."""
 
-    missing: list[date]
-    strays: int
+    missing_days: list[date]
+    default_partition_rows: int
 
 
 class PresenceFacts(NamedTuple):
     """The running supervisors, and what dead ones have left behind.
 
-    *living* counts the running supervisors, and *names* has some of them. *stale_waiters* counts dead supervisors' rows
-    in the table `waiting`. *late_sessions* counts sessions whose lease expired long ago, but that were not reaped.
+    *live_supervisors* counts the running supervisors, and *names* has some of them. *stale_waiters* counts dead
+    supervisors' rows in the table `waiting`. *late_sessions* counts sessions whose lease expired long ago, but that
+    were not reaped.
     """
 
-    living: int
+    live_supervisors: int
     names: list[str]
     stale_waiters: int
     late_sessions: int
@@ -160,10 +161,10 @@ class DeadParent(NamedTuple):
 
 
 class Skew(NamedTuple):
-    """The server's clock minus this host's clock, in seconds. The error is at most *bound_s*."""
+    """The server's clock minus this host's clock, in seconds. The error is at most *max_error_s*."""
 
     seconds: float
-    bound_s: float
+    max_error_s: float
 
 
 class DoctorQueries:
@@ -194,13 +195,13 @@ class DoctorQueries:
         [row] = await self._rows("doctor_server", names=list(_SETTINGS))
         return ServerFacts(*row)
 
-    async def installed(self) -> Installed:
+    async def installed(self) -> InstalledSchema:
         """The installed version of the schema. Installed(None) if there is no schema."""
         try:
             rows = await self._rows("version")
         except (psycopg.errors.UndefinedTable, psycopg.errors.InvalidSchemaName, psycopg.errors.UndefinedColumn):
-            return Installed(None)
-        return Installed(*rows[0]) if rows else Installed(None)
+            return InstalledSchema(None)
+        return InstalledSchema(*rows[0]) if rows else InstalledSchema(None)
 
     async def expected_release(self) -> str:
         """The release whose behaviour the database expects."""
@@ -210,7 +211,7 @@ class DoctorQueries:
         """Which database this is."""
         return await naming.identity_async(self._conn, self._schema)
 
-    async def lacks(
+    async def missing_privileges(
         self, rights: Sequence[tuple[str, str]], functions: Sequence[str], role: str | None = None
     ) -> list[MissingPrivilege]:
         """Return those of *rights* (table, right) and *functions* that *role* lacks, by default this one."""
@@ -228,16 +229,16 @@ class DoctorQueries:
         async with self._transaction():
             return await citus_sql.facts(self._conn, self._schema)
 
-    async def citus_copies(self) -> int:
+    async def citus_copied_function_count(self) -> int:
         """How many functions of the schema Citus has copied to the nodes."""
         [[copies]] = await self._rows("citus_copies")
         return int(copies)
 
-    async def citus_referring(self) -> list[tuple[str, str]]:
+    async def citus_foreign_keys(self) -> list[tuple[str, str]]:
         """Foreign keys of other tables to the queue's: the table and the key, both quoted."""
         return await self._rows("citus_referring", tables=list(TABLES))
 
-    async def citus_crossing(self) -> list[tuple[str, bool, list[str]]]:
+    async def citus_cross_node_sessions(self) -> list[tuple[str, bool, list[str]]]:
         """For each other server: its address, whether it has answered, and the sessions here that have used it."""
         async with self._transaction():
             await fetch.rows(self._conn, self._schema, "citus_patience", wait_ms=str(int(self._timeout_ms) // 2))
@@ -253,7 +254,7 @@ class DoctorQueries:
         rows = await self._rows("debezium_state")
         return DebeziumState(*rows[0]) if rows else None
 
-    async def unidentified(self) -> list[tuple[str, str, bool]]:
+    async def tables_without_replica_identity(self) -> list[tuple[str, str, bool]]:
         """Published tables without a replica identity: the name, the publications, whether it has a primary key."""
         return await self._rows("doctor_unidentified")
 
@@ -267,7 +268,7 @@ class DoctorQueries:
 
     async def sequences_behind(self) -> list[tuple[str, int]]:
         """The sequences that are behind, each with its highest stored id. Empty if this role may not ask."""
-        return [] if await self.lacks([], ["sequences_behind"]) else await self._rows("sequences_behind")
+        return [] if await self.missing_privileges([], ["sequences_behind"]) else await self._rows("sequences_behind")
 
     async def read_only_source(self) -> str:
         """Where default_transaction_read_only is set, in the words of pg_settings."""
@@ -287,12 +288,12 @@ class DoctorQueries:
         [[prefix]] = await self._rows("doctor_prefix")
         return None if prefix is None else str(prefix)
 
-    async def functions_are_open(self) -> bool:
+    async def functions_are_public(self) -> bool:
         """Whether PUBLIC may call every function of the schema."""
         [[is_open]] = await self._rows("doctor_open")
         return bool(is_open)
 
-    async def options(self) -> dict[str, dict[str, str]]:
+    async def storage_parameters(self) -> dict[str, dict[str, str]]:
         """The storage parameters of each table."""
         return {
             table: dict(option.split("=", 1) for option in options)
@@ -308,7 +309,7 @@ class DoctorQueries:
         [row] = await self._rows("doctor_history", days=days, limit=limit)
         return HistoryFacts(*row)
 
-    async def presence(self, *, late_s: float) -> PresenceFacts:
+    async def supervisor_presence(self, *, late_s: float) -> PresenceFacts:
         """Which supervisors run, and what dead ones have left behind."""
         [row] = await self._rows("doctor_presence", late_s=late_s)
         return PresenceFacts(*row)
@@ -319,16 +320,16 @@ class DoctorQueries:
         [[count, ids]] = await self._rows("doctor_leases", pin_plans=True, late_s=late_s, limit=limit)
         return count, ids
 
-    async def restarts(self, *, limit: int) -> list[tuple[str, int, list[int]]]:
+    async def often_interrupted_jobs(self, *, limit: int) -> list[tuple[str, int, list[int]]]:
         """Jobs that keep being interrupted: each kind, the number of its jobs, and some ids."""
         rows = await self._rows("doctor_restarts", pin_plans=True, limit=await self._per_lane(limit))
         return [(kind, count, ids) for kind, count, ids in rows]
 
-    async def due(self) -> dict[str, float]:
+    async def oldest_due_s_by_queue(self) -> dict[str, float]:
         """For each queue, the seconds that its first due job has waited."""
         return dict(await self._rows("doctor_due", pin_plans=True))
 
-    async def names(self) -> tuple[list[str], list[str]]:
+    async def known_kinds_and_queues(self) -> tuple[list[str], list[str]]:
         """The kinds whose handlers have run here, and the queues that these declare or that are in use."""
         [(kinds, queues)] = await self._rows("doctor_names")
         return kinds, queues
@@ -383,13 +384,13 @@ class DoctorQueries:
             ids_by_problem[problem].append(job_id)
         return ids_by_problem
 
-    async def ids(self) -> list[tuple[str, float | None, str, bool]]:
+    async def sequence_usage(self) -> list[tuple[str, float | None, str, bool]]:
         """Each sequence: its name, the share of its numbers that is used, its type, and whether it cycles."""
         return [(row[0], row[1], row[2], row[3]) for row in await self._rows("doctor_ids")]
 
     async def first_id(self) -> int | None:
         """The smallest id of all stored jobs. None if there is no job, or this role may not read them."""
-        if await self.lacks([(table, "select") for table in ("job", "history", "dead_letter")], []):
+        if await self.missing_privileges([(table, "select") for table in ("job", "history", "dead_letter")], []):
             return None
         [[first]] = await self._rows("doctor_first_id")
         return None if first is None else int(first)
@@ -399,7 +400,7 @@ class DoctorQueries:
         async with self._transaction():
             return await health_sql.table_health(self._conn, self._schema)
 
-    async def skew(self) -> Skew:
+    async def clock_skew(self) -> Skew:
         """Compare the server's clock with this host's clock several times. Return the most exact result."""
         best = Skew(0.0, float("inf"))
         for _ in range(_CLOCK_SAMPLES):
@@ -407,7 +408,7 @@ class DoctorQueries:
                 wall_time, started_at = time.time(), time.monotonic()
                 row = await (await cur.execute(statement("now", self._schema))).fetchone()
                 round_trip_s = time.monotonic() - started_at
-            if row is not None and round_trip_s / 2 < best.bound_s:
+            if row is not None and round_trip_s / 2 < best.max_error_s:
                 best = Skew(float(row[0]) - (wall_time + round_trip_s / 2), round_trip_s / 2)
         return best
 
@@ -468,7 +469,7 @@ async def asking(
 class ListenTestResult(NamedTuple):
     """Whether a test notification arrived, and a description if the URL points to another database."""
 
-    heard: bool
+    received: bool
     elsewhere: str | None = None
 
 

@@ -93,7 +93,7 @@ def _reencrypt_values(values: list[FetchedRow], keyring: Keyring) -> Iterator[tu
     """Yield the ctid, the old text and the new text of each value that changes."""
     for tid, old in values:
         try:
-            new = keyring.renewed(old)
+            new = keyring.reencrypt(old)
         except CannotDecrypt:
             continue  # it stays as it is, and the next count shows it
         if new != old:

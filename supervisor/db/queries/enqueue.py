@@ -4,7 +4,7 @@
     many   select ... enqueue_many(jsonb)       one statement, also for jobs with keys. A large bulk needs one for
                                                 each part, and a batch one more for its last job
     copied reserve ids, then COPY               thousands of plain jobs, if the role may insert rows itself. Other
-                                                roles (producers) use `many`
+                                                roles (producers) use `insert_many`
 
 Prerequisite jobs (`after`) are checked first, in a separate statement. Only the database knows whether they exist, and
 an error in the enqueue itself would abort the caller's transaction.
@@ -24,12 +24,12 @@ from functools import cache
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
-from supervisor.adapters.operation import Block
+from supervisor.adapters.operation import RunAtomically
 from supervisor.db.sending import array, copy, send
 from supervisor.errors import InvalidJob
-from supervisor.model.new_job import NewJob, SimilarJobs, variants
+from supervisor.model.new_job import NewJob, SimilarJobs, representative_jobs
 from supervisor.model.options import OPTION_DEFAULTS, OPTIONS
-from supervisor.model.payload import EMPTY, JsonText
+from supervisor.model.payload import EMPTY_JSON_OBJECT, JsonText
 from supervisor.runtime import encryption
 
 if TYPE_CHECKING:
@@ -64,8 +64,8 @@ _RESERVE_IDS: Final = "select to_json(ids)::text, to_json(at) #>> '{}' from {sch
 _ORDER_TURNS: Final = "select {schema}.order_turns(%s::bigint, %s::bigint, %s::timestamptz)"
 
 #: The limits of one ENQUEUE_MANY. The server needs up to 3 kB per job, and up to 130 times the size of the JSON text.
-PART_JOBS: Final = 5000
-PART_BYTES: Final = 512 * 1024
+MAX_PART_JOBS: Final = 5000
+MAX_PART_BYTES: Final = 512 * 1024
 
 # Reserves ids for a COPY, and reads the clock so that run_at is the database's time. It returns only the first id if
 # they are consecutive, and otherwise all of them. It returns no id if the role may not insert rows, because a denied
@@ -109,7 +109,7 @@ class Reservation:
         return Reservation([self.ids[position] for position in positions], self.at)
 
 
-def one(schema: str, template: NewJob, payload: JsonText, on_conflict: str) -> Operation[EnqueueAnswer]:
+def insert_one(schema: str, template: NewJob, payload: JsonText, on_conflict: str) -> Operation[EnqueueAnswer]:
     """Insert one job with the options of *template* and with *payload*. Return (id, created)."""
     if "after" in template.more:
         raise_first_problem(
@@ -121,29 +121,29 @@ def one(schema: str, template: NewJob, payload: JsonText, on_conflict: str) -> O
 
 def check_prerequisites(schema: str, jobs: Sequence[NewJob], last: NewJob | None, on_conflict: str) -> Operation[None]:
     """Raise InvalidJob if one of *jobs*, or *last*, cannot wait for its prerequisite jobs."""
-    for start in range(0, len(jobs) + 1, PART_JOBS):
-        part = list(jobs[start : start + PART_JOBS])
+    for start in range(0, len(jobs) + 1, MAX_PART_JOBS):
+        part = list(jobs[start : start + MAX_PART_JOBS])
         fields = [f"jobs[{start + index}]." for index in range(len(part))]
-        if last is not None and len(part) < PART_JOBS:
+        if last is not None and len(part) < MAX_PART_JOBS:
             part = [*part, last]
             fields = [*fields, "then."]
         if (document := prerequisites_document(part, on_conflict)) is not None:
             raise_first_problem((yield from send(schema, CHECK_PREREQUISITES, document)), fields)
 
 
-def many(schema: str, document: str, reserved: Reservation | None) -> Operation[list[EnqueueAnswer]]:
+def insert_many(schema: str, document: str, reserved: Reservation | None) -> Operation[list[EnqueueAnswer]]:
     """Insert the jobs of *document*, an argument of the function `enqueue_many`. Return (id, created) for each."""
     if reserved is not None:
         document = f'{{"part":{document},"ids":{json.dumps(reserved.ids)},"at":"{reserved.at}"}}'
     return [(row[0], row[1]) for row in (yield from send(schema, ENQUEUE_MANY, document))]
 
 
-def after_all(schema: str, element: str, prerequisites: Sequence[EnqueueAnswer]) -> Operation[EnqueueAnswer]:
+def insert_final_job(schema: str, element: str, prerequisites: Sequence[EnqueueAnswer]) -> Operation[EnqueueAnswer]:
     """Insert the job *element*, which runs after all *prerequisites*."""
     return parse_answer((yield from send(schema, ENQUEUE_LAST, element, id_array(prerequisites))))
 
 
-def reserve(schema: str, count: int, *, relinks: bool) -> Operation[Reservation]:
+def reserve_ids(schema: str, count: int, *, relinks: bool) -> Operation[Reservation]:
     """Reserve ids for *count* jobs. *relinks*: a job with prerequisites may replace an existing job."""
     ids = packed_array("q")
     at = ""
@@ -153,7 +153,7 @@ def reserve(schema: str, count: int, *, relinks: bool) -> Operation[Reservation]
     return Reservation(ids, at)
 
 
-def order_turns(schema: str, reserved: Reservation, *, without_timeout: bool = False) -> Operation[None]:
+def reorder_fair_key_jobs(schema: str, reserved: Reservation, *, without_timeout: bool = False) -> Operation[None]:
     """Put the jobs of each fair key in id order, after all parts were sent.
 
     Args:
@@ -165,7 +165,9 @@ def order_turns(schema: str, reserved: Reservation, *, without_timeout: bool = F
     yield from send(schema, _ORDER_TURNS, reserved.ids[0], reserved.ids[-1], reserved.at)
 
 
-def copied(schema: str, jobs: Sequence[NewJob], make_result: Callable[[Sequence[int]], T]) -> Operation[T | None]:
+def insert_with_copy(
+    schema: str, jobs: Sequence[NewJob], make_result: Callable[[Sequence[int]], T]
+) -> Operation[T | None]:
     """Insert plain *jobs* with COPY, and return `make_result(ids)`.
 
     Returns None, and does nothing, if COPY is not possible here (see `_CopyPlan.of`). Rows are generated while they are
@@ -188,36 +190,36 @@ def copied(schema: str, jobs: Sequence[NewJob], make_result: Callable[[Sequence[
         yield from copy(schema, _COPY.format(options=columns), last_pieces())
 
     if len(jobs) > _COPY_JOBS:
-        yield Block(statements())
+        yield RunAtomically(statements())
     else:
         yield from statements()
     return results[0]
 
 
-def declared(schema: str, kinds: Iterable[str]) -> Operation[dict[str, Any]]:
+def read_declared_options(schema: str, kinds: Iterable[str]) -> Operation[dict[str, Any]]:
     """Read what the handlers of *kinds* declare. A kind whose handler declares nothing is left out."""
     [row] = yield from send(schema, f"select {_DECLARED}", array(sorted(kinds)))
     return dict(json.loads(row[0] or "{}"))
 
 
-def declared_if_allowed(schema: str, kinds: Iterable[str]) -> Operation[dict[str, Any] | None]:
-    """Like `declared`, but None if the role lacks the privilege. A denied call would abort the transaction."""
+def read_declared_options_if_allowed(schema: str, kinds: Iterable[str]) -> Operation[dict[str, Any] | None]:
+    """Like `read_declared_options`, but None without the privilege. A denied call would abort the transaction."""
     [(allowed,)] = yield from send(schema, _MAY_READ_DECLARED)
-    return (yield from declared(schema, kinds)) if allowed else None
+    return (yield from read_declared_options(schema, kinds)) if allowed else None
 
 
-def readable_keys(schema: str, jobs: Sequence[NewJob]) -> Operation[Sequence[NewJob]]:
+def fill_keys_before_encryption(schema: str, jobs: Sequence[NewJob]) -> Operation[Sequence[NewJob]]:
     """Fill in the key templates of *jobs* if payloads will be encrypted, because the database then cannot."""
-    kinds = () if encryption.keyring() is None else {job.kind for job in variants(jobs) if not job.as_given}
+    kinds = () if encryption.keyring() is None else {job.kind for job in representative_jobs(jobs) if not job.as_given}
     if not kinds:
         return jobs
-    declarations = yield from declared(schema, kinds)
+    declarations = yield from read_declared_options(schema, kinds)
     return [job.filled(declarations.get(job.kind, {})) for job in jobs]
 
 
 def _reserve_statement(jobs: Sequence[NewJob]) -> tuple[str, tuple[object, ...]]:
     """The statement that reserves ids for *jobs*. For jobs by name, it also reads what handlers declare."""
-    kinds = {job.kind for job in variants(jobs) if not job.as_given}
+    kinds = {job.kind for job in representative_jobs(jobs) if not job.as_given}
     if not kinds:
         return _RESERVE.format(declared="null"), (len(jobs),)
     return _RESERVE.format(declared=_DECLARED), (len(jobs), array(sorted(kinds)))
@@ -253,8 +255,8 @@ class _CopyPlan:
         A column is omitted if all jobs have its default value, because the table's default is faster than parsing a
         value.
         """
-        keys = [self._row_key(job) for job in variants(jobs)]
-        job_by_key = dict(zip(keys, variants(jobs), strict=True))
+        keys = [self._row_key(job) for job in representative_jobs(jobs)]
+        job_by_key = dict(zip(keys, representative_jobs(jobs), strict=True))
         options = {key: self._options(job) for key, job in job_by_key.items()}
         names = [
             name
@@ -314,7 +316,7 @@ _DEFAULT_ROW: Final[Mapping[str, str]] = {
     "max_attempts": str(OPTION_DEFAULTS["max_attempts"]),
     "max_crashes": str(OPTION_DEFAULTS["max_crashes"]),
     "timeout": _NULL,
-    "headers": EMPTY,
+    "headers": EMPTY_JSON_OBJECT,
 }
 
 
@@ -344,7 +346,7 @@ def single(template: NewJob, payload: JsonText, on_conflict: str) -> tuple[str, 
 
 def _statement_and_options(template: NewJob, on_conflict: str) -> tuple[str, list[object]]:
     options = template.chosen(on_conflict)
-    if template.headers_json != EMPTY:
+    if template.headers_json != EMPTY_JSON_OBJECT:
         options["headers"] = template.headers_json
     if "run_at" in options or "delay" in options:
         options.pop("batch_window", None)

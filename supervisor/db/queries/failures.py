@@ -85,12 +85,12 @@ class Failure(NamedTuple):
         return {**self._asdict(), "trend": self.trend}
 
 
-def counted(number: int) -> str:
+def format_job_count(number: int) -> str:
     """A count of jobs as text. At the limit there may be more."""
     return count(number, number >= MAX_COUNTED)
 
 
-def check_failure(name: str, failure: object) -> str:
+def check_failure_id(name: str, failure: object) -> str:
     """Return *failure*, or raise InvalidJob for the argument *name* if it is not the id of a failure."""
     if not isinstance(failure, str) or not _ID.fullmatch(failure):
         raise InvalidJob(name, "must be the id of a failure: 12 hexadecimal digits (0-9, a-f)")

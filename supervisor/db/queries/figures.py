@@ -31,7 +31,7 @@ _MAX_AGE_S: Final = 60.0
 
 
 @dataclass(frozen=True)
-class SharedFigure(Generic[T]):
+class CachedCount(Generic[T]):
     """A cacheable count. *cost* estimates the rows that were read for a result."""
 
     name: str
@@ -43,18 +43,20 @@ class SharedFigure(Generic[T]):
     def _json(self) -> TypeAdapter[T]:
         return TypeAdapter(self.result_type)
 
-    def shared(self, conn: Connection, schema: str) -> tuple[T, float] | None:
+    def read_cached(self, conn: Connection, schema: str) -> tuple[T, float] | None:
         """Return the cached value and its age in seconds, or None if the caller must count."""
         return self._parse(rows_sync(conn, schema, "figure", name=self.name))
 
-    async def shared_or_turn(self, conn: AsyncConnection, schema: str, every_s: float) -> tuple[T, float] | None:
-        """Like `shared`, for a supervisor that polls about *every_s*. After None, it must count and call `share`."""
+    async def read_cached_or_claim_refresh(
+        self, conn: AsyncConnection, schema: str, every_s: float
+    ) -> tuple[T, float] | None:
+        """Like `read_cached`, for a supervisor that polls about *every_s*. After None, it must call `update_cache`."""
         figure_rows = await rows(
             conn, schema, "figure_or_turn", name=self.name, every_s=0.8 * every_s, good_s=2 * every_s
         )
         return self._parse(figure_rows)
 
-    async def share(self, conn: AsyncConnection, schema: str, result: T, good_s: float) -> None:
+    async def update_cache(self, conn: AsyncConnection, schema: str, result: T, good_s: float) -> None:
         """Store *result* if it is costly. Otherwise remove the earlier figure."""
         value = self._json.dump_json(result).decode() if self.is_costly(result) else None
         parameters = {"name": self.name, "value": value, "good_s": min(good_s, _MAX_AGE_S)}
@@ -80,7 +82,7 @@ def _cost_of_depths(counts: depths.Depths) -> int:
     )
 
 
-def _cost_of_gates(counts: gates.Gates | None) -> int:
+def _cost_of_gates(counts: gates.WaitingCounts | None) -> int:
     return COSTLY_ROWS if counts is None else sum(gate.jobs for gate in (counts.by_gate | counts.by_step).values())
 
 
@@ -90,12 +92,12 @@ async def _count_failures(conn: AsyncConnection, schema: str) -> list[failures.F
     return [failure._replace(message="", place="") for failure in latest]
 
 
-DEPTHS: Final = SharedFigure("depths", depths.Depths, depths.depths, _cost_of_depths)
-GATES: Final = SharedFigure("gates", gates.Gates | None, gates.waiting_async, _cost_of_gates)
-OUTBOX: Final = SharedFigure(
+DEPTHS: Final = CachedCount("depths", depths.Depths, depths.depths, _cost_of_depths)
+GATES: Final = CachedCount("gates", gates.WaitingCounts | None, gates.count_waiting_async, _cost_of_gates)
+OUTBOX: Final = CachedCount(
     "outbox", outbox_sql.OutboxState, outbox_sql.state_async, lambda result: result.pending + result.parked
 )
-FAILURES: Final = SharedFigure(
+FAILURES: Final = CachedCount(
     "failures",
     list[failures.Failure],
     _count_failures,

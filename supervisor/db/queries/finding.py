@@ -15,7 +15,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from supervisor.db.arrays import numbers
-from supervisor.db.sending import ask, moment
+from supervisor.db.sending import ask, parse_timestamp
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
@@ -54,13 +54,13 @@ class ScanResult(NamedTuple):
     """The result of one `find`, in scan order.
 
     Attributes:
-        edge: The last id that was covered, from which to continue. None if the scan is complete.
-        looked: How many rows were read.
+        last_scanned_id: The last id that was covered, from which to continue. None if the scan is complete.
+        rows_read: How many rows were read.
     """
 
     ids: list[int]
-    edge: int | None
-    looked: int
+    last_scanned_id: int | None
+    rows_read: int
     rows: list[JobRow]
 
 
@@ -98,7 +98,7 @@ def find(
 
 
 def _row(values: dict[str, Any]) -> JobRow:
-    values |= {name: moment(value) for name, value in values.items() if name.endswith("_at")}
+    values |= {name: parse_timestamp(value) for name, value in values.items() if name.endswith("_at")}
     values["tags"] = values["tags"] or []
     return JobRow(**{field.name: values[field.name] for field in fields(JobRow)})
 

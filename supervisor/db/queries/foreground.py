@@ -111,12 +111,12 @@ def deliver_signal(schema: str, job_id: int, name: str, value: str) -> Operation
     return bool((yield from send(schema, _DELIVER_SIGNAL, value, job_id, name)))
 
 
-def skip(schema: str, job_id: int, seconds: float) -> Operation[None]:
+def advance_time(schema: str, job_id: int, seconds: float) -> Operation[None]:
     """Let *seconds* pass for the steps of the job."""
     yield from send(schema, _SKIP_TIME, seconds, job_id)
 
 
-def backend() -> Operation[int]:
+def get_backend_pid() -> Operation[int]:
     """The server process of this transaction."""
     return int((yield Statement("select pg_backend_pid()"))[0][0])
 
@@ -126,13 +126,13 @@ def lock_waits(pid: int) -> Operation[list[LockWait]]:
     return [LockWait(*row) for row in (yield Statement(_LOCK_WAITS, (pid,)))]
 
 
-def mark() -> Operation[None]:
-    """Mark this transaction for `back_to_mark`."""
+def set_savepoint() -> Operation[None]:
+    """Mark this transaction for `roll_back_to_savepoint`."""
     yield Statement("savepoint supervisor_try")
 
 
-def back_to_mark() -> Operation[bool]:
-    """Undo all since `mark`. False if that transaction has ended."""
+def roll_back_to_savepoint() -> Operation[bool]:
+    """Undo all since `set_savepoint`. False if that transaction has ended."""
     try:
         yield Statement("rollback to savepoint supervisor_try")
     except Exception as error:

@@ -19,7 +19,7 @@ from supervisor.db.fetch import FetchedRow, rows, rows_sync
 from supervisor.db.queries.depths import plans_with_timeout
 from supervisor.db.schema.constants import GATES
 from supervisor.db.statements import statement
-from supervisor.model.steps import WAITS
+from supervisor.model.steps import WAIT_STEP_KINDS
 from supervisor.runtime.formatting import count, rate
 
 MAX_COUNTED: Final = 10_000
@@ -29,7 +29,7 @@ _MAX_PER_COUNT: Final = 1_000
 _MAX_LISTED: Final = 10
 
 
-class Gate(NamedTuple):
+class GateCount(NamedTuple):
     """The jobs that wait at one gate; the first has been due for `oldest_s`. `more`: counting stopped at its limit."""
 
     jobs: int
@@ -37,7 +37,7 @@ class Gate(NamedTuple):
     more: bool = False
 
 
-class Gates(NamedTuple):
+class WaitingCounts(NamedTuple):
     """The jobs that wait.
 
     Attributes:
@@ -46,8 +46,8 @@ class Gates(NamedTuple):
         late_s: For how many seconds a check of a gate has been overdue. 0: none is.
     """
 
-    by_gate: dict[str, Gate]
-    by_step: dict[str, Gate]
+    by_gate: dict[str, GateCount]
+    by_step: dict[str, GateCount]
     late_s: float
     limit: int = MAX_COUNTED
 
@@ -103,7 +103,7 @@ def _format_count(number: int) -> str:
     return count(number, number >= _MAX_PER_COUNT)
 
 
-def waiting(conn: Connection, schema: str, *, timeout_s: float = COUNT_TIMEOUT_S) -> Gates | None:
+def count_waiting(conn: Connection, schema: str, *, timeout_s: float = COUNT_TIMEOUT_S) -> WaitingCounts | None:
     """Count the jobs at each gate and in steps. None if it took too long."""
     try:
         with conn.transaction():
@@ -113,8 +113,10 @@ def waiting(conn: Connection, schema: str, *, timeout_s: float = COUNT_TIMEOUT_S
         return None
 
 
-async def waiting_async(conn: AsyncConnection, schema: str, *, timeout_s: float = COUNT_TIMEOUT_S) -> Gates | None:
-    """Do what `waiting` does, on an async connection."""
+async def count_waiting_async(
+    conn: AsyncConnection, schema: str, *, timeout_s: float = COUNT_TIMEOUT_S
+) -> WaitingCounts | None:
+    """Do what `count_waiting` does, on an async connection."""
     try:
         async with conn.transaction():
             await conn.execute(plans_with_timeout(timeout_s))
@@ -130,8 +132,10 @@ def of_job(conn: Connection, schema: str, job_id: int) -> JobGate | None:
         return cur.execute(statement("job_gate", schema), parameters).fetchone()
 
 
-def _parse_gates(gate_rows: list[FetchedRow]) -> Gates:
-    by_name = {name: Gate(jobs, age or 0.0, has_more) for name, jobs, age, has_more in gate_rows}
-    return Gates(
-        {gate: by_name[gate] for gate in GATES}, {kind: by_name[kind] for kind in WAITS}, by_name["notes"].oldest_s
+def _parse_gates(gate_rows: list[FetchedRow]) -> WaitingCounts:
+    by_name = {name: GateCount(jobs, age or 0.0, has_more) for name, jobs, age, has_more in gate_rows}
+    return WaitingCounts(
+        {gate: by_name[gate] for gate in GATES},
+        {kind: by_name[kind] for kind in WAIT_STEP_KINDS},
+        by_name["notes"].oldest_s,
     )

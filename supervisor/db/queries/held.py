@@ -32,7 +32,7 @@ class HeldCompensations(NamedTuple):
         return f"{subject} dead because the deployed code cannot continue, and nothing has been compensated yet"
 
 
-def held(schema: str) -> Operation[list[HeldCompensations]]:
+def count_held_compensations(schema: str) -> Operation[list[HeldCompensations]]:
     """Count the held compensations by kind."""
     return [HeldCompensations(*row) for row in (yield from ask(schema, "held_compensations", limit=MAX_HELD))]
 
@@ -52,6 +52,6 @@ class StrandedWorkflows(NamedTuple):
         return f"{subject} ({self.kind}) started under version {self.version}, and cannot resume on older code"
 
 
-def stranded(schema: str) -> Operation[list[StrandedWorkflows]]:
+def count_stranded_workflows(schema: str) -> Operation[list[StrandedWorkflows]]:
     """Count the workflows that a rollback has stranded, by kind."""
     return [StrandedWorkflows(*row) for row in (yield from ask(schema, "stranded_workflows", limit=MAX_HELD))]

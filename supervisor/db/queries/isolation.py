@@ -37,7 +37,7 @@ async def quarantine_kind(
     await execute(conn, schema, "quarantine_kind", kind=kind, cause=cause, period_s=period_s, left_s=left_s)
 
 
-async def quarantine_ran(conn: AsyncConnection, schema: str, *, stored: StoredQuarantine) -> None:
+async def record_quarantined_run(conn: AsyncConnection, schema: str, *, stored: StoredQuarantine) -> None:
     """Record that a run has ended normally, unless there has been a kill since *stored* was read."""
     await execute(conn, schema, "quarantine_ran", kind=stored.kind, expires_at=stored.expires_at)
 
@@ -51,7 +51,7 @@ class WaitingKind(NamedTuple):
     priority: int
 
 
-async def waiting_line(
+async def list_waiting_kinds(
     conn: AsyncConnection, schema: str, *, lanes: Mapping[Lane, Mark], kinds: Iterable[str], most_rows: int
 ) -> list[WaitingKind]:
     """Return those of *kinds* that have jobs near the front of *lanes*, in the order of their first jobs."""

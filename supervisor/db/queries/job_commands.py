@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Final, LiteralString, NamedTuple, TypeVar
 
-from supervisor.adapters.operation import Block, database_message, sqlstate
+from supervisor.adapters.operation import RunAtomically, database_message, sqlstate
 from supervisor.db.arrays import numbers
 from supervisor.db.sending import ask, retry_on_deadlock, send
 from supervisor.errors import InvalidJob
@@ -26,7 +26,7 @@ _NO_STEP: Final = "22023"
 T = TypeVar("T")
 
 
-def retried(schema: str, ids: Sequence[int], *, snoozes_count: bool = False) -> Operation[tuple[int, int]]:
+def count_retry_outcomes(schema: str, ids: Sequence[int], *, snoozes_count: bool = False) -> Operation[tuple[int, int]]:
     """How many of the retried jobs *ids* have succeeded, and how many have failed again.
 
     With *snoozes_count*, a job that snoozes has succeeded.
@@ -45,7 +45,7 @@ def cancel(schema: str, ids: Sequence[int], *, kill_s: float | None = None) -> O
     return {row[0]: row[1] for row in rows}
 
 
-class Start(NamedTuple):
+class RestartPoint(NamedTuple):
     """Where retried workflows begin again, and whether they keep or repeat dependent work. By default they resume."""
 
     step: str | None = None
@@ -54,10 +54,10 @@ class Start(NamedTuple):
     dependent: str | None = None
 
 
-_RESUME: Final = Start()
+_RESUME: Final = RestartPoint()
 
 
-def retry(schema: str, ids: Sequence[int], start: Start = _RESUME) -> Operation[tuple[list[int], list[int]]]:
+def retry(schema: str, ids: Sequence[int], start: RestartPoint = _RESUME) -> Operation[tuple[list[int], list[int]]]:
     """Put dead or cancelled jobs back into their queues, with their counts reset.
 
     Returns:
@@ -65,7 +65,7 @@ def retry(schema: str, ids: Sequence[int], start: Start = _RESUME) -> Operation[
         was not dead or cancelled.
     """
     try:
-        requeued: list[int] = yield Block(put_back(schema, ids, start))
+        requeued: list[int] = yield RunAtomically(retry_all_or_none(schema, ids, start))
         return requeued, []
     except Exception as error:
         if sqlstate(error) != _KEY_TAKEN:
@@ -78,7 +78,7 @@ def retry(schema: str, ids: Sequence[int], start: Start = _RESUME) -> Operation[
     return requeued + other_requeued, conflicts + other_conflicts
 
 
-def put_back(schema: str, ids: Sequence[int], start: Start = _RESUME) -> Operation[list[int]]:
+def retry_all_or_none(schema: str, ids: Sequence[int], start: RestartPoint = _RESUME) -> Operation[list[int]]:
     """Do what `retry` does, but for all jobs or none. If a unique key is taken, the database raises error 23505.
 
     Raises InvalidJob if one of them has no such step.
@@ -95,7 +95,7 @@ def put_back(schema: str, ids: Sequence[int], start: Start = _RESUME) -> Operati
     return [row[0] for row in rows]
 
 
-def committed(schema: str, ids: Sequence[int]) -> Operation[list[int]]:
+def find_committed_jobs(schema: str, ids: Sequence[int]) -> Operation[list[int]]:
     """Return the dead jobs among *ids* that cannot be retried, because their transaction has committed."""
     text = (
         "select id from {schema}.dead_letter where id = any (%s::text::bigint[]) and reason = 'committed' order by id"
@@ -103,17 +103,17 @@ def committed(schema: str, ids: Sequence[int]) -> Operation[list[int]]:
     return [row[0] for row in (yield from send(schema, text, numbers(ids)))]
 
 
-def repeated_steps(schema: str, job_id: int, start: Start) -> Operation[Rows]:
+def repeated_steps(schema: str, job_id: int, start: RestartPoint) -> Operation[Rows]:
     """The steps that a retry would run again."""
     return ask(schema, "repeated_steps", id=job_id, **start._asdict())
 
 
-def consequences(schema: str, command: str, ids: Sequence[int], **options: object) -> Operation[Rows]:
+def affected_steps(schema: str, command: str, ids: Sequence[int], **options: object) -> Operation[Rows]:
     """Which steps *command* would reverse, repeat or bring forward."""
     return ask(schema, "consequences", command=command, ids=numbers(ids), options=json.dumps({**options, "all": True}))
 
 
-def orphans(schema: str, ids: Sequence[int], start: Start) -> Operation[Rows]:
+def orphaned_child_jobs(schema: str, ids: Sequence[int], start: RestartPoint) -> Operation[Rows]:
     """The child jobs among *ids* whose workflow has been compensated and is not retried, each with that workflow."""
     return ask(schema, "orphans", ids=numbers(ids), **start._asdict())
 
@@ -138,7 +138,7 @@ def answer_step(schema: str, job_id: int, step: str, value: str | None) -> Opera
 def _run_step_command(operation: Operation[T]) -> Operation[T]:
     """Run *operation*. If the job has no such step, raise InvalidJob, and leave the caller's transaction usable."""
     try:
-        result: T = yield Block(operation)
+        result: T = yield RunAtomically(operation)
         return result
     except Exception as error:
         if sqlstate(error) != _NO_STEP:
@@ -151,7 +151,7 @@ def call(schema: str, function: LiteralString, ids: Sequence[int]) -> Operation[
     return retry_on_deadlock(lambda: ask(schema, function, ids=numbers(ids)))
 
 
-class Moved(NamedTuple):
+class RescheduledJob(NamedTuple):
     """The new time of a job, and what it waited for: need, sleep, signal, jobs, or None."""
 
     run_at: datetime
@@ -165,7 +165,7 @@ class Moved(NamedTuple):
 
 def reschedule(
     schema: str, ids: Sequence[int], *, at: datetime | None = None, delay_s: float | None = None
-) -> Operation[dict[int, Moved]]:
+) -> Operation[dict[int, RescheduledJob]]:
     """Change when queued jobs are due: *at* a point in time, or *delay_s* from now.
 
     Without either, or with a time in the past, the jobs are due now.
@@ -177,4 +177,4 @@ def reschedule(
     rows = yield from retry_on_deadlock(
         lambda: ask(schema, "reschedule_job", ids=numbers(ids), at=at_text, delay_s=delay_s)
     )
-    return {row[0]: Moved(datetime.fromisoformat(row[1]), row[2]) for row in rows}
+    return {row[0]: RescheduledJob(datetime.fromisoformat(row[1]), row[2]) for row in rows}

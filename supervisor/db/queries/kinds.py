@@ -31,17 +31,17 @@ async def catch_up_follow_ups(conn: AsyncConnection, schema: str, kinds: Iterabl
     await rows(conn, schema, "catch_up_follow_ups", kinds=list(kinds), seconds=seconds)
 
 
-async def declared_for(conn: AsyncConnection, schema: str, kinds: Iterable[str]) -> dict[str, Any]:
+async def declared_options_by_kind(conn: AsyncConnection, schema: str, kinds: Iterable[str]) -> dict[str, Any]:
     """The options that are declared for each of *kinds*. A kind whose handler declares nothing is left out."""
     return dict(await value(conn, schema, "declared_for", kinds=list(kinds)) or {})
 
 
-async def call_back(conn: AsyncConnection, schema: str, kinds: Iterable[str]) -> int:
+async def make_postponed_jobs_due(conn: AsyncConnection, schema: str, kinds: Iterable[str]) -> int:
     """If jobs of *kinds* were put back for lack of a handler, make them due now. Return how many there were."""
     return int(await value(conn, schema, "call_back", kinds=list(kinds)))
 
 
-def declared(conn: Connection, schema: str, kind: str) -> tuple[dict[str, Any], list[str]]:
+def options_and_served_kinds(conn: Connection, schema: str, kind: str) -> tuple[dict[str, Any], list[str]]:
     """The options that are declared for jobs of *kind*, and all kinds that running supervisors handle."""
     [(options, running)] = rows_sync(conn, schema, "kind_declared", kind=kind)
     return options or {}, running

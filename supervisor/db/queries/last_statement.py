@@ -12,7 +12,7 @@ import psycopg
 from psycopg import AsyncConnection, Connection
 
 from supervisor.db.connections.lent_connection import AsyncLentConnection, LentConnection
-from supervisor.db.connections.service_connection import Prepared, prepared
+from supervisor.db.connections.service_connection import PreparedStatement, prepared_statement
 from supervisor.db.fetch import rows, rows_sync
 from supervisor.db.queries.sessions import SESSION_CLOSED
 from supervisor.db.statements import render, statement
@@ -64,19 +64,21 @@ def send_last_sync(conn: Connection[Any], schema: str, last: LastStatement) -> b
     return True
 
 
-def _with_lease_check(last: LastStatement, schema: str) -> tuple[Prepared, dict[str, object]]:
+def _with_lease_check(last: LastStatement, schema: str) -> tuple[PreparedStatement, dict[str, object]]:
     """Rewrite *last* to raise an SQL error if a run has lost its lease. Return it with its parameters."""
     if last.expected is None:
-        return Prepared(last.name, (_strip_comments(statement(last.name, schema)) % last.parameters).encode(), ()), {}
+        return PreparedStatement(
+            last.name, (_strip_comments(statement(last.name, schema)) % last.parameters).encode(), ()
+        ), {}
     return _with_row_count_check(last.name, schema), {**last.parameters, "expected": last.expected}
 
 
 @cache
-def _with_row_count_check(name: str, schema: str) -> Prepared:
-    plain = prepared(name, schema)
+def _with_row_count_check(name: str, schema: str) -> PreparedStatement:
+    plain = prepared_statement(name, schema)
     refuse = render("{schema}.refuse_commit()", schema)
     text = f"select {refuse} from ({_strip_comments(plain.text)}) s having count(*) <> ${len(plain.parameters) + 1}"
-    return Prepared(plain.name, text.encode(), (*plain.parameters, "expected"))
+    return PreparedStatement(plain.name, text.encode(), (*plain.parameters, "expected"))
 
 
 @cache

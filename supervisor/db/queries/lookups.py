@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Any, Final
 
-from supervisor.db.sending import positional, send
+from supervisor.db.sending import positional_statement, send
 from supervisor.db.statements import render
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ _PLAIN_QUERIES: Final = {
 _CALL: Final = re.compile(rf'"\w+"\.({"|".join(_PLAIN_QUERIES)})\((.+?)\)(?= \w)', re.DOTALL)  # an alias follows it
 
 
-def permitted(schema: str, text: str) -> Operation[str]:
+def adapt_to_privileges(schema: str, text: str) -> Operation[str]:
     """Return the statement *text* in a form that the caller may run. A denial would abort its transaction."""
     [(may_call,)] = yield from send(schema, _MAY_CALL, is_frequent=True)
     if may_call:
@@ -40,7 +40,9 @@ def permitted(schema: str, text: str) -> Operation[str]:
 
 def look_up(schema: str, name: str, /, **arguments: Any) -> Operation[Rows]:
     """Like `ask`, for a statement whose only function calls are lookups."""
-    text, names = positional(name, schema)
+    text, names = positional_statement(name, schema)
     return (
-        yield from send(schema, (yield from permitted(schema, text)), *[arguments[parameter] for parameter in names])
+        yield from send(
+            schema, (yield from adapt_to_privileges(schema, text)), *[arguments[parameter] for parameter in names]
+        )
     )

@@ -43,7 +43,7 @@ class Mailbox(NamedTuple):
     total: int
 
 
-class Unreceived(NamedTuple):
+class UnreceivedCount(NamedTuple):
     """The number of messages on one topic that a finished job never received."""
 
     id: int
@@ -67,7 +67,7 @@ def send_or_start(schema: str, job: str, topic: str, value: str) -> Operation[tu
     return job_id, created
 
 
-def hand_on(schema: str, source_id: int, target_id: int) -> Operation[int]:
+def move_unreceived(schema: str, source_id: int, target_id: int) -> Operation[int]:
     """Move the messages that job *source_id* has left, and return their number. Raises InvalidJob, MessageRefused."""
     [(moved, refusal)] = yield from ask(schema, "hand_on_messages", ended=source_id, to=target_id)
     if refusal == "living":
@@ -100,12 +100,12 @@ def discard(conn: Connection[Any], schema: str, job_id: int, message: int) -> tu
     return outcome, step
 
 
-def unreceived(conn: Connection[Any], schema: str, limit: int) -> list[Unreceived]:
+def unreceived(conn: Connection[Any], schema: str, limit: int) -> list[UnreceivedCount]:
     """List the unreceived messages of finished jobs, the latest job first."""
-    return [Unreceived(*row) for row in rows_sync(conn, schema, "unreceived_messages", most=limit)]
+    return [UnreceivedCount(*row) for row in rows_sync(conn, schema, "unreceived_messages", most=limit)]
 
 
-def waiting(conn: Connection[Any], schema: str, job_id: int, *, chars: int | None = None) -> Mailbox:
+def read_mailbox(conn: Connection[Any], schema: str, job_id: int, *, chars: int | None = None) -> Mailbox:
     """The messages that a job has not received, with up to *chars* characters of each value."""
     rows = rows_sync(conn, schema, "waiting_messages", id=job_id, most=_MAX_SHOWN, chars=chars)
     first = [

@@ -23,7 +23,7 @@ from psycopg.types.json import set_json_loads
 
 from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.db.connections.link import connect_sync, first_line, service_conninfo
-from supervisor.db.queries.lookups import permitted
+from supervisor.db.queries.lookups import adapt_to_privileges
 from supervisor.db.schema import naming
 from supervisor.db.statements import statement
 from supervisor.errors import DatabaseUnavailable, SchemaMissing, SupervisorError
@@ -72,14 +72,17 @@ def connect(
         StatementRefused: The server refused a statement.
     """
     full_conninfo = service_conninfo(conninfo, "pg-supervisor command", connect_timeout_s)
-    with refusals(schema), connect_sync(full_conninfo, statement_timeout_s=statement_timeout_s) as conn:
+    with (
+        translate_database_errors(schema),
+        connect_sync(full_conninfo, statement_timeout_s=statement_timeout_s) as conn,
+    ):
         if name is not None:
-            naming.identity(conn, schema).require(name, schema)
+            naming.identity(conn, schema).require_name(name, schema)
         yield conn
 
 
 @contextmanager
-def refusals(schema: str) -> Iterator[None]:
+def translate_database_errors(schema: str) -> Iterator[None]:
     """Turn errors of the driver into SupervisorErrors."""
     try:
         yield
@@ -102,7 +105,7 @@ def show_job(conn: Connection, schema: str, job_id: int, *, max_bytes: int | Non
         return cur.execute(_lookup(conn, schema, "show_job"), {"id": job_id, "most": max_bytes}).fetchone()
 
 
-def job_names(conn: Connection, schema: str, ids: Iterable[int]) -> dict[int, dict[str, Any]]:
+def job_kinds_and_statuses(conn: Connection, schema: str, ids: Iterable[int]) -> dict[int, dict[str, Any]]:
     """The kind and the status of those of these jobs that exist, by id."""
     with conn.cursor(row_factory=dict_row) as cur:
         return {row["id"]: row for row in cur.execute(_lookup(conn, schema, "job_names"), {"ids": sorted(set(ids))})}
@@ -120,7 +123,7 @@ def job_steps(
 
 
 def _lookup(conn: Connection, schema: str, name: str) -> bytes:
-    return PsycopgAdapter(conn).run(permitted(schema, statement(name, schema).decode())).encode()
+    return PsycopgAdapter(conn).run(adapt_to_privileges(schema, statement(name, schema).decode())).encode()
 
 
 def read_json(text: str | bytes) -> Any:

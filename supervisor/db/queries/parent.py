@@ -16,7 +16,7 @@ from psycopg.errors import Diagnostic
 from supervisor.db.arrays import numbers, quoted, texts
 from supervisor.db.fetch import execute, rows, value
 from supervisor.db.queries.set_aside import timer_name
-from supervisor.db.schema.migrate import Installed
+from supervisor.db.schema.migrate import InstalledSchema
 from supervisor.model.claims import Lane, Mark
 
 _MAX_LEASED_ROWS: Final = 2000
@@ -28,16 +28,16 @@ class LowWater(NamedTuple):
     lane: Lane
     mark: Mark
     due: bool
-    next_s: float | None
+    next_due_s: float | None
     cost_ms: float
 
 
 class SweptJob(NamedTuple):
-    """One job that a sweep has changed. `what` is moved, released, crashed or suspect."""
+    """One job that a sweep has changed. `action` is moved, released, crashed or suspect."""
 
     lane: Lane
     id: int
-    what: str
+    action: str
     status: str
 
 
@@ -58,7 +58,7 @@ async def try_lock_sweep(conn: AsyncConnection, schema: str, *, idle_s: float = 
     return bool(await value(conn, schema, "try_tend", idle_ms=int(idle_s * 1000)))
 
 
-async def cancels_of(
+async def find_cancelled_runs(
     conn: AsyncConnection, schema: str, runs: Sequence[tuple[int, int]]
 ) -> list[tuple[int, int, float | None, bool]]:
     """Return those of *runs* (id, token) that were cancelled.
@@ -70,7 +70,7 @@ async def cancels_of(
     return [(row[0], row[1], row[2], bool(row[3])) for row in result]
 
 
-async def leased_of(
+async def find_leased_runs(
     conn: AsyncConnection, schema: str, sessions: Sequence[int], *, foreign: Iterable[str] = ()
 ) -> list[tuple[int, int]]:
     """The runs (id, token) that *sessions* hold among the first rows of each lane. Claims take jobs from there.
@@ -108,7 +108,7 @@ async def reap(
     return [(row[0], row[1]) for row in result]
 
 
-async def discover(conn: AsyncConnection, schema: str) -> int:
+async def discover_lanes(conn: AsyncConnection, schema: str) -> int:
     """Register the lanes that the job table has. Return how many were new."""
     return int(await value(conn, schema, "discover"))
 
@@ -155,7 +155,7 @@ async def low_water_of_all(
     return [LowWater(Lane(row[0], row[1]), Mark(row[2], row[3]), row[4], row[5], row[6]) for row in result]
 
 
-async def next_lapse(conn: AsyncConnection, schema: str, *, parent: int) -> float | None:
+async def next_lease_expiry_s(conn: AsyncConnection, schema: str, *, parent: int) -> float | None:
     """Seconds until the earliest lease of a supervisor other than *parent* expires, or None if there is none."""
     lapse_s: float | None = await value(conn, schema, "next_lapse", parent=parent)
     return lapse_s
@@ -194,7 +194,9 @@ class SweepRange:
     front: str | None
 
 
-async def lane_cuts(conn: AsyncConnection, schema: str, starts: Mapping[Lane, Mark], *, limit: int) -> dict[Lane, Mark]:
+async def sweep_end_marks(
+    conn: AsyncConnection, schema: str, starts: Mapping[Lane, Mark], *, limit: int
+) -> dict[Lane, Mark]:
     """Return the mark *limit* jobs after each of *starts*, for lanes that have more jobs than that, except parked."""
     lanes = list(starts)
     result = await rows(
@@ -229,7 +231,7 @@ async def sweep(
     return [SweptJob(ranges[row[0] - 1].lane, *row[1:]) for row in result]
 
 
-async def sweep_ended(
+async def sweep_ended_sessions(
     conn: AsyncConnection,
     schema: str,
     marks: Sequence[tuple[Lane, Mark]],
@@ -264,7 +266,7 @@ async def publish_marks(conn: AsyncConnection, schema: str, marks: Mapping[Lane,
         await execute(conn, schema, "publish_marks", **_lane_parameters(marks.items()), lower=lower)
 
 
-async def beat(
+async def send_heartbeat(
     conn: AsyncConnection,
     schema: str,
     *,
@@ -289,7 +291,7 @@ async def beat(
     return slots
 
 
-async def gone(conn: AsyncConnection, schema: str, *, parent: int) -> None:
+async def report_stopped(conn: AsyncConnection, schema: str, *, parent: int) -> None:
     """Report that this supervisor has stopped."""
     await execute(conn, schema, "parent_gone", id=parent)
 
@@ -299,19 +301,19 @@ async def store_running_jobs(conn: AsyncConnection, schema: str, doing: Mapping[
     await execute(conn, schema, "say_doing", ids=numbers(doing), doing=texts(doing.values()))
 
 
-async def version(conn: AsyncConnection, schema: str) -> Installed:
+async def version(conn: AsyncConnection, schema: str) -> InstalledSchema:
     """The installed version of the schema. Raises psycopg.errors.UndefinedTable if there is none."""
     result = await rows(conn, schema, "version")
-    return Installed(*result[0]) if result else Installed(None)
+    return InstalledSchema(*result[0]) if result else InstalledSchema(None)
 
 
 class TimerResult(NamedTuple):
     """The result of processing the due timers.
 
     Attributes:
-        looked: How many timers were handled, or -1 if another supervisor is processing them.
-        let_in: How many jobs were admitted.
-        next_s: Seconds until the next timer is due, or None if there is none.
+        processed_count: How many timers were handled, or -1 if another supervisor is processing them.
+        admitted_count: How many jobs were admitted.
+        next_due_s: Seconds until the next timer is due, or None if there is none.
         read_ms: How many milliseconds it took to find the timers.
         expired: The queue and kind of each job that was cancelled because it had not started in time.
         needs: Maps each dependency to the time when it became unavailable (epoch microseconds), or to None if its
@@ -320,9 +322,9 @@ class TimerResult(NamedTuple):
         unreceived: For each job that finished with unreceived messages: its id, their number and topics, and an error.
     """
 
-    looked: int
-    let_in: int
-    next_s: float | None
+    processed_count: int
+    admitted_count: int
+    next_due_s: float | None
     read_ms: float | None
     expired: list[list[str]] | None = None
     needs: dict[str, int | None] | None = None
@@ -330,14 +332,14 @@ class TimerResult(NamedTuple):
     unreceived: list[list[Any]] | None = None
 
 
-async def pass_gates(conn: AsyncConnection, schema: str, *, since: float, limit: int) -> TimerResult:
+async def process_timers(conn: AsyncConnection, schema: str, *, since: float, limit: int) -> TimerResult:
     """Process up to *limit* timers, starting at *since* (epoch seconds), and admit the jobs that may run."""
     [row] = await rows(conn, schema, "pass_gates", since=since, most=limit)
     return TimerResult(*row)
 
 
-async def set_note_aside(conn: AsyncConnection, schema: str, *, since: float) -> str | None:
-    """Set aside the timer that `pass_gates` would process first. Return its name, or None if there is none to blame."""
+async def set_timer_aside(conn: AsyncConnection, schema: str, *, since: float) -> str | None:
+    """Set aside the timer that `process_timers` would process first. Return its name, or None if none is at fault."""
     for gate, key in await rows(conn, schema, "set_note_aside", since=since):
         return timer_name(gate, key)
     return None
@@ -404,7 +406,7 @@ async def transaction_id(conn: AsyncConnection, schema: str) -> str:
     return str(await value(conn, schema, "transaction_id"))
 
 
-async def transaction_fate(conn: AsyncConnection, schema: str, xid: str) -> str | None:
+async def transaction_status(conn: AsyncConnection, schema: str, xid: str) -> str | None:
     """The state of the transaction *xid*: committed, aborted or in progress. None if the server no longer knows it."""
     status: str | None = await value(conn, schema, "transaction_fate", xid=xid)
     return status

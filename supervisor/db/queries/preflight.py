@@ -88,7 +88,7 @@ def _columns(conn: Connection, schema: str, table: str) -> set[str]:
     return {row[0] for row in _rows(conn, schema, _COLUMNS, table=table)}
 
 
-def extent(conn: Connection, schema: str, selection: JobSelection) -> tuple[int, int]:
+def job_count_and_last_id(conn: Connection, schema: str, selection: JobSelection) -> tuple[int, int]:
     """How many jobs there are to check, and the highest of their ids."""
     [(count, last_id)] = _rows(conn, schema, _EXTENT, **selection._asdict())
     return count, last_id

@@ -20,7 +20,7 @@ from psycopg import AsyncConnection, errors, sql
 from supervisor.db.connections.link import connect, is_pooled, service_conninfo
 from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.fetch import execute, rows
-from supervisor.db.queries.database_health import APPLICATION_NAME, IndexFigures, indexes
+from supervisor.db.queries.database_health import APPLICATION_NAME, IndexStats, indexes
 from supervisor.db.schema.rights import TABLES
 
 _LEFTOVER_NAME: Final = re.compile(r"(.+)_cc(?:new|old)\d*")
@@ -56,7 +56,7 @@ class Rights(NamedTuple):
     may_drop: bool
 
     @property
-    def corrupting(self) -> bool:
+    def may_corrupt_index(self) -> bool:
         """Whether a concurrent build on this server may leave rows out of the index."""
         return self.version in _CORRUPTING_VERSIONS
 
@@ -79,14 +79,14 @@ class Obstacle(NamedTuple):
 class IndexInventory(NamedTuple):
     """The indexes of the queue's own tables, and what failed rebuilds have left behind.
 
-    `left` has pairs: the index that was left behind, and the name of the index that was to be rebuilt.
+    `leftovers` has pairs: the index that was left behind, and the name of the index that was to be rebuilt.
     """
 
-    indexes: tuple[IndexFigures, ...]
-    left: tuple[tuple[IndexFigures, str], ...]
+    indexes: tuple[IndexStats, ...]
+    leftovers: tuple[tuple[IndexStats, str], ...]
 
 
-async def state(conn: AsyncConnection, schema: str) -> IndexInventory:
+async def index_inventory(conn: AsyncConnection, schema: str) -> IndexInventory:
     """Read the indexes. A rebuild that still runs looks like one that failed; `obstacles` tells the two apart."""
     queue_indexes = [index for index in await indexes(conn, schema) if index.table in TABLES]
     valid = {(index.table, index.name) for index in queue_indexes if index.valid}
@@ -99,7 +99,7 @@ async def state(conn: AsyncConnection, schema: str) -> IndexInventory:
 
 
 @asynccontextmanager
-async def opened(
+async def connect_with_rebuild_lock(
     conninfo: str, schema: str, *, connect_timeout_s: float, lock_s: float, work_s: float
 ) -> AsyncIterator[ServiceConnection | None]:
     """Open a connection that holds the exclusive lock for rebuilding indexes, and close it afterwards.
@@ -149,7 +149,7 @@ async def rights(conn: AsyncConnection, schema: str, table: str) -> Rights | Non
     return Rights(*result[0]) if result else None
 
 
-async def past(conn: AsyncConnection, schema: str) -> dict[str, LastRebuild]:
+async def last_rebuilds(conn: AsyncConnection, schema: str) -> dict[str, LastRebuild]:
     """The last rebuild of each index, by its name."""
     return {row[0]: LastRebuild(*row) for row in await rows(conn, schema, "rebuilds")}
 
@@ -159,13 +159,13 @@ async def obstacles(conn: AsyncConnection, schema: str, table: str) -> list[Obst
     return [Obstacle(*row) for row in await rows(conn, schema, "rebuild_obstacles", table_name=table)]
 
 
-async def waiter(conn: AsyncConnection, schema: str, table: str, pid: int) -> tuple[str, int] | None:
+async def find_blocked_session(conn: AsyncConnection, schema: str, table: str, pid: int) -> tuple[str, int] | None:
     """The name and pid of a session that waits for *table* because the session *pid* has locked it, or None."""
     result = await rows(conn, schema, "rebuild_waiters", table_name=table, pid=pid)
     return (result[0][0], result[0][1]) if result else None
 
 
-async def note(
+async def record_rebuild(
     conn: AsyncConnection,
     schema: str,
     index: str,

@@ -8,7 +8,7 @@ from psycopg import AsyncConnection
 from psycopg import Connection as SyncConnection
 
 from supervisor.db.arrays import numbers, quoted, texts
-from supervisor.db.connections.service_connection import ServiceConnection, prepared
+from supervisor.db.connections.service_connection import ServiceConnection, prepared_statement
 from supervisor.db.fetch import execute, rows, rows_sync
 from supervisor.db.queries.last_statement import LastStatement
 from supervisor.model.claims import (
@@ -44,7 +44,7 @@ async def settle_prepared(
 ) -> list[SettledJob]:
     """Do what `settle` does, outside of a transaction and without a cursor."""
     settled_rows = await conn.fetch(
-        prepared("settle", schema), _settle_parameters(session, settlements, keep, unknown_limit_s)
+        prepared_statement("settle", schema), _settle_parameters(session, settlements, keep, unknown_limit_s)
     )
     return [SettledJob(*row) for row in settled_rows]
 
@@ -59,7 +59,7 @@ def _settle_parameters(
         "claims": numbers([item.token for item in settlements]),
         "events": quoted([outcome.event for outcome in outcomes]),
         "errors": quoted([outcome.error for outcome in outcomes]),
-        "reasons": quoted([outcome.need or outcome.sent_reason for outcome in outcomes]),
+        "reasons": quoted([outcome.need or outcome.sql_reason for outcome in outcomes]),
         "delays_s": numbers([outcome.delay for outcome in outcomes]),
         "bases_s": numbers([item.base_s for item in settlements]),
         "caps_s": numbers([item.cap_s for item in settlements]),
@@ -84,7 +84,9 @@ async def finish_with_results(
         psycopg.Error QS001: The session is closed. Nothing was acknowledged.
     """
     kept = list({result[0].id: result for result in sorted(kept, key=lambda result: result[0])}.values())
-    acknowledged = await conn.fetch(prepared("finish_with_results", schema), with_results(session, kept, keep))
+    acknowledged = await conn.fetch(
+        prepared_statement("finish_with_results", schema), finish_with_results_parameters(session, kept, keep)
+    )
     return {row[0] for row in acknowledged}
 
 
@@ -95,7 +97,7 @@ def bury_parameters(job: ClaimedJob, error: str | None, keep: int) -> dict[str, 
     return {"job": json.dumps(columns), "payload": job.payload, "headers": job.headers, "keep": keep}
 
 
-def with_results(session: int, ends: Sequence[End], keep: int) -> dict[str, object]:
+def finish_with_results_parameters(session: int, ends: Sequence[End], keep: int) -> dict[str, object]:
     """The parameters of finish_with_results."""
     return {
         "session": session,
@@ -108,11 +110,11 @@ def with_results(session: int, ends: Sequence[End], keep: int) -> dict[str, obje
     }
 
 
-def finishing(session: int, ends: Sequence[End], keep: int) -> LastStatement:
+def ack_statement(session: int, ends: Sequence[End], keep: int) -> LastStatement:
     """The statement that acknowledges jobs in the transaction of their handler."""
     ack, result, _ = ends[0]
     if len(ends) > 1 or result is not None:
-        return LastStatement("finish_with_results", with_results(session, ends, keep), len(ends))
+        return LastStatement("finish_with_results", finish_with_results_parameters(session, ends, keep), len(ends))
     parameters: dict[str, object] = {
         "session": session,
         "id": ack.id,
@@ -147,14 +149,14 @@ Cost: TypeAlias = tuple[int, int, int]
 """How much of its key's rate a run has used: the job's id, the token, the cost."""
 
 
-async def note_spent(conn: AsyncConnection[Any], schema: str, session: int, costs: Sequence[Cost]) -> None:
+async def store_rate_costs(conn: AsyncConnection[Any], schema: str, session: int, costs: Sequence[Cost]) -> None:
     """Store the actual costs of runs. Call this before storing their outcomes. Runs without a lease are skipped."""
     if costs:
         await rows(conn, schema, "note_spent", **_cost_parameters(session, costs))
 
 
-def note_spent_sync(conn: SyncConnection[Any], schema: str, session: int, costs: Sequence[Cost]) -> None:
-    """Do what `note_spent` does, on a sync connection."""
+def store_rate_costs_sync(conn: SyncConnection[Any], schema: str, session: int, costs: Sequence[Cost]) -> None:
+    """Do what `store_rate_costs` does, on a sync connection."""
     if costs:
         rows_sync(conn, schema, "note_spent", **_cost_parameters(session, costs))
 

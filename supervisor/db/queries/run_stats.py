@@ -26,9 +26,9 @@ from supervisor.db.fetch import rows as fetch_rows
 from supervisor.metrics.counters import RUN_SECONDS, WAIT_SECONDS
 
 MINUTE_S: Final = 60
-QUARTER_S: Final = 900
+QUARTER_HOUR_S: Final = 900
 SIX_HOURS_S: Final = 21_600
-PERIODS_S: Final = (MINUTE_S, QUARTER_S, SIX_HOURS_S)
+PERIODS_S: Final = (MINUTE_S, QUARTER_HOUR_S, SIX_HOURS_S)
 ENDS: Final = ("done", "failed", "crashed", "dead")
 _RUN_BOUNDS: Final = (*RUN_SECONDS, inf)
 _WAIT_BOUNDS: Final = (*WAIT_SECONDS, inf)
@@ -37,7 +37,7 @@ _MAX_DEAD_JOBS: Final = 2_000
 
 
 @dataclass(frozen=True, slots=True)
-class Times:
+class DurationHistogram:
     """A histogram of durations: their sum, and the count in each bucket, keyed by its upper bound in seconds."""
 
     total_s: float = 0.0
@@ -49,7 +49,7 @@ class Times:
         count = sum(self.buckets.values())
         return self.total_s / count if count else None
 
-    def within_s(self, percent: int) -> float | None:
+    def percentile_bound_s(self, percent: int) -> float | None:
         """The lowest bound that *percent* of the durations do not exceed; it may be inf. None if there are none."""
         bounds = sorted(self.buckets)
         cumulative = list(accumulate(self.buckets[bound] for bound in bounds))
@@ -58,26 +58,26 @@ class Times:
                 return bound
         return None
 
-    def __add__(self, other: "Times") -> "Times":
-        return Times(self.total_s + other.total_s, _sum_counts(self.buckets, other.buckets))
+    def __add__(self, other: "DurationHistogram") -> "DurationHistogram":
+        return DurationHistogram(self.total_s + other.total_s, _sum_counts(self.buckets, other.buckets))
 
 
 @dataclass(frozen=True, slots=True)
 class Stats:
     """The statistics of a set of runs: counts by outcome, run times and waiting times."""
 
-    ends: Mapping[str, int] = field(default_factory=dict)
-    run: Times = Times()
-    wait: Times = Times()
-    rare: Mapping[str, int] = field(default_factory=dict)
+    outcome_counts: Mapping[str, int] = field(default_factory=dict)
+    run: DurationHistogram = DurationHistogram()
+    wait: DurationHistogram = DurationHistogram()
+    rare_events: Mapping[str, int] = field(default_factory=dict)
     """Counts for the table `rare_event`, which are written in the same transaction."""
 
     def __add__(self, other: "Stats") -> "Stats":
         return Stats(
-            _sum_counts(self.ends, other.ends),
+            _sum_counts(self.outcome_counts, other.outcome_counts),
             self.run + other.run,
             self.wait + other.wait,
-            _sum_counts(self.rare, other.rare),
+            _sum_counts(self.rare_events, other.rare_events),
         )
 
 
@@ -89,13 +89,13 @@ async def add(conn: AsyncConnection, schema: str, stats_by_key: Mapping[tuple[in
     """Add runs to the rows of every period. They are given by time (in seconds since 1970), queue and kind."""
     merged: dict[tuple[int, int, str, str], Stats] = defaultdict(Stats)
     for (at, queue, kind), stats in stats_by_key.items():
-        if stats.run != Times() or stats.wait != Times() or stats.ends.keys() & ENDS:
+        if stats.run != DurationHistogram() or stats.wait != DurationHistogram() or stats.outcome_counts.keys() & ENDS:
             for period_s in PERIODS_S:
                 merged[period_s, at - at % period_s, queue, kind] += stats
     rows = [
         {
             **dict(zip(("period_s", "at", "queue", "kind"), key, strict=True)),
-            **{end: stats.ends.get(end, 0) for end in ENDS},
+            **{end: stats.outcome_counts.get(end, 0) for end in ENDS},
             "run_s": stats.run.total_s,
             "runs": [stats.run.buckets.get(bound, 0) for bound in _RUN_BOUNDS],
             "wait_s": stats.wait.total_s,
@@ -125,8 +125,8 @@ def sums(conn: Connection, schema: str, selection: StatsSelection) -> tuple[list
     for at, name, *ends, run_s, runs, wait_s, waits in rows_sync(conn, schema, "run_sums", **selection._asdict()):
         stats = Stats(
             dict(zip(ENDS, ends, strict=True)),
-            Times(run_s, dict(zip(_RUN_BOUNDS, runs, strict=True))),
-            Times(wait_s, dict(zip(_WAIT_BOUNDS, waits, strict=True))),
+            DurationHistogram(run_s, dict(zip(_RUN_BOUNDS, runs, strict=True))),
+            DurationHistogram(wait_s, dict(zip(_WAIT_BOUNDS, waits, strict=True))),
         )
         if at is None:
             by_name[name] = stats
@@ -135,7 +135,7 @@ def sums(conn: Connection, schema: str, selection: StatsSelection) -> tuple[list
     return periods, by_name
 
 
-def lines(
+def outcome_series(
     conn: Connection, schema: str, selection: StatsSelection, names: Sequence[str], *, bars: int
 ) -> dict[str, tuple[list[int], list[int]]]:
     """Count the done and the unsuccessful runs of each of *names* over time. *bars* must divide the period count."""
@@ -157,7 +157,9 @@ class RecentCount(NamedTuple):
     times: int
 
 
-async def add_rare(conn: AsyncConnection, schema: str, supervisor: str, counts: Mapping[tuple[str, str], int]) -> None:
+async def add_rare_events(
+    conn: AsyncConnection, schema: str, supervisor: str, counts: Mapping[tuple[str, str], int]
+) -> None:
     """Add the *counts* of one *supervisor*, which are given by event and detail."""
     rows = [
         {

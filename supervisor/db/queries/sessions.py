@@ -6,7 +6,7 @@ from typing import Final
 from psycopg import AsyncConnection
 
 from supervisor.db.arrays import numbers, quoted, raw_numbers
-from supervisor.db.connections.service_connection import ServiceConnection, prepared
+from supervisor.db.connections.service_connection import ServiceConnection, prepared_statement
 from supervisor.db.fetch import execute, rows
 from supervisor.model.claims import Ack
 
@@ -40,7 +40,7 @@ async def record_starts(
     parameters = {"session": session, "ids": raw_numbers([*latest]), "claims": raw_numbers([*latest.values()])}
     if finished is not None:
         parameters |= {"id": finished.id, "token": finished.token, "took": finished.took_s, "keep": keep}
-    statement = prepared("record_starts" if finished is None else "finish_and_record_starts", schema)
+    statement = prepared_statement("record_starts" if finished is None else "finish_and_record_starts", schema)
     return {(job_id, latest[job_id]) for (job_id,) in await conn.fetch(statement, parameters)}
 
 
@@ -97,7 +97,9 @@ async def suspect_at_risk(conn: AsyncConnection, schema: str) -> bool:
     return bool(at_risk)
 
 
-async def overtaken(conn: AsyncConnection, schema: str, runs: Sequence[tuple[int, int, bool]]) -> set[tuple[int, int]]:
+async def find_unstored_runs(
+    conn: AsyncConnection, schema: str, runs: Sequence[tuple[int, int, bool]]
+) -> set[tuple[int, int]]:
     """Find runs whose outcomes were certainly not stored, after the response to that statement was lost.
 
     Each of *runs* is (id, token, whether its result removes the job from the table). Returns (id, token) pairs.

@@ -11,10 +11,10 @@ from typing import Any, Final, NamedTuple
 from psycopg import AsyncConnection, Connection
 
 from supervisor.db.fetch import FetchedRow, rows, rows_sync
-from supervisor.db.schema.constants import GATES, OTHER_NOTES, STEP_TIMER_PREFIXES
-from supervisor.runtime.formatting import length
+from supervisor.db.schema.constants import GATES, NON_GATE_TIMERS, STEP_TIMER_PREFIXES
+from supervisor.runtime.formatting import format_duration
 
-_TIMER_TYPES: Final = {number: name for name, number in (GATES | OTHER_NOTES).items()}
+_TIMER_TYPES: Final = {number: name for name, number in (GATES | NON_GATE_TIMERS).items()}
 _KEY_COLUMNS: Final = {"order": "ordering_key", "concurrency": "concurrency_key", "rate": "rate_key"}
 
 
@@ -36,7 +36,7 @@ class SetAsideItem(NamedTuple):
     @property
     def words(self) -> str:
         """Its name and when it is tried again."""
-        return f"{self.name} (next attempt {f'in {length(self.left_s)}' if self.left_s else 'now'})"
+        return f"{self.name} (next attempt {f'in {format_duration(self.left_s)}' if self.left_s else 'now'})"
 
 
 def timer_name(gate: int, key: str) -> str:

@@ -127,7 +127,7 @@ def depths(
         running: Whether running jobs are needed too. Otherwise their number may be None.
         fresh: Count in any case, and up to *max_per_lane* in each lane.
     """
-    cached = None if fresh else figures.DEPTHS.shared(conn, schema)
+    cached = None if fresh else figures.DEPTHS.read_cached(conn, schema)
     if cached is None:
         register_lanes(conn, schema)
         counts = depths_sync(
@@ -169,7 +169,7 @@ def register_lanes(conn: Connection, schema: str) -> None:
         conn.execute(statement("discover", schema))
 
 
-def ended(conn: Connection, schema: str) -> EndedCounts:
+def count_ended(conn: Connection, schema: str) -> EndedCounts:
     """Count the jobs that have ended. Every count has a limit."""
     totals = EndedCounts()
     with conn.transaction():

@@ -30,9 +30,9 @@ from supervisor.db.fetch import rows
 from supervisor.db.sending import array, ask
 from supervisor.db.statements import channel
 from supervisor.errors import CannotWait, InvalidJob, JobUnknown, StreamGone, SupervisorError
-from supervisor.features.results.queries import STATEMENT_TIMEOUT_S, Listening
-from supervisor.model.streams import KEPT_HOURS, Chunk, PartKept, StreamEnd, StreamEvent, TakenBack
-from supervisor.runtime.encryption import open_, seal
+from supervisor.features.results.queries import STATEMENT_TIMEOUT_S, JobListener
+from supervisor.model.streams import STREAM_RETENTION_HOURS, Chunk, PartKept, StreamEnd, StreamEvent, TakenBack
+from supervisor.runtime.encryption import seal, unseal
 
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
@@ -96,7 +96,7 @@ def checksum(event: StreamEvent) -> str:
 
 def _event(offset: int, part: int, event_type: str, value: str) -> Chunk | PartKept | TakenBack:
     if event_type == "chunk":
-        return Chunk(offset, part, json.loads(open_(value)))
+        return Chunk(offset, part, json.loads(unseal(value)))
     return PartKept(offset, part) if event_type == "kept" else TakenBack(offset, part)
 
 
@@ -152,7 +152,7 @@ class StreamReader:
         """
         _, status, last_offset, *_ = event_rows[0]
         if status == "gone" or (status is None and self._job_existed and self.after):
-            raise StreamGone(self.job_id, KEPT_HOURS)
+            raise StreamGone(self.job_id, STREAM_RETENTION_HOURS)
         if status is None and not self._job_existed:
             raise JobUnknown(self.job_id)
         if self.after > last_offset:
@@ -201,7 +201,7 @@ def _read(reader: StreamReader, waiter: str | None) -> Operation[bool]:
             return has_events
 
 
-def fill(adapter: Adapter, reader: StreamReader, seconds: float) -> Operation[None]:
+def fetch_events(adapter: Adapter, reader: StreamReader, seconds: float) -> Operation[None]:
     """Fetch the next events of *reader*, and wait up to *seconds* for them. Raises as `learn` does, and CannotWait."""
     cannot_listen = "this connection cannot listen" if adapter.listener is None else adapter.cannot_listen_reason
     if cannot_listen is not None or not seconds:
@@ -220,7 +220,7 @@ def fill(adapter: Adapter, reader: StreamReader, seconds: float) -> Operation[No
     yield from while_listening(reader.waiter, wait)
 
 
-class StreamHub(Listening):
+class StreamHub(JobListener):
     """Reads for any number of readers over one connection."""
 
     def __init__(self, conninfo: str, schema: str, *, connect_timeout_s: float) -> None:
@@ -228,8 +228,8 @@ class StreamHub(Listening):
         self._readers: dict[asyncio.Future[None], StreamReader] = {}
         self._due: dict[asyncio.Future[None], float] = {}
 
-    async def fill(self, reader: StreamReader, seconds: float) -> None:
-        """Like the function `fill`. Even if *seconds* is 0, this waits for one query."""
+    async def fetch_events(self, reader: StreamReader, seconds: float) -> None:
+        """Like the function `fetch_events`. Even if *seconds* is 0, this waits for one query."""
         self._check_open()
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._readers[future] = reader

@@ -15,7 +15,7 @@ from psycopg import AsyncConnection, Connection
 from supervisor.db.fetch import FetchedRow, rows, rows_sync
 from supervisor.db.queries.depths import PLANS
 from supervisor.metrics.counters import RUN_SECONDS
-from supervisor.runtime.formatting import length
+from supervisor.runtime.formatting import format_duration
 
 _MIN_SILENCE_S: Final = 60.0
 _USUAL_TIME_FACTOR: Final = 3
@@ -45,8 +45,8 @@ class StuckJob(NamedTuple):
         """Why it seems to be stuck, to follow the job's name in a sentence."""
         usual = "no successful run of its kind is recorded in its queue"
         if self.usual_s is not None:
-            usual = f"its kind usually finishes within {length(max(1.0, self.usual_s)).replace('.0 s', ' s')}"
-        return f"has shown no progress for {length(self.silent_s)}; {usual}"
+            usual = f"its kind usually finishes within {format_duration(max(1.0, self.usual_s)).replace('.0 s', ' s')}"
+        return f"has shown no progress for {format_duration(self.silent_s)}; {usual}"
 
 
 def stuck_jobs(conn: Connection, schema: str) -> list[StuckJob]:

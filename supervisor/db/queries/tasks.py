@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from supervisor.db.queries.lookups import look_up
 from supervisor.db.sending import send
 from supervisor.db.statements import DEFAULT_SCHEMA
-from supervisor.runtime.encryption import key_of, open_
+from supervisor.runtime.encryption import key_id_of, unseal
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
@@ -27,8 +27,8 @@ def job(schema: str, job_id: int) -> Operation[dict[str, Any] | None]:
         return None
     columns: dict[str, Any] = json.loads(rows[0][0])
     for name in ("payload", "value"):
-        if key_of(columns[name]) is not None:
-            columns[name] = json.loads(open_(json.dumps(columns[name])))
+        if key_id_of(columns[name]) is not None:
+            columns[name] = json.loads(unseal(json.dumps(columns[name])))
     return columns
 
 

@@ -21,11 +21,11 @@ from typing import TYPE_CHECKING, Final
 
 from supervisor.adapters.operation import Statement
 from supervisor.db.arrays import numbers
-from supervisor.db.queries.commits import never_commit
-from supervisor.db.queries.run_ends import with_results
+from supervisor.db.queries.commits import forbid_commit
+from supervisor.db.queries.run_ends import finish_with_results_parameters
 from supervisor.db.schema import expected_release
 from supervisor.db.sending import array, ask, send
-from supervisor.durable.queries.steps import EndOfJob, noted, readable
+from supervisor.durable.queries.steps import EndOfJob, store_steps_parameters, with_decrypted_value
 from supervisor.model.claims import EPOCH, ClaimedJob, Lane, SettledJob
 
 if TYPE_CHECKING:
@@ -167,14 +167,14 @@ select j.id, j.kind, j.queue, j.priority::int, j.payload::text, j.headers::text,
 """
 
 
-def start(schema: str, session: int) -> Operation[str]:
+def open_session(schema: str, session: int) -> Operation[str]:
     """Open a session for the claims. Returns the release whose behaviour the database expects."""
     yield from ask(schema, "open_session", session=session, parent=None, name="test", lease_s=_LEASE_S)
     [(release,)] = yield from send(schema, expected_release.QUERY)
     return str(release)
 
 
-def end(schema: str, session: int) -> Operation[None]:
+def close_session(schema: str, session: int) -> Operation[None]:
     """Close the session. If the test commits, no session remains that looks like a running worker."""
     yield from ask(schema, "close_session", session=session)
 
@@ -302,7 +302,7 @@ def settle(schema: str, session: int, settlement: Settlement) -> Operation[Settl
         claims=numbers([settlement.token]),
         events=array([outcome.event]),
         errors=array([outcome.error]),
-        reasons=array([outcome.sent_reason]),
+        reasons=array([outcome.sql_reason]),
         delays_s=numbers([outcome.delay]),
         bases_s=numbers([settlement.base_s]),
         caps_s=numbers([settlement.cap_s]),
@@ -314,22 +314,24 @@ def settle(schema: str, session: int, settlement: Settlement) -> Operation[Settl
 
 def finish(schema: str, session: int, ack: Ack, result: str | None, kept_s: float) -> Operation[bool]:
     """Acknowledge a successful run and store its result. False if the session no longer holds the job."""
-    parameters = with_results(session, [(ack, result, kept_s)], KEEP_ALL)
+    parameters = finish_with_results_parameters(session, [(ack, result, kept_s)], KEEP_ALL)
     return bool((yield from ask(schema, "finish_with_results", **parameters)))
 
 
 def store_steps(schema: str, session: int, notes: Sequence[StepNote]) -> Operation[bool]:
     """Store the notes of one run. False if the session no longer holds the job."""
-    return bool((yield from ask(schema, "store_steps", **noted(session, notes))))
+    return bool((yield from ask(schema, "store_steps", **store_steps_parameters(session, notes))))
 
 
 def gathered(schema: str, ids: Sequence[int]) -> Operation[list[EndOfJob]]:
     """How the jobs *ids* have ended, in this order."""
-    ends_by_id = {row[0]: readable(EndOfJob(*row)) for row in (yield from ask(schema, "gathered", ids=numbers(ids)))}
+    ends_by_id = {
+        row[0]: with_decrypted_value(EndOfJob(*row)) for row in (yield from ask(schema, "gathered", ids=numbers(ids)))
+    }
     return [ends_by_id[job_id] for job_id in ids]
 
 
-def guard(adapter: Adapter) -> Operation[bool]:
+def set_handler_savepoint(adapter: Adapter) -> Operation[bool]:
     """Set a savepoint, so that errors of a handler in this transaction can be undone.
 
     Returns False if the caller has no transaction. Then there is no savepoint.
@@ -340,23 +342,23 @@ def guard(adapter: Adapter) -> Operation[bool]:
     return True
 
 
-def guard_again(adapter: Adapter) -> Operation[None]:
+def renew_handler_savepoint(adapter: Adapter) -> Operation[None]:
     """Set the savepoint again, so that the writes so far survive whatever the handler does later."""
     if adapter.in_transaction:
         yield Statement("savepoint supervisor_run")
 
 
-def undo_if_marked(adapter: Adapter) -> Operation[bool]:
+def undo_if_needs_rollback(adapter: Adapter) -> Operation[bool]:
     """Roll back to the savepoint if Django has marked the transaction for rollback. Return whether it had."""
-    if not adapter.take_rollback_mark():
+    if not adapter.pop_needs_rollback():
         return False
     yield Statement("rollback to savepoint supervisor_run")
     return True
 
 
-def unguard(adapter: Adapter) -> Operation[bool]:
-    """Keep what was written since `guard`, or undo it if the transaction is aborted. Return whether it was kept."""
-    undone = yield from undo_if_marked(adapter)
+def end_handler_savepoint(adapter: Adapter) -> Operation[bool]:
+    """Keep the handler's writes, or undo them if the transaction is aborted. Return whether they were kept."""
+    undone = yield from undo_if_needs_rollback(adapter)
     try:
         yield Statement("release savepoint supervisor_run")
     except Exception:  # the transaction is aborted, and only a rollback to the savepoint makes it usable again
@@ -369,7 +371,7 @@ def unguard(adapter: Adapter) -> Operation[bool]:
 def begin_rehearsal() -> Operation[None]:
     """Begin a transaction that may write, but in which every commit fails."""
     yield Statement("set transaction read write")
-    yield from never_commit()
+    yield from forbid_commit()
 
 
 def begin_trial(adapter: Adapter) -> Operation[bool]:

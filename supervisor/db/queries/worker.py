@@ -17,7 +17,7 @@ from pydantic_core import from_json
 from supervisor.db.arrays import numbers, quoted, raw_numbers, raw_quoted, row_places
 from supervisor.db.connections.link import is_pooled
 from supervisor.db.connections.pool_sizer import ConnectionLimit
-from supervisor.db.connections.service_connection import ServiceConnection, prepared
+from supervisor.db.connections.service_connection import ServiceConnection, prepared_statement
 from supervisor.db.fetch import rows
 from supervisor.model.claims import (
     SUSPECTS,
@@ -77,7 +77,7 @@ async def work(
     queues, priorities = zip(*lanes, strict=True) if lanes else ((), ())
     mark_at, mark_id = zip(*marks, strict=True) if marks else ((), ())
     result = await conn.fetch(
-        prepared("work", schema),
+        prepared_statement("work", schema),
         {
             "session": session,
             "ids": raw_numbers(ids),
@@ -144,7 +144,7 @@ async def claim_one(conn: ServiceConnection, schema: str, *, session: int, job_i
 
     The answer has no job if another worker was faster. None means that the caller must use `work` instead.
     """
-    result = await conn.fetch(prepared("claim_one", schema), {"session": session, "id": job_id})
+    result = await conn.fetch(prepared_statement("claim_one", schema), {"session": session, "id": job_id})
     if not result:
         return None
     [(*job, now)] = result
@@ -165,7 +165,7 @@ async def read_ahead(
     """See functions/054_read_ahead.sql. Of any two *scans*, one must skip all kinds that the other skips."""
     skipped = dict.fromkeys(kind for kinds in sorted({scan.skipped for scan in scans}, key=len) for kind in kinds)
     result = await conn.fetch(
-        prepared("read_ahead", schema),
+        prepared_statement("read_ahead", schema),
         {
             "queues": raw_quoted([scan.lane.queue for scan in scans]),
             "priorities": raw_numbers([scan.lane.priority for scan in scans]),
@@ -205,7 +205,7 @@ async def take_over(
     """
     ids, claims = raw_numbers([run[0] for run in runs]), raw_numbers([run[1] for run in runs])
     values = {"session": session, "origin": origin, "ids": ids, "claims": claims}
-    moved = await conn.fetch(prepared("take_over", schema), values)
+    moved = await conn.fetch(prepared_statement("take_over", schema), values)
     jobs = {row[0]: ClaimedJob(*row[:-1]) for row in moved}
     return [jobs[job_id] for job_id, _ in runs if job_id in jobs], moved[0][-1] if moved else 0.0
 

@@ -5,11 +5,11 @@
 Citus ignores the queue's tables when it chooses a commit protocol. If a transaction on the coordinator writes to one
 node, that node commits first. A crash can then leave a row without its job, or a handler's rows with the job
 unfinished. Citus does use two-phase commit once a transaction writes to a table that it manages on the coordinator. So
-each table of the queue gets a trigger that deletes from such a table, `two_phase`, which is always empty.
+each table of the queue gets a trigger that deletes from such a table, `two_phase_commit_sql`, which is always empty.
 
 Always true: no object of the queue's schema is copied to another server, so each node can have a queue of its own.
-`two_phase` has a schema of its own, because Citus copies that schema to the nodes and drops it there too. Only the
-migration that creates it needs the nodes.
+`two_phase_commit_sql` has a schema of its own, because Citus copies that schema to the nodes and drops it there too.
+Only the migration that creates it needs the nodes.
 
 Elsewhere: the migration (migrate.py, script.py); the facts about a server (queries/citus.py); the page for users
 (docs/shards.md).
@@ -20,7 +20,7 @@ from typing import Final
 
 from supervisor.db import statements
 
-REFUSED: Final = "QS090"
+REFUSED_SQLSTATE: Final = "QS090"
 """The SQLSTATE for an unsupported Citus setup. The message has the cause and the remedy."""
 
 SETTINGS: Final = """(select jsonb_object_agg(name, current_setting(name, true)) from unnest(array[
@@ -28,7 +28,9 @@ SETTINGS: Final = """(select jsonb_object_agg(name, current_setting(name, true))
         where current_setting(name, true) <> '')"""
 """The settings by which Citus copies or takes over new objects, with their values. Null without Citus."""
 
-STAY_LOCAL: Final = f"do $$ begin perform set_config(key, 'off', true) from jsonb_each({SETTINGS}); end $$;"
+DISABLE_PROPAGATION_SQL: Final = (
+    f"do $$ begin perform set_config(key, 'off', true) from jsonb_each({SETTINGS}); end $$;"
+)
 """Turns these settings off until the transaction ends."""
 
 MANAGED_REMEDY: Final = (
@@ -128,17 +130,17 @@ $citus$;"""
 _FACTS: Final = ("has_citus", "citus_place", "citus_managed", "citus_marker", "citus_unguarded", "citus_copies")
 
 
-def refusals(schema: str, tables: Iterable[str]) -> str:
+def check_supported_sql(schema: str, tables: Iterable[str]) -> str:
     """Return a statement that fails with REFUSED if a queue with these *tables* cannot work in *schema*."""
     return _render(_REFUSE, schema, tables)
 
 
-def two_phase(schema: str, tables: Iterable[str]) -> str:
+def two_phase_commit_sql(schema: str, tables: Iterable[str]) -> str:
     """The statement that makes a coordinator commit in two phases whenever one of the *tables* was written to."""
     return _render(_TWO_PHASE, schema, tables)
 
 
-def removal(schema: str) -> str:
+def drop_queue_sql(schema: str) -> str:
     """The statement that drops the queue in *schema*, but never the queues of other servers."""
     return _render(_REMOVE, schema, ())
 
@@ -146,5 +148,10 @@ def removal(schema: str) -> str:
 def _render(text: str, schema: str, tables: Iterable[str]) -> str:
     parameters = {"tables": "'{" + ",".join(tables) + "}'"}
     facts = {name: statements.statement(name, schema).decode() % parameters for name in _FACTS}
-    parts = {"settings": SETTINGS, "stay_local": STAY_LOCAL, "refused": REFUSED, "managed_remedy": MANAGED_REMEDY}
+    parts = {
+        "settings": SETTINGS,
+        "stay_local": DISABLE_PROPAGATION_SQL,
+        "refused": REFUSED_SQLSTATE,
+        "managed_remedy": MANAGED_REMEDY,
+    }
     return text.format(schema=schema, marker_schema=f"{schema}_citus", **parts, **facts)

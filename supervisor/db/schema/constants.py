@@ -16,25 +16,25 @@ from supervisor.model.outcome import DIVERGED_PREFIX, MAX_NEED_BYTES, RECYCLED_P
 from supervisor.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_KEY_BYTES, MAX_NAME_BYTES, MAX_PAYLOAD_BYTES
 from supervisor.model.progress_timeout import PROGRESS_HEADER
 from supervisor.model.steps import (
-    ALERT_HEADER,
-    ALERT_OF_HEADER,
-    BEGUN_BY_HEADER,
+    BEGUN_BY_RELEASE_HEADER,
     CANCEL_HEADER,
-    DEPENDENT_HEADER,
-    DEPENDENT_QUESTION,
-    EXACT_SEPARATOR,
+    COMPENSATED_STEPS_HEADER,
+    DEPENDENT_WORK_ERROR,
+    DEPENDENT_WORK_HEADER,
+    EXACT_RESULT_SEPARATOR,
     FOLLOW_UP_HEADER,
-    FOLLOWS_HEADER,
+    FOLLOW_UP_SOURCE_JOB_HEADER,
     INHERITED_HEADER,
-    MAX_ENDED_BYTES,
+    MAX_FOLLOW_UP_PAYLOAD_BYTES,
     MAX_MESSAGES,
     MAX_STEP_BYTES,
+    ON_FAILURE_JOB_HEADER,
+    ON_FAILURE_SOURCE_JOB_HEADER,
     PARENT_HEADER,
     REPLACED_HEADER,
     ROUND_HEADER,
-    UNDONE_HEADER,
 )
-from supervisor.model.streams import KEPT_HOURS
+from supervisor.model.streams import STREAM_RETENTION_HOURS
 from supervisor.model.transitions import RUN_ENDS, JobEvent
 from supervisor.runtime import id_ranges
 from supervisor.runtime.tracebacks import KEPT_START_CHARS
@@ -49,7 +49,7 @@ GATES: Final = {"parents": 1, "order": 2, "concurrency": 3, "rate": 4}
 ENDED: Final = {"cancelled": 8, "dead": 9}
 """`gated.gate` of a job that is in the dead letters. It is null once a job may run."""
 
-OTHER_NOTES: Final = {"step": 5, "start": 6, "need": 7, "turn": 10}
+NON_GATE_TIMERS: Final = {"step": 5, "start": 6, "need": 7, "turn": 10}
 """The types of timers (`gate_note.gate`) that are not gates: a workflow may resume; a job has a deadline; a dependency
 must be checked; a job with a fair_key is due, and needs a position in its lane."""
 
@@ -79,7 +79,7 @@ PAUSED_PREFIX: Final = "supervisor-paused:"
 DUE_BY_HEADER: Final = "supervisor-due-by"
 """A job's `max_delay`, as a pair: its latest due time in epoch seconds, and its number of claims when that was set."""
 
-WANTED_HEADER: Final = "supervisor-result-wanted"
+GATHERED_BY_KEY_HEADER: Final = "supervisor-result-wanted"
 """Marks an existing job that a workflow has gathered through its unique key."""
 
 FORGOTTEN_ORIGIN: Final = "0 - - "
@@ -193,7 +193,7 @@ PLACEHOLDERS: Final = {
     "max_headers_bytes": str(MAX_HEADERS_BYTES),
     "max_step_bytes": str(MAX_STEP_BYTES),
     "max_messages": str(MAX_MESSAGES),
-    "streams_kept": f"interval '{KEPT_HOURS} hours'",
+    "streams_kept": f"interval '{STREAM_RETENTION_HOURS} hours'",
     "max_depth": str(MAX_DEPTH),
     "small_json": str(7 * MAX_DEPTH),  # each level takes 8 bytes of jsonb or more
     "too_deep": f"""'strict $.**{{{MAX_DEPTH}}} ? (@.type() == "array" || @.type() == "object")'""",
@@ -206,7 +206,7 @@ PLACEHOLDERS: Final = {
     "recycled_prefix": f"'{RECYCLED_PREFIX}'",
     **{f"{name}_prefix": f"'{prefix}'" for name, prefix in STEP_TIMER_PREFIXES.items()},
     "suspects": str(SUSPECTS),
-    **{f"{name}_gate": str(number) for name, number in (GATES | ENDED | OTHER_NOTES).items()},
+    **{f"{name}_gate": str(number) for name, number in (GATES | ENDED | NON_GATE_TIMERS).items()},
     **{f"before_{name}_gate": ", ".join(_GATE_NUMBERS[:index]) for index, name in enumerate(GATES)},
     **{f"after_{name}_gate": ", ".join(_GATE_NUMBERS[index + 1 :]) for index, name in enumerate(GATES)},
     "gates": ", ".join(_GATE_NUMBERS),
@@ -219,26 +219,26 @@ PLACEHOLDERS: Final = {
     "paused_prefix": f"'{PAUSED_PREFIX}'",
     "need_header": f"'{NEED_HEADER}'",
     "parent_header": f"'{PARENT_HEADER}'",
-    "dependent_header": f"'{DEPENDENT_HEADER}'",
-    "dependent_question": "'" + DEPENDENT_QUESTION.replace("'", "''") + "'",
+    "dependent_header": f"'{DEPENDENT_WORK_HEADER}'",
+    "dependent_question": "'" + DEPENDENT_WORK_ERROR.replace("'", "''") + "'",
     "round_header": f"'{ROUND_HEADER}'",
     "inherited_header": f"'{INHERITED_HEADER}'",
-    "alert_header": f"'{ALERT_HEADER}'",
-    "alert_of_header": f"'{ALERT_OF_HEADER}'",
-    "follows_header": f"'{FOLLOWS_HEADER}'",
+    "alert_header": f"'{ON_FAILURE_JOB_HEADER}'",
+    "alert_of_header": f"'{ON_FAILURE_SOURCE_JOB_HEADER}'",
+    "follows_header": f"'{FOLLOW_UP_SOURCE_JOB_HEADER}'",
     "follow_up_header": f"'{FOLLOW_UP_HEADER}'",
-    "undone_header": f"'{UNDONE_HEADER}'",
+    "undone_header": f"'{COMPENSATED_STEPS_HEADER}'",
     "replaced_header": f"'{REPLACED_HEADER}'",
     "cancel_header": f"'{CANCEL_HEADER}'",
-    "exact_separator": f"chr({ord(EXACT_SEPARATOR)})",
-    "begun_by_header": f"'{BEGUN_BY_HEADER}'",
+    "exact_separator": f"chr({ord(EXACT_RESULT_SEPARATOR)})",
+    "begun_by_header": f"'{BEGUN_BY_RELEASE_HEADER}'",
     "step_columns": "job_id, name, number, place, kind, state, value, failures, last_error, began_at, ended_at, jobs, "
     "origin, seen, identity, item",
     "short_error": _shorten_error_sql("x.error"),
     "short_last_error": _shorten_error_sql("last_error"),
-    "max_ended_bytes": str(MAX_ENDED_BYTES),
+    "max_ended_bytes": str(MAX_FOLLOW_UP_PAYLOAD_BYTES),
     "progress_header": f"'{PROGRESS_HEADER}'",
-    "wanted_header": f"'{WANTED_HEADER}'",
+    "wanted_header": f"'{GATHERED_BY_KEY_HEADER}'",
     "branch_end_step": f"'{BRANCH_END_STEP}'",
     "forgotten_origin": f"'{FORGOTTEN_ORIGIN}'",
     "abandoned": str(ABANDONED),

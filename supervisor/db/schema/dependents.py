@@ -13,7 +13,7 @@ from typing import Final
 from psycopg import Connection
 
 from supervisor.db import signatures
-from supervisor.db.statements import function_heads, render
+from supervisor.db.statements import raw_signatures_by_function, render
 
 _DEPENDENTS: Final = """
 select distinct p.proname::text, coalesce(p.proargnames, '{}'), o.type || ' ' || o.identity
@@ -37,7 +37,7 @@ def blocking_objects(conn: Connection, schema: str) -> list[tuple[str, str]]:
 
 def _is_outdated(schema: str, function: str, names: list[str]) -> bool:
     """Whether this release replaces the form of *function* with these *names* of parameters and result columns."""
-    heads = [render(head.replace("{schema}.", ""), schema) for head in function_heads().get(function, ())]
+    heads = [render(head.replace("{schema}.", ""), schema) for head in raw_signatures_by_function().get(function, ())]
     overloads = [
         sorted([*signature.parameters, *signature.columns])
         for signature in (signatures.parse(function, head) for head in heads)

@@ -1,7 +1,7 @@
 """The "door": a temporary advisory lock that holds back calls of the installed SQL functions during a migration.
 
     fit(), commit --> each call takes a shared advisory lock first --> the migration takes it exclusively (locking.py)
-                  --> REMOVE, with the migration or after its failure --> a call that has waited starts again
+                  --> REMOVE_SQL, with the migration or after its failure --> a call that has waited starts again
 
 Callers lock tables in different orders, so a migration cannot acquire them one by one among overlapping transactions.
 Also, a call that waits for a table lock continues with its old code, which may not match the new tables.
@@ -16,7 +16,7 @@ from typing import Final
 
 from supervisor.db.schema.rights import FUNCTIONS
 
-KEY: Final = "pg_catalog.hashtextextended('pg-supervisor door ' || {schema_literal}, 0)"
+LOCK_KEY: Final = "pg_catalog.hashtextextended('pg-supervisor door ' || {schema_literal}, 0)"
 IS_INSTALLED: Final = "pg_catalog.to_regtype('{schema}.door') is not null"
 """The domain `door` exists as long as the doors do. Unlike a row, it does not depend on the caller's snapshot."""
 
@@ -26,12 +26,12 @@ _NEVER_WAIT: Final = {"renew"}
 # changed functions only when it locks a table, so the door reads a small one. The caller's lock_timeout is suspended:
 # after a lock timeout in a gather, a 0.3.0 worker makes the next job that stores a step dead.
 _DOOR: Final = f"""/*<door*/ begin
-    if not pg_catalog.pg_try_advisory_xact_lock_shared({KEY}) then
+    if not pg_catalog.pg_try_advisory_xact_lock_shared({LOCK_KEY}) then
         declare
             saved_timeout constant text := pg_catalog.current_setting('lock_timeout');
         begin
             perform pg_catalog.set_config('lock_timeout', '0', true);
-            perform pg_catalog.pg_advisory_xact_lock_shared({KEY})
+            perform pg_catalog.pg_advisory_xact_lock_shared({LOCK_KEY})
               where not exists (select from pg_catalog.pg_locks own
                                  where own.pid = pg_catalog.pg_backend_pid() and own.relation = any ('TABLES'));
             perform pg_catalog.set_config('lock_timeout', saved_timeout, true);
@@ -74,7 +74,7 @@ _INSTALL: Final = """
     end;
 """
 
-REMOVE: Final = f"""
+REMOVE_SQL: Final = f"""
     declare
         f oid;
     begin
@@ -91,11 +91,11 @@ REMOVE: Final = f"""
 """PL/pgSQL that restores the original source of each function that still has a door."""
 
 
-def fit(tables: str) -> str:
+def install_sql(tables: str) -> str:
     """Return PL/pgSQL that adds a door to the functions that roles call. It needs its own transaction, and no table.
 
     Args:
         tables: An expression for the array of the tables that the migration will lock.
     """
     names = [name for name, roles in FUNCTIONS.items() if roles and name not in _NEVER_WAIT]
-    return REMOVE + _INSTALL.format(door=_DOOR, tables=tables, names=names)
+    return REMOVE_SQL + _INSTALL.format(door=_DOOR, tables=tables, names=names)

@@ -43,7 +43,7 @@ MARK_EXACT: Final = f"""
 """PL/pgSQL that comes after the migrations."""
 
 
-def storing(release: str) -> str:
+def store_sql(release: str) -> str:
     """Return the statement that stores *release* as the expected one. Raises ValueError for an unknown release."""
     stored, via, _ = release_of(release).partition(VIA_0_4)
     value = f"case version when 1 then '{stored if via else EXACT}' else '{stored}' end"

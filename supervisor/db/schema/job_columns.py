@@ -27,7 +27,7 @@ _ORIGINAL_COLUMNS: Final = (
 )  # fmt: skip
 ADDED: tuple[str, ...] = ("fair_key", "fair_weight", "tags", "finish_within")
 """Columns that were added after release 0.1.0. Append new ones at the end."""
-AS_STORED: Final[Mapping[str, str]] = {
+STORAGE_EXPRESSIONS: Final[Mapping[str, str]] = {
     # This sorts the texts and keeps each once. A subquery would be prepared for jobs without tags too.
     "tags": "nullif(tsvector_to_array(array_to_tsvector(%s)), '{}')",
 }
@@ -53,7 +53,7 @@ _AS_HISTORY: Final = {
 """Columns that history does not copy as they are. `p_keep` is a parameter of each function that ends jobs."""
 
 
-def shown(row: Mapping[str, Any]) -> dict[str, list[str]]:
+def added_column_texts(row: Mapping[str, Any]) -> dict[str, list[str]]:
     """The texts to show for each column of ADDED that has a value in *row*. An array has one for each element."""
     values = {name: row[name] for name in ADDED if row.get(name) not in (None, [])}
     return {name: [*map(str, value)] if isinstance(value, list) else [str(value)] for name, value in values.items()}

@@ -18,7 +18,7 @@ import psycopg
 from psycopg import sql
 from psycopg.rows import tuple_row
 
-from supervisor.adapters.psycopg import address_of
+from supervisor.adapters.psycopg import conninfo_of
 from supervisor.db import statements
 from supervisor.db.connections.cancelling import cancelled_when
 from supervisor.db.connections.link import connect_sync, is_pooled
@@ -93,7 +93,7 @@ def build(conn: psycopg.Connection, schema: str, index: LateIndex, *, wait_s: fl
             run(text)
             return
         # This statement cannot use a local lock_timeout, and a session setting would leak through the pooler.
-        with connect_sync(address_of(conn), statement_timeout_s=0) as watcher:
+        with connect_sync(conninfo_of(conn), statement_timeout_s=0) as watcher:
             monitor = _LockWaitMonitor(watcher, wait_s)
             try:
                 with cancelled_when(conn, monitor.is_too_long, after_s=0.0):

@@ -58,7 +58,7 @@ _WATCH: Final = f"""
                  where l.granted and (a.usesysid is not null and a.datid = db_oid or l.pid is null)
                    and (watched is null or l.virtualtransaction = any (watched))
                    and (l.relation = any (tables)
-                        or l.locktype = 'advisory' and (l.classid::bigint << 32 | l.objid::bigint) = {door.KEY}
+                        or l.locktype = 'advisory' and (l.classid::bigint << 32 | l.objid::bigint) = {door.LOCK_KEY}
                         -- One that began before there were doors may still call a function without.
                         or l.locktype = 'virtualxid' and {door.IS_INSTALLED}
                            and clock_timestamp() < least(now() + max_block, give_up_at - max_block));
@@ -90,7 +90,7 @@ _TRY_LOCKS: Final = f"""
                 end loop;
                 ends_at := clock_timestamp() + max_block;
                 {_wait_at_most(_TIME_LEFT)}
-                perform pg_advisory_xact_lock({door.KEY});
+                perform pg_advisory_xact_lock({door.LOCK_KEY});
                 -- A check of the gates takes `job` last. Without this lock it is skipped, also where there is no door.
                 {_wait_at_most(_TIME_LEFT)}
                 perform pg_advisory_xact_lock(hashtextextended('pg-supervisor gates ' || {{schema_literal}}, 0));
@@ -157,7 +157,9 @@ def tables() -> str:
         changed = set(_CHANGED_TABLE.findall(text))
         for table in sorted(changed | {"jobs"} if changed & _SHOWN_BY_VIEW else changed):
             last_change[table] = int(name.split("_", 1)[0])
-    return _TABLES.format(foreign=ownership.foreign(), names=list(last_change), versions=list(last_change.values()))
+    return _TABLES.format(
+        foreign=ownership.wrong_owner_query(), names=list(last_change), versions=list(last_change.values())
+    )
 
 
 def acquire_locks() -> str:

@@ -113,7 +113,7 @@ class MigrationReport:
     as_release: str | None = None
 
 
-class Installed(NamedTuple):
+class InstalledSchema(NamedTuple):
     """What a database has: the schema's version, a digest of its functions, and the release that installed them."""
 
     version: int | None
@@ -175,7 +175,7 @@ def migrate(
             unless the error says that only an index is missing.
     """
     statements.check_schema(schema)
-    store_release = "" if as_release is None else expected_release.storing(as_release)
+    store_release = "" if as_release is None else expected_release.store_sql(as_release)
     full_conninfo = service_conninfo(conninfo, "pg-supervisor migrate", _CONNECT_TIMEOUT_S)
     deadline = time.monotonic() + lock_timeout_s
     attempts = 0
@@ -209,9 +209,9 @@ def migrate(
             except psycopg.OperationalError as error:
                 raise DatabaseUnavailable(f"migration rolled back: {first_line(error)}", 0.0) from error
             except psycopg.Error as error:
-                if error.sqlstate in (naming.REFUSED, ownership.REFUSED):
+                if error.sqlstate in (naming.REFUSED_SQLSTATE, ownership.REFUSED_SQLSTATE):
                     raise SettingsInvalid([first_line(error)]) from error
-                if error.sqlstate == citus.REFUSED:
+                if error.sqlstate == citus.REFUSED_SQLSTATE:
                     raise CitusUnsupported(first_line(error)) from error
                 raise
         if reason := changed_meaning(release, previous_release):
@@ -253,7 +253,7 @@ def _build_indexes(lock_conn: psycopg.Connection, conninfo: str, schema: str, ti
 def preparation(schema: str) -> str:
     """Return PL/pgSQL to commit before the migration. It adds the doors, if there is something to install."""
     is_newer = older_in_sql(VERSION, "to_jsonb(m) ->> 'functions_by'")
-    install_doors = door.fit(locking.tables())
+    install_doors = door.install_sql(locking.tables())
     return _PREPARATION.format(
         known=known_version(), digest=functions_digest(schema), is_newer=is_newer, fit=install_doors
     )
@@ -269,8 +269,8 @@ def _exclusive_transaction(conn: psycopg.Connection, schema: str) -> Iterator[ps
         cur.execute(_DISABLE_TIMEOUTS)
         cur.execute(_LOCK.encode(), (schema,))
         cur.execute(f"set local lock_timeout = '{LOCK_WAIT_S} s'; set local client_min_messages = notice".encode())
-        cur.execute(citus.STAY_LOCAL.encode())
-        cur.execute(citus.refusals(schema, TABLES).encode())
+        cur.execute(citus.DISABLE_PROPAGATION_SQL.encode())
+        cur.execute(citus.check_supported_sql(schema, TABLES).encode())
         yield cur
 
 
@@ -287,7 +287,7 @@ def _behind_doors(conn: psycopg.Connection, schema: str) -> Iterator[psycopg.Cur
     except BaseException as error:
         try:
             with _exclusive_transaction(conn, schema) as cur:
-                _run_block(cur, schema, door.REMOVE)
+                _run_block(cur, schema, door.REMOVE_SQL)
         except psycopg.Error as cleanup_error:
             error.add_note(f"the functions take a shared lock until the next migration: {first_line(cleanup_error)}")
         raise
@@ -318,7 +318,9 @@ def _migrate(
     newer_release = installed_by if functions not in (None, digest) and older(VERSION, installed_by) else None
     install = functions != digest and newer_release is None  # always true after a migration
     if install:
-        _run_block(cur, schema, ownership.refusal() + carried_rights.record_rights() + expected_release.RECORD_RELEASE)
+        _run_block(
+            cur, schema, ownership.check_owner_sql() + carried_rights.record_rights() + expected_release.RECORD_RELEASE
+        )
     transfer_objects = ownership.transfer_objects()
     declaration = f"give_up_at timestamptz := clock_timestamp() + '{min(deadline - time.monotonic(), 1e9):f} s'"
     _run_block(cur, schema, f"declare {declaration}; begin {locking.acquire_locks()} end;")
@@ -338,13 +340,13 @@ def _migrate(
             (digest, VERSION, latest_version),
         )
     cur.execute(sql.SQL("select {}.make_partitions(%s)").format(name), (PARTITIONS_AHEAD,))
-    _run_block(cur, schema, door.REMOVE + transfer_objects)
+    _run_block(cur, schema, door.REMOVE_SQL + transfer_objects)
     granted = roles.apply(cur, schema, role_prefix, renewed=install, functions_of=newer_release)
     own_tables.restore_search_path(cur, schema, installed_version)
-    cur.execute(citus.two_phase(schema, TABLES).encode())
+    cur.execute(citus.two_phase_commit_sql(schema, TABLES).encode())
     new_name, earlier_ids = None, 0
     if database_name is not None and naming.identity(conn, schema).name != database_name:
-        cur.execute(f"do $name$ begin {naming.naming(schema, database_name)} end $name$".encode())
+        cur.execute(f"do $name$ begin {naming.set_name_sql(schema, database_name)} end $name$".encode())
         new_name, earlier_ids = database_name, naming.identity(conn, schema).earlier_ids
     return MigrationReport(
         schema,
@@ -363,12 +365,12 @@ def _run_block(cur: psycopg.Cursor[tuple[Any, ...]], schema: str, text: str) -> 
     cur.execute(statements.render(f"do $block$ begin {text} end $block$", schema).encode())
 
 
-def functions_match(installed: Installed, schema: str) -> bool:
+def functions_match(installed: InstalledSchema, schema: str) -> bool:
     """Whether the functions in the database have exactly the text of this code's functions."""
     return installed.functions == functions_digest(schema)
 
 
-def check_version(installed: Installed, schema: str) -> None:
+def check_version(installed: InstalledSchema, schema: str) -> None:
     """Raise SchemaMissing or SchemaTooNew if this code cannot work with the *installed* schema.
 
     It can work with the functions of a newer release. Functions of an older release may lack something that this code

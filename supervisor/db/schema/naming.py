@@ -19,12 +19,12 @@ from psycopg.rows import tuple_row
 
 from supervisor.db import statements
 from supervisor.errors import SettingsInvalid
-from supervisor.runtime.id_ranges import check_database_name, ids_of
+from supervisor.runtime.id_ranges import check_database_name, id_range_of
 
-REFUSED: Final = "PSN01"
-"""The SQLSTATE with which `naming` refuses a name."""
+REFUSED_SQLSTATE: Final = "PSN01"
+"""The SQLSTATE with which `set_name_sql` refuses a name."""
 
-EARLIER_IDS: Final = (
+EARLIER_IDS_MESSAGE: Final = (
     "the job ids up to {last} were assigned before this database had a name, so another database may use the same ids"
 )
 EARLIER_IDS_REMEDY: Final = (
@@ -79,12 +79,12 @@ class DatabaseIdentity(NamedTuple):
 
     Attributes:
         name: The name that `migrate` gave it. None if it has none, or no queue.
-        place: Equal for all addresses of one database, until its server restarts.
+        physical_database_id: Equal for all addresses of one database, until its server restarts.
         earlier_ids: The last id outside of its range that it gave out before it had the name. 0 if there is none.
     """
 
     name: str | None
-    place: tuple[str, str]
+    physical_database_id: tuple[str, str]
     earlier_ids: int
 
     def mismatch(self, name: str | None, schema: str) -> tuple[str, str] | None:
@@ -93,26 +93,31 @@ class DatabaseIdentity(NamedTuple):
             return None
         return _MISMATCH.format(wanted=name, stored=self.name), _MISMATCH_REMEDY.format(schema=schema)
 
-    def require(self, name: str | None, schema: str) -> None:
+    def require_name(self, name: str | None, schema: str) -> None:
         """Raise SettingsInvalid if the database is expected to be *name*, and has another name."""
         if mismatch := self.mismatch(name, schema):
             raise SettingsInvalid([": ".join(mismatch)])
 
     def describe_difference(self, expected: DatabaseIdentity) -> str | None:
         """Describe how this database differs from the *expected* one, or return None if they are the same."""
-        if self.place == expected.place:
+        if self.physical_database_id == expected.physical_database_id:
             return None
-        if self.place[0] == expected.place[0]:
-            return f"points to the database {self.place[0]} on another server"
-        return f"points to the database {self.place[0]}, but the queue is in {expected.place[0]}"
+        if self.physical_database_id[0] == expected.physical_database_id[0]:
+            return f"points to the database {self.physical_database_id[0]} on another server"
+        return (
+            f"points to the database {self.physical_database_id[0]}, "
+            f"but the queue is in {expected.physical_database_id[0]}"
+        )
 
 
-def naming(schema: str, name: str) -> str:
+def set_name_sql(schema: str, name: str) -> str:
     """A block of PL/pgSQL that gives the database this name, unless it has it. Raises ValueError for an invalid one."""
-    ids = ids_of(check_database_name(name))
+    ids = id_range_of(check_database_name(name))
     quoted = f"{_MISMATCH}: {_MISMATCH_REMEDY}".replace("'", "''")  # it becomes part of a string literal
     mismatch = quoted.format(wanted=name, stored="' || stored || '", schema=schema)
-    block = _NAMING.format(stored=_STORED_NAME, name=name, refused=REFUSED, other=mismatch, first=ids[0], last=ids[-1])
+    block = _NAMING.format(
+        stored=_STORED_NAME, name=name, refused=REFUSED_SQLSTATE, other=mismatch, first=ids[0], last=ids[-1]
+    )
     return statements.render(block, schema)
 
 

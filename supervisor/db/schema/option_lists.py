@@ -18,18 +18,18 @@ The forms are the cases of `_item`. A duration is an interval in `enqueue`, and 
 from typing import Final
 
 from supervisor.db.schema import job_columns
-from supervisor.model.options import DECLARED, EXTRA_OPTIONS, KEYS, OPTIONS, PLAIN, Option
+from supervisor.model.options import BASIC_OPTIONS, DECLARABLE_OPTIONS, EXTRA_OPTIONS, KEYS, OPTIONS, Option
 
 _CONVERTED: Final = ("progress_timeout", "max_delay", "batch_window")
 _GROUPS: Final = {
     "all": tuple(OPTIONS),
-    "plain": PLAIN,
+    "plain": BASIC_OPTIONS,
     "more": EXTRA_OPTIONS,
     "rest": ("unique_key", "on_conflict", *EXTRA_OPTIONS),
     "apart": ("unique_key", "on_conflict", *(name for name in EXTRA_OPTIONS if name not in _CONVERTED)),
     "optional": tuple(name for name in EXTRA_OPTIONS if OPTIONS[name].default == "null"),
     "keys": KEYS,
-    "declared": ("unique_key", *DECLARED),
+    "declared": ("unique_key", *DECLARABLE_OPTIONS),
     "kept": tuple(name for name in job_columns.ADDED if name in OPTIONS),
 }
 
@@ -49,7 +49,7 @@ def _item(option: Option, form: str, value: str) -> str | None:
         case "names":
             return value
         case "stored":  # in its column
-            return job_columns.AS_STORED.get(name, "%s") % value
+            return job_columns.STORAGE_EXPRESSIONS.get(name, "%s") % value
         case "texts":
             return f"'{name}'"
         case "signature":  # of enqueue; a further parameter would stop the migration of views that depend on it

@@ -14,8 +14,8 @@ from typing import Final
 from supervisor.db import statements
 from supervisor.db.schema.rights import SEQUENCES
 
-REFUSED: Final = "PSM02"
-"""The SQLSTATE with which `refusal` ends a migration."""
+REFUSED_SQLSTATE: Final = "PSM02"
+"""The SQLSTATE with which `check_owner_sql` ends a migration."""
 
 _CREATES: Final = re.compile(r"create (?:or replace |unlogged )?(table|view|domain|type|function) \{schema\}\.(\w+)")
 
@@ -72,7 +72,7 @@ _REFUSAL: Final = """
 """
 
 
-def foreign() -> str:
+def wrong_owner_query() -> str:
     """Return a query for the queue's objects that have the wrong owner, and whether this role can change that."""
     files = [*statements.scripts("schema/migrations"), *statements.scripts("schema/functions")]
     objects = {match for _, text in files for match in _CREATES.findall(text)}
@@ -90,9 +90,9 @@ def foreign() -> str:
 
 def transfer_objects() -> str:
     """PL/pgSQL that gives these objects to the owner."""
-    return _HAND_OVER.format(foreign=foreign())
+    return _HAND_OVER.format(foreign=wrong_owner_query())
 
 
-def refusal() -> str:
+def check_owner_sql() -> str:
     """PL/pgSQL that fails with REFUSED if this role cannot replace functions because they have another owner."""
-    return _REFUSAL.format(foreign=foreign(), refused=REFUSED)
+    return _REFUSAL.format(foreign=wrong_owner_query(), refused=REFUSED_SQLSTATE)

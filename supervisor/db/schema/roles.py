@@ -21,7 +21,7 @@ from typing import Any, Final
 import psycopg
 from psycopg import errors, sql
 
-from supervisor.db.schema.citus import STAY_LOCAL
+from supervisor.db.schema.citus import DISABLE_PROPAGATION_SQL
 from supervisor.db.schema.rights import FUNCTIONS, LOOKUPS, PURPOSES, SEQUENCES, TABLES, Access
 from supervisor.db.statements import check_schema
 from supervisor.errors import InvalidJob, SupervisorError
@@ -34,7 +34,7 @@ __all__ = [
     "TABLES",
     "Access",
     "RolesRefused",
-    "additions",
+    "additive_grants",
     "apply",
     "check_prefix",
     "creations",
@@ -128,10 +128,13 @@ def grants(schema: str, roles: dict[str, str]) -> list[str]:
     quoted_schema = _quoted(check_schema(schema))
     grantees = ", ".join(["public", *map(_quoted, roles.values())])
     kinds = ("schema", "all tables in schema", "all sequences in schema", "all functions in schema")
-    return [*(f"revoke all on {kind} {quoted_schema} from {grantees};" for kind in kinds), *additions(schema, roles)]
+    return [
+        *(f"revoke all on {kind} {quoted_schema} from {grantees};" for kind in kinds),
+        *additive_grants(schema, roles),
+    ]
 
 
-def additions(schema: str, roles: dict[str, str]) -> list[str]:
+def additive_grants(schema: str, roles: dict[str, str]) -> list[str]:
     """The statements that give *roles* (name by purpose) the listed privileges, without revoking any."""
     quoted_schema = _quoted(check_schema(schema))
     statements = []
@@ -166,7 +169,7 @@ def script(schema: str, prefix: str) -> str:
     lines = [
         "-- The roles of pg-supervisor: run this as the owner of the schema, who may create roles, or as a superuser.",
         "begin;",
-        STAY_LOCAL,
+        DISABLE_PROPAGATION_SQL,
         *(
             f"do $$ begin {create} exception when duplicate_object then null; end $$;"
             for create in creations(roles.values())
@@ -218,7 +221,7 @@ def apply(
         existing = _existing_roles(cur, roles.values())
         _create(cur, [name for name in roles.values() if name not in existing])
         cur.execute(sql.SQL("update {}.migration set roles = %s").format(quoted_schema), (prefix,))
-    for statement in (additions if prefix is None else grants)(schema, roles):
+    for statement in (additive_grants if prefix is None else grants)(schema, roles):
         cur.execute(statement.encode())
     return tuple(roles.values())
 

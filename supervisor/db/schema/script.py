@@ -186,7 +186,7 @@ def script(
     take_lock = f"perform {locking.MIGRATION_LOCK};" % "{schema_literal}"
     begin = _BEGIN.format(
         citus_settings=citus.SETTINGS,
-        lock_and_check="\n".join([take_lock, citus.STAY_LOCAL, citus.refusals(schema, TABLES)]),
+        lock_and_check="\n".join([take_lock, citus.DISABLE_PROPAGATION_SQL, citus.check_supported_sql(schema, TABLES)]),
         preparation=migrate.preparation(schema) if since else "",
         warning=_WARNING if since else "",
         remedy=_TRANSACTION_REMEDY,
@@ -197,7 +197,7 @@ def script(
     )
     parts = [begin, carried_rights.record_rights(), expected_release.RECORD_RELEASE]
     if since:
-        parts += [ownership.refusal(), locking.acquire_locks()]
+        parts += [ownership.check_owner_sql(), locking.acquire_locks()]
     for name, text in statements.scripts("schema/migrations"):
         if (version := migrate.version_of(name)) > since:
             parts.append(_MIGRATION.format(name=name, text=late_indexes.in_transaction(text).strip(), version=version))
@@ -219,15 +219,18 @@ def script(
         for name in roles.names(role_prefix).values():
             sql += _CREATE_ROLE.format(name=name, create=roles.creations([name])[0])
         sql += statements.render(f"    update {{schema}}.migration set roles = '{role_prefix}';\n", schema)
-    name = "" if database_name is None else naming.naming(schema, database_name)
-    sql += _rights(schema, roles.additions if role_prefix is None else roles.grants)
+    name = "" if database_name is None else naming.set_name_sql(schema, database_name)
+    sql += _rights(schema, roles.additive_grants if role_prefix is None else roles.grants)
     final_steps = (
-        door.REMOVE + ownership.transfer_objects() + name + (expected_release.storing(as_release) if as_release else "")
+        door.REMOVE_SQL
+        + ownership.transfer_objects()
+        + name
+        + (expected_release.store_sql(as_release) if as_release else "")
     )
     end = _END.format(
         final_steps=final_steps,
-        two_phase=citus.two_phase(schema, TABLES),
-        remove_doors=door.REMOVE,
+        two_phase=citus.two_phase_commit_sql(schema, TABLES),
+        remove_doors=door.REMOVE_SQL,
         remedy=_TRANSACTION_REMEDY,
     )
     return sql + statements.render(end, schema)

@@ -96,7 +96,7 @@ def _url(parameters: dict[str, Any]) -> str:
 
 
 @contextmanager
-def rolled_back(url: str) -> Iterator[psycopg.Connection[Any]]:
+def rollback_connection(url: str) -> Iterator[psycopg.Connection[Any]]:
     """Open a connection, and roll its transaction back at the end."""
     conn = psycopg.connect(url)
     try:
@@ -126,13 +126,13 @@ _APPLICATION_STATE_TABLES: Final = (
 )  # fmt: skip
 
 
-def forget_jobs(url: str, schema: str) -> int:
+def delete_all_jobs(url: str, schema: str) -> int:
     """Delete all jobs of the database, in any state, with what belongs to them. Return how many there were."""
     with psycopg.connect(url) as conn:
         return _delete_jobs(conn, schema)
 
 
-def forget_all(url: str, schema: str) -> None:
+def delete_all_queue_data(url: str, schema: str) -> None:
     """Delete all jobs, and everything else that applications and operators stored: limits, pauses, schedules, events.
 
     The declarations of running supervisors are kept.

@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Iterable
 
-from supervisor.db.queries.citus import CitusFacts, managed_problem
+from supervisor.db.queries.citus import CitusFacts, describe_managed_tables
 from supervisor.db.schema.citus import MANAGED_REMEDY
 from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, note, ok, problem, warning
@@ -14,8 +14,8 @@ async def cluster(context: Context) -> Iterable[Verdict]:
     facts = await context.db.citus()
     if facts is None:
         return []
-    if facts.managed:
-        return [problem(managed_problem(facts, context.schema), MANAGED_REMEDY)]
+    if facts.managed_tables:
+        return [problem(describe_managed_tables(facts, context.schema), MANAGED_REMEDY)]
     if (await context.db.installed()).version is None:
         return await _check_without_queue(context, facts)
     verdicts = [
@@ -24,24 +24,24 @@ async def cluster(context: Context) -> Iterable[Verdict]:
             "permanently takes over the queue's table, and no job can finish after that",
             f"`alter table {table} drop constraint {key}`",
         )
-        for table, key in await context.db.citus_referring()
+        for table, key in await context.db.citus_foreign_keys()
     ]
-    if facts.place == "coordinator":
+    if facts.node_role == "coordinator":
         verdicts += await _check_coordinator(context, facts)
-    elif facts.place == "node":
+    elif facts.node_role == "node":
         verdicts += await _check_node(context)
     else:
         verdicts.append(
             note("this Citus server is not part of a cluster yet", "after it joins a cluster, run `supervisor migrate`")
         )
-    return verdicts or [ok(f"the queue is local to this Citus {facts.place}")]
+    return verdicts or [ok(f"the queue is local to this Citus {facts.node_role}")]
 
 
 async def _check_without_queue(context: Context, facts: CitusFacts) -> list[Verdict]:
-    if facts.place != "node":
+    if facts.node_role != "node":
         return []
     message = "this Citus node has no queue, and it cannot enqueue jobs in a queue on the coordinator"
-    if await context.db.citus_copies():
+    if await context.db.citus_copied_function_count():
         return [
             problem(
                 f"{message}. Schema {context.schema} only holds copies of that queue's functions",
@@ -53,7 +53,7 @@ async def _check_without_queue(context: Context, facts: CitusFacts) -> list[Verd
 
 async def _check_coordinator(context: Context, facts: CitusFacts) -> list[Verdict]:
     verdicts = []
-    if facts.one_phase:
+    if facts.commits_in_one_phase:
         verdicts.append(
             problem(
                 "this Citus coordinator commits a node's rows before the queue's: a crash can lose a job, or repeat "
@@ -61,7 +61,7 @@ async def _check_coordinator(context: Context, facts: CitusFacts) -> list[Verdic
                 "`supervisor migrate`",
             )
         )
-    if facts.others:
+    if facts.other_server_count:
         verdicts.append(
             warning(
                 "the queue is on a Citus coordinator: after a node fails, a job can run before its rows on that node "
@@ -70,7 +70,7 @@ async def _check_coordinator(context: Context, facts: CitusFacts) -> list[Verdic
                 "(docs/shards.md)",
             )
         )
-    if copies := await context.db.citus_copies():
+    if copies := await context.db.citus_copied_function_count():
         verdicts.append(
             note(
                 f"Citus has copied {copies} functions of schema {context.schema} to the nodes",
@@ -82,7 +82,7 @@ async def _check_coordinator(context: Context, facts: CitusFacts) -> list[Verdic
 
 async def _check_node(context: Context) -> list[Verdict]:
     verdicts = []
-    for server, answered, sessions in await context.db.citus_crossing():
+    for server, answered, sessions in await context.db.citus_cross_node_sessions():
         if not answered:
             verdicts.append(note(f"Citus server {server} did not say whether sessions of this node use its rows"))
         elif sessions:

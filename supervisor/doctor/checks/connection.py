@@ -6,7 +6,7 @@ from supervisor.db.connections.listener import LISTEN_URL_REMEDY
 from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, note, ok, problem, warning
 from supervisor.errors import DatabaseUnavailable
-from supervisor.runtime.address_setting import address_setting
+from supervisor.runtime.address_setting import url_setting_name
 
 
 async def pooler(context: Context) -> Iterable[Verdict]:
@@ -44,7 +44,7 @@ async def _keeps_sessions(context: Context) -> bool:
     if context.address is None or context.settings.listen_database_url is not None or not context.settings.wake:
         return False
     try:
-        return (await context.probe_listening()).heard
+        return (await context.probe_listening()).received
     except DatabaseUnavailable:  # `listening` reports it
         return False
 
@@ -55,7 +55,7 @@ async def listening(context: Context) -> Iterable[Verdict]:
         return [ok("notifications are not used: SUPERVISOR_WAKE is off")]
     if context.address is None:
         return [ok("not tested here")]
-    setting = "SUPERVISOR_LISTEN_DATABASE_URL" if context.settings.listen_database_url else address_setting()
+    setting = "SUPERVISOR_LISTEN_DATABASE_URL" if context.settings.listen_database_url else url_setting_name()
     try:
         has_arrived, wrong_target = await context.probe_listening()
     except DatabaseUnavailable as error:

@@ -5,7 +5,7 @@ from typing import Final
 
 from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, note, ok, warning
-from supervisor.runtime.formatting import count, length
+from supervisor.runtime.formatting import count, format_duration
 from supervisor.runtime.suggestions import quoted
 
 _MAX_LISTED: Final = 5
@@ -41,11 +41,11 @@ async def blocking(context: Context) -> Iterable[Verdict]:
 
     One that fails is a warning. Any other may be a compensation that takes long.
     """
-    follow_ups = await context.db.blocking_follow_ups(older_s=context.limits.late_s, limit=context.limits.gates)
+    follow_ups = await context.db.blocking_follow_ups(older_s=context.limits.late_s, limit=context.limits.max_gate_rows)
     verdicts = [
         (warning if follow_up.is_failing else note)(
             f"job {follow_up.id} ({follow_up.kind}), a failure handler or compensation "
-            f"that was enqueued {length(follow_up.age_s)} ago, "
+            f"that was enqueued {format_duration(follow_up.age_s)} ago, "
             f"{'keeps failing' if follow_up.is_failing else 'has not finished'} and blocks job {follow_up.blocked}",
             f"`supervisor jobs show {follow_up.id}` says why. Let a compensation finish. "
             "If it is a when_dead handler that "
@@ -57,5 +57,5 @@ async def blocking(context: Context) -> Iterable[Verdict]:
         verdicts.append(
             note(f"{count(len(follow_ups) - _MAX_LISTED)} more failure handlers or compensations block other jobs")
         )
-    limit = length(context.limits.late_s)
+    limit = format_duration(context.limits.late_s)
     return verdicts or [ok(f"no failure handler (when_dead) that is older than {limit} is blocking another job")]

@@ -7,7 +7,7 @@ from typing import Final
 from supervisor.db.queries.doctor import identifier
 from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, note, ok, problem, warning
-from supervisor.runtime.formatting import count, counted, length
+from supervisor.runtime.formatting import count, count_with_noun, format_duration
 
 _MAX_NAMES: Final = 5
 _MAX_IDS: Final = 20
@@ -25,21 +25,24 @@ async def queues(context: Context) -> Iterable[Verdict]:
     long_paused = [
         queue for queue in queue_states if queue.paused_s is not None and queue.paused_s > context.limits.paused_s
     ]
-    due_s_by_queue = await context.db.due() if long_paused else {}
+    due_s_by_queue = await context.db.oldest_due_s_by_queue() if long_paused else {}
     for queue in long_paused:
         paused_by = f" by {queue.paused_by}" if queue.paused_by else ""
-        message = f"queue {queue.name} was paused {length(queue.paused_s)} ago{paused_by}"
+        message = f"queue {queue.name} was paused {format_duration(queue.paused_s)} ago{paused_by}"
         remedy = f"`supervisor queues resume {shlex.quote(queue.name)}`, unless the queue should stay paused"
         if queue.name in due_s_by_queue:
             verdicts.append(
-                warning(f"{message}, and jobs in it have been due for {length(due_s_by_queue[queue.name])}", remedy)
+                warning(
+                    f"{message}, and jobs in it have been due for {format_duration(due_s_by_queue[queue.name])}", remedy
+                )
             )
         else:
             verdicts.append(note(f"{message}; no job in it is due", remedy))
     verdicts += [
         problem(
             f"nothing is claimed from queue {queue.name}: its limit of {queue.max_running} was set "
-            f"{length(queue.uncounted_s)} ago, and the jobs that were running at that time have not been counted",
+            f"{format_duration(queue.uncounted_s)} ago, "
+            "and the jobs that were running at that time have not been counted",
             "run a supervisor, which counts them, or "
             f"`supervisor queues set {shlex.quote(queue.name)} --max-running {queue.max_running}`",
         )
@@ -51,17 +54,15 @@ async def queues(context: Context) -> Iterable[Verdict]:
 
 async def keys(context: Context) -> Iterable[Verdict]:
     """Finds ordering keys that dead jobs hold. Later jobs of such a key wait until an operator acts."""
-    held_keys = await context.db.held_keys(limit=context.limits.gates)
+    held_keys = await context.db.held_keys(limit=context.limits.max_gate_rows)
     blocking_keys = [held_key for held_key in held_keys if held_key.behind]
     if not held_keys:
         return [ok("no dead job holds an ordering key")]
     if not blocking_keys:
-        return [
-            note(
-                f"{counted(len(held_keys), 'dead job holds its ordering key', 'dead jobs hold their ordering keys')}, "
-                "but no other job is blocked"
-            )
-        ]
+        subject = count_with_noun(
+            len(held_keys), "dead job holds its ordering key", "dead jobs hold their ordering keys"
+        )
+        return [note(f"{subject}, but no other job is blocked")]
     listing = ", ".join(
         f"{_shorten_key(held_key.key)} (job {held_key.job_id}, {count(held_key.behind)} behind it)"
         for held_key in blocking_keys[:_MAX_NAMES]
@@ -70,7 +71,8 @@ async def keys(context: Context) -> Iterable[Verdict]:
     ids = _format_ids([held_key.job_id for held_key in blocking_keys])
     return [
         warning(
-            f"dead jobs hold {counted(len(blocking_keys), 'ordering key', 'ordering keys')} that jobs wait for: "
+            f"dead jobs hold {count_with_noun(len(blocking_keys), 'ordering key', 'ordering keys')} "
+            "that jobs wait for: "
             f"{listing}{suffix}",
             f"fix the cause, then `supervisor jobs retry {ids}`; or let the next jobs run without them: `supervisor "
             f"jobs release-order {ids}`",
@@ -80,7 +82,7 @@ async def keys(context: Context) -> Iterable[Verdict]:
 
 async def parents(context: Context) -> Iterable[Verdict]:
     """Finds jobs that wait for dead or cancelled ones. They wait until those are retried or deleted."""
-    links = await context.db.dead_parents(limit=context.limits.gates)
+    links = await context.db.dead_parents(limit=context.limits.max_gate_rows)
     if not links:
         return [ok("no job waits for a dead or cancelled one")]
     children = sorted({link.child for link in links})
@@ -89,7 +91,7 @@ async def parents(context: Context) -> Iterable[Verdict]:
     suffix = f" and {count(len(dead_parents) - _MAX_NAMES)} more" if len(dead_parents) > _MAX_NAMES else ""
     return [
         warning(
-            f"{counted(len(children), 'job', 'jobs')} (ids "
+            f"{count_with_noun(len(children), 'job', 'jobs')} (ids "
             f"{', '.join(map(str, children[:_MAX_NAMES]))}{', ...' if len(children) > _MAX_NAMES else ''}) cannot run "
             f"because of prerequisite jobs that did not succeed: {listing}{suffix}",
             f"fix the cause, then `supervisor jobs retry {_format_ids(list(dead_parents))}`; or cancel the waiting "
@@ -105,15 +107,18 @@ async def damaged_gates(context: Context) -> Iterable[Verdict]:
     A key whose job was deleted holds back the other jobs of that key for ever. A job that waits at a gate without a
     reason is never admitted.
     """
-    damage = await context.db.inconsistent_gates(limit=context.limits.gates)
+    damage = await context.db.inconsistent_gates(limit=context.limits.max_gate_rows)
     schema = identifier(context.schema)
     verdicts = []
     if deleted_ids := damage["gone"]:
         ids = ", ".join(map(str, deleted_ids[:_MAX_IDS]))
+        subject = count_with_noun(
+            len(deleted_ids), "deleted job still holds its key", "deleted jobs still hold their keys"
+        )
         verdicts.append(
             problem(
-                f"{counted(len(deleted_ids), 'deleted job still holds its key', 'deleted jobs still hold their keys')} "
-                f"(ids {ids}{', ...' if deleted_ids[_MAX_IDS:] else ''}): other jobs with these keys are blocked",
+                f"{subject} (ids {ids}{', ...' if deleted_ids[_MAX_IDS:] else ''}): "
+                "other jobs with these keys are blocked",
                 f"`with gone as (delete from {schema}.gated g where g.job_id in ({ids}) returning g.ordering_key, "
                 f"g.concurrency_key) insert into {schema}.gate_note (gate, key) select 2, ordering_key from gone "
                 "where ordering_key is not null union all select 3, concurrency_key from gone "
@@ -123,7 +128,8 @@ async def damaged_gates(context: Context) -> Iterable[Verdict]:
     if stuck_ids := damage["stuck"]:
         verdicts.append(
             problem(
-                f"{counted(len(stuck_ids), 'job is', 'jobs are')} blocked without a reason, and will not be unblocked "
+                f"{count_with_noun(len(stuck_ids), 'job is', 'jobs are')} blocked without a reason, "
+                "and will not be unblocked "
                 "automatically (ids "
                 f"{', '.join(map(str, stuck_ids[:_MAX_NAMES]))}{', ...' if stuck_ids[_MAX_NAMES:] else ''})",
                 f"`supervisor jobs reschedule {_format_ids(stuck_ids)}`, which makes them due now",

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from supervisor.db.queries.status import ParentRow
 from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, note, ok, warning
-from supervisor.model.bottleneck import WAITS_FOR_PROCESS
+from supervisor.model.bottleneck import EXTRA_WORKER_SHORTAGE_TEXTS
 
 
 async def isolation(context: Context) -> Iterable[Verdict]:
@@ -48,6 +48,6 @@ def _check_supervisor(parent: ParentRow) -> Iterator[Verdict]:
             "nothing, if they can wait; another supervisor would run them sooner",
         )
     waits = detail.get("kinds_wait")
-    for cause, (description, remedy) in WAITS_FOR_PROCESS.items():
+    for cause, (description, remedy) in EXTRA_WORKER_SHORTAGE_TEXTS.items():
         if isinstance(waits, dict) and (kinds := [kind for kind, name in waits.items() if name == cause.name.lower()]):
             yield note(f"in {subject}, jobs of {', '.join(sorted(kinds))} are limited by {description}", remedy)

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from supervisor.db.queries.doctor import identifier
 from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, note, ok, problem, warning
-from supervisor.runtime.formatting import counted, length
+from supervisor.runtime.formatting import count_with_noun, format_duration
 from supervisor.settings import ALL_QUEUES
 
 _MAX_NAMES = 10
@@ -14,34 +14,36 @@ _MAX_NAMES = 10
 async def presence(context: Context) -> Iterable[Verdict]:
     """Checks that a supervisor runs if jobs are due, and that nothing is left of stopped ones."""
     limits = context.limits
-    facts = await context.db.presence(late_s=context.limits.late_s)
-    due_s_by_queue = await context.db.due()
+    facts = await context.db.supervisor_presence(late_s=context.limits.late_s)
+    due_s_by_queue = await context.db.oldest_due_s_by_queue()
     verdicts = []
     late_queues = {queue: waited_s for queue, waited_s in due_s_by_queue.items() if waited_s > limits.waited_s}
-    if not facts.living and late_queues:
+    if not facts.live_supervisors and late_queues:
         verdicts.append(
             problem(
                 f"no supervisor runs, and jobs are due in {_format_names(sorted(late_queues))}, the oldest for "
-                f"{length(max(late_queues.values()))}",
+                f"{format_duration(max(late_queues.values()))}",
                 "start one: `supervisor run`",
             )
         )
-    elif not facts.living:
+    elif not facts.live_supervisors:
         verdicts.append(note("no supervisor runs", "start one: `supervisor run`"))
     if facts.late_sessions:
         verdicts.append(
             warning(
-                f"{counted(facts.late_sessions, 'worker lease', 'worker leases')} expired more than "
-                f"{length(limits.late_s)} ago, and no supervisor has queued the jobs again",
+                f"{count_with_noun(facts.late_sessions, 'worker lease', 'worker leases')} expired more than "
+                f"{format_duration(limits.late_s)} ago, and no supervisor has queued the jobs again",
                 "run a supervisor, which does that within seconds: `supervisor run`",
             )
         )
     if facts.stale_waiters:
         table = f"{identifier(context.schema)}.waiting"
+        subject = count_with_noun(
+            facts.stale_waiters, "supervisor has exited but is", "supervisors have exited but are"
+        )
         verdicts.append(
             warning(
-                f"{counted(facts.stale_waiters, 'supervisor has exited but is', 'supervisors have exited but are')} "
-                "still registered for notifications, so every enqueue sends a notification needlessly",
+                f"{subject} still registered for notifications, so every enqueue sends a notification needlessly",
                 "run a supervisor, which removes these entries within a minute, or "
                 f"`delete from {table} w where not exists "
                 f"(select from {identifier(context.schema)}.parent p where p.id = w.parent and p.expires_at > now())`",
@@ -51,7 +53,7 @@ async def presence(context: Context) -> Iterable[Verdict]:
     other_queues = (
         sorted(queue for queue in late_queues if queue not in own_queues) if ALL_QUEUES not in own_queues else []
     )
-    if other_queues and facts.living:
+    if other_queues and facts.live_supervisors:
         verdicts.append(
             note(
                 f"jobs are due in {_format_names(other_queues)}, which a supervisor with these settings does not run",
@@ -59,7 +61,10 @@ async def presence(context: Context) -> Iterable[Verdict]:
             )
         )
     return verdicts or [
-        ok(f"{counted(facts.living, 'supervisor runs', 'supervisors run')}: {_format_names(facts.names)}")
+        ok(
+            f"{count_with_noun(facts.live_supervisors, 'supervisor runs', 'supervisors run')}: "
+            f"{_format_names(facts.names)}"
+        )
     ]
 
 
@@ -68,21 +73,25 @@ async def leases(context: Context) -> Iterable[Verdict]:
     limits = context.limits
     restarts = [
         warning(
-            f"{counted(count, 'job', 'jobs')} of kind {kind} lost the lease or got interrupted three times in a row "
+            f"{count_with_noun(count, 'job', 'jobs')} of kind {kind} lost the "
+            "lease or got interrupted three times in a row "
             f"(ids {', '.join(map(str, ids))}), and may never finish",
             "if the log has lease.renewal_failed, set SUPERVISOR_LISTEN_DATABASE_URL to a URL that bypasses any "
             "pooler, or raise SUPERVISOR_LEASE_S. Otherwise see docs/service.md#long-jobs-and-frequent-deploys",
         )
-        for kind, count, ids in (await context.db.restarts(limit=limits.sample * 10))[:_MAX_NAMES]
+        for kind, count, ids in (await context.db.often_interrupted_jobs(limit=limits.max_rows_per_lane * 10))[
+            :_MAX_NAMES
+        ]
     ]
-    stray_count, examples = await context.db.stray_leases(late_s=limits.late_s, limit=limits.sample * 10)
+    stray_count, examples = await context.db.stray_leases(late_s=limits.late_s, limit=limits.max_rows_per_lane * 10)
     if not stray_count:
         return restarts or [ok("every running job belongs to a live worker")]
     return [
         *restarts,
         problem(
-            f"{counted(stray_count, 'job has', 'jobs have')} been leased to dead workers for more than "
-            f"{length(limits.late_s)} (ids {', '.join(map(str, examples))}), and no supervisor has queued them again",
+            f"{count_with_noun(stray_count, 'job has', 'jobs have')} been leased to dead workers for more than "
+            f"{format_duration(limits.late_s)} (ids {', '.join(map(str, examples))}), "
+            "and no supervisor has queued them again",
             "run a supervisor, which does that within a minute: `supervisor run`",
         ),
     ]
@@ -90,7 +99,7 @@ async def leases(context: Context) -> Iterable[Verdict]:
 
 async def kinds(context: Context) -> Iterable[Verdict]:
     """Finds waiting jobs whose kind seems to have no handler, and those that no worker could decrypt."""
-    sample = await context.db.kinds(limit=context.limits.sample)
+    sample = await context.db.kinds(limit=context.limits.max_rows_per_lane)
     known_kinds = context.kinds or frozenset()
     returned_kinds = [kind for kind, _, unknown, _ in sample if unknown and kind not in known_kinds]
     unhandled_kinds = (
@@ -105,7 +114,7 @@ async def kinds(context: Context) -> Iterable[Verdict]:
                 "jobs were returned to the queue because a worker lacks the key that decrypts them: "
                 f"{_format_names(missing_keys)}",
                 "add the key to SUPERVISOR_PAYLOAD_KEYS of every supervisor, and restart them; the jobs are marked "
-                f"dead after {length(context.settings.unknown_kind_limit_s)}",
+                f"dead after {format_duration(context.settings.unknown_kind_limit_s)}",
             )
         )
     has_celery = (returned_kinds or unhandled_kinds) and (
@@ -119,7 +128,7 @@ async def kinds(context: Context) -> Iterable[Verdict]:
                 f"jobs of kind {_format_names(returned_kinds)} were returned to the queue by workers that have no "
                 "handler for them",
                 f"deploy the handlers, or add their module to {module_setting}; the jobs are marked dead after "
-                f"{length(context.settings.unknown_kind_limit_s)}",
+                f"{format_duration(context.settings.unknown_kind_limit_s)}",
             )
         )
     # This command has not imported their application.

@@ -6,7 +6,7 @@ from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, note, ok, warning
 from supervisor.patches import declared
 from supervisor.runtime import stop_budget
-from supervisor.runtime.formatting import length
+from supervisor.runtime.formatting import format_duration
 from supervisor.runtime.platform.cgroup import memory_limit_mb
 from supervisor.settings import unknown_variables
 
@@ -27,7 +27,7 @@ async def settings(context: Context) -> Iterable[Verdict]:
     if config.retry_cap_s > config.keep_dead_days * 86400:
         verdicts.append(
             note(
-                f"retries may be {length(config.retry_cap_s)} apart, longer than dead jobs are kept "
+                f"retries may be {format_duration(config.retry_cap_s)} apart, longer than dead jobs are kept "
                 f"({config.keep_dead_days} d)",
                 "lower SUPERVISOR_RETRY_CAP_S if you did not intend that",
             )
@@ -63,7 +63,7 @@ async def drain(context: Context) -> Iterable[Verdict]:
                 f"{needed_s:g}",
             )
         ]
-    if shortage := stop_budget.shortage_and_remedy(config.drain_timeout_s, config.termination_grace_s):
+    if shortage := stop_budget.grace_problem_and_remedy(config.drain_timeout_s, config.termination_grace_s):
         return [warning(*shortage)]
     return [ok(f"the platform waits {config.termination_grace_s:g} s, and stopping takes at most {needed_s:g} s")]
 

@@ -16,7 +16,7 @@ async def names(context: Context) -> Iterable[Verdict]:
     configured_names = list(_configured_names(context.settings))
     if not configured_names:
         return [ok("the settings name no queue and no kind")]
-    kinds, queues = await context.db.names()
+    kinds, queues = await context.db.known_kinds_and_queues()
     if context.kinds is None and not kinds:
         return [ok("not checked, because no handlers are known here")]
     known_names = {"kind": {*kinds, *(context.kinds or ())}, "queue": {*queues, *context.queues}}

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, ok, problem, warning
-from supervisor.runtime.formatting import count, counted, length
+from supervisor.runtime.formatting import count, count_with_noun, format_duration
 
 
 async def outbox(context: Context) -> Iterable[Verdict]:
@@ -21,8 +21,8 @@ async def outbox(context: Context) -> Iterable[Verdict]:
     if state.pending and not state.relays and not by_debezium:
         verdicts.append(
             problem(
-                f"{counted(state.pending, 'event waits', 'events wait')} to be published, the oldest for "
-                f"{length(oldest_s)}, and no relay runs",
+                f"{count_with_noun(state.pending, 'event waits', 'events wait')} to be published, the oldest for "
+                f"{format_duration(oldest_s)}, and no relay runs",
                 "set SUPERVISOR_OUTBOX_URL for a supervisor, or start a relay: `supervisor relay`",
             )
         )
@@ -30,7 +30,7 @@ async def outbox(context: Context) -> Iterable[Verdict]:
         verdicts.append(
             problem(
                 f"{count(state.down)} of {count(state.relays)} relays cannot reach their broker; "
-                f"{counted(state.pending, 'event waits', 'events wait')}",
+                f"{count_with_noun(state.pending, 'event waits', 'events wait')}",
                 "see their errors: `supervisor outbox status`",
             )
         )
@@ -45,16 +45,17 @@ async def outbox(context: Context) -> Iterable[Verdict]:
     elif state.pending and oldest_s > limits.waited_s and not state.parked:
         verdicts.append(
             warning(
-                f"{counted(state.pending, 'event waits', 'events wait')} to be published, the oldest for "
-                f"{length(oldest_s)}",
+                f"{count_with_noun(state.pending, 'event waits', 'events wait')} to be published, the oldest for "
+                f"{format_duration(oldest_s)}",
                 "see whether the relay keeps up, and whether it has errors: `supervisor outbox status`",
             )
         )
     if state.parked:
         verdicts.append(
             problem(
-                f"{counted(state.parked, 'event was', 'events were')} rejected by the broker and parked, the oldest "
-                f"for {length(state.parked_oldest_s)}; later events with the same keys wait if "
+                f"{count_with_noun(state.parked, 'event was', 'events were')} "
+                "rejected by the broker and parked, the oldest "
+                f"for {format_duration(state.parked_oldest_s)}; later events with the same keys wait if "
                 "SUPERVISOR_OUTBOX_AFTER_PARKING is hold",
                 "see why: `supervisor outbox list`; then `supervisor outbox replay --all`, or drop them",
             )
@@ -62,14 +63,17 @@ async def outbox(context: Context) -> Iterable[Verdict]:
     if state.inbox_parked:
         verdicts.append(
             warning(
-                f"{counted(state.inbox_parked, 'event', 'events')} from a broker could not be turned into jobs",
+                f"{count_with_noun(state.inbox_parked, 'event', 'events')} from a broker could not be turned into jobs",
                 f"see why: `select topic, event_id, reason from {context.settings.schema_}.inbox_parked`; "
                 "to replay them, see docs/outbox.md#change-a-subscription",
             )
         )
     if not verdicts:
-        relays = "no relay runs" if not state.relays else counted(state.relays, "relay runs", "relays run")
+        relays = "no relay runs" if not state.relays else count_with_noun(state.relays, "relay runs", "relays run")
         verdicts.append(
-            ok(f"{counted(state.pending, 'event waits', 'events wait')} to be published, none is parked; {relays}")
+            ok(
+                f"{count_with_noun(state.pending, 'event waits', 'events wait')} to be published, "
+                f"none is parked; {relays}"
+            )
         )
     return verdicts

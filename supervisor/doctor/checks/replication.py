@@ -2,12 +2,12 @@
 
 from collections.abc import Iterable
 
-from supervisor.db.queries.database_health import Slot
+from supervisor.db.queries.database_health import ReplicationSlot
 from supervisor.db.queries.doctor import identifier, literal
 from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, note, ok, problem, warning
-from supervisor.outbox.queries.debezium import DebeziumState, publication
-from supervisor.runtime.formatting import counted, length, size
+from supervisor.outbox.queries.debezium import DebeziumState, publication_statement
+from supervisor.runtime.formatting import count_with_noun, format_duration, size
 
 
 async def slots(context: Context) -> Iterable[Verdict]:
@@ -29,7 +29,7 @@ async def publications(context: Context) -> Iterable[Verdict]:
             f"`alter table {identifier(context.schema)}.{identifier(table)} replica identity "
             f"{'default' if has_key else 'full'}`",
         )
-        for table, names, has_key in await context.db.unidentified()
+        for table, names, has_key in await context.db.tables_without_replica_identity()
     ]
     return verdicts or [ok("no publication covers a table without a replica identity")]
 
@@ -98,12 +98,13 @@ async def debezium(context: Context) -> Iterable[Verdict]:
     if pending := (await context.db.outbox()).pending:
         return [
             problem(
-                f"{counted(pending, 'event', 'events')} stayed in the outbox while the slot or the publication was "
+                f"{count_with_noun(pending, 'event', 'events')} stayed in the "
+                "outbox while the slot or the publication was "
                 "missing, and later events are blocked",
                 "move them to the log: `supervisor outbox switch debezium`",
             )
         ]
-    return [ok(f"connector {state.name} sends the events, and is at most {length(state.lag_s)} behind")]
+    return [ok(f"connector {state.name} sends the events, and is at most {format_duration(state.lag_s)} behind")]
 
 
 def _setup_fault(state: DebeziumState, schema: str) -> tuple[str, str] | None:
@@ -127,7 +128,7 @@ def _setup_fault(state: DebeziumState, schema: str) -> tuple[str, str] | None:
             state.problem
             or f"publication {state.name} does not include the heartbeats, so an idle slot may retain write-ahead log "
             "without limit",
-            f"`{' '.join(publication(schema, state.name).split())}`",
+            f"`{' '.join(publication_statement(schema, state.name).split())}`",
         )
     return None
 
@@ -141,26 +142,27 @@ def _connector_fault(state: DebeziumState, context: Context) -> tuple[str, str] 
             "see its status in Kafka Connect, and start it",
         )
     if state.heartbeat_s is None or state.heartbeat_s > context.limits.waited_s:
-        since = "" if state.heartbeat_s is None else f" for {length(state.heartbeat_s)}"
+        since = "" if state.heartbeat_s is None else f" for {format_duration(state.heartbeat_s)}"
         return (
             f"connector {state.name} has sent no heartbeat{since}, and {retained_log}",
             "see its log, and compare its rights and its heartbeat settings with `supervisor outbox debezium`",
         )
     if (state.lag_s or 0.0) > context.limits.late_s:
         return (
-            f"connector {state.name} runs, but has not confirmed anything from the last {length(state.lag_s)}, and "
+            f"connector {state.name} runs, but has not confirmed anything from "
+            f"the last {format_duration(state.lag_s)}, and "
             f"{retained_log}",
             f"see its log: Kafka may be down, or lack the topic of an event or __debezium-heartbeat.{state.name}",
         )
     return None
 
 
-def _retains_too_much(slot: Slot, limit: int) -> bool:
+def _retains_too_much(slot: ReplicationSlot, limit: int) -> bool:
     has_size_limit = not slot.active or slot.type == "logical"
     return slot.wal_status in ("lost", "unreserved") or (has_size_limit and (slot.retained_bytes or 0) > limit)
 
 
-def _slot_warning(slot: Slot) -> Verdict:
+def _slot_warning(slot: ReplicationSlot) -> Verdict:
     retained_size = "an unknown amount" if slot.retained_bytes is None else size(slot.retained_bytes)
     state = "in use" if slot.active else "not in use"
     return warning(

@@ -8,7 +8,7 @@ from supervisor.doctor.report import Verdict, note, ok, problem, warning
 from supervisor.errors import InvalidSchedule
 from supervisor.features.cron.pitfalls import pitfalls
 from supervisor.features.cron.timetable import Timetable, misleading_step
-from supervisor.runtime.formatting import count, counted, length
+from supervisor.runtime.formatting import count, count_with_noun, format_duration
 
 _MAX_NAMES = 5
 _BEAT_FAILING_S = 30.0  # a single failure is reported for less
@@ -27,7 +27,7 @@ async def schedules(context: Context) -> Iterable[Verdict]:
         verdicts.append(
             problem(
                 f"{_format_names(entry.name for entry in overdue_entries)} should have fired; the oldest was due "
-                f"{length(max_overdue_s)} ago",
+                f"{format_duration(max_overdue_s)} ago",
                 "start a supervisor: `supervisor run`; if one runs, its log says why it cannot reach the database",
             )
         )
@@ -81,7 +81,7 @@ async def schedules(context: Context) -> Iterable[Verdict]:
             )
         )
     if not verdicts:
-        verdicts.append(ok(f"{counted(len(active_entries), 'schedule', 'schedules')}, none overdue"))
+        verdicts.append(ok(f"{count_with_noun(len(active_entries), 'schedule', 'schedules')}, none overdue"))
     return verdicts
 
 
@@ -94,7 +94,7 @@ async def _check_celery_beat(context: Context) -> list[Verdict]:
             verdicts.append(
                 (problem if seconds > _BEAT_FAILING_S else warning)(
                     f"Celery's beat in supervisor {supervisor.name} on {supervisor.host} "
-                    f"has not worked for {length(seconds)}: {reason}",
+                    f"has not worked for {format_duration(seconds)}: {reason}",
                     "see the events celery.beat_* and companion.exited in the log of that supervisor",
                 )
             )

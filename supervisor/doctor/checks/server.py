@@ -5,8 +5,8 @@ from collections.abc import Iterable
 from supervisor.db.queries.doctor import ServerFacts, identifier
 from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, note, ok, problem, warning
-from supervisor.runtime.address_setting import address_setting
-from supervisor.runtime.formatting import count, length
+from supervisor.runtime.address_setting import url_setting_name
+from supervisor.runtime.formatting import count, format_duration
 
 MIN_VERSION, MAX_VERSION = 15, 18
 PARENT_CONNECTIONS = 7
@@ -38,7 +38,7 @@ async def version(context: Context) -> Iterable[Verdict]:
         verdicts.append(
             problem(
                 f"this server is a standby and does not accept writes ({version_name})",
-                f"list all hosts in {address_setting()} (host1,host2) without target_session_attrs, so that the "
+                f"list all hosts in {url_setting_name()} (host1,host2) without target_session_attrs, so that the "
                 "supervisor finds the host that accepts writes",
             )
         )
@@ -244,11 +244,11 @@ async def wraparound(context: Context) -> Iterable[Verdict]:
 
 async def clock(context: Context) -> Iterable[Verdict]:
     """Compares this host's clock with the server's. Only the server's clock decides when jobs run."""
-    skew = await context.db.skew()
-    min_skew_s = abs(skew.seconds) - skew.bound_s
+    skew = await context.db.clock_skew()
+    min_skew_s = abs(skew.seconds) - skew.max_error_s
     direction = "behind" if skew.seconds > 0 else "ahead of"
-    message = f"this host's clock is {length(abs(skew.seconds))} {direction} the database's"
-    precision = f"(measured to within {max(1, round(skew.bound_s * 1000))} ms)"
+    message = f"this host's clock is {format_duration(abs(skew.seconds))} {direction} the database's"
+    precision = f"(measured to within {max(1, round(skew.max_error_s * 1000))} ms)"
     if min_skew_s > context.limits.skew_s:
         return [
             warning(

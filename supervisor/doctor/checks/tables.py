@@ -6,15 +6,15 @@ from typing import Final
 from supervisor import compatibility
 from supervisor.db.queries.doctor import identifier
 from supervisor.db.schema.migrate import check_version, functions_match, known_version
-from supervisor.db.schema.naming import EARLIER_IDS, EARLIER_IDS_REMEDY
+from supervisor.db.schema.naming import EARLIER_IDS_MESSAGE, EARLIER_IDS_REMEDY
 from supervisor.db.schema.rights import FUNCTIONS, TABLES
 from supervisor.db.schema.roles import names
 from supervisor.doctor.context import Context
-from supervisor.doctor.expected_schema import shipped
+from supervisor.doctor.expected_schema import load_expected_schema
 from supervisor.doctor.report import Verdict, note, ok, problem, warning
 from supervisor.errors import SchemaMissing, SchemaTooNew
 from supervisor.runtime import id_ranges
-from supervisor.runtime.address_setting import address_setting
+from supervisor.runtime.address_setting import url_setting_name
 from supervisor.runtime.formatting import count, size
 from supervisor.runtime.version import older
 
@@ -34,7 +34,7 @@ async def schema(context: Context) -> Iterable[Verdict]:
         return [
             problem(
                 f"schema {context.schema} {state}, this release needs version {known_version()} and its functions",
-                f"`supervisor migrate`, or correct {address_setting()} and SUPERVISOR_SCHEMA",
+                f"`supervisor migrate`, or correct {url_setting_name()} and SUPERVISOR_SCHEMA",
             )
         ]
     except SchemaTooNew as error:
@@ -81,7 +81,7 @@ async def rights(context: Context) -> Iterable[Verdict]:
         if group and (missing := await _describe_missing_rights(context, group)):
             message = f"role {server.role} has its rights, but logins with the role {group} lack {missing}"
             return [warning(message, f"`supervisor migrate --roles --role-prefix {prefix}` grants them again")]
-        if prefix and await context.db.functions_are_open():
+        if prefix and await context.db.functions_are_public():
             message = (
                 "PUBLIC may call every function, as after `pg_restore --no-acl`: so a reader can enqueue and cancel "
                 "jobs"
@@ -103,17 +103,19 @@ async def _describe_missing_rights(context: Context, role: str | None) -> str:
     """The rights that *role* lacks for the purpose, in words. None means the role of this session."""
     table_rights = [(table, right) for table, access in TABLES.items() for right in access.of(context.purpose)]
     functions = [name for name, purposes in FUNCTIONS.items() if context.purpose in purposes]
-    missing_rights = await context.db.lacks(table_rights, functions, role)
-    missing_rights.sort(key=lambda missing: (_OBJECT_ORDER.index(missing.what), missing.name, missing.right))
+    missing_rights = await context.db.missing_privileges(table_rights, functions, role)
+    missing_rights.sort(key=lambda missing: (_OBJECT_ORDER.index(missing.object_type), missing.name, missing.right))
     suffix = f" and {len(missing_rights) - 5} more" if len(missing_rights) > 5 else ""
-    return ", ".join(f"{missing.right} on {missing.what} {missing.name}" for missing in missing_rights[:5]) + suffix
+    return (
+        ", ".join(f"{missing.right} on {missing.object_type} {missing.name}" for missing in missing_rights[:5]) + suffix
+    )
 
 
 async def options(context: Context) -> Iterable[Verdict]:
     """Checks that tables have the storage parameters of this release. They make autovacuum start early and run fast."""
-    options_by_table = await context.db.options()
+    options_by_table = await context.db.storage_parameters()
     verdicts = []
-    for table, expected in shipped().options.items():
+    for table, expected in load_expected_schema().options.items():
         actual = options_by_table.get(table)
         if actual is None:
             continue
@@ -153,8 +155,8 @@ async def indexes(context: Context) -> Iterable[Verdict]:
     quoted_schema = identifier(context.schema)
     verdicts = []
     valid_names = {index.name for index in existing_indexes if index.valid}
-    expected_indexes = shipped().indexes
-    tables = {*await context.db.options(), *{index.table for index in existing_indexes}}
+    expected_indexes = load_expected_schema().indexes
+    tables = {*await context.db.storage_parameters(), *{index.table for index in existing_indexes}}
     for name, index in expected_indexes.items():
         if index.table in tables and name not in {existing.name for existing in existing_indexes}:
             verdicts.append(
@@ -215,21 +217,21 @@ async def history(context: Context) -> Iterable[Verdict]:
     """Checks that the history has partitions for the next days, and no jobs outside of its daily partitions."""
     if not context.settings.runtime_ddl or await context.db.published_partitions():
         return [ok("not checked, because creating a partition could stop logical replication")]
-    limit = context.limits.strays
+    limit = context.limits.max_default_partition_rows
     facts = await context.db.history(days=PARTITION_DAYS, limit=limit + 1)
     quoted_schema = identifier(context.schema)
     verdicts = []
-    stray_count = count(min(facts.strays, limit), facts.strays > limit)
-    if facts.missing and not facts.strays:
-        days = ", ".join(str(day) for day in facts.missing)
+    stray_count = count(min(facts.default_partition_rows, limit), facts.default_partition_rows > limit)
+    if facts.missing_days and not facts.default_partition_rows:
+        days = ", ".join(str(day) for day in facts.missing_days)
         verdicts.append(
             warning(
                 f"the history has no partition for {days} (UTC), because no supervisor has created them",
                 f"run a supervisor, or `select {quoted_schema}.make_partitions(3)`",
             )
         )
-    elif facts.missing:
-        days = ", ".join(str(day) for day in facts.missing)
+    elif facts.missing_days:
+        days = ", ".join(str(day) for day in facts.missing_days)
         verdicts.append(
             warning(
                 f"the history has no partition for {days} (UTC), and {stray_count} jobs are in its "
@@ -240,7 +242,7 @@ async def history(context: Context) -> Iterable[Verdict]:
                 f"insert into {quoted_schema}.history select * from moved; commit`",
             )
         )
-    elif facts.strays:
+    elif facts.default_partition_rows:
         verdicts.append(
             note(
                 f"{stray_count} finished jobs are in the history's default partition, because their day had no "
@@ -262,7 +264,7 @@ async def _check_database_name(context: Context) -> list[Verdict]:
     if mismatch := identity.mismatch(name, context.schema):
         return [problem(*mismatch)]
     if identity.earlier_ids and (first_id := await context.db.first_id()) and first_id <= identity.earlier_ids:
-        return [note(EARLIER_IDS.format(last=identity.earlier_ids), EARLIER_IDS_REMEDY)]
+        return [note(EARLIER_IDS_MESSAGE.format(last=identity.earlier_ids), EARLIER_IDS_REMEDY)]
     if identity.name is not None or name in (None, id_ranges.DEFAULT):
         return []
     message = f"the job ids are not in the range for the name {name}, so another database may use the same ids"
@@ -273,7 +275,7 @@ async def ids(context: Context) -> Iterable[Verdict]:
     """Checks that the ids are those of the database's name, and how many are left."""
     quoted_schema = identifier(context.schema)
     verdicts = await _check_database_name(context)
-    for name, share, data_type, cycles in await context.db.ids():
+    for name, share, data_type, cycles in await context.db.sequence_usage():
         qualified_name = f"{quoted_schema}.{identifier(name)}"
         if share is not None and share > context.limits.ids:
             has_range = name == "job_id_seq" and (await context.db.identity()).name is not None

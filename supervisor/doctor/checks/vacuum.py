@@ -7,7 +7,7 @@ from supervisor.db.queries.database_health import HolderKind, SnapshotHolder
 from supervisor.db.queries.doctor import identifier, literal
 from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, note, ok, problem, warning
-from supervisor.runtime.formatting import count, length
+from supervisor.runtime.formatting import count, format_duration
 
 
 async def autovacuum(context: Context) -> Iterable[Verdict]:
@@ -31,7 +31,9 @@ async def autovacuum(context: Context) -> Iterable[Verdict]:
         if recently_vacuumed or table.dead_rows < limits.dead_rows or table.dead_rows < limits.dead_share * table.rows:
             continue
         last_vacuum = (
-            "never" if table.vacuumed_at is None else f"{length((now - table.vacuumed_at).total_seconds())} ago"
+            "never"
+            if table.vacuumed_at is None
+            else f"{format_duration((now - table.vacuumed_at).total_seconds())} ago"
         )
         verdicts.append(
             warning(
@@ -75,7 +77,7 @@ def _check_holder(holder: SnapshotHolder, context: Context) -> Verdict | None:
     if holder.age_s < context.limits.long_s:
         return None
     verdict = problem if holder.age_s >= context.limits.very_long_s else warning
-    age = length(holder.age_s)
+    age = format_duration(holder.age_s)
     if holder.kind is HolderKind.PREPARED:
         return verdict(
             f"prepared transaction {holder.name} of {holder.user} has been open for {age} and holds back vacuum",

@@ -30,10 +30,10 @@ class Unwinding:
         self._tree = tree
         self._late: list[Branch] = []  # branches that have made a call since the last `cancel_all`
         self.begun = False
-        self.root_cancels = 0
+        self.root_cancel_count = 0
         """How many times the handler's own task has been cancelled by this object."""
 
-    def waits(self, branch: Branch) -> None:
+    def register_waiting(self, branch: Branch) -> None:
         """Register that *branch* is waiting in a call."""
         if self.begun:
             self._late.append(branch)
@@ -71,7 +71,7 @@ class Unwinding:
                 branch.call = None
                 future.set_exception(_exception_for_call(error, is_alone=is_alone, is_first=is_first or tree.over))
             elif branch.task is not None:
-                self.root_cancels += branch.task.cancel() and branch is tree.root
+                self.root_cancel_count += branch.task.cancel() and branch is tree.root
 
     def release_ordering_waits(self, branches: Iterable[Branch]) -> None:
         """Release those *branches* that are only waiting for their turn to finish or to acquire a lock."""

@@ -66,7 +66,7 @@ log = get_logger("worker")
 
 
 class Conductor:
-    """Schedules the calls of one run. Use it on the event loop, or through `finish` and `sequential.at_once`."""
+    """Schedules a run's calls. Use it on the event loop, or through `finish` and `sequential.schedule_call`."""
 
     journal: Journal
     loaded = False
@@ -82,7 +82,7 @@ class Conductor:
     was_poked = False
     """Whether `poke` was called again after it had started that task."""
     _wakeup: asyncio.Future[None] | None = None
-    latest: StoredStep | None = None
+    last_delivered_step: StoredStep | None = None
     """The most recently delivered step, until `job.now()` has used its timestamp."""
     _keys_class: type[Keys] = Keys
     _warned_at_size = 0
@@ -96,12 +96,12 @@ class Conductor:
         self.notes = Notes(run, store)
         self.keys = self._keys_class(run.job)
         self.running: set[Call] = set()
-        self.outliving: set[asyncio.Future[Any]] = set()
+        self.outliving_futures: set[asyncio.Future[Any]] = set()
         """The functions of cancelled steps that are still running in threads."""
         self.failed: list[Call] = []
         """The calls whose errors were delivered to the handler in this run."""
         self.cancelled: list[Call] = []
-        self.unseen: list[Call] = []
+        self.undelivered_calls: list[Call] = []
         """The calls whose outcomes came too late for this run."""
         if run.job.token == 1:  # the first claim of a job: there is nothing to read
             self.open([])
@@ -129,7 +129,7 @@ class Conductor:
                 self.halt(Waiting(), Outcome(JobEvent.SNOOZED, None, 0.0))
             journal.begun_by_0_2 = self.keys.by_number = bool(past.pop())
         if rows:
-            self.keys.learn(steps, past)
+            self.keys.load(steps, past)
             journal.past = past
             journal.count = max([journal.count, *(step.place for step in past)])
         self.loaded = True
@@ -191,13 +191,13 @@ class Conductor:
         return self.store.finish(work) if self.tree.loop is None else finish_on(self.tree.loop, work)
 
     @property
-    def quiet(self) -> bool:
+    def is_idle(self) -> bool:
         """Whether nothing is in progress except the handler itself."""
         tree = self.tree
         is_idle = self.task is None and self.loaded and self.halted is None
         return is_idle and not tree.timers and (not tree.others or tree.alone)
 
-    def let_go(self) -> bool:
+    def break_cycles(self) -> bool:
         """Break the reference cycles through this object, unless something is still in progress."""
         if self.task is not None or not self.loaded or self.tree.timers or self.tree.others:
             return False
@@ -206,27 +206,27 @@ class Conductor:
                 delattr(self, part)
         return True
 
-    def announces(self, call: Call) -> bool:
+    def should_record_start(self, call: Call) -> bool:
         """Return whether the new *call* is recorded before its function runs.
 
         The first step always is, because it records the job's version. If the call is lost, newer code then takes the
         same path and derives the same idempotency key.
         """
-        return call.announced or (call.kind == "step" and self.journal.lacks_version)
+        return call.records_start or (call.kind == "step" and self.journal.lacks_version)
 
     async def ask(self, *calls: Call) -> Call:
         """Return one of *calls* when it is delivered, or when its function may run."""
-        self.pending.asked += calls
-        return await self.turn(*calls)
+        self.pending.awaiting_lookup += calls
+        return await self.wait_for_turn(*calls)
 
     def post(self, event: OrderedEvent) -> None:
         """Queue *event* to be applied in sequence."""
-        self.pending.asked.append(event)
+        self.pending.awaiting_lookup.append(event)
         self.poke()
 
     async def end(self, call: Call) -> None:
         """Report that the function of *call* has finished. Return once its outcome is stored and delivered."""
-        if self.quiet and len(self.running) == 1:
+        if self.is_idle and len(self.running) == 1:
             if call.step is not None and call.step.seen is None:
                 self.journal.see(call)
                 self.notes.add(call)
@@ -244,13 +244,13 @@ class Conductor:
         else:
             self.pending.ended.append(call)
         self.running.discard(call)
-        await self.turn(call)
+        await self.wait_for_turn(call)
 
     async def pause(self, call: Call, seconds: float) -> None:
         """Back off after a failed attempt of *call*. Return when it may be retried, after at least *seconds*."""
         self.running.discard(call)
         self.waits.pause(call, seconds)
-        await self.turn(call)
+        await self.wait_for_turn(call)
 
     async def stop_at(self, call: Call, cause: BaseException, *, note: bool = False) -> None:
         """Halt the run because of *call* and, if *note* is set, store the call's state. This never returns."""
@@ -259,9 +259,9 @@ class Conductor:
         if note:
             self.notes.add(call)
         call.cancelled_at = self._clock  # nothing more is stored about it
-        await self.turn(call)
+        await self.wait_for_turn(call)
 
-    async def turn(self, *calls: Call) -> Call:
+    async def wait_for_turn(self, *calls: Call) -> Call:
         """Wait until the conductor's task lets one of *calls* continue."""
         future: asyncio.Future[Call] = asyncio.get_running_loop().create_future()
         for call in calls:
@@ -269,7 +269,7 @@ class Conductor:
         receiver = calls[0].receiver
         assert receiver is not None
         receiver.call = calls[0]
-        self.unwinding.waits(receiver)
+        self.unwinding.register_waiting(receiver)
         self.poke()
         try:
             return await future
@@ -292,7 +292,7 @@ class Conductor:
         self.running.discard(call)
         if call.cancelled_at is not None or (call.delivered and isinstance(call, Timer)) or self.tree.over:
             return
-        call.cancelled_at, self.pending.stale = self._clock, True
+        call.cancelled_at, self.pending.has_cancelled_calls = self._clock, True
         if self.loaded:
             self.waits.discard(call)
         step = call.step
@@ -339,7 +339,7 @@ class Conductor:
 
     async def _conduct(self) -> None:
         try:
-            if await self._halt_on_error(sequential.conduct(self), on_error=False):
+            if await self._halt_on_error(sequential.handle_first_call(self), on_error=False):
                 return
             while self.has_work():
                 await self.rest.settle(replays=self.loaded and self.journal.wanted is not None)
@@ -408,7 +408,7 @@ class Conductor:
 
     def _handle_calls_after_finish(self) -> bool:
         """Handle calls after `job.transaction()` has finished the job. Return whether the run is now halted."""
-        new_calls, self.pending.asked = self.pending.asked, []
+        new_calls, self.pending.awaiting_lookup = self.pending.awaiting_lookup, []
         for call in new_calls:
             if call.is_action or (isinstance(call, Hold) and call.ready_at == math.inf):
                 self.halt(InvalidStep(self.run.job.kind, call.name, _STEP_AFTER_FINISH))
@@ -427,7 +427,7 @@ class Conductor:
         late_calls = [call for call in pending.ended if call.step is not None]
         for call in late_calls:
             self.notes.add(call)
-        self.unseen += [*late_calls, *pending.fresh]
+        self.undelivered_calls += [*late_calls, *pending.fresh]
         pending.ended = []
         pending.fresh.clear()
         if self.notes or not (self.notes.empty or isinstance(cause, Closed)):
@@ -442,7 +442,7 @@ class Conductor:
     def _match_new_calls(self) -> bool:
         """Match newly submitted calls to recorded steps. Return True if that alone let a branch continue."""
         pending, timers, has_resumed = self.pending, self.tree.timers, False
-        new_calls, pending.asked = [*timers, *pending.asked], []
+        new_calls, pending.awaiting_lookup = [*timers, *pending.awaiting_lookup], []
         timers.clear()
         for call in new_calls:
             if call.cancelled_at is not None:
@@ -450,7 +450,7 @@ class Conductor:
             if isinstance(call, Hold):
                 has_resumed = self._hold(call) or has_resumed
             elif call.step is not None or self.journal.claim(call):
-                pending.sort(call, self.journal)
+                pending.add_by_state(call, self.journal)
             elif isinstance(call, Timer):
                 self.waits.add(call)
             else:
@@ -464,7 +464,7 @@ class Conductor:
 
     async def _release(self) -> bool:
         """Interrupt branches, or resume a branch that `_hold` paused. Return whether anything happened."""
-        if self.pending.interruptions.land(self.cancel):
+        if self.pending.interruptions.deliver(self.cancel):
             return True
         return (call := self.pending.take_held()) is not None and await self.hand(call)
 
@@ -474,7 +474,7 @@ class Conductor:
         """Resume the receiver of *call* with its outcome."""
         call.delivered = True
         if (step := call.step) is not None:
-            self.latest = step
+            self.last_delivered_step = step
             self._clock = step.seen or self._clock
             if step.state == "failed":
                 self.failed.append(call)
@@ -486,7 +486,7 @@ class Conductor:
             return
         assert call.receiver is not None
         call.receiver.call = None
-        for rival in call.rivals:
+        for rival in call.racing_waits:
             if rival is not call:
                 self.cancel(rival)
         if call.future is not None and not call.future.done():
@@ -549,7 +549,7 @@ class Conductor:
         elif not call.waits:
             step = call.step
             assert step is not None
-            number = step.number if call.item is None else call.use
+            number = step.number if call.item is None else call.use_number
             key = self.keys.take(step.name, number, call.item, call.lineage.name, call.turn, call.digest, step.place)
             identity["key"] = key
             if call.kind == "transaction" and key in self.keys.superseded:

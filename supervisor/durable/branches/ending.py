@@ -26,7 +26,7 @@ from supervisor.durable.journal.call import CANCELLED, Call, Timer
 from supervisor.durable.journal.origin import FORGOTTEN
 from supervisor.errors import InvalidStep
 from supervisor.model.outcome import Cancel, Outcome, decisive_error
-from supervisor.model.steps import ROUND_HEADER, Afresh, is_wait, round_of
+from supervisor.model.steps import ROUND_HEADER, Afresh, is_wait, restart_count_of
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.causes import with_causes
 from supervisor.runtime.log import get_logger
@@ -42,19 +42,19 @@ _CANCELLED_BRANCH_GRACE_S: Final = 1.0
 log = get_logger("worker")
 
 
-def is_over(steps: WorkerSteps) -> bool:
+def needs_no_cleanup(steps: WorkerSteps) -> bool:
     """Return whether the handler, which has returned, left nothing to clean up."""
     conductor = steps.conductor
     if (
-        not conductor.quiet
+        not conductor.is_idle
         or conductor.journal.wanted is not None
-        or conductor.tree.has_cut_threads
-        or conductor.outliving
+        or conductor.tree.has_interrupted_step_threads
+        or conductor.outliving_futures
     ):
         return False
     if steps.unread_error() is not None:
         return False
-    return steps.restarts_with is None and steps.unawaited.error(at_the_end=True) is None
+    return steps.restart_payload is None and steps.unawaited.error(at_the_end=True) is None
 
 
 async def end(steps: WorkerSteps, error: BaseException | None, mistakes: Mistakes | None) -> BaseException | None:
@@ -62,7 +62,7 @@ async def end(steps: WorkerSteps, error: BaseException | None, mistakes: Mistake
     conductor, run = steps.conductor, steps.run
     tree = conductor.tree
     tree.root.ended = True
-    restarts = steps.restarts_with is not None and (error is None or is_wait(error))
+    restarts = steps.restart_payload is not None and (error is None or is_wait(error))
     if error is None or restarts:
         conductor.closing = True
         if (missing_await := steps.unawaited.error()) is not None:
@@ -95,7 +95,7 @@ async def end(steps: WorkerSteps, error: BaseException | None, mistakes: Mistake
         isinstance(decisive_error(final_error), Cancel) and not _did_new_work(conductor)
     )
     if mistakes is not None and is_decided and conductor.loaded and (skipped := conductor.journal.skipped()):
-        await mistakes.skipped(skipped)
+        await mistakes.report_skipped_steps(skipped)
     steps.unawaited.close()
     if final_error is None:  # middleware may have steps of its own
         conductor.halted, conductor.closing = None, False
@@ -113,7 +113,7 @@ def _has_diverged(conductor: Conductor, error: BaseException) -> bool:
         return True
     if _did_new_work(conductor) or not conductor.journal.skipped(with_retries=True):
         return False
-    return not any(follows_from(error, call.error) for call in conductor.failed)
+    return not any(is_caused_by(error, call.error) for call in conductor.failed)
 
 
 def _did_new_work(conductor: Conductor) -> bool:
@@ -126,7 +126,7 @@ async def _wait_until_quiescent(conductor: Conductor) -> None:
     tree, since = conductor.tree, time.monotonic()
     if conductor.task is not None or tree.others or conductor.has_work():
         conductor.poke()
-    elif not (conductor.running or conductor.outliving or tree.has_cut_threads):
+    elif not (conductor.running or conductor.outliving_futures or tree.has_interrupted_step_threads):
         return
     while True:
         if not conductor.unwinding.begun:
@@ -137,7 +137,7 @@ async def _wait_until_quiescent(conductor: Conductor) -> None:
             for branch in list(tree.others)
         )
         if conductor.task is None and not (
-            has_live_branches or conductor.running or conductor.outliving or tree.has_cut_threads
+            has_live_branches or conductor.running or conductor.outliving_futures or tree.has_interrupted_step_threads
         ):
             return
         try:
@@ -162,13 +162,15 @@ def _needs_polling(conductor: Conductor) -> bool:
 
 async def _restart(steps: WorkerSteps) -> BaseException:
     run = steps.run
-    assert steps.restarts_with is not None
+    assert steps.restart_payload is not None
     for call in steps.unnoticed_messages():  # put them back for the restarted job
         call.step = call.stored._replace(state="woken", seen=CANCELLED)
         steps.conductor.notes.add(call)
     try:
         await steps.conductor.notes.flush()
-        await steps.host.steps.start_afresh(run, steps.restarts_with, {ROUND_HEADER: round_of(run.job.headers) + 1})
+        await steps.host.steps.start_afresh(
+            run, steps.restart_payload, {ROUND_HEADER: restart_count_of(run.job.headers) + 1}
+        )
     except BaseException as error:
         return error
     run.suspend_outcome = Outcome(JobEvent.WAITING)
@@ -178,7 +180,7 @@ async def _restart(steps: WorkerSteps) -> BaseException:
 async def _mark_steps_for_retry(steps: WorkerSteps, error: BaseException, *, by_handler: bool) -> None:
     """Mark the steps that the next attempt must retry, after this attempt failed with *error*."""
     conductor = steps.conductor
-    unseen_failures = [call for call in conductor.unseen if call.stored.state == "failed" and not call.waits]
+    unseen_failures = [call for call in conductor.undelivered_calls if call.stored.state == "failed" and not call.waits]
     for call in unseen_failures:
         call.step = call.stored._replace(seen=None)
     marks = dict.fromkeys(unseen_failures, "next")
@@ -216,7 +218,7 @@ def _retry_marks(conductor: Conductor, error: BaseException) -> dict[Call, str]:
     marks = {
         call: "retry" if _ended_a_wait(conductor, call) else "next"
         for call in causes
-        if not acted_on(call, by_parents=call not in fatal_calls)
+        if not has_step_after_error(call, by_parents=call not in fatal_calls)
         or (not call.waits and call.is_action and conductor.replay.may_go_another_way())
     }
     if fatal_calls and not any(call in marks for call in fatal_calls):
@@ -243,14 +245,14 @@ def _is_caught(call: Call, joins: set[object]) -> bool:
     for branch in upwards(call.receiver):
         if not isinstance(branch.error, Exception):  # it returned, or continued until the run was halted
             return True
-        if not isinstance(call, Timer) and not follows_from(branch.error, call.error):
+        if not isinstance(call, Timer) and not is_caused_by(branch.error, call.error):
             return True
         if branch.drops_error(joins):
             return False
     return True
 
 
-def follows_from(error: BaseException, cause: BaseException | None) -> bool:
+def is_caused_by(error: BaseException, cause: BaseException | None) -> bool:
     """Whether *cause* has led to *error*."""
     return any(link is cause for link in with_causes(error, _context_or_cause, members=True))
 
@@ -259,7 +261,7 @@ def _context_or_cause(error: BaseException) -> BaseException | None:
     return error.__cause__ or error.__context__  # also after `from None`
 
 
-def acted_on(call: Call, *, by_parents: bool) -> bool:
+def has_step_after_error(call: Call, *, by_parents: bool) -> bool:
     """Return whether the branch that received the error of *call*, or an ancestor, has called a step since."""
     branch = call.branch if call.in_series else call.receiver
     seen = call.stored.seen or call.stored.place
@@ -272,7 +274,7 @@ def acted_on(call: Call, *, by_parents: bool) -> bool:
 
 def _was_handled_by_waiter(branch: Branch | None, error: BaseException | None) -> bool:
     """Return whether *error* ended the spawned *branch*, and a branch that awaited it has called a step since."""
-    if branch is None or branch.error is None or not follows_from(branch.error, error):
+    if branch is None or branch.error is None or not is_caused_by(branch.error, error):
         return False
     return any(
         waiter.last_place > place_at_error or _was_handled_by_waiter(waiter, error)

@@ -35,7 +35,7 @@ class Interruption:
     tried: list[Call] = field(default_factory=list)
 
     @property
-    def has_landed(self) -> bool:
+    def was_delivered(self) -> bool:
         """Whether the interruption has ended a call."""
         return bool(self.tried) and self.tried[-1].cancelled_at is not None
 
@@ -44,11 +44,11 @@ class Interruptions:
     """The interruptions of one run. Truthy while one has not taken effect ("landed") yet.
 
     Attributes:
-        tick: Numbers the interruptions and the ends of branches as they happen.
+        next_tick: Numbers the interruptions and the ends of branches as they happen.
     """
 
     def __init__(self) -> None:
-        self.tick = count(1).__next__
+        self.next_tick = count(1).__next__
         self._open: list[Interruption] = []
 
     def __bool__(self) -> bool:
@@ -57,12 +57,14 @@ class Interruptions:
     def waiting(self) -> list[Interruption]:
         """Return the interruptions that have not taken effect, oldest first."""
         return [
-            interruption for interruption in self._open if not interruption.has_landed and not interruption.branch.ended
+            interruption
+            for interruption in self._open
+            if not interruption.was_delivered and not interruption.branch.ended
         ]
 
     def add(self, branch: Branch) -> Interruption:
         """Interrupt *branch* as soon as it is in a call."""
-        interruption = Interruption(branch, self.tick())
+        interruption = Interruption(branch, self.next_tick())
         self._open.append(interruption)
         return interruption
 
@@ -73,11 +75,11 @@ class Interruptions:
             for _ in interruption.tried:
                 task.uncancel()
 
-    def landed_in(self, branch: Branch) -> int:
+    def count_delivered(self, branch: Branch) -> int:
         """Count the interruptions that have ended a call of *branch*, but whose block has not exited yet."""
-        return sum(interruption.branch is branch and interruption.has_landed for interruption in self._open)
+        return sum(interruption.branch is branch and interruption.was_delivered for interruption in self._open)
 
-    def land(self, cancel: Callable[[Call], None]) -> bool:
+    def deliver(self, cancel: Callable[[Call], None]) -> bool:
         """Interrupt every call that allows it now, and return whether there was one. *cancel* is the conductor's."""
         has_interrupted = False
         for interruption in self.waiting():
@@ -90,7 +92,7 @@ class Interruptions:
                 branch.task.cancel()
                 continue
             assert call.future is not None
-            for rival in call.rivals or [call]:
+            for rival in call.racing_waits or [call]:
                 cancel(rival)
             branch.call = None
             call.future.set_exception(Interrupted())

@@ -13,9 +13,9 @@ import json
 from typing import TYPE_CHECKING
 
 from supervisor.errors import InvalidStep
-from supervisor.model.steps import DEPENDENT_HEADER, DEPENDENT_QUESTION
+from supervisor.model.steps import DEPENDENT_WORK_ERROR, DEPENDENT_WORK_HEADER
 from supervisor.runtime.log import get_logger
-from supervisor.runtime.suggestions import preview_retry, quoted
+from supervisor.runtime.suggestions import quoted, retry_preview_command
 
 if TYPE_CHECKING:
     from supervisor.durable.host import HostedRun
@@ -27,16 +27,17 @@ log = get_logger("worker")
 def check(run: HostedRun, journal: Journal) -> None:
     """Report kept work in the first run after a compensation. Raises InvalidStep if an operator has to choose."""
     job, handler = run.job, run.handler
-    work = json.loads(job.headers).get(DEPENDENT_HEADER, {}) if journal.past else {}
+    work = json.loads(job.headers).get(DEPENDENT_WORK_HEADER, {}) if journal.past else {}
     if "step" not in work or not (entries := list(journal.to_come())) or not entries[-1].is_out_of_turn:
         return
     step, cause = work["step"], work["cause"]
     if handler is not None and handler.is_workflow and handler.when_dead is not None and not work.get("chosen"):
-        raise InvalidStep(job.kind, step, DEPENDENT_QUESTION % (step, cause, job.id, job.id, quoted(step)[1:-1]))
+        raise InvalidStep(job.kind, step, DEPENDENT_WORK_ERROR % (step, cause, job.id, job.id, quoted(step)[1:-1]))
     log.warning(
         "step.kept_after_undo",
         step=step,
         reason=f"it started after step {cause!r}, whose compensation may have undone its work too",
         did="keeps the recorded result, unless the step's arguments or child jobs have changed",
-        remedy=f"To run it and all later steps again, first preview the retry with: {preview_retry(job.id, step)}",
+        remedy="To run it and all later steps again, first preview the retry with: "
+        f"{retry_preview_command(job.id, step)}",
     )

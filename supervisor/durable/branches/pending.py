@@ -20,13 +20,13 @@ class Pending:
     """The queues of pending calls."""
 
     def __init__(self) -> None:
-        self.asked: list[Call] = []
+        self.awaiting_lookup: list[Call] = []
         """Not yet looked up in the journal."""
         self.loose: list[Call] = []
         """Unmatched. These are new steps, unless the replay gets stuck at a recorded step that fits one of them."""
         self.ready: list[Call] = []
         """Started in an earlier run, but without an outcome."""
-        self.tentative: list[Call] = []
+        self.retry_candidates: list[Call] = []
         """Failed with an error that ended an attempt. They are retried, unless the handler had acted on the error."""
         self.dropped: list[Call] = []
         """Cancelled by the handler in an earlier run. They are left waiting, so that it cancels them again."""
@@ -37,11 +37,20 @@ class Pending:
         self.held: list[Hold] = []
         """Waiting for branches to finish."""
         self.interruptions = Interruptions()
-        self.stale = False
+        self.has_cancelled_calls = False
         """Whether any call has been cancelled since the last `remove_cancelled`."""
 
     def __bool__(self) -> bool:
-        calls = (self.asked, self.loose, self.ready, self.tentative, self.dropped, self.ended, self.fresh, self.held)
+        calls = (
+            self.awaiting_lookup,
+            self.loose,
+            self.ready,
+            self.retry_candidates,
+            self.dropped,
+            self.ended,
+            self.fresh,
+            self.held,
+        )
         return any(calls) or bool(self.interruptions)
 
     def take_held(self) -> Hold | None:
@@ -50,12 +59,12 @@ class Pending:
             self.held.remove(call)
         return call
 
-    def sort(self, call: Call, journal: Journal) -> None:
+    def add_by_state(self, call: Call, journal: Journal) -> None:
         """Put *call* into the queue that matches the state of its recorded step."""
         step = call.stored
         if step.again == "next":
             if step.seen:
-                self.tentative.append(call)
+                self.retry_candidates.append(call)
             elif step.state == "done":
                 self.ended.append(call)
             else:
@@ -66,7 +75,7 @@ class Pending:
             self.ready.append(call)
         elif step.seen or step.origin is None:
             call.took_s = step.took_s or 0.0
-            journal.line_up(call)
+            journal.queue_for_delivery(call)
         else:
             self.ended.append(call)
 
@@ -75,7 +84,7 @@ class Pending:
         loose, self.loose = self.loose, []
         for call in loose:
             if call.step is not None or journal.claim(call):
-                self.sort(call, journal)
+                self.add_by_state(call, journal)
             else:
                 self.loose.append(call)
 
@@ -87,9 +96,9 @@ class Pending:
 
     def remove_cancelled(self) -> None:
         """Forget the calls that were cancelled."""
-        if self.stale:
-            self.stale = False
-            for calls in (self.loose, self.ready, self.tentative, self.dropped, self.ended):
+        if self.has_cancelled_calls:
+            self.has_cancelled_calls = False
+            for calls in (self.loose, self.ready, self.retry_candidates, self.dropped, self.ended):
                 calls[:] = [call for call in calls if call.cancelled_at is None]
             self.held = [call for call in self.held if call.cancelled_at is None]
             self.fresh = deque(call for call in self.fresh if call.cancelled_at is None)

@@ -41,8 +41,8 @@ class NewWork:
         if any(isinstance(call, OrderedEvent) for call in pending.ended):  # first: it may cancel what would begin now
             ended, pending.ended = pending.ended, []
             return await conductor.order(ended)
-        pending.ready += [*pending.tentative, *waits.pop_elapsed_backoffs()]
-        pending.tentative = []
+        pending.ready += [*pending.retry_candidates, *waits.pop_elapsed_backoffs()]
+        pending.retry_candidates = []
         expired = waits.expired()
         deferred = [
             call for call in pending.loose if not new or (expired and _starts_under_expired_timeout(call, expired))
@@ -53,7 +53,7 @@ class NewWork:
         if conductor.store.draining() and (has_functions or (waits.paused and not conductor.running)):
             return conductor.leave(AT_ONCE)
         starting: list[Call] = []
-        can_admit = bool(calls) and (not has_functions or conductor.store.holds())
+        can_admit = bool(calls) and (not has_functions or conductor.store.has_valid_leases())
         if can_admit:
             pending.ready, pending.loose = [], deferred
             starting = [call for call in calls if self._admit(call)]
@@ -65,7 +65,10 @@ class NewWork:
         if conductor.notes:
             await conductor.notes.flush()
             return True
-        return not (conductor.running or calls or pending.asked or pending.ended) and await self._end_run_if_idle()
+        return (
+            not (conductor.running or calls or pending.awaiting_lookup or pending.ended)
+            and await self._end_run_if_idle()
+        )
 
     def _awaits_thread(self, expired: list[Timer]) -> bool:
         """Return whether a thread under an *expired* timeout may be about to wait for a signal that came in time."""
@@ -83,10 +86,12 @@ class NewWork:
         """Admit *call*. Return True if its function may run as soon as the buffered updates are stored."""
         conductor = self._conductor
         if call.step is None:
-            call.announced = conductor.announces(call)
+            call.records_start = conductor.should_record_start(call)
             conductor.number(call)
         elif call.step.again == "answer":
-            raise call.unanswered(conductor.run.job, "the function ran, but what it returned could not be stored")
+            raise call.missing_result_error(
+                conductor.run.job, "the function ran, but what it returned could not be stored"
+            )
         if call.waits:
             conductor.waits.add(call)
             return False
@@ -94,7 +99,7 @@ class NewWork:
             conductor.waits.pause(call, seconds)
             return False
         # Record the call first, or after a crash another branch could get its turn and therefore its key.
-        if call.announced or call.branch is not conductor.tree.root or call.has_row:
+        if call.records_start or call.branch is not conductor.tree.root or call.has_row:
             conductor.notes.add(call)
         return True
 
@@ -119,8 +124,8 @@ class NewWork:
                     "it. Keep the old behaviour for jobs that are in progress",
                 )
             conductor.pending.resume_dropped()
-        elif await waits.hand_over():
-            conductor.leave(waits.outcome(conductor.rest.back_in_s))
+        elif await waits.ensure_stored():
+            conductor.leave(waits.outcome(conductor.rest.resume_within_s))
         return True
 
 

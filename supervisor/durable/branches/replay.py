@@ -51,9 +51,9 @@ class CatchUp:
         if (acted := await self._explain(wanted)) is not None:
             return acted
         call = next(iter(conductor.pending.loose), None)
-        is_model_request = call is not None and call.of_agent and call.only_asks
+        is_model_request = call is not None and call.is_agent_call and call.only_asks
         validator_hint = VALIDATOR_HINT if is_model_request != wanted.is_model_call else ""
-        if call is not None and call.of_agent:
+        if call is not None and call.is_agent_call:
             raise Unsure(
                 wanted.step,
                 f"{self._missed()}. If you changed the agent, its tools or the workflow, use `job.version` to keep the "
@@ -98,7 +98,7 @@ class CatchUp:
         if branch_ends := list(filter(is_branch_event_below, conductor.pending.ended)):
             conductor.pending.ended = [call for call in conductor.pending.ended if not is_branch_event_below(call)]
             return await conductor.order(branch_ends)
-        call = next(filter(is_branch_event_below, conductor.journal.due_ends()), None)
+        call = next(filter(is_branch_event_below, conductor.journal.queued_branch_ends()), None)
         return call is not None and await conductor.hand(call)
 
     async def _explain(self, wanted: Entry) -> bool | None:
@@ -108,7 +108,7 @@ class CatchUp:
         if (failed := self._acted_on(wanted)) is not None:
             if self.may_go_another_way():
                 return await conductor.progress.act(new=False)
-            pending.tentative.remove(failed)
+            pending.retry_candidates.remove(failed)
             failed.handled = True
             failed.step = failed.stored._replace(again=None)
             conductor.notes.add(failed)
@@ -128,7 +128,7 @@ class CatchUp:
 
     def _acted_on(self, wanted: Entry) -> Call | None:
         """Return the first call due for a retry whose error the handler may have answered by calling *wanted*."""
-        failed = self._of.pending.tentative
+        failed = self._of.pending.retry_candidates
         if wanted.item is not None or wanted.is_out_of_turn:
             failed = [call for call in failed if (call.stored.seen or 0) < wanted.step.place]
         if wanted.item is not None:
@@ -155,7 +155,7 @@ class CatchUp:
             pending.ready.append(call)
         in_progress = [
             *pending.ready,
-            *pending.tentative,
+            *pending.retry_candidates,
             *conductor.running,
             *conductor.waits.paused,
             *conductor.waits.open,

@@ -53,11 +53,11 @@ class Rest:
         """
         tree, quiet_iterations = self._tree, 0
         for _ in range(_MAX_ITERATIONS):
-            moves = tree.moves
+            moves = tree.activity_count
             await asyncio.sleep(0)
             if not (replays or tree.has_branched or tree.others) and _is_waiting(tree.root.call):
                 return
-            quiet_iterations = quiet_iterations + 1 if tree.moves == moves else 0
+            quiet_iterations = quiet_iterations + 1 if tree.activity_count == moves else 0
             if quiet_iterations >= (_QUIET_ITERATIONS if tree.others or tree.root.task else 1):
                 return
 
@@ -87,7 +87,7 @@ class Rest:
         return False
 
     @property
-    def back_in_s(self) -> float:
+    def resume_within_s(self) -> float:
         """The maximum delay before a job that releases its worker now must run again."""
         return math.inf
 

@@ -1,13 +1,13 @@
 """Shortcuts for a handler that makes one call at a time, and so has no events to put in order.
 
-    a recorded result, a new step     `at_once`, in the handler's own task or thread
+    a recorded result, a new step     `schedule_call`, in the handler's own task or thread
     a step that is announced          `announce`, which stores it before its function runs
-    the first call of a later run     `conduct`, at the start of the conductor's task
-    a wait                            `conduct` too: it delivers the outcome, or suspends the run
+    the first call of a later run     `handle_first_call`, at the start of the conductor's task
+    a wait                            `handle_first_call` too: it delivers the outcome, or suspends the run
 
 Always true: a shortcut stores what the conductor's loop would store, and starts no step in a halted or stopped run.
-After each query, `conduct` checks that the handler is still alone. If it is not, the call stays in the conductor's
-queues, and the loop continues from there.
+After each query, `handle_first_call` checks that the handler is still alone. If it is not, the call stays in the
+conductor's queues, and the loop continues from there.
 
 Elsewhere: the loop, and the end of a step (conductor.py); the general form of these decisions (progress.py).
 """
@@ -27,10 +27,10 @@ if TYPE_CHECKING:
     from supervisor.durable.journal.journal import Journal
 
 
-def at_once(conductor: Conductor, call: Call) -> Awaitable[object] | None:
+def schedule_call(conductor: Conductor, call: Call) -> Awaitable[object] | None:
     """Deliver or start *call* if that needs no query. Otherwise return what to await. A thread may call this."""
     root = conductor.tree.root
-    if not conductor.quiet or call.receiver is not root or conductor.must_stop() or conductor.running:
+    if not conductor.is_idle or call.receiver is not root or conductor.must_stop() or conductor.running:
         return conductor.ask(call)
     journal = conductor.journal
     try:
@@ -40,9 +40,14 @@ def at_once(conductor: Conductor, call: Call) -> Awaitable[object] | None:
                 conductor.deliver(call)
                 return None
             return conductor.ask(call)
-        if call.waits or journal.wanted is not None or conductor.store.draining() or not conductor.store.holds():
+        if (
+            call.waits
+            or journal.wanted is not None
+            or conductor.store.draining()
+            or not conductor.store.has_valid_leases()
+        ):
             return conductor.ask(call)
-        if conductor.announces(call) or not conductor.notes.empty:
+        if conductor.should_record_start(call) or not conductor.notes.empty:
             return announce(conductor, call)
         conductor.number(call)
     except (Unsure, InvalidStep) as error:
@@ -73,15 +78,15 @@ async def announce(conductor: Conductor, call: Call) -> None:
     if conductor.halted is not None or conductor.must_stop():
         conductor.running.discard(call)
         conductor.pending.ready.append(call)  # keeps the conductor going until it halts and ends this branch
-        await conductor.turn(call)
+        await conductor.wait_for_turn(call)
 
 
 def _admit(conductor: Conductor, call: Call) -> None:
     """Add the new step *call* to the journal, and to the buffered updates if it is announced."""
-    call.announced = conductor.announces(call)
+    call.records_start = conductor.should_record_start(call)
     conductor.number(call)
     call.taken_up = True
-    if call.announced:
+    if call.records_start:
         conductor.notes.add(call)
 
 
@@ -95,9 +100,9 @@ def is_sequential(conductor: Conductor, call: Call) -> bool:
     return call.is_action and call.branch is call.receiver is tree.root
 
 
-async def conduct(conductor: Conductor) -> bool:
+async def handle_first_call(conductor: Conductor) -> bool:
     """Handle the call that has started the conductor's task. Return False if its loop has to continue."""
-    new_calls = conductor.pending.asked
+    new_calls = conductor.pending.awaiting_lookup
     if len(new_calls) != 1 or not _is_undisturbed(conductor, call := new_calls[0]):
         return False
     if not conductor.loaded:
@@ -115,7 +120,7 @@ async def conduct(conductor: Conductor) -> bool:
         return False
     if _is_open_wait(call):
         return await _wait(conductor, new_calls.pop())
-    if call.step is not None or not conductor.store.holds():
+    if call.step is not None or not conductor.store.has_valid_leases():
         return False
     _admit(conductor, new_calls.pop())
     await conductor.order([], [call])

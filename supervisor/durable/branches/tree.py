@@ -109,11 +109,11 @@ class Branch:
     """How many times the parent has started this function, including this branch."""
     is_spawned = False
     """Whether `job.spawn` has started it."""
-    latest: Call | None = None
+    latest_call: Call | None = None
     """The most recent call of a spawned branch."""
     ended = False
     began_at = ended_at = 0
-    """Values of the counter `Tree.moves`."""
+    """Values of the counter `Tree.activity_count`."""
     last_place = 0
     """The `place` of the latest step that the branch has called."""
     in_time_at: int | None = None
@@ -142,7 +142,7 @@ class Branch:
         """Whether the branch is terminated when the run ends."""
         return self.durable
 
-    def becomes_durable(self) -> None:
+    def mark_durable(self) -> None:
         """Mark the branch and its ancestors as having called a step or a wait."""
         self.background = False
         branch: Branch | None = self
@@ -171,7 +171,7 @@ class Tree:
     """The handler's task or thread, once it has started."""
     renames: dict[str, str] | None = None
     """Maps each renamed step name to its family (`family_of`)."""
-    moves = 0
+    activity_count = 0
     """Incremented whenever a branch starts, resumes or finishes."""
     strayed = True
     """Whether any branch may have awaited something unknown to the journal."""
@@ -219,7 +219,7 @@ class Tree:
             Tree.any_has_spawned = True
         self.others[branch] = None
         self.has_branched = self.has_branched or own
-        branch.began_at = self.moves = self.moves + 1
+        branch.began_at = self.activity_count = self.activity_count + 1
         return branch
 
     def ended(self, branch: Branch) -> None:
@@ -229,10 +229,10 @@ class Tree:
         if branch.durable:
             self.spare[branch.lineage.name] = branch.lineage
         self.others.pop(branch, None)
-        branch.ended_at = self.moves = self.moves + 1
+        branch.ended_at = self.activity_count = self.activity_count + 1
 
     @property
-    def has_cut_threads(self) -> bool:
+    def has_interrupted_step_threads(self) -> bool:
         """Whether a thread is known to be still working for an interrupted step."""
         return False
 
@@ -268,7 +268,7 @@ def follow(branch: Branch, coro: Coroutine[Any, Any, T]) -> Generator[Any, Any, 
     resume: Callable[[Any], Any] = coro.send
     sent: Any = None
     while True:
-        tree.moves += 1
+        tree.activity_count += 1
         awaits = branch.awaits = None
         try:
             awaits = branch.awaits = resume(sent)

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from supervisor.durable.journal.journal import Journal
     from supervisor.durable.journal.notes import Notes
 
-IN_PLACE_S: Final = 5.0
+MAX_BACKOFF_IN_WORKER_S: Final = 5.0
 """A job keeps its worker during a backoff of up to this length."""
 
 _SINCE_EARLIER_RUN_S: Final = 3600.0
@@ -177,14 +177,14 @@ class Waits:
     @property
     def are_long(self) -> bool:
         """Whether the waits are long enough to justify releasing the worker."""
-        in_place_until = time.monotonic() + IN_PLACE_S
+        in_place_until = time.monotonic() + MAX_BACKOFF_IN_WORKER_S
         return (
             bool(self.open or self.paused)
             and not self.expired()
             and all(call.due > in_place_until for call in self.paused)
         )
 
-    async def hand_over(self) -> bool:
+    async def ensure_stored(self) -> bool:
         """Ensure that the database will wake the job for these waits. Return False if they had to be sent first."""
         timers = [call for call in self.timers if call.outlasts_run]
         calls = [*self.open, *timers]

@@ -10,7 +10,7 @@ from typing import Any
 
 from supervisor.durable.branches.tree import Branch
 from supervisor.durable.calls.caller import StepCaller
-from supervisor.durable.calls.spawn import All, AllWithErrors, First, SpawnedBranch, Spawns
+from supervisor.durable.calls.spawn import SpawnedBranch, Spawns, WaitAll, WaitAllWithErrors, WaitFirst
 from supervisor.durable.calls.timeout import LimitedBlock
 from supervisor.durable.journal.call import TIMER, Call
 from supervisor.durable.journal.origin import hash_of
@@ -38,22 +38,22 @@ class Branching(StepCaller):
         if not callable(function):
             self.refuse(name, "pass the function and its arguments, without calling it: spawn(name, function, *args)")
         max_running = math.inf if limit is None else self._checked(name, check_int, "limit", limit, 1, MAX_STEPS)
-        item_digest = "" if item is None else "~" + hash_of(f"{self.run.job.id} {self._item(name, item)}")
+        item_digest = "" if item is None else "~" + hash_of(f"{self.run.job.id} {self._check_item(name, item)}")
         return self.spawns.spawn(name, partial(function, *args), item, item_digest, max_running)
 
     def wait_all(self, branches: Iterable[object], *, return_exceptions: bool) -> Any:
         """Wait until all *branches* have finished, and return their results."""
-        return self.spawns.join("wait_all", branches, AllWithErrors if return_exceptions else All)
+        return self.spawns.join("wait_all", branches, WaitAllWithErrors if return_exceptions else WaitAll)
 
     def wait_first(self, branches: Iterable[object]) -> Any:
         """Wait until one of *branches* has finished, and return that branch."""
-        return self.spawns.join("wait_first", branches, First)
+        return self.spawns.join("wait_first", branches, WaitFirst)
 
     def timeout(self, duration: Seconds, item: Item | None) -> LimitedBlock:
         """A block that is interrupted after *duration*."""
         seconds = self._checked("timeout", check_timeout, "duration", duration, MAX_DELAY_S)
-        checked_item = self._item("timeout", item)
-        return LimitedBlock(self.spawns, seconds, checked_item, self._count(TIMER, checked_item))
+        checked_item = self._check_item("timeout", item)
+        return LimitedBlock(self.spawns, seconds, checked_item, self._count_use(TIMER, checked_item))
 
     def _stranger(self, name: str, key: object) -> Branch:
         if self._spawns is not None and any(spawned.name == name for spawned in self._spawns.all):

@@ -22,7 +22,7 @@ from contextvars import copy_context
 from dataclasses import dataclass, field
 from typing import Any, Final, NoReturn, TypeVar
 
-from supervisor.durable.calls.spawn import AllWithErrors, SpawnedBranch
+from supervisor.durable.calls.spawn import SpawnedBranch, WaitAllWithErrors
 from supervisor.durable.calls.step import StepFunction
 from supervisor.durable.calls.steps import WorkerSteps
 from supervisor.durable.journal.call import Procedure, label_of
@@ -31,11 +31,11 @@ from supervisor.model.steps import MAX_SERIES_STEP_BYTES, StepName
 
 T = TypeVar("T")
 
-CONCURRENT: Final = (
+CONCURRENT_RUNS_MESSAGE: Final = (
     "several agent runs or waits are in progress at once, and a replay could not tell their steps apart. Give each "
     'run its own branch: job.spawn("name", function, ...), with one run_agent in the function'
 )
-CANCELLED: Final = (
+CANCELLATION_MESSAGE: Final = (
     "a timeout or a cancellation inside run_agent cannot be recorded. Put `async with job.timeout(seconds):` around "
     "run_agent instead"
 )
@@ -66,7 +66,7 @@ class _Request:
             self.outcome.set_exception(error)
 
 
-class _AllOrNewRequest(AllWithErrors):
+class _AllOrNewRequest(WaitAllWithErrors):
     """A wait for branches that ends early if the library makes another request with an item."""
 
     requests: list[_Request]
@@ -104,7 +104,7 @@ class Bridge:
             raise asyncio.CancelledError
         if item is None:
             if self._has_abandoned or self._has_ordered_request:
-                self.refuse(CANCELLED if self._has_abandoned else CONCURRENT)
+                self.refuse(CANCELLATION_MESSAGE if self._has_abandoned else CONCURRENT_RUNS_MESSAGE)
             self._has_ordered_request = True
         request = _Request(work, item)
         self._requests.append(request)
@@ -139,10 +139,10 @@ class Bridge:
 
         async def work() -> tuple[StepName, Any]:
             call = steps.new_call(name, "step", (), function, item)
-            call.max_bytes, call.only_asks, call.of_agent = MAX_SERIES_STEP_BYTES, only_asks, True
-            call.announced = handler.when_dead is not None
-            value = await StepFunction(steps, call, ANYTHING, function, (), None, 1, None).carry_out()
-            steps.untyped = None
+            call.max_bytes, call.only_asks, call.is_agent_call = MAX_SERIES_STEP_BYTES, only_asks, True
+            call.records_start = handler.when_dead is not None
+            value = await StepFunction(steps, call, ANYTHING, function, (), None, 1, None).execute()
+            steps.last_untyped_step = None
             self._first_place = self._first_place or call.stored.place
             if item is None:
                 self.recorded_time = (call.stored.identity or {}).get("at", self.recorded_time)
@@ -173,7 +173,7 @@ class Bridge:
                 request.outcome.cancel()
             await asyncio.gather(task, return_exceptions=True)
         if task.cancelled() or (self._has_abandoned and isinstance(task.exception(), TimeoutError | None)):
-            self.refuse(CANCELLED)
+            self.refuse(CANCELLATION_MESSAGE)
         result = task.result()
         self._check_nothing_is_left_out()
         return result
@@ -211,7 +211,7 @@ class Bridge:
                     started[request] = self.steps.spawn(_BRANCH_NAME, request.work, (), request.item, None)
                 join = _AllOrNewRequest(self._branch, list(started.values()))
                 join.name, join.requests = self._name, self._requests
-                await self.steps.carry_out(join, self._wait(join))
+                await self.steps.execute(join, self._wait(join))
             join.outcome()
             for request, spawned in started.items():
                 if spawned.branch.error is not None:

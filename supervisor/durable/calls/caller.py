@@ -66,7 +66,7 @@ class StepCaller:
 
     _cancelled_by_asyncio: str | None = None
     _is_unexpected = False  # whether each call must go through `_expect_steps`
-    untyped: tuple[str, str] | None = None
+    last_untyped_step: tuple[str, str] | None = None
     """The latest step that returned a dict, list or str without a return annotation, and its function's name."""
 
     def __init__(self, conductor: Conductor, host: Host) -> None:
@@ -78,7 +78,7 @@ class StepCaller:
         self.calls = conductor.calls
         self._tree = conductor.tree
         self.unawaited = Unawaited(self.conductor)
-        self.restarts_with: str | None = None
+        self.restart_payload: str | None = None
         """The payload with which the job will restart."""
         self.skipped_block: str | None = None
         """The latest transaction whose block was skipped, because an earlier run had committed it."""
@@ -127,7 +127,7 @@ class StepCaller:
     def key(self, name: str | None, item: Item | None = None) -> str:
         """Return the idempotency key of the running step, or of the next step with this name and item."""
         running_step = inside_step.get()
-        checked_item = self._item(name or "step_key", item)
+        checked_item = self._check_item(name or "step_key", item)
         if (
             isinstance(running_step, Call)
             and name in (None, running_step.name)
@@ -152,10 +152,10 @@ class StepCaller:
         """Return the idempotency key of *call*, which must already have its step."""
         return self._keys.of(call.stored, call.name)
 
-    def _item(self, name: str, item: Item | None) -> int | str | None:
+    def _check_item(self, name: str, item: Item | None) -> int | str | None:
         return None if item is None else cast("int | str", self._checked(name, check_item, item))
 
-    def _count(self, name: object, item: int | str | None) -> int:
+    def _count_use(self, name: object, item: int | str | None) -> int:
         """Count a use of *name* for *item* across all branches, and return its number."""
         counter_key = name, None if item is None else item_text(item)
         with _COUNTER_LOCK:
@@ -166,7 +166,7 @@ class StepCaller:
 
     def ask(self, call: Call) -> Procedure:
         """Return when *call* is delivered, or when its function may run."""
-        if (scheduling := sequential.at_once(self.conductor, call)) is not None:
+        if (scheduling := sequential.schedule_call(self.conductor, call)) is not None:
             yield scheduling
         elif call.delivered and self.should_yield_loop(call):
             yield asyncio.sleep(0)
@@ -187,7 +187,7 @@ class StepCaller:
     def forget_values(self) -> None:
         """Drop the application's objects, which reference cycles would keep alive after the run."""
         conductor = self.conductor
-        for call in (*conductor.failed, *conductor.unseen, *conductor.cancelled):
+        for call in (*conductor.failed, *conductor.undelivered_calls, *conductor.cancelled):
             if call.error is not None:
                 drop_tracebacks(call.error)
         if conductor.halted is not None:
@@ -196,9 +196,9 @@ class StepCaller:
     def explained(self, error: BaseException, *, by_handler: bool) -> BaseException:
         """Return the exception that the run fails with: *error*, possibly with a hint added."""
         is_json_type_error = type(error) in (AttributeError, TypeError) and _JSON_TYPE.search(str(error))
-        if self.untyped is not None and is_json_type_error and not self.in_workflow:
+        if self.last_untyped_step is not None and is_json_type_error and not self.in_workflow:
             hint = "Step {!r} returns plain JSON, because {} has no return type: give it a function with one"
-            error.args = (f"{error}. {hint.format(*self.untyped)}",)
+            error.args = (f"{error}. {hint.format(*self.last_untyped_step)}",)
         return error
 
     # ---- calls
@@ -213,11 +213,11 @@ class StepCaller:
             if self._tree.renames and name in self._tree.renames:
                 self._join_family(name)
             self._names.add(name)
-        self._check_place(name)
+        self._check_step_allowed(name)
         if self.unawaited.discarded_call is not None and (missing_await := self.unawaited.error()) is not None:
             self.refuse(missing_await.step, missing_await.reason)
         branch = self._branch(name)
-        return self._call_of(branch, name, kind, args, function, None if item is None else self._item(name, item))
+        return self._call_of(branch, name, kind, args, function, None if item is None else self._check_item(name, item))
 
     def _check_name(self, name: str) -> None:
         self._checked(str(name)[:100], check_key, "its name", name, MAX_STEP_NAME_BYTES)
@@ -228,13 +228,13 @@ class StepCaller:
         self, branch: Branch, name: str, kind: str, args: tuple[Any, ...], function: Any, item: int | str | None
     ) -> Call:
         if branch.background or not branch.durable:
-            branch.becomes_durable()
+            branch.mark_durable()
         key = branch.keys.pop(f"{name}\0{item}", None) or branch.keys.pop(name, None) if branch.keys else None
         if key is None and function is not None and self._keys.were_taken:
             self._check_keys_above(branch, name, item)
         call = Call(branch, name, kind)
         if item is not None or self._keys.by_number or not self.conductor.loaded:  # otherwise only its turn matters
-            call.item, call.use = item, self._count(call.family, item)
+            call.item, call.use_number = item, self._count_use(call.family, item)
         if args or function is not None:
             call.digest = self._digest(args, function, key)
             call.key = key
@@ -256,10 +256,10 @@ class StepCaller:
 
     def branch_for(self, name: str) -> Branch:
         """Return the branch that is calling *name*. Rejects the call if steps are not allowed at this point."""
-        self._check_place(name)
+        self._check_step_allowed(name)
         return self._branch(name)
 
-    def _check_place(self, name: str) -> None:
+    def _check_step_allowed(self, name: str) -> None:
         running_step = inside_step.get()
         if running_step is not None and isinstance(running_step, Call) and running_step.branch.tree is self._tree:
             self.reject(
@@ -363,7 +363,7 @@ class StepCaller:
         """Whether the caller is middleware before an async handler."""
         return self._tree.root_key is None and self.run.handler is not None and self.run.handler.is_async
 
-    def at_conductor(self, change: Callable[[], T]) -> T:
+    def call_on_conductor_loop(self, change: Callable[[], T]) -> T:
         """Call *change* on the conductor's event loop. If the caller is a thread, it blocks until that is done."""
 
         async def call_on_loop() -> T:
@@ -371,7 +371,7 @@ class StepCaller:
 
         return change() if self.is_on_loop() else self.conductor.finish(call_on_loop())
 
-    def carry_out(self, call: Call, procedure: Procedure) -> Any:
+    def execute(self, call: Call, procedure: Procedure) -> Any:
         """Execute *procedure* if called in a thread. On the event loop, return a coroutine that executes it."""
         if not self.is_on_loop():
             return self.in_thread(call, procedure)
@@ -379,7 +379,7 @@ class StepCaller:
 
     def on_loop(self, call: Call, procedure: Procedure) -> Coroutine[Any, Any, Any]:
         """Return a coroutine that executes *procedure* in the task that awaits it."""
-        return named(call, drive_async(self._as_receiver(call, procedure), _awaitable))
+        return name_coroutine(call, drive_async(self._as_receiver(call, procedure), _awaitable))
 
     def in_thread(self, call: Call, procedure: Procedure) -> Any:
         """Execute *procedure* in the current thread."""
@@ -408,26 +408,26 @@ class StepCaller:
         try:
             return (yield from procedure)
         except BaseException as error:
-            self.raises(call, receiver, error)
+            self.report_error(call, receiver, error)
             raise
         finally:
             self.exit(call, receiver)
 
     def enter(self, call: Call) -> Branch:
         """Make the current branch the receiver of *call*, and return that branch."""
-        self.unawaited.begun(call)
+        self.unawaited.mark_started(call)
         receiver = call.receiver = self._branch(call.name)
         if receiver.background or not receiver.durable:
-            receiver.becomes_durable()
+            receiver.mark_durable()
         if receiver.is_spawned:
-            receiver.latest = call
+            receiver.latest_call = call
         if receiver.is_stranger:
             self._tree.others[receiver] = None
         if self._tree.dormant:
             self._wake_timers(call)
         return receiver
 
-    def raises(self, call: Call, receiver: Branch, error: BaseException) -> None:
+    def report_error(self, call: Call, receiver: Branch, error: BaseException) -> None:
         """Report that *call* raises *error* in its *receiver*."""
         if isinstance(error, asyncio.CancelledError):
             self._cancelled(receiver.call or call)
@@ -443,7 +443,7 @@ class StepCaller:
                 self._tree.others.pop(receiver, None)
 
 
-def named(call: Call, coroutine: Any) -> Coroutine[Any, Any, Any]:
+def name_coroutine(call: Call, coroutine: Any) -> Coroutine[Any, Any, Any]:
     """Name the *coroutine* of *call*, for the names of branches and for warnings."""
     coroutine.__name__, coroutine.__qualname__ = "step", call.name
     return coroutine  # type: ignore[no-any-return]

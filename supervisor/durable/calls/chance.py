@@ -19,7 +19,7 @@ from supervisor.durable.journal.call import Call, Procedure
 from supervisor.model.items import Item
 from supervisor.model.steps import inside_step
 
-NOW: Final = "job.now"
+NOW_STEP_NAME: Final = "job.now"
 _REUSE_TIME_WITHIN_S: Final = 0.1
 _FLOAT_RESOLUTION: Final = 2**53
 
@@ -29,8 +29,8 @@ class TimeAndRandom(StepCaller):
 
     def now(self, item: Item | None) -> Any:
         """Return the time at which the job first reached this call."""
-        call = self.new_call(NOW, "branch", item=item)
-        return self.carry_out(call, self._time(call))
+        call = self.new_call(NOW_STEP_NAME, "branch", item=item)
+        return self.execute(call, self._time(call))
 
     def _time(self, call: Call) -> Procedure:
         if (timestamp := self._time_of_latest(call)) is None:
@@ -42,7 +42,7 @@ class TimeAndRandom(StepCaller):
     def _time_of_latest(self, call: Call) -> float | None:
         """Reuse the time of the outcome just delivered to an unbranched handler. None if *call* needs its own."""
         conductor = self.conductor
-        step, conductor.latest = conductor.latest, None
+        step, conductor.last_delivered_step = conductor.last_delivered_step, None
         is_unbranched = self._tree.alone and not self._tree.has_branched
         if step is None or step.kind == "branch" or call.item is not None or not is_unbranched:
             return None
@@ -59,16 +59,16 @@ class TimeAndRandom(StepCaller):
     def uuid(self, item: Item | None) -> UUID:
         """Return the next UUID of the running step, or else of *item*, or else of the current branch."""
         running_step = inside_step.get()
-        checked_item = self._item("job.uuid", item)
+        checked_item = self._check_item("job.uuid", item)
         if isinstance(running_step, Call):
             key = self.key_of(running_step)
-            seed = f"in {key} {checked_item} {self._count(running_step.this_try or running_step, checked_item)}"
+            seed = f"in {key} {checked_item} {self._count_use(running_step.this_try or running_step, checked_item)}"
         elif checked_item is not None:
-            seed = f"for {checked_item} {self._count(UUID, checked_item)}"
+            seed = f"for {checked_item} {self._count_use(UUID, checked_item)}"
         else:
             lineage = self._branch("job.uuid").lineage
             seed = f"of {lineage.name} {lineage.use(' uuid')}"
-        return UUID(self._keys.derived(f"chance {seed}"), version=4)
+        return UUID(self._keys.derive_key(f"chance {seed}"), version=4)
 
     def random(self, item: Item | None) -> float:
         """Return a number in [0, 1), taken from the low bits of the next `uuid`."""

@@ -32,9 +32,9 @@ from supervisor.errors import FailedJob, InvalidJob, InvalidStep, JobsFailed
 from supervisor.model.handler import Handler, registry
 from supervisor.model.new_job import NewJob
 from supervisor.model.return_values import ReturnCodec, Unstorable, returns_nothing
-from supervisor.model.steps import MAX_GATHERED, MAX_GATHERED_BYTES, PARENT_HEADER
+from supervisor.model.steps import MAX_CHILD_JOBS, MAX_CHILD_RESULTS_BYTES, PARENT_HEADER
 from supervisor.runtime.log import get_logger
-from supervisor.runtime.suggestions import preview_retry
+from supervisor.runtime.suggestions import retry_preview_command
 
 if TYPE_CHECKING:
     from supervisor.durable.host import HostedRun
@@ -56,11 +56,12 @@ def check(run: HostedRun, name: str, jobs: Sequence[NewJob]) -> None:
     """Run the checks that need no database. Raises InvalidStep."""
     if any(not isinstance(job, NewJob) for job in jobs):
         raise InvalidStep(run.job.kind, name, "gather takes jobs that are not enqueued yet: handler.new_job(...)")
-    if len(jobs) > MAX_GATHERED:
+    if len(jobs) > MAX_CHILD_JOBS:
         raise InvalidStep(
             run.job.kind,
             name,
-            f"it has {len(jobs)} child jobs, but the limit is {MAX_GATHERED}. Split them over several job.gather calls",
+            f"it has {len(jobs)} child jobs, but the limit is {MAX_CHILD_JOBS}. "
+            "Split them over several job.gather calls",
         )
     handlers = registry()
     for kind in {job.kind for job in jobs} & handlers.keys():
@@ -101,9 +102,9 @@ def outcome(run: HostedRun, name: str, jobs: Sequence[NewJob], children: Sequenc
 
 
 def _encode_step_value(children: Sequence[GatheredJob]) -> str:
-    if sum(len(child.value or "") for child in children) <= MAX_GATHERED_BYTES:
+    if sum(len(child.value or "") for child in children) <= MAX_CHILD_RESULTS_BYTES:
         text = _results_json(children)
-        if len(text.encode()) <= MAX_GATHERED_BYTES:
+        if len(text.encode()) <= MAX_CHILD_RESULTS_BYTES:
             return text
     return f"{_STORED_APART_PREFIX}{json.dumps([(child.id, child.kind) for child in children])}}}"
 
@@ -136,7 +137,7 @@ async def inline_results(store: Store, run: HostedRun, name: str, number: int, t
     return _results_json(children)
 
 
-def value(run: HostedRun, name: str, state: str, text: str, handlers: Mapping[str, Handler[...]]) -> list[Any]:
+def decode_results(run: HostedRun, name: str, state: str, text: str, handlers: Mapping[str, Handler[...]]) -> list[Any]:
     """Decode the *text* from `inline_results`. Each result gets the return type of its handler in *handlers*, if any.
 
     Raises:
@@ -176,10 +177,12 @@ def _with_kind(job: GatheredJob, kind: str) -> GatheredJob:
     """Return *job* with its *kind* set. If its handler only returns None, a missing result counts as None."""
     if job.status == "done" and job.value is None:
         handler = registry().get(kind)
-        if handler is not None and returns_nothing(handler.fn, each=handler.batch is not None):
+        if handler is not None and returns_nothing(handler.fn, per_batch_item=handler.batch is not None):
             return job._replace(kind=kind, value="null")
-    if job.exact is not None and kind in registry():  # without the return type, the workflow gets the public JSON
-        return job._replace(kind=kind, value=job.exact)
+    if (
+        job.lossless_result_json is not None and kind in registry()
+    ):  # without the return type, the workflow gets the public JSON
+        return job._replace(kind=kind, value=job.lossless_result_json)
     return job._replace(kind=kind)
 
 
@@ -216,10 +219,10 @@ def _results_json(children: Sequence[GatheredJob]) -> str:
 def _rerun_advice(run: HostedRun, name: str) -> str:
     return (
         "run all of the step's child jobs again, with new idempotency keys. Preview that with: "
-        f"{preview_retry(run.job.id, name)}"
+        f"{retry_preview_command(run.job.id, name)}"
     )
 
 
 @lru_cache(1024)
 def _result_codec(handler: Handler[...]) -> ReturnCodec:
-    return ReturnCodec(handler.fn, each=handler.batch is not None)
+    return ReturnCodec(handler.fn, per_batch_item=handler.batch is not None)

@@ -4,17 +4,17 @@ Always true: the handler sees the library's own error. A *verdict* replaces it o
 """
 
 from supervisor.durable.branches.conductor import Conductor
-from supervisor.durable.branches.ending import acted_on, follows_from
+from supervisor.durable.branches.ending import has_step_after_error, is_caused_by
 from supervisor.durable.journal.call import Call
 from supervisor.durable.journal.origin import FORGOTTEN
 from supervisor.model.outcome import Retry, is_failure
 from supervisor.runtime.causes import with_causes
 
-Verdicts = tuple[tuple[BaseException, Exception], ...]
+ErrorTranslations = tuple[tuple[BaseException, Exception], ...]
 """Pairs of a library's error and the exception that the attempt should end with instead."""
 
 
-def verdict_on(error: BaseException, verdicts: Verdicts, conductor: Conductor) -> BaseException:
+def translate_library_error(error: BaseException, verdicts: ErrorTranslations, conductor: Conductor) -> BaseException:
     """Return *error* or its verdict. Only a `Retry` applies if the next attempt repeats the step that caused it."""
     if not is_failure(error):
         return error
@@ -22,7 +22,7 @@ def verdict_on(error: BaseException, verdicts: Verdicts, conductor: Conductor) -
     retried_errors = [call.error for call in conductor.failed if call.stored.again or call.stored.origin == FORGOTTEN]
     for library_error, verdict in verdicts:
         applies = isinstance(verdict, Retry) or not any(
-            follows_from(library_error, retried) for retried in retried_errors
+            is_caused_by(library_error, retried) for retried in retried_errors
         )
         if applies and any(link is library_error for link in chain):
             verdict.__cause__ = error
@@ -32,11 +32,15 @@ def verdict_on(error: BaseException, verdicts: Verdicts, conductor: Conductor) -
 
 def failed_in_a_row(conductor: Conductor, last_calls: list[Call]) -> list[Call]:
     """Return each unbroken run of failed `only_asks` calls that ends in one of *last_calls*. A retry repeats them."""
-    failed = {(call.lineage, call.nth): call for call in conductor.failed if call.only_asks and call.stored.origin}
+    failed = {
+        (call.lineage, call.number_in_lineage): call
+        for call in conductor.failed
+        if call.only_asks and call.stored.origin
+    }
     streak = []
     for last in last_calls:
-        if (last.lineage, last.nth - 1) in failed and not acted_on(last, by_parents=True):
-            nth = last.nth
+        if (last.lineage, last.number_in_lineage - 1) in failed and not has_step_after_error(last, by_parents=True):
+            nth = last.number_in_lineage
             while (call := failed.get((last.lineage, nth))) is not None:
                 streak.append(call)
                 nth -= 1

@@ -37,7 +37,7 @@ class Unawaited:
         self._unstarted[key] = (call, self._tree.upsets, weakref.ref(coroutine, partial(self._on_discarded, key)))
         return coroutine
 
-    def begun(self, call: Call) -> None:
+    def mark_started(self, call: Call) -> None:
         """Stop tracking the coroutine of *call*, which has started."""
         self._unstarted.pop(call.coroutine_id, None)
 

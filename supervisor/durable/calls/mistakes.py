@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from supervisor.durable.journal.call import label_of
 from supervisor.durable.queries.steps import StepNote
 from supervisor.errors import SupervisorError
-from supervisor.model.steps import SKIPPED_PREFIX, USE_RUN_AGENT, inside_library, inside_step
+from supervisor.model.steps import SKIPPED_PREFIX, USE_RUN_AGENT, inside_own_statement, inside_step
 from supervisor.runtime.log import get_logger
 
 if TYPE_CHECKING:
@@ -81,7 +81,7 @@ class Mistakes:
             self.refusal = RuntimeError(text)
             raise RuntimeError(text)
         problem = "uses the database outside a step, so each replay repeats the write or may read something else"
-        if not inside_library.get():
+        if not inside_own_statement.get():
             self._report_if_outside_step(problem, statement)
 
     def _report_if_outside_step(self, problem: str, statement: object = "", remedy: str = _MOVE_INTO_STEP) -> None:
@@ -99,7 +99,7 @@ class Mistakes:
             _logged.add((kind, problem))
             log.warning("workflow.outside_step", at=f"{file}:{line}", reason=f"it {description}", remedy=remedy)
 
-    async def skipped(self, steps: list[StoredStep]) -> None:
+    async def report_skipped_steps(self, steps: list[StoredStep]) -> None:
         """Report that the workflow has ended before the recorded *steps*, and mark the first for the job's page."""
         first = steps[0]
         job = self._run.job

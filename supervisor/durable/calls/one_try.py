@@ -21,7 +21,7 @@ from supervisor.adapters.psycopg import none_for_cursor
 from supervisor.db.connections.cancelling import cancelled_when
 from supervisor.durable.calls.transaction import StepBlock, Writes, awaiting, blocking
 from supervisor.errors import InvalidStep
-from supervisor.model.conversions import fetched
+from supervisor.model.conversions import resolve_lazy_objects
 from supervisor.model.return_values import Unstorable
 from supervisor.model.steps import Found
 
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 QUERY_CANCELED: Final = "57014"
 
 
-class Try(Writes):
+class StepAttempt(Writes):
     """Calls a step's function once, and commits its result together with its writes."""
 
     encode: Callable[[object], tuple[str, Any]]
@@ -44,35 +44,35 @@ class Try(Writes):
 
     def call_sync(self, function: Callable[..., Any], *args: Any) -> Any:
         """Call a synchronous function."""
-        self.place = (threading.get_ident(), False)
+        self.thread_and_mode = (threading.get_ident(), False)
         try:
             value = function(*args) if self.call.kind == "step" else self._with_connection(function, args)
             if value is not None:
-                value = fetched(value)
-            if self.waits and (streams := self._steps.conductor.notes.streams) is not None:
+                value = resolve_lazy_objects(value)
+            if self.is_commit_deferred and (streams := self._steps.conductor.notes.streams) is not None:
                 self._steps.conductor.finish(streams.flush_before_commit(self.call))
         except BaseException as error:
-            if self.waits:
+            if self.is_commit_deferred:
                 self.roll_back(error)
             raise
-        return blocking(self._end(value)) if self.waits else value
+        return blocking(self._end(value)) if self.is_commit_deferred else value
 
-    async def awaited(self, work: Awaitable[Any]) -> Any:
+    async def await_result(self, work: Awaitable[Any]) -> Any:
         """Await what a function has returned."""
-        self.place = (threading.get_ident(), True)
+        self.thread_and_mode = (threading.get_ident(), True)
         try:
             value = await work
             if value is not None and type(value) is not int:
-                value = fetched(value)
-            if self.waits and (streams := self._steps.conductor.notes.streams) is not None:
+                value = resolve_lazy_objects(value)
+            if self.is_commit_deferred and (streams := self._steps.conductor.notes.streams) is not None:
                 await streams.flush_before_commit(self.call)
         except GeneratorExit:
             raise
         except BaseException as error:
-            if self.waits:
+            if self.is_commit_deferred:
                 await self.roll_back(error)
             raise
-        return await awaiting(self._end(value)) if self.waits else value
+        return await awaiting(self._end(value)) if self.is_commit_deferred else value
 
     def _end(self, value: object) -> Procedure:
         if self.is_find and value is None:
@@ -83,9 +83,9 @@ class Try(Writes):
 
     def call_async(self, function: Callable[..., Any], *args: Any) -> Any:
         """Return the coroutine that calls an async function."""
-        if (in_thread := self._steps.host.in_its_thread(function, self.call_sync)) is not None:
+        if (in_thread := self._steps.host.wrap_threaded_function(function, self.call_sync)) is not None:
             return in_thread(*args)
-        return self.awaited(
+        return self.await_result(
             function(*args) if self.call.kind == "step" else self._with_async_connection(function, args)
         )
 

@@ -53,7 +53,7 @@ class SpawnedBranch:
     """One branch. `JobBranch` in model/branches.py describes it for users."""
 
     ended_at = math.inf
-    """The `Interruptions.tick` at which the end of the branch was delivered."""
+    """The `Interruptions.next_tick` at which the end of the branch was delivered."""
     value: Any = None
     is_cancelled = False
     _started = False
@@ -80,7 +80,7 @@ class SpawnedBranch:
 
     def cancel(self) -> None:
         """Interrupt the branch."""
-        self.spawns.steps.at_conductor(self.request_cancel)
+        self.spawns.steps.call_on_conductor_loop(self.request_cancel)
 
     def request_cancel(self) -> None:
         """Do what `cancel` does, on the event loop."""
@@ -147,8 +147,8 @@ class SpawnedBranch:
             self.branch.error = error
         finally:
             del running[key]
-            steps.host.thread_ends()
-            steps.at_conductor(self._on_function_ended)
+            steps.host.on_thread_exit()
+            steps.call_on_conductor_loop(self._on_function_ended)
 
     def _on_function_ended(self) -> None:
         """Handle the end of the branch's function. Other branches observe it when the event is delivered."""
@@ -164,7 +164,7 @@ class SpawnedBranch:
         conductor.post(_BranchEvent(branch, _EVENT_ENDED, self._on_end_delivered))
 
     def _on_end_delivered(self) -> None:
-        self.ended_at = self.spawns.steps.conductor.pending.interruptions.tick()
+        self.ended_at = self.spawns.steps.conductor.pending.interruptions.next_tick()
         self.spawns.make_room(self)
 
 
@@ -202,7 +202,7 @@ class _Join(Hold):
         return self._results()[0]
 
 
-class All(_Join):
+class WaitAll(_Join):
     """`wait_all`."""
 
     def outcome(self) -> Any:
@@ -210,14 +210,14 @@ class All(_Join):
         return self._results()
 
 
-class AllWithErrors(All):
+class WaitAllWithErrors(WaitAll):
     """`wait_all` with `return_exceptions`."""
 
     def _should_raise(self, error: BaseException | None) -> bool:
         return not isinstance(error, Exception | None)
 
 
-class First(_Join):
+class WaitFirst(_Join):
     """`wait_first`."""
 
     @property
@@ -253,7 +253,7 @@ class Spawns:
         branch = parent.tree.spawn(parent, "/" + quote(name, safe=""), item_digest)
         del parent.tree.others[branch]  # until it starts
         branch.is_spawned = True
-        branch.becomes_durable()
+        branch.mark_durable()
         spawned = SpawnedBranch(self, branch, name, item, work)
 
         def queue_in_pool() -> None:
@@ -269,7 +269,7 @@ class Spawns:
             else:  # a replay may spawn the items in a different order
                 self.steps.conductor.post(_BranchEvent(branch, _EVENT_QUEUED, queue_in_pool))
 
-        self.steps.at_conductor(add)
+        self.steps.call_on_conductor_loop(add)
         return spawned
 
     def make_room(self, ended: SpawnedBranch) -> None:
@@ -289,7 +289,7 @@ class Spawns:
         """Wait for *branches*. *name* is used in error messages."""
         candidates = list(branches) if isinstance(branches, Iterable) else [None]
         members = [member for member in candidates if isinstance(member, SpawnedBranch) and member.spawns is self]
-        if len(members) < len(candidates) or (join_class is First and not members):
+        if len(members) < len(candidates) or (join_class is WaitFirst and not members):
             self.steps.refuse(name, "pass a list of branches returned by job.spawn")
         call = join_class(self.steps.branch_for(name), members)
         call.name = name
@@ -298,7 +298,7 @@ class Spawns:
             yield self.steps.conductor.ask(call)
             return call.outcome()
 
-        return self.steps.carry_out(call, procedure())
+        return self.steps.execute(call, procedure())
 
     def cancel_children(self, parent: Branch, since: int = 0) -> None:
         """Cancel the branches that *parent* has started, beginning at index *since* of `all`."""
@@ -327,7 +327,7 @@ class Spawns:
 
     def unread_messages(self) -> list[Call]:
         """Return the messages of branches that did nothing but receive them, and that were never awaited."""
-        calls = [spawned.branch.latest for spawned in self._unread_branches() if spawned.branch.lineage.calls == 1]
+        calls = [spawned.branch.latest_call for spawned in self._unread_branches() if spawned.branch.lineage.calls == 1]
         return [
             call for call in calls if call and call.kind == "message" and call.delivered and call.stored.state == "done"
         ]

@@ -31,25 +31,25 @@ from supervisor.adapters import step_writes
 from supervisor.durable.branches import sequential
 from supervisor.durable.branches.tree import follow, here
 from supervisor.durable.calls import start_hooks
-from supervisor.durable.calls.caller import StepCaller, named
-from supervisor.durable.calls.one_try import Try
-from supervisor.durable.calls.stream import trying
+from supervisor.durable.calls.caller import StepCaller, name_coroutine
+from supervisor.durable.calls.one_try import StepAttempt
+from supervisor.durable.calls.stream import current_step_attempt
 from supervisor.durable.journal.call import UNSTORABLE, Call, Unsure
 from supervisor.durable.values import stored_errors
 from supervisor.durable.values.forms import ANYTHING, misuse_of
 from supervisor.errors import InvalidStep, StepTimeout
 from supervisor.model.annotations import inspect_signature
-from supervisor.model.backoff import Backoff, BackoffFunction, evaluate
+from supervisor.model.backoff import Backoff, BackoffFunction, evaluate_backoff
 from supervisor.model.compensation import Compensation
 from supervisor.model.hooks import Provided
-from supervisor.model.losses import PLAIN_DATA, first_loss, first_type_change, is_same_plain_data
+from supervisor.model.losses import PLAIN_DATA_HINT, first_loss, first_type_change, is_same_plain_data
 from supervisor.model.outcome import InDoubt, Outcome, is_failure
 from supervisor.model.return_values import ReturnCodec, Unfit, Unstorable
 from supervisor.model.steps import Found, Waiting, inside_step
 from supervisor.runtime import encryption
 from supervisor.runtime.causes import with_causes
 from supervisor.runtime.log import get_logger
-from supervisor.runtime.suggestions import preview_retry
+from supervisor.runtime.suggestions import retry_preview_command
 
 log = get_logger("worker")
 _NO_BLOCK: Final = nullcontext()
@@ -75,13 +75,13 @@ class StepFunction:
     on_loop: bool = True
     """Whether the step is awaited on the conductor's event loop, rather than called in a thread."""
 
-    def carry_out(self) -> Any:
+    def execute(self) -> Any:
         """Execute the step if called in a thread. On the event loop, return a coroutine that executes it."""
         steps, call = self.steps, self.call
         # `new_call` has just found the branch. While the root has a task, only that task is found to be the root.
         by_async_handler = call.branch.parent is None and call.branch.task is not None and not call.in_series
         if by_async_handler or steps.is_on_loop():
-            return steps.unawaited.add(call, named(call, self.run()))
+            return steps.unawaited.add(call, name_coroutine(call, self.run()))
         steps.check_thread(call)
         self.on_loop = False
         try:
@@ -95,7 +95,7 @@ class StepFunction:
         steps, call = self.steps, self.call
         receiver = steps.enter(call)
         try:
-            if (scheduling := sequential.at_once(steps.conductor, call)) is not None:
+            if (scheduling := sequential.schedule_call(steps.conductor, call)) is not None:
                 await self._at_conductor(scheduling)
             elif call.delivered and steps.should_yield_loop(call):
                 await asyncio.sleep(0)
@@ -105,7 +105,7 @@ class StepFunction:
             text = self._result_text()
             return await self._decode_result(text) if is_replayed else value
         except BaseException as error:
-            steps.raises(call, receiver, error)
+            steps.report_error(call, receiver, error)
             raise
         finally:
             steps.exit(call, receiver)
@@ -127,7 +127,7 @@ class StepFunction:
             self._check_compensation(call.compensation)
         text = step.value or "null"
         if self.form is ANYTHING and text[0] in '{["':
-            self.steps.untyped = (call.label, getattr(self.function, "__name__", "its function"))
+            self.steps.last_untyped_step = (call.label, getattr(self.function, "__name__", "its function"))
         return text
 
     async def _decode_result(self, text: str) -> Any:
@@ -135,8 +135,8 @@ class StepFunction:
         try:
             return self.form.decode(text)
         except Unstorable as error:
-            retry_command = preview_retry(self.steps.run.job.id, call.label)
-            invalid_step = call.unanswered(
+            retry_command = retry_preview_command(self.steps.run.job.id, call.label)
+            invalid_step = call.missing_result_error(
                 self.steps.run.job, f"{error}. Change the type back, or preview a retry: {retry_command}"
             )
             if self.steps.may_catch():
@@ -150,7 +150,7 @@ class StepFunction:
         assert handler is not None
         if missing := sorted({*self.steps.conductor.keys.names_of(call.name)} - {*handler.compensations}):
             self.steps.refuse(call.label, f"some jobs record it as {missing[0]!r}: add that name to `compensate` too")
-        payload = json.loads(encryption.open_(job.payload))
+        payload = json.loads(encryption.unseal(job.payload))
         value = json.loads(call.stored.value or "null")
         if value is not None and isinstance(self.function, FunctionType):  # it may be meant as the step's argument
             arguments = zip(
@@ -174,11 +174,11 @@ class StepFunction:
             self.steps.refuse(call.label, misuse)
         if call.key is not None and call.key != (key := self.steps.key_of(call)):
             await self._change_key(key)
-        attempt = call.this_try = Try(self.steps, call)
+        attempt = call.this_try = StepAttempt(self.steps, call)
         attempt.encode = self._encode_result
         attempt.is_find = self.find is not None and call.in_doubt
         began = attempt.began
-        trying.set(attempt)
+        current_step_attempt.set(attempt)
         try:
             value = None
             if Provided.is_used:
@@ -194,7 +194,7 @@ class StepFunction:
                 if self._can_await_directly():
                     context_token = inside_step.set(call)
                     try:
-                        value = await attempt.awaited(self.function(*self.args))
+                        value = await attempt.await_result(self.function(*self.args))
                     finally:
                         inside_step.reset(context_token)
                         self.steps.run.check_complete()
@@ -246,7 +246,7 @@ class StepFunction:
             return False
         return _is_async_def(self.function) and self.on_loop and call.kind == "step"
 
-    async def _stop_if_unsure(self, attempt: Try, error: BaseException) -> None:
+    async def _stop_if_unsure(self, attempt: StepAttempt, error: BaseException) -> None:
         for work in attempt.stop_if_unsure(error):
             await self._at_conductor(work)
 
@@ -266,9 +266,9 @@ class StepFunction:
         """Close the attempt's streams, now that the function has *returned* or raised."""
         self.call.this_try = None
         if (streams := self.steps.conductor.notes.streams) is not None:
-            streams.try_ended(self.call, returned=returned)
+            streams.attempt_ended(self.call, returned=returned)
 
-    def returned(self, value: object, attempt: Try, ran_s: float) -> Any:
+    def returned(self, value: object, attempt: StepAttempt, ran_s: float) -> Any:
         """Set *value* as the step's result, and return it after a round trip through JSON. Raises InvalidStep."""
         call = self.call
         self.try_ended(returned=True)
@@ -280,7 +280,7 @@ class StepFunction:
             reason = f"{UNSTORABLE}: {error}"
             call.ends("begun", None, ran_s, reason)
             call.step = call.stored._replace(again="answer")
-            raise call.unanswered(self.steps.run.job, reason) from error
+            raise call.missing_result_error(self.steps.run.job, reason) from error
         call.ends("done", text, ran_s)
         return value
 
@@ -303,7 +303,7 @@ class StepFunction:
                 text = self.form.encode(value, field="its value", max_bytes=call.max_bytes, nul=True, by_name=by_name)
                 decoded = self.form.decode(text)
             except Unstorable as error:
-                refusal = Unstorable(f"{error}. {PLAIN_DATA}") if isinstance(error, Unfit) else error
+                refusal = Unstorable(f"{error}. {PLAIN_DATA_HINT}") if isinstance(error, Unfit) else error
                 continue
             if is_same_plain_data(value, decoded):
                 return text, decoded
@@ -323,7 +323,7 @@ class StepFunction:
             return error is self.steps.conductor.halted or not self.steps.may_catch()
         return finding
 
-    async def _handle_failure(self, error: BaseException, attempt: Try) -> None:
+    async def _handle_failure(self, error: BaseException, attempt: StepAttempt) -> None:
         call, conductor, began, finding = self.call, self.steps.conductor, attempt.began, attempt.is_find
         ran_s = time.monotonic() - began
         text = Outcome.failed(error).error
@@ -359,7 +359,7 @@ class Invocation:
     owner: StepFunction
     span_kind: str
     function: Callable[..., Any]
-    attempt: Try
+    attempt: StepAttempt
 
     def in_thread(self) -> Any:
         """Call it in the thread of its branch."""
@@ -375,7 +375,7 @@ class Invocation:
                 if _is_async(self.function):
                     return host.steps.await_for_thread(self._await_with_timeout(self._coroutine()))
                 if inspect.isawaitable(value := self.attempt.call_sync(self.function, *self.owner.args)):
-                    return host.steps.await_for_thread(self._await_with_timeout(self.attempt.awaited(value)))
+                    return host.steps.await_for_thread(self._await_with_timeout(self.attempt.await_result(value)))
                 return value
         finally:
             inside_step.reset(context_token)
@@ -403,16 +403,16 @@ class Invocation:
     def _coroutine(self) -> Any:
         return self.attempt.call_async(self.function, *self.owner.args)
 
-    def _write_guard(self, django_connections: Collection[Any]) -> step_writes.StepWrites | nullcontext[None]:
+    def _write_guard(self, django_connections: Collection[Any]) -> step_writes.StepWriteGuard | nullcontext[None]:
         """Reject writes to a transaction that encloses the step: the job's own, or one on *django_connections*."""
         run = self.owner.steps.run
         if run.finishing_conn is None and not django_connections:
             return _NO_BLOCK
-        return step_writes.StepWrites(run.finishing_conn, django_connections, self._refuse_writes)
+        return step_writes.StepWriteGuard(run.finishing_conn, django_connections, self._refuse_writes)
 
     def _refuse_writes(self) -> None:
         if not compatibility.keeps("step_in_transaction", kind := self.owner.steps.run.job.kind):
-            raise InvalidStep(kind, self.owner.call.label, step_writes.REASON)
+            raise InvalidStep(kind, self.owner.call.label, step_writes.OUTER_TRANSACTION_REASON)
 
     def _timeout_block(self) -> AbstractContextManager[None]:
         return _NO_BLOCK if self.owner.timeout_s is None else self._enforce_timeout(self.owner.timeout_s)
@@ -467,7 +467,7 @@ class Invocation:
         except asyncio.CancelledError:
             self._track_outliving(work)
             raise
-        return await self._await_with_timeout(self.attempt.awaited(value)) if inspect.isawaitable(value) else value
+        return await self._await_with_timeout(self.attempt.await_result(value)) if inspect.isawaitable(value) else value
 
     def _call_unless_cancelled(self) -> Any:
         """Call the function, unless the step was cancelled while it was queued for a thread."""
@@ -479,13 +479,13 @@ class Invocation:
 
     def _track_outliving(self, work: asyncio.Future[Any]) -> None:
         self.owner.outlives = True
-        self.owner.steps.conductor.outliving.add(work)
+        self.owner.steps.conductor.outliving_futures.add(work)
         work.add_done_callback(self._record_late_result)
 
     def _record_late_result(self, work: asyncio.Future[Any]) -> None:
         """Record the late result of a cancelled step's function, so that no replay calls the function again."""
         conductor = self.owner.steps.conductor
-        conductor.outliving.discard(work)
+        conductor.outliving_futures.discard(work)
         if work.cancelled() or work.exception() is not None or self.span_kind == _FIND:
             self.owner.try_ended(returned=False)
             return
@@ -532,7 +532,7 @@ def _timed_out(error: BaseException) -> bool:
 def _backoff_s(backoff: Backoff | BackoffFunction | None, failures: int) -> float:
     """Return the backoff in seconds after this many failures of a step."""
     if backoff is not None and not isinstance(backoff, Backoff):
-        seconds, problem = evaluate(backoff, failures)
+        seconds, problem = evaluate_backoff(backoff, failures)
         if seconds is not None:
             return seconds
         log.warning("backoff.refused", reason=problem, did="uses the default backoff")

@@ -19,15 +19,15 @@ from datetime import MAXYEAR, MINYEAR, UTC, datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
-from supervisor.client.inheriting import with_inherited
+from supervisor.client.inheriting import with_inherited_headers
 from supervisor.durable.calls import gather, undo
 from supervisor.durable.calls.branching import Branching
-from supervisor.durable.calls.chance import NOW, TimeAndRandom
-from supervisor.durable.calls.library_errors import Verdicts, failed_in_a_row, verdict_on
+from supervisor.durable.calls.chance import NOW_STEP_NAME, TimeAndRandom
+from supervisor.durable.calls.library_errors import ErrorTranslations, failed_in_a_row, translate_library_error
 from supervisor.durable.calls.step import StepFunction
 from supervisor.durable.calls.stream import StreamPart
 from supervisor.durable.journal.call import Call, Procedure, label_of
-from supervisor.durable.journal.child_jobs import identify
+from supervisor.durable.journal.child_jobs import set_job_digests
 from supervisor.durable.journal.origin import positions_in
 from supervisor.durable.journal.wordings import is_reworded
 from supervisor.durable.values.forms import ANYTHING, advice_for_uncallable, form_of
@@ -36,8 +36,8 @@ from supervisor.errors import InvalidStep, JobsFailed, MessageTimeout, SignalTim
 from supervisor.model.backoff import Backoff, BackoffFunction
 from supervisor.model.items import Item
 from supervisor.model.job_options import MAX_DELAY_S, Seconds, check_int, check_seconds, check_timeout
-from supervisor.model.losses import PLAIN_DATA
-from supervisor.model.new_job import MAX_TRIES, NewJob
+from supervisor.model.losses import PLAIN_DATA_HINT
+from supervisor.model.new_job import MAX_ATTEMPTS_LIMIT, NewJob
 from supervisor.model.options import MAX_TIMEOUT_S
 from supervisor.model.payload import check_key
 from supervisor.model.return_values import Unstorable
@@ -52,7 +52,7 @@ from supervisor.model.steps import (
     Waiting,
     inside_step,
 )
-from supervisor.runtime.encryption import open_
+from supervisor.runtime.encryption import unseal
 
 if TYPE_CHECKING:
     from supervisor.model.ended import EndedStep
@@ -64,8 +64,8 @@ _POLL_S: Final = 0.002
 class WorkerSteps(Branching, TimeAndRandom):
     """The steps of one run."""
 
-    verdicts: Verdicts = ()
-    final_verdicts: Verdicts = ()
+    error_translations: ErrorTranslations = ()
+    final_error_translations: ErrorTranslations = ()
     """These apply even if the next attempt would repeat the failed step."""
     _compensated_steps: frozenset[str] = frozenset()
 
@@ -89,12 +89,12 @@ class WorkerSteps(Branching, TimeAndRandom):
         if not callable(function):
             self.reject(name, advice_for_uncallable(function, name))
         if type(attempts) is not int or attempts != 1:
-            self._checked(name, check_int, "attempts", attempts, 1, MAX_TRIES)
+            self._checked(name, check_int, "attempts", attempts, 1, MAX_ATTEMPTS_LIMIT)
         try:
             mocked = self.host.steps.in_test and unmocked(function, name, in_workflow=self.in_workflow)
             step_function, codec = mocked or (function, form_of(function))
         except Unstorable as error:
-            self.reject(name, f"{error}. {PLAIN_DATA}")
+            self.reject(name, f"{error}. {PLAIN_DATA_HINT}")
         limit_s = None if timeout is None else self._checked(name, check_timeout, "timeout", timeout, MAX_TIMEOUT_S)
         call = self.new_call(name, kind, args, function, item)
         handler = self.run.handler
@@ -104,15 +104,15 @@ class WorkerSteps(Branching, TimeAndRandom):
             if call.compensation is not None:
                 self._compensated_steps |= {name}
         if self.in_workflow and isinstance(function, partial):
-            call.bound = self._digest((function.args, function.keywords), function, call.key)
-        call.announced = find is not None or (has_failure_handler and kind == "step")
+            call.bound_args_digest = self._digest((function.args, function.keywords), function, call.key)
+        call.records_start = find is not None or (has_failure_handler and kind == "step")
         if find is not None:
             call.find_after = self._checked(name, check_seconds, "find_after", find_after, MAX_DELAY_S, zero=True)
         if limit_s == 0:  # only a recorded or found result counts
             step_function = partial(_time_out, call)
             attempts = 1
             limit_s = None
-        return StepFunction(self, call, codec, step_function, args, find, attempts, backoff, limit_s).carry_out()
+        return StepFunction(self, call, codec, step_function, args, find, attempts, backoff, limit_s).execute()
 
     def undo(self, finished: EndedStep, as_step: Callable[[str], Any]) -> Any:
         """Compensate a step of the job for which this failure handler runs."""
@@ -135,7 +135,7 @@ class WorkerSteps(Branching, TimeAndRandom):
         for_s = self._checked(name, check_timeout, "duration", duration, MAX_DELAY_S)
         call = self.new_call(name, "sleep", item=item)
         call.for_s = for_s
-        return self.carry_out(call, self._wait(call))
+        return self.execute(call, self._wait(call))
 
     def sleep_until(self, name: str, when: datetime, item: Item | None = None) -> Any:
         """Wait until *when*."""
@@ -145,12 +145,12 @@ class WorkerSteps(Branching, TimeAndRandom):
         call = self.new_call(name, "sleep", item=item)
         # PostgreSQL refuses an offset of 16 hours or more. In the first and the last year, UTC may be out of range.
         call.until = when.astimezone(UTC) if MINYEAR < when.year < MAXYEAR else when
-        return self.carry_out(call, self._wait(call))
+        return self.execute(call, self._wait(call))
 
     def wait_for(self, signal: str, timeout: Seconds | None, item: Item | None = None) -> Any:
         """Wait for *signal*, and return its value."""
         [call] = self._signal_calls([signal], timeout, item)
-        return self.carry_out(call, self._wait(call))
+        return self.execute(call, self._wait(call))
 
     def wait_for_first(self, signals: Sequence[str], timeout: Seconds | None, item: Item | None = None) -> Any:
         """Wait for the first of *signals*, and return its name and value."""
@@ -158,13 +158,13 @@ class WorkerSteps(Branching, TimeAndRandom):
         if not 0 < len(names) <= MAX_SIGNALS:
             self.refuse("wait_for_first", f"pass a list of 1 to {MAX_SIGNALS} signal names")
         calls = self._signal_calls(names, timeout, item)
-        return self.carry_out(calls[0], self._wait_for_first(calls))
+        return self.execute(calls[0], self._wait_for_first(calls))
 
     def _signal_calls(self, names: list[str], timeout: Seconds | None, item: Item | None) -> list[Call]:
         for_s = None if timeout is None else self._checked(names[0], check_timeout, "timeout", timeout, MAX_DELAY_S)
         calls = [self.new_call(name, "signal", item=item) for name in names]
         for call in calls:
-            call.signal, call.rivals = call.name, calls
+            call.signal, call.racing_waits = call.name, calls
         calls[0].for_s = for_s
         return calls
 
@@ -173,15 +173,15 @@ class WorkerSteps(Branching, TimeAndRandom):
         call = self.new_call(topic, "message", item=item)
         if timeout is not None:
             call.for_s = self._checked(topic, check_timeout, "timeout", timeout, MAX_DELAY_S)
-        return self.carry_out(call, self._wait(call))
+        return self.execute(call, self._wait(call))
 
     def receive_until(self, topic: str, condition: Any, timeout: Seconds | None, item: Item | None) -> Any:
         """Receive messages on *topic* until *condition* is true of their values, and return the values."""
         if not callable(condition) or inspect.iscoroutinefunction(condition):
             self.refuse(topic, "the condition must be a synchronous function that takes the list of messages")
         for_s = None if timeout is None else self._checked(topic, check_timeout, "timeout", timeout, MAX_DELAY_S)
-        start = self.new_call(NOW, "branch", item=item)
-        return self.carry_out(start, self._receive_until(start, topic, condition, for_s))
+        start = self.new_call(NOW_STEP_NAME, "branch", item=item)
+        return self.execute(start, self._receive_until(start, topic, condition, for_s))
 
     def gather(self, name: str, jobs: Sequence[NewJob], item: Item | None = None) -> Any:
         """Run *jobs* as child jobs, and return their results."""
@@ -190,23 +190,23 @@ class WorkerSteps(Branching, TimeAndRandom):
             gather.check(self.run, name, jobs)
         except InvalidStep as error:
             self.reject(name, error.reason)
-        jobs = list(self._checked(name, with_inherited, jobs, self.run.job.headers))
+        jobs = list(self._checked(name, with_inherited_headers, jobs, self.run.job.headers))
         call = self.new_call(name, "jobs", item=item)
         call.jobs = jobs
-        identify(call, self.run.job.id)
+        set_job_digests(call, self.run.job.id)
         if (handler := self.run.handler) is not None and handler.compensations:
             from supervisor.model.sources import fixed_step_names
 
             steps_only = fixed_step_names(handler.written) | self._compensated_steps  # as `names_of_steps` in SQL
             names = (step_name for step_name in self._keys.names_of(name) if step_name not in steps_only)
             call.compensation = next(filter(None, map(handler.compensations.get, names)), None)
-        return self.carry_out(call, self._gather(call))
+        return self.execute(call, self._gather(call))
 
     def restart(self, arguments: Mapping[str, object]) -> NoReturn:
         """Exit the handler. The job then discards its steps, and starts again with *arguments*."""
-        self._check_place("restart")
+        self._check_step_allowed("restart")
         assert self.run.handler is not None
-        self.restarts_with = self._checked("restart", self.run.handler.from_payload, arguments).sealed().payload_json
+        self.restart_payload = self._checked("restart", self.run.handler.from_payload, arguments).sealed().payload_json
         raise Afresh
 
     def stream(self, name: str) -> StreamPart:
@@ -235,10 +235,10 @@ class WorkerSteps(Branching, TimeAndRandom):
 
     # ---- for libraries that run steps
 
-    async def take_back(self, step: StepName) -> None:
+    async def retract_stream_output(self, step: StepName) -> None:
         """Retract the stream output of a recorded step. Idempotent."""
         streams = self.conductor.notes.opened_streams()
-        streams.withdraw(step.name, step.number)
+        streams.retract_output(step.name, step.number)
         try:
             await streams.flush()
         except SupervisorError as error:  # the library would never see this error without the engine
@@ -251,11 +251,14 @@ class WorkerSteps(Branching, TimeAndRandom):
     def explained(self, error: BaseException, *, by_handler: bool) -> BaseException:
         """Return the exception that the run fails with, which may be a library's verdict on *error*."""
         error = super().explained(error, by_handler=by_handler)
-        for library_error, final_verdict in self.final_verdicts:
+        for library_error, final_verdict in self.final_error_translations:
             if by_handler and library_error is error:
                 final_verdict.__cause__, self.run.diverged = error, True
                 return final_verdict
-        if not (self.verdicts and by_handler) or (verdict := verdict_on(error, self.verdicts, self.conductor)) is error:
+        if (
+            not (self.error_translations and by_handler)
+            or (verdict := translate_library_error(error, self.error_translations, self.conductor)) is error
+        ):
             return error
         if self.run.diverged and self.in_workflow:  # a Cancel would start the compensations
             reason = (
@@ -268,15 +271,15 @@ class WorkerSteps(Branching, TimeAndRandom):
 
     # ---- finishing the job in the handler's own transaction
 
-    async def others_ended(self) -> None:
+    async def wait_for_other_branches(self) -> None:
         """Wait until no other branch is running a step or is about to start one."""
         while self._other_branches_are_busy() and self.conductor.halted is None:  # noqa: ASYNC110 - they may be in threads
             await asyncio.sleep(_POLL_S)
 
-    def wait_for_others(self) -> None:
-        """Do what `others_ended` does, in a thread."""
+    def wait_for_other_branches_sync(self) -> None:
+        """Do what `wait_for_other_branches` does, in a thread."""
         if not self._tree.alone and not self.is_on_loop():
-            self.conductor.finish(self.others_ended())
+            self.conductor.finish(self.wait_for_other_branches())
 
     def _other_branches_are_busy(self) -> bool:
         conductor = self.conductor
@@ -284,11 +287,11 @@ class WorkerSteps(Branching, TimeAndRandom):
             return True
         pending = conductor.pending
         has_pending_steps = any(
-            call.is_action for call in (*pending.asked, *pending.loose, *pending.ready, *pending.ended)
+            call.is_action for call in (*pending.awaiting_lookup, *pending.loose, *pending.ready, *pending.ended)
         )
         return has_pending_steps and not (conductor.loaded and conductor.journal.wanted)
 
-    def check_end(self) -> None:
+    def check_can_finish(self) -> None:
         """Raise unless the job is allowed to finish now."""
         conductor = self.conductor
         if conductor.halted is not None and self.run.stop_reason is None:
@@ -345,7 +348,7 @@ class WorkerSteps(Branching, TimeAndRandom):
 
     def _outcome(self, call: Call) -> Any:
         if call.stored.state == "failed":
-            names = " or ".join(rival.name for rival in call.rivals)
+            names = " or ".join(rival.name for rival in call.racing_waits)
             call.error = MessageTimeout(call.name) if call.kind == "message" else SignalTimeout(names)
             raise call.error
         return ANYTHING.decode(call.stored.value or "null")
@@ -359,10 +362,10 @@ class WorkerSteps(Branching, TimeAndRandom):
             yield self.conductor.stop_at(call, error)
         places = positions_in((step.identity or {}).get("jobs", ()), call.job_digests)
         try:
-            results = gather.value(run, call.label, step.state, text, self.host.handlers)
+            results = gather.decode_results(run, call.label, step.state, text, self.host.handlers)
             if call.compensation is not None and self.host.steps.in_test:
                 for _, result in json.loads(text):
-                    call.compensation.bind(None, json.loads(open_(run.job.payload)), result, call.item)
+                    call.compensation.bind(None, json.loads(unseal(run.job.payload)), result, call.item)
             return results if places is None else [results[place] for place in places]
         except InvalidStep as error:
             yield self.conductor.stop_at(call, error)

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from supervisor.durable.host import HostedRun, Store
     from supervisor.durable.journal.call import Call
 
-trying: Final[ContextVar[object]] = ContextVar("trying", default=None)
+current_step_attempt: Final[ContextVar[object]] = ContextVar("trying", default=None)
 """The `Call.this_try` of the attempt in which the caller was started."""
 
 Refuse = Callable[[str, str], NoReturn]
@@ -81,7 +81,7 @@ class Streams:
     def writer(self, call: Call, name: str, refuse: Refuse) -> StreamPart:
         """Return the writer for the stream *name* in the caller's attempt of *call*."""
         with self._lock:
-            if call.this_try is None or call.this_try is not trying.get():
+            if call.this_try is None or call.this_try is not current_step_attempt.get():
                 raise RuntimeError(_ATTEMPT_ENDED.format(call.label))
             parts = self._open_parts.setdefault(call, {})
             if name not in parts:
@@ -93,7 +93,7 @@ class Streams:
     def write(self, part: StreamPart, chunk: object) -> None:
         """Add *chunk* to *part*."""
         try:
-            text = encode_value(chunk, field="a chunk", max_bytes=MAX_CHUNK_BYTES, nul=True)
+            text = encode_value(chunk, field="a chunk", max_bytes=MAX_CHUNK_BYTES, allow_nul=True)
         except InvalidJob as error:
             part.refuse(part.call.label, f"{error.field} {error.reason}")
         with self._lock:
@@ -108,7 +108,7 @@ class Streams:
             self._add(part.next._replace(value=text))
             part.next = part.next._replace(before=part.next.before + 1)
 
-    def try_ended(self, call: Call, *, returned: bool) -> None:
+    def attempt_ended(self, call: Call, *, returned: bool) -> None:
         """The function of *call* has *returned*, or has raised."""
         with self._lock:
             parts = [part for part in self._open_parts.pop(call, {}).values() if part.size]
@@ -119,13 +119,13 @@ class Streams:
             elif parts:
                 self._returned_parts[call] = parts
 
-    def stored(self, done: Iterable[Call]) -> None:
+    def keep_output(self, done: Iterable[Call]) -> None:
         """Keep the output of these calls, whose steps are now recorded as done."""
         with self._lock:
             for call in done:
                 self._end_parts(self._returned_parts.pop(call, ()), "kept")
 
-    def withdraw(self, name: str, number: int) -> None:
+    def retract_output(self, name: str, number: int) -> None:
         """Retract the output of a recorded step, whichever run wrote it."""
         with self._lock:
             self._add(StreamChange("withdrawn", None, None, name, number))

@@ -25,7 +25,7 @@ class _BlockTimer(Timer):
     def __init__(self, branch: Branch, for_s: float, interruptions: Interruptions) -> None:
         super().__init__(branch, for_s)
         self._interruptions = interruptions
-        self._landed_before = interruptions.landed_in(branch)
+        self._landed_before = interruptions.count_delivered(branch)
 
     def fire(self) -> None:
         """Interrupt its branch."""
@@ -36,7 +36,9 @@ class _BlockTimer(Timer):
         if self.interruption is None:
             return False
         self._interruptions.remove(self.interruption)
-        return self.interruption.has_landed and self._interruptions.landed_in(self.branch) <= self._landed_before
+        return (
+            self.interruption.was_delivered and self._interruptions.count_delivered(self.branch) <= self._landed_before
+        )
 
 
 class LimitedBlock:
@@ -54,10 +56,10 @@ class LimitedBlock:
     def __enter__(self) -> None:
         if self._limit is not None:
             self._steps.refuse("timeout", "the same timeout was entered twice. Call job.timeout() again for each block")
-        self._steps.at_conductor(partial(self._begin, self._steps.branch_for("timeout")))
+        self._steps.call_on_conductor_loop(partial(self._begin, self._steps.branch_for("timeout")))
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        if (timeout_error := self._steps.at_conductor(partial(self._end, error))) is not None:
+        if (timeout_error := self._steps.call_on_conductor_loop(partial(self._end, error))) is not None:
             raise timeout_error from error
 
     async def __aenter__(self) -> None:
@@ -69,7 +71,7 @@ class LimitedBlock:
     def _begin(self, branch: Branch) -> None:
         conductor = self._steps.conductor
         self._limit = _BlockTimer(branch, self._seconds, conductor.pending.interruptions)
-        self._limit.item, self._limit.use = self._item
+        self._limit.item, self._limit.use_number = self._item
         self._spawned_before = len(self._spawns.all)
         conductor.post(self._limit)
 

@@ -22,11 +22,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.adapters.operation import drive, drive_async, sqlstate
 from supervisor.adapters.psycopg import async_transaction
-from supervisor.durable.calls.stream import trying
+from supervisor.durable.calls.stream import current_step_attempt
 from supervisor.durable.queries.steps import StepNote, StoredStep
 from supervisor.errors import LeaseLost
 from supervisor.model.outcome import Outcome
-from supervisor.model.run_services import InStep, Lend
+from supervisor.model.run_services import LibraryTransactionFactory, TransactionInStep
 from supervisor.model.steps import Waiting, inside_step
 from supervisor.model.transitions import JobEvent
 
@@ -53,9 +53,9 @@ class Writes:
 
     conn: Any = None
     """The connection, while the transaction is open."""
-    waits = False
+    is_commit_deferred = False
     """Whether the first block has exited, and the transaction is waiting for the function to return."""
-    place: tuple[int, bool] | None = None
+    thread_and_mode: tuple[int, bool] | None = None
     """The thread in which the function runs, and whether it is async."""
     row: StoredStep | None = None
     """The row that is committed with the writes. Set when the commit starts, and reset if the database rejects it."""
@@ -81,12 +81,13 @@ class Writes:
 
     def wait(self) -> bool:
         """The first block has ended. Return whether the transaction stays open until the function returns."""
-        self.waits = self.place == (threading.get_ident(), self._connection_kind[1]) and not self._steps.commits_early(
-            self.call
-        )
-        return self.waits
+        self.is_commit_deferred = self.thread_and_mode == (
+            threading.get_ident(),
+            self._connection_kind[1],
+        ) and not self._steps.commits_early(self.call)
+        return self.is_commit_deferred
 
-    def is_open(self, lend: Lend | None, *, is_async: bool) -> bool:
+    def is_open(self, lend: LibraryTransactionFactory | None, *, is_async: bool) -> bool:
         """Return whether a new block joins the open transaction. Raises InvalidStep if it cannot join."""
         if self.call.this_try is not self:
             self._steps.refuse(
@@ -102,7 +103,7 @@ class Writes:
             self._steps.refuse(self.call.label, reason)
         return self._transaction is not None
 
-    def begin(self, lend: Lend | None = None, *, is_async: bool) -> Procedure:
+    def begin(self, lend: LibraryTransactionFactory | None = None, *, is_async: bool) -> Procedure:
         """Begin the transaction, and return its connection."""
         self._transaction = self._steps.host.transaction(self.run, self._note, lend)
         self._connection_kind = (lend is None, is_async)
@@ -122,7 +123,7 @@ class Writes:
         """The row of the step with the JSON text *value*."""
         conductor = self._steps.conductor
         row = self.call.stored._replace(state="done", value=value, again=again)
-        is_next = conductor.quiet and conductor.notes.streams is None  # otherwise it is stored again, in sequence
+        is_next = conductor.is_idle and conductor.notes.streams is None  # otherwise it is stored again, in sequence
         if not is_next:
             return row
         identity = None if row.identity is None else row.identity | {"at": conductor.journal.now()}
@@ -138,13 +139,13 @@ class Writes:
         return block.__aexit__(*exc_info) if self._connection_kind[1] else block.__exit__(*exc_info)
 
     def _pop_transaction(self) -> Commit:
-        transaction, self._transaction, self.conn, self.waits = self._transaction, None, None, False
+        transaction, self._transaction, self.conn, self.is_commit_deferred = self._transaction, None, None, False
         assert transaction is not None
         return transaction
 
     def commit(self, row: Callable[[], StoredStep]) -> Procedure:
         """Commit together with the step's *row*. The transaction is over afterwards, even if this raises."""
-        has_waited = self.waits
+        has_waited = self.is_commit_deferred
         transaction = self._pop_transaction()
         previous_row = self.row
         self._row = row
@@ -185,15 +186,15 @@ def writes_of_caller(run: HostedRun) -> Writes | None:
     """Return the `Writes` of the caller's attempt, or None outside the steps of *run*."""
     if (call := inside_step.get()) is None:
         return None
-    attempt = trying.get()
+    attempt = current_step_attempt.get()
     writes = attempt if isinstance(attempt, Writes) and attempt.call is call else getattr(call, "this_try", None)
     return writes if isinstance(writes, Writes) and writes.run is run else None
 
 
-class StepBlock(InStep):
+class StepBlock(TransactionInStep):
     """Implements `job.transaction()`, `job_session` and `job_atomic` inside a step."""
 
-    def __init__(self, writes: Writes, lend: Lend | None = None) -> None:
+    def __init__(self, writes: Writes, lend: LibraryTransactionFactory | None = None) -> None:
         self._writes = writes
         self._lend = lend
         self._savepoint: Any = None

@@ -19,7 +19,12 @@ from supervisor.durable.calls.step import StepFunction
 from supervisor.durable.values.forms import ANYTHING
 from supervisor.features.follow_ups.queries import step_undone
 from supervisor.model.ended import EndedStep
-from supervisor.model.steps import ALERT_OF_HEADER, FOLLOWS_HEADER, MAX_SERIES_STEP_BYTES, MAX_STEP_NAME_BYTES
+from supervisor.model.steps import (
+    FOLLOW_UP_SOURCE_JOB_HEADER,
+    MAX_SERIES_STEP_BYTES,
+    MAX_STEP_NAME_BYTES,
+    ON_FAILURE_SOURCE_JOB_HEADER,
+)
 
 if TYPE_CHECKING:
     from supervisor.durable.calls.steps import WorkerSteps
@@ -30,7 +35,7 @@ def undo(steps: WorkerSteps, finished: EndedStep, as_step: Callable[[str], Any])
     if not isinstance(finished, EndedStep):
         steps.refuse("undo", "the first argument must be one of `ended.steps`: undo(step, function, *args)")
     headers = json.loads(steps.run.job.headers)
-    if ALERT_OF_HEADER in headers:
+    if ON_FAILURE_SOURCE_JOB_HEADER in headers:
         steps.refuse(
             "undo",
             "an on_failure handler cannot compensate steps, because a retry of the job does not wait for it. Use "
@@ -38,7 +43,7 @@ def undo(steps: WorkerSteps, finished: EndedStep, as_step: Callable[[str], Any])
         )
     label = finished.label.encode()[: MAX_STEP_NAME_BYTES - len("undone ")].decode(errors="ignore").rstrip()
     answer = as_step(f"undo {label}")
-    ended_id = headers.get(FOLLOWS_HEADER)
+    ended_id = headers.get(FOLLOW_UP_SOURCE_JOB_HEADER)
     if ended_id is None:  # a test or an operator enqueued this job directly
         return answer
     schema = steps.host.schema or DEFAULT_SCHEMA  # `supervisor check` has no schema, and runs no query
@@ -71,7 +76,7 @@ def outcome_of_child(steps: WorkerSteps, job_id: int) -> Any:
 
     async def read() -> object:
         [child] = await steps.host.steps.gathered(steps.run, call.name, 1, [job_id])
-        result = {} if child.value is None else {"result": json.loads(child.exact or child.value)}
+        result = {} if child.value is None else {"result": json.loads(child.lossless_result_json or child.value)}
         return {"id": job_id, "status": child.status or "gone", **result}
 
     def read_in_thread() -> object:
@@ -80,4 +85,4 @@ def outcome_of_child(steps: WorkerSteps, job_id: int) -> Any:
     function = read if steps.is_on_loop() else read_in_thread
     call = steps.new_call("read child job", "step", (), function, job_id)
     call.max_bytes = MAX_SERIES_STEP_BYTES
-    return StepFunction(steps, call, ANYTHING, function, (), None, 1, None).carry_out()
+    return StepFunction(steps, call, ANYTHING, function, (), None, 1, None).execute()

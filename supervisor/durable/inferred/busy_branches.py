@@ -133,7 +133,7 @@ class InferredRest(Rest):
         return True
 
     @property
-    def back_in_s(self) -> float:
+    def resume_within_s(self) -> float:
         """The maximum delay before a job that releases its worker must run again, for its abandoned branches."""
         if not any(branch.background for branch in (self._tree.root, *list(self._tree.others))):
             return math.inf

@@ -121,7 +121,7 @@ class WatchedTree(Tree):
         """The timeouts that libraries have set, each with the callback that hands it to the journal."""
 
     @property
-    def has_cut_threads(self) -> bool:
+    def has_interrupted_step_threads(self) -> bool:
         """Whether a thread is still working for an interrupted step. Threads of other steps may keep running."""
         return bool(self.threads) and any(_was_cut_short(call) for call in list(self.threads.values()))
 

@@ -16,7 +16,7 @@ from supervisor.db.schema.constants import ABANDONED, BRANCH_END_STEP, TIMER_STE
 from supervisor.durable.journal.origin import NO_DIGEST
 from supervisor.durable.queries.steps import Identity, StoredStep
 from supervisor.errors import InvalidStep
-from supervisor.model.steps import MAX_STEP_BYTES, WAITS
+from supervisor.model.steps import MAX_STEP_BYTES, WAIT_STEP_KINDS
 from supervisor.runtime.suggestions import quoted
 
 if TYPE_CHECKING:
@@ -108,7 +108,7 @@ class Call:
     coroutine_id = 0
     item: int | str | None = None
     """The `item=` that the handler passed, if any."""
-    use = 0
+    use_number = 0
     """If it has an item: which call with this name and item it is, counted across all branches."""
     interrupted = False
     """Whether `job.timeout` or `JobBranch.cancel` has tried to interrupt the call."""
@@ -126,16 +126,16 @@ class Call:
     """The idempotency key, if the branch took it before calling the step."""
     find_after: float | None = None
     """None if the step has no `find`."""
-    announced = False
+    records_start = False
     """Whether the start is recorded before the function runs, so `find` and failure handlers know of a lost call."""
     compensation: Compensation | None = None
     in_doubt = False
     """Whether an earlier call of the function may already have had its side effect."""
     has_not_happened = False
     """Whether an operator has stated that the side effect did not happen."""
-    bound: str | None = None
+    bound_args_digest: str | None = None
     """In a workflow, the digest of the arguments that `functools.partial` has bound to its function."""
-    of_agent = False
+    is_agent_call = False
     """Whether `run_agent` makes the call, so that the user cannot give it options."""
     only_asks = False
     """Whether the function has no side effect when it fails."""
@@ -158,7 +158,7 @@ class Call:
     """The digests of the child jobs, in the handler's order. `jobs` is in the recorded order."""
     salt = 0
     """What the digest of the child jobs was salted with."""
-    rivals: Sequence[Call] = ()
+    racing_waits: Sequence[Call] = ()
     """The waits that race with each other, including this one. Only the first to finish counts."""
 
     def __init__(self, branch: Branch, name: str, kind: str, digest: str = NO_DIGEST) -> None:
@@ -167,7 +167,7 @@ class Call:
         self.family = branch.tree.family_of(name) if branch.tree.renames else name
         self.kind = kind
         self.digest = digest
-        self.waits = kind in WAITS
+        self.waits = kind in WAIT_STEP_KINDS
         """Whether the call is a wait, and so has no function to run."""
         self.is_action = kind != "branch" and name != TIMER
         """Whether the handler requested the call. Other calls exist only to fix the order of events."""
@@ -178,7 +178,7 @@ class Call:
         """Assign the call's turn: the next occurrence number of its name in its branch."""
         self.lineage = lineage = self.branch.lineage
         self.turn = lineage.use(self.family)
-        self.nth = lineage.calls = lineage.calls + 1
+        self.number_in_lineage = lineage.calls = lineage.calls + 1
 
     def uncount(self) -> None:
         """Undo `count`."""
@@ -227,7 +227,7 @@ class Call:
         """The step's name as commands accept it, such as `charge#2`."""
         return self.name if self.step is None else label_of(self.step)
 
-    def unanswered(self, job: ClaimedJob, reason: str) -> InvalidStep:
+    def missing_result_error(self, job: ClaimedJob, reason: str) -> InvalidStep:
         """Return the error for a step whose result an operator must supply."""
         command = f"supervisor jobs answer {job.id} {quoted(self.label)} --value JSON"
         return InvalidStep(job.kind, self.label, f"{reason}. To supply the step's result yourself, run: {command}")
@@ -276,7 +276,7 @@ class Hold(Call):
 
     @property
     def ready_at(self) -> float:
-        """The `Interruptions.tick` since which the branch may continue, or infinity if it may not yet."""
+        """The `Interruptions.next_tick` since which the branch may continue, or infinity if it may not yet."""
         return 0
 
     def __init__(self, branch: Branch) -> None:

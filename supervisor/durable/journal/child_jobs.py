@@ -8,7 +8,7 @@ from supervisor.model.handler import registry
 from supervisor.model.new_job import NewJob
 
 
-def identify(call: Call, salt: int, recorded: Sequence[str] = ()) -> None:
+def set_job_digests(call: Call, salt: int, recorded: Sequence[str] = ()) -> None:
     """Set the digests of the gather *call*. A job counts under the name that one of the *recorded* digests has."""
     recorded_digests = set(recorded)
     texts = [

@@ -24,7 +24,7 @@ from supervisor import compatibility
 from supervisor.durable.branches.tree import Tree
 from supervisor.durable.journal.arguments import DigestWithFields, as_recorded
 from supervisor.durable.journal.call import CANCELLED, TIMER, VALIDATOR_HINT, Call, Unsure, label_of, step_of
-from supervisor.durable.journal.child_jobs import identify
+from supervisor.durable.journal.child_jobs import set_job_digests
 from supervisor.durable.journal.origin import (
     FORGOTTEN,
     OUT_OF_TURN,
@@ -133,7 +133,7 @@ class Journal:
         self._index_items()
         self.last_recorded_event = self.count
         """The sequence number of the last event of earlier runs."""
-        self.taken: set[tuple[str, int]] = set()
+        self.matched_steps: set[tuple[str, int]] = set()
         """The names and numbers of the recorded steps that have been matched."""
         self.former_name: str | None = None
         """The recorded name of a step that was matched to a call with a different name."""
@@ -172,12 +172,14 @@ class Journal:
         if self._tree.renames is not None and len(self._tree.renames) > self._applied_renames:
             self._rename(dict(self._tree.renames))
         entry = self.entry_of(call)
-        if entry is not None and (call.bound or call.digest != entry.origin.digest):
+        if entry is not None and (call.bound_args_digest or call.digest != entry.origin.digest):
             identity = entry.step.identity or {}
             if call.jobs and "jobs" in identity:
-                identify(call, call.salt, identity["jobs"])
+                set_job_digests(call, call.salt, identity["jobs"])
             call.digest = as_recorded(call.digest, entry.origin.digest, identity.get("fields"))
-            call.bound = call.bound and as_recorded(call.bound, identity.get("bound", ""), identity.get("bound_fields"))
+            call.bound_args_digest = call.bound_args_digest and as_recorded(
+                call.bound_args_digest, identity.get("bound", ""), identity.get("bound_fields")
+            )
         if self.past and (call.replaces or (entry is not None and self._drop_outdated(call, entry))):
             return False
         reordered_step = (
@@ -211,7 +213,7 @@ class Journal:
             if call.item is None and (recorded.name, recorded.origin.digest) == (call.family, call.digest):
                 return False  # only reordered
         self._close(entry)
-        call.replaces, call.announced = step, True
+        call.replaces, call.records_start = step, True
         del self._by_origin[branch, entry.name, entry.origin.turn]
         self._item_uses.discard((entry.name, str(entry.item), entry.use))
         return True
@@ -254,7 +256,7 @@ class Journal:
                 return None
             if criteria[1] is None and (criteria[0] is None or is_blank(call.digest)):
                 branch = entry.origin.branch
-                if entry.use > call.use or (
+                if entry.use > call.use_number or (
                     _item_digests(branch) not in ("", item_digests) and self._tree.holder(branch)
                 ):
                     return None  # the call that recorded it is still to come
@@ -264,10 +266,10 @@ class Journal:
     def _was_cut_off(self, call: Call, entry: Entry) -> bool:
         """Return whether *entry* is a later use than *call*, which an earlier run counted but never started."""
         branch = call.lineage.name
-        if entry.use <= call.use or (entry.origin.branch, entry.origin.turn) == (branch, call.turn):
+        if entry.use <= call.use_number or (entry.origin.branch, entry.origin.turn) == (branch, call.turn):
             return False
         lacks_turn = entry.origin.branch == branch and (branch, call.family, call.turn) not in self._by_origin
-        return lacks_turn or (call.family, str(call.item), call.use) not in self._item_uses
+        return lacks_turn or (call.family, str(call.item), call.use_number) not in self._item_uses
 
     def _index_items(self) -> None:
         self._by_item: dict[tuple[str | None, ...], list[Entry]] = {}
@@ -287,8 +289,8 @@ class Journal:
         if step.origin is None and step.state == "begun" and step.failures and step.place < self.last_place:
             raise Unsure(step, ONLY_ERROR_TEXT_RECORDED)
         is_retried = step.state == "failed" and step.again == "next"
-        bound = call.bound and (step.identity or {}).get("bound", call.bound)
-        differs = origin.digest != call.digest or bound != call.bound
+        bound = call.bound_args_digest and (step.identity or {}).get("bound", call.bound_args_digest)
+        differs = origin.digest != call.digest or bound != call.bound_args_digest
         if differs and call.is_action and origin.code == self._code and not is_retried:
             if self._accepts_wording(call, step):
                 return True
@@ -362,7 +364,7 @@ class Journal:
                 "Rename the new step",
             )
         call.step, call.has_row = step, True
-        self.taken.add((step.name, step.number))
+        self.matched_steps.add((step.name, step.number))
         if step.name != call.name:
             self.former_name = self.former_name or step.name
         if call.is_action:
@@ -385,19 +387,19 @@ class Journal:
         origin = f"{call.turn} {call.digest} {self._code} {lineage.name}"
         identity: Identity = {"in_clear": True} if self._in_clear else {}
         if call.item is not None:
-            while (call.family, str(call.item), call.use) in self._item_uses:
-                call.use += 1
-            self._item_uses.add((call.family, str(call.item), call.use))
+            while (call.family, str(call.item), call.use_number) in self._item_uses:
+                call.use_number += 1
+            self._item_uses.add((call.family, str(call.item), call.use_number))
             path = "".join(
                 f"{self._item_numbers.setdefault(whole, str(self.count))}." for whole in item_prefixes(call.item)
             )
-            identity |= {"item": call.item, "use": call.use, "item_path": path}
+            identity |= {"item": call.item, "use": call.use_number, "item_path": path}
         if call.compensation is not None:
             identity["compensation"] = True
-        if call.bound is not None:
-            identity["bound"] = str(call.bound)
-            if type(call.bound) is DigestWithFields:
-                identity["bound_fields"] = call.bound.fields
+        if call.bound_args_digest is not None:
+            identity["bound"] = str(call.bound_args_digest)
+            if type(call.bound_args_digest) is DigestWithFields:
+                identity["bound_fields"] = call.bound_args_digest.fields
         if type(call.digest) is DigestWithFields:
             identity["fields"] = call.digest.fields
         if self.has_reworded_error:
@@ -485,7 +487,7 @@ class Journal:
         call.ends("failed" if call.name == TIMER else "done", None, 0.0)
         return call.stored
 
-    def line_up(self, call: Call) -> None:
+    def queue_for_delivery(self, call: Call) -> None:
         """Queue *call*, which has a recorded outcome, for delivery in sequence."""
         step = call.stored  # release 0.2.0 recorded only the finish time; its steps come before all others
         heapq.heappush(self._due, (step.seen or -(step.ago_s or 0.0), step.place, id(call), call))
@@ -499,7 +501,7 @@ class Journal:
             heapq.heappop(self._due)
         return None
 
-    def due_ends(self) -> list[Call]:
+    def queued_branch_ends(self) -> list[Call]:
         """Return the branch ends that are queued for delivery, earliest first.
 
         If the workers of a pool had different items in the recording run, an end may be sequenced after steps that now

@@ -22,7 +22,7 @@ from uuid import UUID
 from supervisor.durable.journal.origin import FORGOTTEN, NO_DIGEST, Origin, is_blank
 from supervisor.durable.queries.steps import StoredStep
 from supervisor.model.claims import ClaimedJob
-from supervisor.model.steps import BEGUN_BY_HEADER, round_of, undone_by, undone_steps
+from supervisor.model.steps import BEGUN_BY_RELEASE_HEADER, compensated_steps_of, compensating_job_of, restart_count_of
 
 _UUID_NAMESPACE: Final = UUID("5f0d5a3e-6a55-4c0e-9a43-6d1d1f0a8b7e").bytes
 
@@ -66,17 +66,17 @@ class Keys:
     def __init__(self, job: ClaimedJob) -> None:
         self._job_identity = f"{job.id} {job.created_at:.6f}"
         self._round, self._undone = (
-            (0, {}) if job.headers == "{}" else (round_of(job.headers), undone_steps(job.headers))
+            (0, {}) if job.headers == "{}" else (restart_count_of(job.headers), compensated_steps_of(job.headers))
         )
         self.former_names: dict[str, list[str]] = {}
         """The earlier names of renamed steps."""
-        self.by_number = BEGUN_BY_HEADER in job.headers
+        self.by_number = BEGUN_BY_RELEASE_HEADER in job.headers
         """Whether keys are derived as in release 0.2.0."""
         self.were_taken = False
         """Whether the handler has requested a key before calling its step."""
         self._used: set[str] = set()
 
-    def learn(self, steps: Sequence[StoredStep], past: Sequence[StoredStep]) -> None:
+    def load(self, steps: Sequence[StoredStep], past: Sequence[StoredStep]) -> None:
         """Load the keys of the job's *steps* and of its *past* steps."""
         self._steps = steps = [step for step in steps if step.origin != FORGOTTEN]  # these rerun with the same keys
         self._past = past
@@ -121,14 +121,14 @@ class Keys:
             elif past is not None and past.state != "undone" and (key := self.of(past, use.name)) not in self._used:
                 return key
         if use.item is not None:
-            key = self.derived(repr((self.names_of(use.name)[0], str(use.item), use.number)))
+            key = self.derive_key(repr((self.names_of(use.name)[0], str(use.item), use.number)))
         else:
             key = self._made(use.name, "", use.number) if self.by_number else self._by_turn(use)
         while key in self._used or key in spent:
             key = key_of_text(f"after {key}")
         return key
 
-    def derived(self, text: str) -> str:
+    def derive_key(self, text: str) -> str:
         """Return a key that is unique to *text* and to the job. It changes when the job restarts."""
         return key_of_text(f"for {text} {self._round} {self._job_identity}")
 
@@ -176,7 +176,7 @@ class Keys:
             follow_ups = [
                 str(follow_up)
                 for step_name in names
-                if (follow_up := undone_by(undone, step_name, branch, turn)) is not None
+                if (follow_up := compensating_job_of(undone, step_name, branch, turn)) is not None
             ]
             scope += f"undone by {' '.join(follow_ups)} " if follow_ups else ""
         return key_of_text(f"{scope}{apart}{self._job_identity} {names[0]} {turn}")

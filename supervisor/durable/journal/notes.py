@@ -63,7 +63,7 @@ class Notes:
         if step.state not in ("done", "failed"):
             replaced.step = replaced.step._replace(state="woken", seen=CANCELLED)
         if step.kind == "step":
-            self.opened_streams().withdraw(step.name, step.number)
+            self.opened_streams().retract_output(step.name, step.number)
         self.add(replaced)
 
     def of(self, call: Call) -> StepNote:
@@ -97,7 +97,7 @@ class Notes:
             except asyncio.CancelledError as error:  # as in `Store.store`: the steps have happened, and must be stored
                 cancelled = error
         await self._store.store(self._run, notes)
-        streams.stored(call for call, note in zip(calls, notes, strict=True) if note.step.state == "done")
+        streams.keep_output(call for call, note in zip(calls, notes, strict=True) if note.step.state == "done")
         if cancelled is not None:
             raise cancelled
 

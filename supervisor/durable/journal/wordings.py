@@ -40,5 +40,6 @@ def wording_may_explain(call: Call, step: StoredStep, steps: Iterable[StoredStep
         return False
     others = (other for other in steps if other.name == step.name and "worded" not in (other.identity or {}))
     return not any(
-        (Origin.of(other).digest, (other.identity or {}).get("bound")) == (call.digest, call.bound) for other in others
+        (Origin.of(other).digest, (other.identity or {}).get("bound")) == (call.digest, call.bound_args_digest)
+        for other in others
     )

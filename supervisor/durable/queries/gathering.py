@@ -9,7 +9,7 @@ from typing import NamedTuple
 from supervisor.adapters.operation import Operation
 from supervisor.db.arrays import numbers
 from supervisor.db.sending import array, ask
-from supervisor.runtime.encryption import open_
+from supervisor.runtime.encryption import unseal
 
 
 class GatheredJob(NamedTuple):
@@ -18,8 +18,8 @@ class GatheredJob(NamedTuple):
     Attributes:
         kind, status: None if its record has been deleted.
         value: Its result as JSON text, or None if none is stored.
-        owed: Whether its worker has yet to store the result.
-        exact: Its result as a step would record it, if *value* may have lost something.
+        is_result_pending: Whether its worker has yet to store the result.
+        lossless_result_json: Its result as a step would record it, if *value* may have lost something.
     """
 
     id: int
@@ -28,8 +28,8 @@ class GatheredJob(NamedTuple):
     value: str | None
     reason: str | None
     error: str | None
-    owed: bool = False
-    exact: str | None = None
+    is_result_pending: bool = False
+    lossless_result_json: str | None = None
 
 
 class Deadlock(NamedTuple):
@@ -65,10 +65,14 @@ def read_outcomes(schema: str, job_id: int, ids: Sequence[int]) -> Operation[lis
     return [GatheredJob(*row) for row in (yield from ask(schema, "gathered_results", id=job_id, members=numbers(ids)))]
 
 
-def readable(children: Sequence[GatheredJob]) -> list[GatheredJob]:
+def decrypt_results(children: Sequence[GatheredJob]) -> list[GatheredJob]:
     """Return *children* with decrypted values. Raises CannotDecrypt."""
     return [
-        job._replace(value=job.value and open_(job.value), exact=job.exact and open_(job.exact)) for job in children
+        job._replace(
+            value=job.value and unseal(job.value),
+            lossless_result_json=job.lossless_result_json and unseal(job.lossless_result_json),
+        )
+        for job in children
     ]
 
 

@@ -13,11 +13,11 @@ from psycopg import Connection
 from pydantic_core import from_json, to_json
 
 from supervisor.adapters.operation import Operation
-from supervisor.db.arrays import as_texts, numbers, raw_documents, raw_numbers, raw_quoted
-from supervisor.db.connections.service_connection import ServiceConnection, prepared
+from supervisor.db.arrays import decode_raw_literals, numbers, raw_json_array, raw_numbers, raw_quoted
+from supervisor.db.connections.service_connection import ServiceConnection, prepared_statement
 from supervisor.db.fetch import FetchedRow, rows_sync
 from supervisor.db.sending import ask
-from supervisor.runtime.encryption import keyring, open_, seal
+from supervisor.runtime.encryption import keyring, seal, unseal
 
 PAST: Final = "past"
 """The kind of journal rows that no longer represent steps (see `read_journals`)."""
@@ -32,7 +32,7 @@ class Identity(TypedDict, total=False):
     Attributes:
         key: Its `step_key`.
         compensation: Its workflow declared a compensation for it.
-        bound: As `Call.bound`.
+        bound: As `Call.bound_args_digest`.
         fields, bound_fields: The `Fields` of its arguments, and of those in `bound` (journal/arguments.py).
         item, use: The item that the step is for, and the occurrence of the step's name for that item.
         item_path: The item's identifier in the database.
@@ -110,7 +110,7 @@ class StepNote(NamedTuple):
 
     def parameters(self, session: int) -> dict[str, object]:
         """The parameters of store_steps for this note alone."""
-        return noted(session, [self])
+        return store_steps_parameters(session, [self])
 
 
 class Wait(NamedTuple):
@@ -149,17 +149,19 @@ class EndOfJob(NamedTuple):
 
 async def store_steps(conn: ServiceConnection, schema: str, session: int, notes: Sequence[StepNote]) -> set[int]:
     """Store *notes*, and return the indexes of those stored. The others belong to runs that have lost their leases."""
-    return _stored_indexes(await conn.fetch(prepared("store_steps", schema), _raw_store_parameters(session, notes)))
+    return _stored_indexes(
+        await conn.fetch(prepared_statement("store_steps", schema), _raw_store_parameters(session, notes))
+    )
 
 
 def store_steps_sync(conn: Connection[Any], schema: str, session: int, notes: Sequence[StepNote]) -> set[int]:
     """Synchronous version of `store_steps`."""
-    return _stored_indexes(rows_sync(conn, schema, "store_steps", **noted(session, notes)))
+    return _stored_indexes(rows_sync(conn, schema, "store_steps", **store_steps_parameters(session, notes)))
 
 
-def noted(session: int, notes: Sequence[StepNote]) -> dict[str, object]:
+def store_steps_parameters(session: int, notes: Sequence[StepNote]) -> dict[str, object]:
     """The parameters of store_steps."""
-    return as_texts(_raw_store_parameters(session, notes))
+    return decode_raw_literals(_raw_store_parameters(session, notes))
 
 
 def _raw_store_parameters(session: int, notes: Sequence[StepNote]) -> dict[str, object]:
@@ -191,7 +193,7 @@ def _identity_parameters(steps: Sequence[StoredStep | Wait]) -> dict[str, bytes 
     identities: bytes | str
     if keyring() is None or not steps:
         origins = raw_quoted([step.origin for step in steps])
-        identities = raw_documents(plain_identities)
+        identities = raw_json_array(plain_identities)
     else:
         origins, identities = map(
             raw_quoted, zip(*[_encrypt_identity(step.origin, step.identity) for step in steps], strict=True)
@@ -213,13 +215,13 @@ def _encrypt_identity(origin: str | None, identity: Identity | None) -> tuple[st
 
 def read_step(row: Sequence[Any]) -> StoredStep:
     """The step in a *row* of `read_journals`, decrypted. Raises CannotDecrypt."""
-    identity = None if row[-1] is None else from_json(open_(row[-1]))
+    identity = None if row[-1] is None else from_json(unseal(row[-1]))
     step = step_of(*row[:-1], identity=identity)
     if identity and "hidden" in identity and step.origin and "*" in step.origin:
         (turn, _, code, _) = step.origin.split(" ", 3)
         (digest, branch) = identity["hidden"]
         step = step._replace(origin=f"{turn} {digest} {code} {branch}")
-    return readable(step)
+    return with_decrypted_value(step)
 
 
 def _sparse_array(values: Sequence[str | None]) -> bytes | str:
@@ -230,11 +232,11 @@ def _sparse_array(values: Sequence[str | None]) -> bytes | str:
 T = TypeVar("T", StoredStep, WaitAnswer, EndOfJob)
 
 
-def readable(record: T) -> T:
+def with_decrypted_value(record: T) -> T:
     """Return *record* with its value decrypted. Raises CannotDecrypt."""
     if record.value is None:
         return record
-    value = open_(record.value)
+    value = unseal(record.value)
     return record if value is record.value else record._replace(value=value)
 
 
@@ -249,7 +251,7 @@ def journal_of(schema: str, job_id: int) -> Operation[list[StoredStep]]:
 
 async def journals(conn: ServiceConnection, schema: str, ids: Collection[int]) -> dict[int, list[FetchedRow]]:
     """Read the journals of several jobs. Pass each row to `read_step`."""
-    rows_by_job = _by_job(await conn.fetch(prepared("journal_of", schema), {"ids": numbers(sorted(ids))}))
+    rows_by_job = _by_job(await conn.fetch(prepared_statement("journal_of", schema), {"ids": numbers(sorted(ids))}))
     return {job_id: rows_by_job.get(job_id, []) for job_id in ids}
 
 
@@ -257,7 +259,9 @@ def await_steps(
     schema: str, session: int, job_id: int, token: int, waits: Sequence[Wait]
 ) -> Operation[list[WaitAnswer] | None]:
     """Record that a run waits in exactly these steps, and return their states, or None if its lease is lost."""
-    rows = yield from ask(schema, "await_steps", **as_texts(_await_parameters(session, {(job_id, token): waits})))
+    rows = yield from ask(
+        schema, "await_steps", **decode_raw_literals(_await_parameters(session, {(job_id, token): waits}))
+    )
     return read_answers([row[1:] for row in rows]) if rows else None
 
 
@@ -265,12 +269,12 @@ async def await_all(
     conn: ServiceConnection, schema: str, session: int, runs: Mapping[tuple[int, int], Sequence[Wait]]
 ) -> dict[int, list[FetchedRow]]:
     """`await_steps` for several *runs*, keyed by (id, token). Pass the rows of each held job to `read_answers`."""
-    return _by_job(await conn.fetch(prepared("await_steps", schema), _await_parameters(session, runs)))
+    return _by_job(await conn.fetch(prepared_statement("await_steps", schema), _await_parameters(session, runs)))
 
 
 def read_answers(rows: Sequence[Sequence[Any]]) -> list[WaitAnswer]:
     """The answers in one job's *rows* of `await_steps`, decrypted. Raises CannotDecrypt."""
-    return [readable(WaitAnswer(*row)) for row in rows[1:]]
+    return [with_decrypted_value(WaitAnswer(*row)) for row in rows[1:]]
 
 
 def _await_parameters(session: int, runs: Mapping[tuple[int, int], Sequence[Wait]]) -> dict[str, object]:

@@ -172,7 +172,7 @@ class _Encoder:
         args = _BASE_FIELDS["args"].__get__(error)
         state = state_of(error)
         state.pop(MADE_UP, None)
-        values.message, values.quotes = message or "", True
+        values.message, values.message_may_quote_objects = message or "", True
         stored: dict[str, Any] = {"class": self._class(cls), "args": [values.field(arg) for arg in args]}
         if message is None or stored["args"] != [message]:
             fits = message is not None and (len(message) <= self._limit or full_name(cls) == _PYDANTIC_ERROR)
@@ -185,7 +185,7 @@ class _Encoder:
             del state["exceptions"]
         elif issubclass(cls, OSError):
             stored |= _os_error(error, args, state)
-        values.quotes = isinstance(cls.__str__, FunctionType) and not hasattr(cls, "_sql_message")
+        values.message_may_quote_objects = isinstance(cls.__str__, FunctionType) and not hasattr(cls, "_sql_message")
         if full_name(cls) == _PYDANTIC_ERROR:
             stored["pydantic"] = self._validation(error)
         if state:
@@ -196,7 +196,9 @@ class _Encoder:
             elif issubclass(cls, AttributeError):
                 withheld_names = {"obj"}
             stored["state"] = {
-                name: values.withheld(item) if name in withheld_names and item is not None else values.field(item, name)
+                name: values.encode_redacted(item)
+                if name in withheld_names and item is not None
+                else values.field(item, name)
                 for name, item in state.items()
                 if not (name == "_sql_message" and callable(item))
             }
@@ -215,10 +217,12 @@ class _Encoder:
             r"\[type=[^,\n]*, input_value=(.*), input_type=[^\n]*\]$", values.message, re.MULTILINE
         )
         for number, line in enumerate(error.errors()):
-            stand_ins_before = values.stand_ins
+            stand_ins_before = values.stand_in_count
             input_value = values.field(line["input"], str(line["loc"][-1]) if line["loc"] else "")
-            if values.stand_ins != stand_ins_before or not input_reprs:  # the model may hide its input
-                input_value = values.withheld(line["input"], input_reprs[number] if number < len(input_reprs) else None)
+            if values.stand_in_count != stand_ins_before or not input_reprs:  # the model may hide its input
+                input_value = values.encode_redacted(
+                    line["input"], input_reprs[number] if number < len(input_reprs) else None
+                )
             custom_message = None if "url" in line else line["msg"]
             lines.append([line["type"], list(line["loc"]), input_value, values.field(line.get("ctx")), custom_message])
         return [error.title, lines]
@@ -293,7 +297,7 @@ class _Decoder:
 
     def _fill(self, error: BaseException, stored: dict[str, Any]) -> None:
         _BASE_FIELDS["args"].__set__(error, tuple(map(self._values.value, stored["args"])))
-        state = self._values.named(stored.get("state", {}))
+        state = self._values.decode_attributes(stored.get("state", {}))
         message = _stored_message(stored)
         if any(MADE_UP in vars(base) for base in type(error).__mro__):
             state[MADE_UP] = message
@@ -335,7 +339,7 @@ class _Decoder:
             message = vars(error).get(MADE_UP)
             return lost("the message") if message is None else message
 
-        names = {name: _MissingAttribute(name, lost) for name in class_info["others"]} | self._values.named(
+        names = {name: _MissingAttribute(name, lost) for name in class_info["others"]} | self._values.decode_attributes(
             class_info["constants"]
         )
         names |= {"__module__": module, "__qualname__": path, MADE_UP: True, "__str__": text}

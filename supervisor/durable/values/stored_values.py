@@ -92,8 +92,8 @@ class ValueWriter:
 
     def __init__(self, limit: int, index_of: Callable[[BaseException], int]) -> None:
         self.message = ""
-        self.quotes = False
-        self.stand_ins = 0
+        self.message_may_quote_objects = False
+        self.stand_in_count = 0
         self._limit = self._chars_left = limit
         self._index_of = index_of
         self._value_count = self._object_depth = 0
@@ -106,11 +106,11 @@ class ValueWriter:
         except TooLarge:
             raise
         except BaseException:  # too large, cyclic, or its code raises: a replay that uses it fails
-            return self.withheld(value)
+            return self.encode_redacted(value)
         finally:
             self._chars_left = chars_left
 
-    def withheld(self, value: Any, shown: str | None = None) -> Any:
+    def encode_redacted(self, value: Any, shown: str | None = None) -> Any:
         """Encode a stand-in that reveals none of the content of *value*."""
         facts = self._outline(value)
         facts.shown = shown or facts.shown
@@ -120,9 +120,9 @@ class ValueWriter:
         if type(name) is str and _SECRET_NAME.search(name):
             harmless = value is None or type(value) in (bool, int, float) or issubclass(type(value), BaseException)
             if not harmless and not (type(value) is str and self._is_in_message(value)):
-                return self.withheld(value)
+                return self.encode_redacted(value)
         if type(name) is str and name.lstrip("_") == "request" and type(value) is dict and "headers" in value:
-            return self.withheld(value)
+            return self.encode_redacted(value)
         return self._value(value, depth + 1)
 
     def _value(self, value: Any, depth: int) -> Any:
@@ -138,7 +138,7 @@ class ValueWriter:
         if cls in (str, bytes):
             text = value if cls is str else value.decode(errors="replace")
             if (masked := mask(text)) != text and not self._is_in_message(text):
-                return self.withheld(value, repr(masked[:200]))
+                return self.encode_redacted(value, repr(masked[:200]))
             if cls is str:
                 return value
             self._chars_left += len(value)  # its part counts it again
@@ -165,16 +165,16 @@ class ValueWriter:
 
     def _without_stand_ins(self, values: Any, depth: int) -> list[Any]:
         """Encode keys or parts, which must not be stand-ins because they are hashed or used in calculations."""
-        stand_ins_before = self.stand_ins
+        stand_ins_before = self.stand_in_count
         encoded = [self._value(value, depth + 1) for value in values]
-        if self.stand_ins != stand_ins_before:
+        if self.stand_in_count != stand_ins_before:
             raise ValueError
         return encoded
 
     def _object(self, value: Any, depth: int) -> Any:
         cls = type(value)
         if _WITHHELD_CLASS.search(cls.__name__) or self._object_depth >= _MAX_OBJECT_DEPTH:
-            return self.withheld(value)
+            return self.encode_redacted(value)
         may_hold_headers = _REQUEST_CLASS.search(cls.__name__) or _HEADERS_CLASS.search(cls.__name__)
         base = next((base for base in (str, tuple, list, dict) if issubclass(cls, base)), None)
         if _is_data(cls) and not (
@@ -182,7 +182,7 @@ class ValueWriter:
         ):
             content = None if base is None else self._value(str.__str__(value) if base is str else base(value), depth)
             state = {
-                name: self.withheld(item)
+                name: self.encode_redacted(item)
                 if "headers" in name.lower() and item
                 else self._named_value(name, item, depth)
                 for name, item in state_of(value).items()
@@ -227,7 +227,9 @@ class ValueWriter:
             facts.names = names if sum(map(len, names)) <= min(self._limit, 1000) else None
             if cls.__module__ == "builtins" or not (hasattr(cls, "__bool__") or hasattr(cls, "__len__")):
                 facts.truth = bool(value)
-            if self.quotes and not (cls.__module__ == "builtins" and _length(value) > len(self.message)):
+            if self.message_may_quote_objects and not (
+                cls.__module__ == "builtins" and _length(value) > len(self.message)
+            ):
                 text, shown = str(value), repr(value)
                 facts.text = text if len(text) <= self._limit and text in self.message else None
                 if shown in self.message:
@@ -235,7 +237,7 @@ class ValueWriter:
         return facts
 
     def _stand_in(self, facts: ObjectFacts, depth: int) -> Any:
-        self.stand_ins += 1
+        self.stand_in_count += 1
         fields: dict[str, Any] = {"names": facts.names, "text": facts.text, "shown": facts.shown, "truth": facts.truth}
         if facts.attributes:
             fields["attributes"] = {name: self.field(item, name, depth) for name, item in facts.attributes.items()}
@@ -309,7 +311,7 @@ class ValueReader:
             return self._error(parts[0])
         return self._decode_with_class(tag, *parts)
 
-    def named(self, stored: dict[str, Any]) -> dict[str, Any]:
+    def decode_attributes(self, stored: dict[str, Any]) -> dict[str, Any]:
         """Return the values of attributes."""
         return {name: self.value(item) for name, item in stored.items()}
 
@@ -324,14 +326,14 @@ class ValueReader:
             if parts[0] in cls.__members__:
                 return cls.__members__[parts[0]]
         elif tag == "instance":
-            facts.attributes = self.named(parts[1])
+            facts.attributes = self.decode_attributes(parts[1])
             if cls is not None and _is_data(cls):
                 return self._instance(cls, self.value(parts[0]), facts.attributes)
         elif tag == "stand-in":
             fields = parts[0]
             facts.names, facts.text, facts.shown, facts.truth = map(fields.get, ("names", "text", "shown", "truth"))
-            facts.attributes = self.named(fields.get("attributes", {}))
-            facts.headers = self.named(fields["headers"]) if "headers" in fields else None
+            facts.attributes = self.decode_attributes(fields.get("attributes", {}))
+            facts.headers = self.decode_attributes(fields["headers"]) if "headers" in fields else None
             facts.calls = [
                 (method, tuple(args), self.value(result)) for method, args, result in fields.get("calls", ())
             ]

@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from supervisor.adapters.operation import Block, Operation, database_message, sqlstate
+from supervisor.adapters.operation import Operation, RunAtomically, database_message, sqlstate
 from supervisor.adapters.psycopg import PsycopgAsyncAdapter
 from supervisor.client.enqueueing import enqueue_operation
 from supervisor.db.connections.link import DatabaseError, Link, first_line, in_transaction
@@ -66,11 +66,11 @@ def child_outcomes(
     children: list[GatheredJob] = []
     while len(children) < len(ids):
         children += yield from gathering.read_outcomes(schema, run.job.id, ids[len(children) :])
-    return gathering.readable(children)
+    return gathering.decrypt_results(children)
 
 
 def _atomically(operation: Operation[T]) -> Operation[T]:
-    result: T = yield Block(operation)
+    result: T = yield RunAtomically(operation)
     return result
 
 
@@ -191,14 +191,14 @@ class WorkerChildren:
                 run, name, partial(gathering.read_outcomes, self._schema, run.job.id, ids[len(children) :])
             )
         for index, child in enumerate(children):
-            while children[index].owed:  # its handler has committed, and is about to return
+            while children[index].is_result_pending:  # its handler has committed, and is about to return
                 if run.stop_reason is not None:
                     raise DatabaseUnavailable(f"the result of job {child.id} is not stored yet", unsure=False)
                 if children[index] is not child:
                     await asyncio.sleep(_RETRY_S)
                 read_again = partial(gathering.read_outcomes, self._schema, run.job.id, [child.id])
                 [children[index]] = await self._read(run, name, read_again)
-        return gathering.readable(children)
+        return gathering.decrypt_results(children)
 
     async def _read(self, run: HostedRun, name: str, operation: Callable[[], Operation[T]]) -> T:
         return await self._call_with_retries(run, name, partial(_run_operation, run, name, lambda _: operation()))

@@ -31,14 +31,14 @@ from supervisor.db.connections.link import DatabaseError, Link, first_line
 from supervisor.db.connections.refusals import is_transient_sqlstate
 from supervisor.db.queries import streams as streams_sql
 from supervisor.db.queries.streams import StreamChange
-from supervisor.durable.branches.waits import IN_PLACE_S
+from supervisor.durable.branches.waits import MAX_BACKOFF_IN_WORKER_S
 from supervisor.durable.host import HostedRun, finish_on
 from supervisor.durable.journal.call import TIMER, label_of
 from supervisor.durable.queries import steps as steps_sql
 from supervisor.durable.queries.steps import StepNote, StoredStep, Wait, WaitAnswer
 from supervisor.durable.worker.child_job_store import WorkerChildren
 from supervisor.errors import DatabaseUnavailable, InvalidStep, LeaseLost, SchemaMissing
-from supervisor.model.steps import WAITS
+from supervisor.model.steps import WAIT_STEP_KINDS
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.worker.run import Run
 from supervisor.worker.running.timeouts import RunTimeouts
@@ -132,7 +132,7 @@ class StepStore:
         children = WorkerChildren(link, schema, session)
         self.gather, self.gathered = children.gather, children.gathered
 
-    def holds(self) -> bool:
+    def has_valid_leases(self) -> bool:
         """Whether the worker certainly holds its leases."""
         return time.monotonic() < self._lease_until()
 
@@ -165,7 +165,9 @@ class StepStore:
             if request.method == "store":
                 pause_s = max((part.pause_s or 0.0 for part in request.parts), default=0.0)
                 if pause_s:
-                    self._limits.extend(run, min(pause_s, IN_PLACE_S))  # in a longer pause, the job leaves the worker
+                    self._limits.extend(
+                        run, min(pause_s, MAX_BACKOFF_IN_WORKER_S)
+                    )  # in a longer pause, the job leaves the worker
             with self._limits.paused(run):
                 return await request.rows
         except asyncio.CancelledError:
@@ -276,7 +278,7 @@ class StepStore:
                 if ran_s is not None and step.kind != "branch" and step.name != TIMER:
                     if step.state == "done":
                         runs_by_outcome[step.kind, "done"].append(request.run)
-                    elif step.kind in WAITS or (error is not None and step.failures):
+                    elif step.kind in WAIT_STEP_KINDS or (error is not None and step.failures):
                         runs_by_outcome[step.kind, "failed"].append(request.run)
         for (kind, outcome), runs in runs_by_outcome.items():
             self._on_steps_ended(runs, kind, outcome)

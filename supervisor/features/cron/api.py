@@ -35,7 +35,7 @@ from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob, InvalidSchedule
 from supervisor.features.cron import queries as schedules_sql
 from supervisor.features.cron.intervals import check_jitter, interval_of
-from supervisor.features.cron.pitfalls import warn_of_schedule, year_field
+from supervisor.features.cron.pitfalls import warn_of_schedule, year_field_warning
 from supervisor.features.cron.queries import Schedule
 from supervisor.features.cron.timetable import Timetable, check_zone, misleading_step
 from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
@@ -44,7 +44,7 @@ from supervisor.model.handler import Handler
 from supervisor.model.keys import fill_schedule_keys
 from supervisor.model.new_job import NewJob, job_options
 from supervisor.model.options import ScheduledOptions
-from supervisor.model.payload import EMPTY, check_text
+from supervisor.model.payload import EMPTY_JSON_OBJECT, check_text
 from supervisor.runtime import encryption
 from supervisor.runtime.advice import warn
 
@@ -129,7 +129,7 @@ def next_ticks(
     ticks = Timetable(cron, tz or "UTC").upcoming(after.astimezone(UTC) if after else datetime.now(UTC), count)
     if (reason := misleading_step(cron)) is not None:
         warnings.warn(f"cron {reason}", RuntimeWarning, stacklevel=2)
-    if (reason := year_field(raw_cron)) is not None:
+    if (reason := year_field_warning(raw_cron)) is not None:
         warn(f"cron {raw_cron!r} {reason}")
     warn_of_schedule(raw_cron or cron, raw_cron, cron, tz)
     return [tick.astimezone(check_zone(tz or "UTC")) for tick in ticks]
@@ -217,11 +217,11 @@ def add_schedule(
         timing = yield from _timing_params(schema_name, name, raw_cron, cron)
         stored_options = job.chosen("skip")
         if encryption.keyring() is not None:  # the database cannot derive keys from an encrypted payload
-            declared = (yield from enqueue_sql.declared(schema_name, [job.kind])).get(job.kind, {})
+            declared = (yield from enqueue_sql.read_declared_options(schema_name, [job.kind])).get(job.kind, {})
             stored_options = job.filled({"arguments": declared.get("arguments", {})}).chosen("skip")
             stored_options["filled"] = fill_schedule_keys(declared, job.keys, job.payload_json)
         stored_options.pop("on_conflict", None)
-        if job.headers_json != EMPTY:
+        if job.headers_json != EMPTY_JSON_OBJECT:
             stored_options["headers"] = json.loads(job.headers_json)
         row = yield from schedules_sql.command(
             schema_name, "add_schedule", name=name, kind=job.kind, payload=job.sealed().payload_json, tz=zone,
@@ -385,10 +385,10 @@ def _timing_params(schema: str, name: str, raw_cron: str | None, cron: str | Non
     """Build the `cron` and `every_s` parameters. An error raised here leaves the caller's transaction usable."""
     if (seconds := interval_of(cron)) is not None:
         return {"cron": None, "every_s": float(seconds)}
-    if cron is not None and (reason := year_field(raw_cron) or misleading_step(cron)) is not None:
+    if cron is not None and (reason := year_field_warning(raw_cron) or misleading_step(cron)) is not None:
         if not _first_as_bool((yield from schedules_sql.command(schema, "cron_in_use", cron=cron))):
             raise InvalidSchedule("cron", reason)
-        if year_field(raw_cron):
+        if year_field_warning(raw_cron):
             warn(
                 f"schedule {name!r}: cron {raw_cron!r} {reason}. It is accepted because a schedule has {cron!r} already"
             )

@@ -35,6 +35,6 @@ def check_jitter(jitter: object) -> float:
 
 def _seconds(field: str, value: object, *, zero: bool) -> float:
     try:
-        return check_seconds(field, value, _MAX_INTERVAL_S, zero=zero)
+        return check_seconds(field, value, _MAX_INTERVAL_S, allow_zero=zero)
     except InvalidJob as error:
         raise InvalidSchedule(error.field, error.reason) from None

@@ -27,20 +27,20 @@ from functools import lru_cache, partial
 from typing import Any, Final
 
 from supervisor.db.connections.link import DatabaseError, first_line
-from supervisor.db.connections.shared_links import Caller
+from supervisor.db.connections.shared_links import AnyLink
 from supervisor.errors import CannotDecrypt, InvalidJob, InvalidSchedule
 from supervisor.features.cron import queries as schedules_sql
 from supervisor.features.cron.queries import (
     INVALID_PARAMETER_VALUE,
     MAX_SCHEDULES_PER_POLL,
-    Fired,
+    ActiveSchedule,
+    FireResult,
     NextDue,
-    Open,
     UnfilledSchedule,
 )
-from supervisor.features.cron.timetable import Due, Timetable
+from supervisor.features.cron.timetable import DueTicks, Timetable
 from supervisor.metrics import bounded_label, metrics
-from supervisor.metrics.gauges import Values
+from supervisor.metrics.gauges import GaugeValues
 from supervisor.model.cron import MAX_MISSED, CronEntry
 from supervisor.model.keys import fill_schedule_keys
 from supervisor.parent.idle_backoff import IdleBackoff
@@ -68,7 +68,7 @@ class CronRunner:
     """Fires schedules on behalf of one supervisor."""
 
     def __init__(
-        self, link: Caller, settings: Settings, *, periodic: Periodic, idle: IdleBackoff, kinds_stored: asyncio.Event
+        self, link: AnyLink, settings: Settings, *, periodic: Periodic, idle: IdleBackoff, kinds_stored: asyncio.Event
     ) -> None:
         self._kinds_stored = kinds_stored
         self._fill_keys_at = 0.0
@@ -118,14 +118,14 @@ class CronRunner:
             await self._declare()
         if encryption.keyring() is not None and time.monotonic() >= self._fill_keys_at:
             await self._periodic.run(self._fill_all_keys, "cron")
-        entries = await self._link.call(lambda conn: schedules_sql.open_entries(conn, self._schema))
+        entries = await self._link.call(lambda conn: schedules_sql.read_active_schedules(conn, self._schema))
         self._found_entries = bool(entries)
         if entries and self._kinds and not self._declared_kinds:  # its handlers may no longer have these schedules
             self._poll_within(_MIN_WAIT_S)
             return
         self._without_entries = not (entries or self._entries)
         self._wait_s = _POLL_WITHOUT_ENTRIES_S if self._without_entries else _POLL_S
-        defined = [entry for entry in entries if entry.defined]  # otherwise the handler is gone, or not declared yet
+        defined = [entry for entry in entries if entry.can_fire]  # otherwise the handler is gone, or not declared yet
         unplanned = [entry for entry in defined if entry.next_at is None]
         due = [entry for entry in defined if entry.next_at is not None and entry.next_at <= entry.now]
         for batch in _parts(unplanned):
@@ -151,7 +151,7 @@ class CronRunner:
         if changed:
             log.info("schedules.changed", names=changed[:20], entries=len(changed))
 
-    async def _plan(self, entries: Sequence[Open]) -> None:
+    async def _plan(self, entries: Sequence[ActiveSchedule]) -> None:
         # There may be thousands of new schedules, so compute this off the event loop.
         plans = await asyncio.to_thread(lambda: [_next_due(entry) for entry in entries])
         for plan in plans:
@@ -160,7 +160,7 @@ class CronRunner:
         if await self._link.call(lambda conn: schedules_sql.plan(conn, self._schema, plans)):
             self._poll_within(_MIN_WAIT_S)
 
-    async def _fire_all(self, entries: Sequence[Open]) -> None:
+    async def _fire_all(self, entries: Sequence[ActiveSchedule]) -> None:
         """Fire *entries* in one statement, or individually if that fails."""
         try:
             await self._fire(entries)
@@ -168,7 +168,7 @@ class CronRunner:
             for entry in entries:
                 await self._periodic.run(partial(self._fire_alone, entry), "cron")
 
-    async def _fire_alone(self, entry: Open) -> None:
+    async def _fire_alone(self, entry: ActiveSchedule) -> None:
         """Fire *entry*. If the database rejects its job, recompute its keys, or else record why it cannot fire."""
         try:
             await self._fire([entry])
@@ -187,9 +187,11 @@ class CronRunner:
             )
             await self._link.call(lambda conn: schedules_sql.plan(conn, self._schema, [broken]))
 
-    async def _fill_keys(self, entry: Open) -> bool:
+    async def _fill_keys(self, entry: ActiveSchedule) -> bool:
         """Recompute the job keys of *entry* if its handler has changed them. Return False if none were outdated."""
-        outdated = await self._link.call(lambda conn: schedules_sql.unfilled(conn, self._schema, name=entry.name))
+        outdated = await self._link.call(
+            lambda conn: schedules_sql.schedules_with_outdated_keys(conn, self._schema, name=entry.name)
+        )
         if not outdated:
             return False
         new_keys = [(schedule, _job_keys(schedule)) for schedule in outdated]
@@ -200,7 +202,9 @@ class CronRunner:
     async def _fill_all_keys(self) -> None:
         """Recompute the outdated keys of all schedules, so that an operator can run them before their next tick."""
         after = ""
-        while outdated := await self._link.call(partial(schedules_sql.unfilled, schema=self._schema, after=after)):
+        while outdated := await self._link.call(
+            partial(schedules_sql.schedules_with_outdated_keys, schema=self._schema, after=after)
+        ):
             new_keys = []
             for schedule in outdated:
                 with suppress(InvalidJob, CannotDecrypt):  # its next tick stores and logs the reason
@@ -209,7 +213,7 @@ class CronRunner:
             after = outdated[-1].name
         self._fill_keys_at = time.monotonic() + _FILL_KEYS_EVERY_S
 
-    async def _fire(self, entries: Sequence[Open]) -> None:
+    async def _fire(self, entries: Sequence[ActiveSchedule]) -> None:
         # Thousands of ticks may have been missed, so compute this off the event loop.
         computed = await asyncio.to_thread(lambda: [(entry, _due_ticks(entry)) for entry in entries])
         broken = [NextDue(entry, None, due) for entry, due in computed if isinstance(due, str)]
@@ -217,27 +221,27 @@ class CronRunner:
             for plan in broken:
                 self._log_broken(plan.entry, plan.problem or "")
             await self._link.call(lambda conn: schedules_sql.plan(conn, self._schema, broken))
-        fireable = [(entry, due) for entry, due in computed if isinstance(due, Due)]
+        fireable = [(entry, due) for entry, due in computed if isinstance(due, DueTicks)]
         fired = await self._link.call(lambda conn: schedules_sql.fire(conn, self._schema, fireable)) if fireable else {}
         self._poll_within(_RECHECK_S)
         for entry, due in fireable:
             if entry.name in fired:  # else another supervisor has fired it, or is firing it
                 self._report_fired(entry, due, fired[entry.name])
 
-    def _report_fired(self, entry: Open, due: Due, fired: Fired) -> None:
+    def _report_fired(self, entry: ActiveSchedule, due: DueTicks, fired: FireResult) -> None:
         """Count and log what was fired."""
         kind = bounded_label("kind", entry.kind)
         counters = metrics()
-        if len(due.fire) > fired.held:
-            counters.schedule_fired.labels(kind).inc(len(due.fire) - fired.held)
+        if len(due.to_fire) > fired.duplicate_count:
+            counters.schedule_fired.labels(kind).inc(len(due.to_fire) - fired.duplicate_count)
             counters.schedule_late_seconds.observe(max(0.0, fired.late_s))
-        if fired.held:
-            counters.schedule_skipped.labels(kind).inc(fired.held)
+        if fired.duplicate_count:
+            counters.schedule_skipped.labels(kind).inc(fired.duplicate_count)
             if self._log_throttle.allow(f"{entry.name} held") is not None:
                 log.info(
                     "schedule.held",
                     name=entry.name,
-                    ticks=fired.held,
+                    ticks=fired.duplicate_count,
                     job_id=fired.job,
                     reason="this job holds the schedule's unique key: it has not finished, or it keeps the key for a "
                     "while after finishing",
@@ -248,14 +252,14 @@ class CronRunner:
             log.warning(
                 "schedule.skipped",
                 name=entry.name,
-                ticks=due.skipped if due.exact else f"{due.skipped} or more",
+                ticks=due.skipped if due.is_count_exact else f"{due.skipped} or more",
                 first=None if entry.next_at is None else entry.next_at.isoformat(),
-                fired=len(due.fire),
+                fired=len(due.to_fire),
                 reason="these runs were missed: no supervisor was running, or the database was unavailable",
                 remedy="to catch up on more missed runs, raise the schedule's option `missed`",
             )
 
-    def _log_broken(self, entry: Open, problem: str, remedy: str = _DEFAULT_REMEDY) -> None:
+    def _log_broken(self, entry: ActiveSchedule, problem: str, remedy: str = _DEFAULT_REMEDY) -> None:
         if self._log_throttle.allow(f"{entry.name} {problem}") is not None:
             log.error(
                 "schedule.broken",
@@ -268,17 +272,17 @@ class CronRunner:
 
 def _job_keys(entry: UnfilledSchedule) -> dict[str, Any]:
     """The keys for the jobs of *entry*. Raises InvalidJob, CannotDecrypt."""
-    return fill_schedule_keys(entry.declared, (), encryption.open_(entry.payload))
+    return fill_schedule_keys(entry.declared, (), encryption.unseal(entry.payload))
 
 
-def _parts(entries: Sequence[Open]) -> Iterator[Sequence[Open]]:
+def _parts(entries: Sequence[ActiveSchedule]) -> Iterator[Sequence[ActiveSchedule]]:
     """Split *entries* into batches of one statement each.
 
     A schedule whose jobs have a unique key is fired separately, because its enqueue may wait for another transaction.
     """
-    batch: list[Open] = []
+    batch: list[ActiveSchedule] = []
     ticks = 0
-    for entry in (entry for entry in entries if not entry.keyed or entry.next_at is None):
+    for entry in (entry for entry in entries if not entry.has_unique_key or entry.next_at is None):
         overdue_s = int((entry.now - (entry.next_at or entry.now)).total_seconds())
         max_ticks = min(entry.missed, 1 + overdue_s)  # at most one tick per second
         if len(batch) == _MAX_BATCH_SIZE or ticks + max_ticks > _MAX_TICKS:
@@ -288,10 +292,10 @@ def _parts(entries: Sequence[Open]) -> Iterator[Sequence[Open]]:
         ticks += max_ticks
     if batch:
         yield batch
-    yield from ([entry] for entry in entries if entry.keyed and entry.next_at is not None)
+    yield from ([entry] for entry in entries if entry.has_unique_key and entry.next_at is not None)
 
 
-def _next_due(entry: Open) -> NextDue:
+def _next_due(entry: ActiveSchedule) -> NextDue:
     """When *entry* is due next, or why that cannot be computed."""
     try:
         next_at = _timetable(entry.cron, entry.tz).after(entry.plan_from or entry.now)
@@ -300,7 +304,7 @@ def _next_due(entry: Open) -> NextDue:
     return NextDue(entry, next_at, "cron: is never due within fifty years" if next_at is None else None)
 
 
-def _due_ticks(entry: Open) -> Due | str:
+def _due_ticks(entry: ActiveSchedule) -> DueTicks | str:
     """Which ticks of *entry* are due, or why that cannot be computed."""
     assert entry.next_at is not None
     try:
@@ -314,7 +318,7 @@ def _timetable(cron: str, zone: str) -> Timetable:
     return Timetable(cron, zone)
 
 
-async def gauges(link: Caller, schema: str) -> Values:
+async def gauges(link: AnyLink, schema: str) -> GaugeValues:
     """Read the gauges of the schedules."""
     counts = await link.call(lambda conn: schedules_sql.counts(conn, schema, late_s=_LATE_S))
     return {

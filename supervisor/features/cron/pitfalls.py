@@ -15,7 +15,7 @@ _TIME_FIELD_SIZES: Final = (("second", 60), ("minute", 60), ("hour", 24))
 _WEEKDAYS: Final = ("Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday")
 
 
-def year_field(line: str | None) -> str | None:
+def year_field_warning(line: str | None) -> str | None:
     """Describe the mistake if the valid *line* is in AWS's format, whose sixth field is the year.
 
     AWS requires `?` in one of the two day fields. Read with seconds first, that `?` falls on the hour or the month.
@@ -55,7 +55,11 @@ def pitfalls(line: str | None, stored: str, zone: str | None) -> Iterator[str]:
         meaning = f"UTC{'-' if offset[1] == '+' else '+'}{offset[2]}"
         yield f"the time zone {zone} is {meaning}, because these names invert the sign. Use a name such as Europe/Paris"
     raw_fields = _fields(line)
-    if raw_fields[-3:-2] == ["?"] and year_field(line) is None and (number := re.match("[0-7]", raw_fields[-1])):
+    if (
+        raw_fields[-3:-2] == ["?"]
+        and year_field_warning(line) is None
+        and (number := re.match("[0-7]", raw_fields[-1]))
+    ):
         yield (
             f"the weekday {number[0]} is {_WEEKDAYS[int(number[0])]} here, but Quartz and AWS count from Sunday as 1. "
             "Use names such as MON"

@@ -20,9 +20,9 @@ from psycopg import AsyncConnection
 from supervisor.adapters.operation import database_message, sqlstate
 from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.db.fetch import rows, rows_sync, value
-from supervisor.db.sending import ask, moment
+from supervisor.db.sending import ask, parse_timestamp
 from supervisor.errors import InvalidSchedule, SchemaMissing
-from supervisor.model.cron import CronEntry, Due
+from supervisor.model.cron import CronEntry, DueTicks
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation, Row
@@ -36,11 +36,12 @@ MAX_SCHEDULES_PER_POLL: Final = 1000
 """The maximum number of schedules that a supervisor fires, and plans, per poll."""
 
 
-class Open(NamedTuple):
+class ActiveSchedule(NamedTuple):
     """A schedule that is neither paused nor retired, with its effective settings.
 
-    *defined* means that it can fire: an application added it, or a running supervisor has its handler. *keyed* means
-    that its jobs have a unique key. If *next_at* is None, the next tick is the first after *plan_from*.
+    *can_fire* means that it can fire: an application added it, or a running supervisor has its handler.
+    *has_unique_key* means that its jobs have a unique key. If *next_at* is None, the next tick is the first after
+    *plan_from*.
     """
 
     name: str
@@ -52,8 +53,8 @@ class Open(NamedTuple):
     next_at: datetime | None
     problem: str | None
     now: datetime
-    defined: bool
-    keyed: bool = False
+    can_fire: bool
+    has_unique_key: bool = False
     plan_from: datetime | None = None
 
 
@@ -123,18 +124,18 @@ class Schedule(NamedTuple):
         return max(0.0, (self.now - self.next_at).total_seconds())
 
 
-class Fired(NamedTuple):
+class FireResult(NamedTuple):
     """The result of firing a schedule.
 
     Attributes:
         job: The id of the last job that was enqueued, or None.
         late_s: How many seconds late the last tick was fired.
-        held: How many ticks enqueued no job, because another job holds the schedule's unique key.
+        duplicate_count: How many ticks enqueued no job, because another job holds the schedule's unique key.
     """
 
     job: int | None
     late_s: float
-    held: int = 0
+    duplicate_count: int = 0
 
 
 async def declare(
@@ -159,15 +160,17 @@ async def withdraw(conn: AsyncConnection, schema: str, kinds: Sequence[str]) -> 
     await rows(conn, schema, "withdraw_schedules", kinds=list(kinds))
 
 
-async def open_entries(conn: AsyncConnection, schema: str, *, limit: int = MAX_SCHEDULES_PER_POLL) -> list[Open]:
+async def read_active_schedules(
+    conn: AsyncConnection, schema: str, *, limit: int = MAX_SCHEDULES_PER_POLL
+) -> list[ActiveSchedule]:
     """Return up to *limit* due schedules, up to *limit* unplanned ones, and the one that is due next."""
-    return [Open(*row) for row in await rows(conn, schema, "open_schedules", most=limit)]
+    return [ActiveSchedule(*row) for row in await rows(conn, schema, "open_schedules", most=limit)]
 
 
 class NextDue(NamedTuple):
     """A schedule's next tick, or the *problem* that prevents computing it."""
 
-    entry: Open
+    entry: ActiveSchedule
     next_at: datetime | None
     problem: str | None = None
 
@@ -186,7 +189,9 @@ async def plan(conn: AsyncConnection, schema: str, plans: Iterable[NextDue]) -> 
     return int(await value(conn, schema, "plan_schedules", plans=json.dumps(documents)))
 
 
-async def fire(conn: AsyncConnection, schema: str, due: Iterable[tuple[Open, Due]]) -> dict[str, Fired]:
+async def fire(
+    conn: AsyncConnection, schema: str, due: Iterable[tuple[ActiveSchedule, DueTicks]]
+) -> dict[str, FireResult]:
     """Fire the due ticks, and return the results by schedule name.
 
     A schedule is omitted if it can no longer be fired, for example because another supervisor has fired it.
@@ -196,14 +201,14 @@ async def fire(conn: AsyncConnection, schema: str, due: Iterable[tuple[Open, Due
             "name": entry.name,
             "revision": entry.revision,
             "at": _isoformat(entry.next_at),
-            "ticks": [tick.isoformat() for tick in ticks.fire],
+            "ticks": [tick.isoformat() for tick in ticks.to_fire],
             "skipped": ticks.skipped,
             "following": _isoformat(ticks.next),
         }
         for entry, ticks in due
     ]
     fired_rows = await rows(conn, schema, "fire_schedules", due=json.dumps(documents))
-    return {name: Fired(*fired) for name, *fired in fired_rows}
+    return {name: FireResult(*fired) for name, *fired in fired_rows}
 
 
 class UnfilledSchedule(NamedTuple):
@@ -215,7 +220,7 @@ class UnfilledSchedule(NamedTuple):
     declared: dict[str, Any]
 
 
-async def unfilled(
+async def schedules_with_outdated_keys(
     conn: AsyncConnection, schema: str, *, name: str | None = None, after: str = ""
 ) -> list[UnfilledSchedule]:
     """The next page of schedules with outdated keys, ordered by name, or only the schedule *name*."""
@@ -276,7 +281,7 @@ def read_schedules(schedule_rows: Iterable[Sequence[Any]]) -> list[Schedule]:
     for row in schedule_rows:
         values = list(row)
         for index in time_indexes:
-            values[index] = moment(values[index])
+            values[index] = parse_timestamp(values[index])
         schedules.append(Schedule._make(values))
     return schedules
 

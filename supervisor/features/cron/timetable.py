@@ -41,7 +41,7 @@ MAX_EXPRESSION_BYTES: Final = 200
 SKIP_AFTER_S: Final = 60.0
 """With missed="skip", a tick that is more than this many seconds late is not fired."""
 
-FORM: Final = "minute hour day month weekday, optionally a second before them"
+CRON_FIELDS_HELP: Final = "minute hour day month weekday, optionally a second before them"
 """Describes the fields of a cron expression, for error messages."""
 _HOURS_PER_DAY: Final = 24
 _MAX_COUNTED_TICKS: Final = 10_000
@@ -53,20 +53,20 @@ _SECOND: Final = timedelta(seconds=1)
 _DAY: Final = timedelta(days=1)
 
 
-class Due(NamedTuple):
+class DueTicks(NamedTuple):
     """Which ticks of an entry are due.
 
     Attributes:
-        fire: The ticks to fire, oldest first.
-        skipped: How many ticks were due and are not fired. If `exact` is false, there may be more.
+        to_fire: The ticks to fire, oldest first.
+        skipped: How many ticks were due and are not fired. If `is_count_exact` is false, there may be more.
         next: The first tick that is not due yet; None if there is none within fifty years.
-        exact: Whether all missed ticks were counted.
+        is_count_exact: Whether all missed ticks were counted.
     """
 
-    fire: tuple[datetime, ...]
+    to_fire: tuple[datetime, ...]
     skipped: int
     next: datetime | None
-    exact: bool = True
+    is_count_exact: bool = True
 
 
 class Timetable:
@@ -98,7 +98,7 @@ class Timetable:
                 problem += "; a range must go upwards within its field, as in 22-23,0-2"
             if problem.startswith("bad month") and _is_followed_by_year(self.expression):
                 problem = "it seems to end with a year, as in AWS. Leave out the last field"
-            raise InvalidSchedule("cron", f"is not a cron expression: {problem} ({FORM})") from None
+            raise InvalidSchedule("cron", f"is not a cron expression: {problem} ({CRON_FIELDS_HELP})") from None
         except StopIteration:
             raise InvalidSchedule("cron", "is never due: no such day within fifty years") from None
 
@@ -150,13 +150,13 @@ class Timetable:
                 last = tick
                 yield tick
 
-    def due(self, first: datetime, now: datetime, max_missed: int) -> Due:
+    def due(self, first: datetime, now: datetime, max_missed: int) -> DueTicks:
         """Return the newest *max_missed* ticks between the tick *first* and *now*, which are the ones to fire.
 
         If *max_missed* is 0, the newest tick is fired only if it is at most SKIP_AFTER_S late.
         """
         if first > now:
-            return Due((), 0, first)
+            return DueTicks((), 0, first)
         keep = max(1, max_missed)
         newest: list[datetime] = []
         count = 0
@@ -178,7 +178,7 @@ class Timetable:
         newest = newest[-keep:]
         if max_missed == 0:
             newest = [tick for tick in newest if (now - tick).total_seconds() <= SKIP_AFTER_S]
-        return Due(tuple(newest), count - len(newest), next_tick, exact)
+        return DueTicks(tuple(newest), count - len(newest), next_tick, exact)
 
     def _newest_ticks(self, now: datetime, keep: int) -> tuple[list[datetime], datetime | None]:
         """Return the newest *keep* ticks until *now*, and the one after. There must be many more than *keep*."""
@@ -293,10 +293,12 @@ def _check_expression(expression: object) -> str:
     if expression.lstrip().lower().startswith(("cron(", "rate(")):
         raise InvalidSchedule("cron", "is in the format of AWS: write five fields without the year, or use every")
     if (len(fields) in (6, 7) and re.fullmatch(r"20[0-9]{2}[-,/0-9]*", fields[-1])) or fields[6:] == ["*"]:
-        raise InvalidSchedule("cron", f"has {len(fields)} fields and ends with a year: leave it out ({FORM})")
+        raise InvalidSchedule(
+            "cron", f"has {len(fields)} fields and ends with a year: leave it out ({CRON_FIELDS_HELP})"
+        )
     if re.search(r",\s|\s,", " ".join(fields[:6])):
         raise InvalidSchedule("cron", "has a space in a list, which begins a new field: write MON,WED, not MON, WED")
     if len(fields) not in (5, 6):
         hint = "; a command does not belong here: the handler is what runs" if len(fields) > 6 else ""
-        raise InvalidSchedule("cron", f"has {len(fields)} fields, must have 5 or 6: {FORM}{hint}")
+        raise InvalidSchedule("cron", f"has {len(fields)} fields, must have 5 or 6: {CRON_FIELDS_HELP}{hint}")
     return " ".join(fields).upper()

@@ -41,7 +41,7 @@ def child_jobs(schema: str, job_id: int, limit: int) -> Operation[Rows]:
     return ask(schema, "child_jobs", id=job_id, most=limit)
 
 
-def workflow_fate(schema: str, job_id: int) -> Operation[Rows]:
+def replacing_or_compensated_ancestors(schema: str, job_id: int) -> Operation[Rows]:
     """The ancestors that have replaced a job, or have been compensated (sql/family.sql).
 
     A custom role may lack the right to ask, and gets no rows.

@@ -20,7 +20,7 @@ from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
 from supervisor.model.forecast import Forecast, Range
-from supervisor.runtime.formatting import length
+from supervisor.runtime.formatting import format_duration
 
 _WAKE_S: Final = 2.0  # for notifications, polls and claims
 _EARLY_FACTOR: Final = 0.7  # this and the next one widen an expected wait into a range
@@ -210,7 +210,9 @@ def format_forecast(estimate: Forecast, now: datetime) -> str:
         if expected is not None and expected.latest > now:
             first, last = (max(0.0, (at - now).total_seconds()) for at in expected)
             parts.append(
-                f"{verb} within {length(last)}" if first < 1 else f"{verb} in {length(first)} to {length(last)}"
+                f"{verb} within {format_duration(last)}"
+                if first < 1
+                else f"{verb} in {format_duration(first)} to {format_duration(last)}"
             )
     if estimate.unknown:
         parts.append(f"{'no estimate of when it finishes' if estimate.start else 'no estimate'}: {estimate.unknown}")

@@ -3,16 +3,16 @@
 import math
 from collections.abc import Iterable
 
-from supervisor.db.connections.shared_links import Caller
+from supervisor.db.connections.shared_links import AnyLink
 from supervisor.db.queries.depths import Depths
-from supervisor.features.forecast.queries import Recent, recent_async
+from supervisor.features.forecast.queries import RecentRunStats, recent_async
 from supervisor.features.queue_limits.queries import QueueSettings
 from supervisor.metrics import bounded_label, known_labels
-from supervisor.metrics.gauges import Values
+from supervisor.metrics.gauges import GaugeValues
 from supervisor.settings import Settings
 
 
-async def gauges(link: Caller, settings: Settings, queues: Iterable[QueueSettings], depths: Depths) -> Values:
+async def gauges(link: AnyLink, settings: Settings, queues: Iterable[QueueSettings], depths: Depths) -> GaugeValues:
     """Read the gauge, if SUPERVISOR_TARGET_AGE_S is set."""
     if settings.target_age_s is None:
         return {}
@@ -21,8 +21,8 @@ async def gauges(link: Caller, settings: Settings, queues: Iterable[QueueSetting
 
 
 def workers_wanted_gauges(
-    recent: Recent, settings: Iterable[QueueSettings], depths: Depths, slots: int, target_s: float
-) -> Values:
+    recent: RecentRunStats, settings: Iterable[QueueSettings], depths: Depths, slots: int, target_s: float
+) -> GaugeValues:
     """Return how many workers each queue needs for its jobs to start within *target_s*.
 
     The workers must clear the due jobs in half that time, so that there is time to scale up. They must also sustain the

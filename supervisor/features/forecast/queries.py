@@ -29,7 +29,7 @@ _LATEST_SHARES: Final = (1, 0.5, 0.2, 0.1, 0.03, 0.01)  # as in the statement re
 _PACING_BOTTLENECKS: Final = frozenset({"processor", "connections", "server_connections"})
 
 
-class Recent(NamedTuple):
+class RecentRunStats(NamedTuple):
     """Statistics of the recently finished runs.
 
     Attributes:
@@ -43,17 +43,17 @@ class Recent(NamedTuple):
     seen_s: float
 
 
-def recent(schema: str) -> Operation[Recent]:
+def recent(schema: str) -> Operation[RecentRunStats]:
     """Read the statistics of the recently finished runs."""
     rows = yield from look_up(schema, "recent_runs", pages=_MAX_HISTORY_PAGES)
     load = [
         Load(queue, priority, kind, runs, took_s, tuple(zip(_LATEST_SHARES, json.loads(ages), strict=True)))
         for queue, priority, kind, runs, took_s, *_, ages in rows
     ]
-    return Recent(load, [json.loads(row[5]) for row in rows], rows[0][6] if rows else 0.0)
+    return RecentRunStats(load, [json.loads(row[5]) for row in rows], rows[0][6] if rows else 0.0)
 
 
-async def recent_async(conn: AsyncConnection, schema: str) -> Recent:
+async def recent_async(conn: AsyncConnection, schema: str) -> RecentRunStats:
     """Run `recent` on one of our own async connections."""
     return await PsycopgAsyncAdapter(conn).run(recent(schema))
 

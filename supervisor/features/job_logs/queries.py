@@ -12,7 +12,7 @@ from psycopg import AsyncConnection, Connection
 from supervisor.db.arrays import numbers, quoted
 from supervisor.db.fetch import rows, rows_sync
 from supervisor.features.job_logs.model import LogLine, read_lines
-from supervisor.runtime.encryption import key_of, open_, seal
+from supervisor.runtime.encryption import key_id_of, seal, unseal
 
 MAX_LOGGED_RUNS: Final = 20
 """The most runs of one job whose logs are kept."""
@@ -83,7 +83,7 @@ def job_logs(conn: Connection[Any], schema: str, job_id: int, *, decrypt: bool =
         return []
     logs = []
     for token, attempt, worker, logged, stored in rows_sync(conn, schema, "job_logs", id=job_id, most=MAX_LOGGED_RUNS):
-        text = open_(stored) if decrypt else stored
-        key_id = key_of(json.loads(text))
+        text = unseal(stored) if decrypt else stored
+        key_id = key_id_of(json.loads(text))
         logs.append(RunLog(token, attempt, worker, logged, key_id, [] if key_id else read_lines(text)))
     return logs[::-1]

@@ -9,7 +9,7 @@ import time
 from functools import partial
 from typing import Final
 
-from supervisor.db.connections.shared_links import Caller
+from supervisor.db.connections.shared_links import AnyLink
 from supervisor.features.keys import queries
 from supervisor.runtime.log import get_logger
 from supervisor.settings import Settings
@@ -25,7 +25,7 @@ log = get_logger("parent")
 class KeyPriority:
     """The part that one supervisor plays in priorities at keys."""
 
-    def __init__(self, link: Caller, settings: Settings) -> None:
+    def __init__(self, link: AnyLink, settings: Settings) -> None:
         self._link = link
         self._settings = settings
         self._next_at = 0.0

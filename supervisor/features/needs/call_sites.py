@@ -69,7 +69,7 @@ class StepCalls:
             call, began = self._succeeded.popitem()
             yield _site(call), began
 
-    def lacked_at(self, deadline: float) -> str:
+    def outage_site(self, deadline: float) -> str:
         """Return the site at which the run found its dependency unavailable.
 
         A step that ran past the run's *deadline* is that site. Otherwise it is the latest step whose error indicates an

@@ -87,7 +87,7 @@ class Needs:
             return self.names
         try:
             text = (
-                encryption.open_(payload)
+                encryption.unseal(payload)
                 if isinstance(payload, str) and payload.startswith(encryption.START)
                 else payload
             )
@@ -99,7 +99,7 @@ class Needs:
             for parts in self._parts
         )
 
-    def lacked(self, payload: str | bytes, error: BaseException) -> str | None:
+    def unavailable_need(self, payload: str | bytes, error: BaseException) -> str | None:
         """The job's dependency, if it has exactly one and *error* indicates an outage. Otherwise None."""
         if not self.names or not indicates_outage(error):
             return None

@@ -7,12 +7,12 @@ Paused kinds (features/paused_kinds) are among them, because their jobs wait lik
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
-from supervisor.db.connections.shared_links import Caller
+from supervisor.db.connections.shared_links import AnyLink
 from supervisor.db.fetch import rows
 from supervisor.db.schema.constants import PAUSED_PREFIX
 from supervisor.features.needs import queries as needs_sql
 from supervisor.metrics import OTHER
-from supervisor.metrics.gauges import Values
+from supervisor.metrics.gauges import GaugeValues
 from supervisor.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.wire.messages import NeedStates
 
@@ -61,7 +61,7 @@ class KnownPauses:
         self._skip = skip
         self._names: set[str] = set()
 
-    def take_from(self, states: Mapping[str, int | None]) -> dict[str, int | None]:
+    def extract_pauses(self, states: Mapping[str, int | None]) -> dict[str, int | None]:
         """Act on the paused kinds in *states*, and return the rest: the states of dependencies."""
         previous_names = self._names
         self._names = {name for name in states if name.startswith(PAUSED_PREFIX)}
@@ -72,7 +72,7 @@ class KnownPauses:
             self._on_resumed()
         return {name: state for name, state in states.items() if name not in self._names}
 
-    async def gauges(self, link: Caller, schema: str) -> Values:
+    async def gauges(self, link: AnyLink, schema: str) -> GaugeValues:
         """Read for how long each kind has been paused."""
         paused_rows = await link.call(lambda conn: rows(conn, schema, "paused_kinds")) if self._names else []
         ages = sorted(((age_s, kind) for kind, *_, age_s in paused_rows), reverse=True)
@@ -85,7 +85,7 @@ class KnownPauses:
         }
 
 
-async def gauges(link: Caller, schema: str) -> Values:
+async def gauges(link: AnyLink, schema: str) -> GaugeValues:
     """Read the gauges of the needs that have been unavailable for the longest time."""
     needs = await link.call(lambda conn: needs_sql.needs_async(conn, schema))
     unavailable = sorted((need for need in needs if need.away), key=lambda need: -need.age_s)[:_MAX_NEED_LABELS]

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Literal, NamedTuple
 from supervisor.adapters.psycopg import PsycopgAdapter, PsycopgAsyncAdapter
 from supervisor.db.arrays import numbers
 from supervisor.db.fetch import rows_sync, value
-from supervisor.db.sending import array, ask, moment
-from supervisor.runtime.formatting import count, length
+from supervisor.db.sending import array, ask, parse_timestamp
+from supervisor.runtime.formatting import count, format_duration
 
 if TYPE_CHECKING:
     from psycopg import AsyncConnection, Connection
@@ -58,7 +58,10 @@ class Need(NamedTuple):
     def words(self) -> str:
         """A two-sentence description of the state and the number of waiting jobs, for display."""
         closed_text = f"closed by {self.closed_by}" if self.closed_by else "unavailable"
-        state = f"{self.name} has been {'back' if self.state == 'opening' else closed_text} for {length(self.age_s)}"
+        state = (
+            f"{self.name} has been {'back' if self.state == 'opening' else closed_text} "
+            f"for {format_duration(self.age_s)}"
+        )
         return f"{state}. {count(self.waiting)} {'job is' if self.waiting == 1 else 'jobs are'} waiting for it."
 
 
@@ -92,7 +95,7 @@ def of_job(conn: Connection, schema: str, job_id: int) -> str | None:
 def list_needs(schema: str) -> Operation[list[Need]]:
     """List the needs that are unavailable or recently were."""
     rows = yield from ask(schema, "needs")
-    return [Need(row[0], row[1], datetime.fromisoformat(row[2]), moment(row[3]), *row[4:]) for row in rows]
+    return [Need(row[0], row[1], datetime.fromisoformat(row[2]), parse_timestamp(row[3]), *row[4:]) for row in rows]
 
 
 def needs(conn: SyncConn, schema: str) -> list[Need]:

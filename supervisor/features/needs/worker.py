@@ -1,7 +1,7 @@
 """The worker's part of the circuit breaker: it holds back jobs of closed needs, and reports failures and successes.
 
     learn        the parent sends the states of the needs
-    closed_for   the executor asks before it starts a job, and returns the job to the database if its need is closed
+    blocking_need   the executor asks before it starts a job, and returns the job to the database if its need is closed
     as_outage    turns a failed run into one that lacks its need
     ended        records the evidence of a run: the call site at which it lacked a need, or that it succeeded
     tick         records the successful steps of running workflows, and sends all evidence in one statement
@@ -52,11 +52,11 @@ class KnownNeeds:
         self._not_before = 0.0
         self._log_throttle = LogThrottle()
 
-    def learn(self, known: Mapping[str, int | None]) -> None:
+    def update_states(self, known: Mapping[str, int | None]) -> None:
         """Use the states of needs that the parent has sent."""
         self.known = known
 
-    def closed_for(self, job: ClaimedJob, handler: Handler[...]) -> str | None:
+    def blocking_need(self, job: ClaimedJob, handler: Handler[...]) -> str | None:
         """The closed need for which *job* has to wait; None if it may run."""
         admitted_at = _admission_times(job)
         for name in {*handler.needs.of(job.payload), *admitted_at} if admitted_at else handler.needs.of(job.payload):
@@ -65,13 +65,13 @@ class KnownNeeds:
                 return name
         return None
 
-    def ended(self, run: Run) -> None:
+    def record_outcome(self, run: Run) -> None:
         """Record the evidence that the outcome of *run* provides about its needs."""
         outcome, calls, kind = run.outcome, run.calls, run.job.kind
         if outcome is None or run.handler is None:
             return
         if outcome.event == JobEvent.UNAVAILABLE and outcome.need is not None:
-            site = BETWEEN_STEPS if calls is None else calls.lacked_at(run.deadline)
+            site = BETWEEN_STEPS if calls is None else calls.outage_site(run.deadline)
             self._add_evidence(Evidence(outcome.need, "lacked", kind, site), run.started)
             self._not_before = 0.0  # send at once: until then, successes at this site do not count
         self._add_step_evidence(run)
@@ -141,7 +141,7 @@ def as_outage(run: Run, outcome: Outcome, error: BaseException) -> Outcome:
     """Turn a failed *outcome* into "unavailable" if *error* indicates an outage of the handler's only need."""
     if outcome.event != JobEvent.FAILED or outcome.reason == "retry" or run.handler is None:
         return outcome
-    name = run.handler.needs.lacked(run.job.payload, error)
+    name = run.handler.needs.unavailable_need(run.job.payload, error)
     return outcome if name is None else replace(outcome, event=JobEvent.UNAVAILABLE, reason="need", need=name)
 
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.db.fetch import rows_sync
 from supervisor.db.sending import ask
-from supervisor.runtime.formatting import count, length
+from supervisor.runtime.formatting import count, format_duration
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
@@ -38,7 +38,7 @@ class PausedKind(NamedTuple):
     def words(self) -> str:
         """A two-sentence description of the pause and the number of waiting jobs, for display."""
         jobs = f"{'At least ' if self.waiting >= _MAX_COUNTED_JOBS else ''}{count(self.waiting)}"
-        state = f"Kind {self.kind} was paused by {self.paused_by} {length(self.age_s)} ago"
+        state = f"Kind {self.kind} was paused by {self.paused_by} {format_duration(self.age_s)} ago"
         return f"{state}. {jobs} {'job is' if self.waiting == 1 else 'jobs are'} waiting."
 
 

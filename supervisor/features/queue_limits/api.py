@@ -32,7 +32,7 @@ from supervisor.features.queue_limits.queries import QueueSettings
 from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.job_options import check_int
 from supervisor.model.payload import check_name, check_text
-from supervisor.runtime.durations import sum_of
+from supervisor.runtime.durations import parse_with_units
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
@@ -196,7 +196,7 @@ def check_settings(
 def read_rate(text: str) -> tuple[int, float]:
     """Parse a rate such as 10/s, 100/min, 1000/h, 5/d or 20/90s into (jobs, seconds). Raises InvalidQueue."""
     match = re.fullmatch(r"([0-9]{1,9})/(?:([A-Za-z]+)|(.+))", text.strip())
-    period_s = None if match is None else sum_of(match[3] or f"1{match[2]}")
+    period_s = None if match is None else parse_with_units(match[3] or f"1{match[2]}")
     if match is None or period_s is None:
         raise InvalidQueue("rate", "must be like 10/s, 100/min, 1000/h, 5/d or 20/90s")
     return int(match[1]), period_s

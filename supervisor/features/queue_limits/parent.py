@@ -16,11 +16,11 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from supervisor.db.connections.link import DatabaseError
-from supervisor.db.connections.shared_links import Caller
+from supervisor.db.connections.shared_links import AnyLink
 from supervisor.db.queries.depths import Depths
 from supervisor.features.queue_limits.queries import Counting, QueueSettings, settings_async
 from supervisor.metrics import OTHER, bounded_label, known_labels
-from supervisor.metrics.gauges import Values
+from supervisor.metrics.gauges import GaugeValues
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.log import get_logger
 
@@ -51,7 +51,7 @@ class KnownQueues:
 
     def __init__(
         self,
-        link: Caller,
+        link: AnyLink,
         schema: str,
         *,
         on_paused: Callable[[str], None],
@@ -198,7 +198,7 @@ def _allows_more_jobs(previous: _CachedSettings, current: _CachedSettings) -> bo
     return not previous.counted or current.max_running is None or current.max_running > previous.max_running
 
 
-def settings_gauges(settings: Iterable[QueueSettings], depths: Depths) -> Values:
+def settings_gauges(settings: Iterable[QueueSettings], depths: Depths) -> GaugeValues:
     """Return the gauges for the queues' settings and the jobs that they block.
 
     The label "other" counts as paused if any of its queues is.

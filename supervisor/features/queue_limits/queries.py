@@ -16,7 +16,7 @@ from psycopg.rows import tuple_row
 
 from supervisor.adapters.psycopg import PsycopgAdapter, PsycopgAsyncAdapter
 from supervisor.db.arrays import numbers
-from supervisor.db.sending import ask, moment
+from supervisor.db.sending import ask, parse_timestamp
 from supervisor.db.statements import statement
 
 if TYPE_CHECKING:
@@ -68,7 +68,7 @@ class QueueSettings(NamedTuple):
 def list_settings(schema: str) -> Operation[list[QueueSettings]]:
     """List every queue that has settings, in the order of their names."""
     return [
-        QueueSettings(*row)._replace(paused_at=moment(row[1]), limited_at=moment(row[4]))
+        QueueSettings(*row)._replace(paused_at=parse_timestamp(row[1]), limited_at=parse_timestamp(row[4]))
         for row in (yield from ask(schema, "queue_settings"))
     ]
 

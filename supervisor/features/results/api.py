@@ -34,13 +34,13 @@ from supervisor.db.queries.streams import StreamHub, StreamReader
 from supervisor.db.statements import queue_schema
 from supervisor.errors import CannotWait, InvalidJob
 from supervisor.features.results import queries as results_sql
-from supervisor.model.job_options import Enqueued, install_waiter
+from supervisor.model.job_options import Enqueued, install_result_waiter
 from supervisor.runtime.platform import loops
 
 if TYPE_CHECKING:
     from supervisor.model.connections import AsyncSource, SyncSource
 
-    _HubCall: TypeAlias = Callable[[results_sql.Hub], Coroutine[Any, Any, Any]]
+    _HubCall: TypeAlias = Callable[[results_sql.ResultHub], Coroutine[Any, Any, Any]]
 
 __all__ = ["Results", "result_of"]
 
@@ -196,7 +196,7 @@ class Results:
         self._address = address
         self._schema = queue_schema(schema)
         self._connect_timeout_s = connect_timeout_s
-        self._hub: results_sql.Hub | None = None
+        self._hub: results_sql.ResultHub | None = None
         self._streams: StreamHub | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
@@ -220,11 +220,11 @@ class Results:
     def _fill(self, reader: StreamReader, seconds: float) -> Any:
         """Fetch the next events of *reader*. The result must be awaited if `_is_awaited`."""
 
-        async def fill(_: results_sql.Hub) -> None:
+        async def fill(_: results_sql.ResultHub) -> None:
             if self._streams is None:
                 self._streams = StreamHub(self._address, self._schema, connect_timeout_s=self._connect_timeout_s)
                 self._streams.start()
-            await self._streams.fill(reader, seconds)
+            await self._streams.fetch_events(reader, seconds)
 
         return self._run_async(fill) if self._is_awaited else self._run_blocking(fill)
 
@@ -270,7 +270,7 @@ class Results:
         if self._hub is not None:
             raise CannotWait("Results is open already")
         self._loop = asyncio.get_running_loop()
-        self._hub = results_sql.Hub(self._address, self._schema, connect_timeout_s=self._connect_timeout_s)
+        self._hub = results_sql.ResultHub(self._address, self._schema, connect_timeout_s=self._connect_timeout_s)
         self._hub.start()
 
     async def _end(self) -> None:
@@ -335,4 +335,4 @@ def seconds_of(timeout: object) -> float | None:
     return max(0.0, float(timeout))
 
 
-install_waiter(result_of)
+install_result_waiter(result_of)

@@ -45,8 +45,8 @@ from supervisor.errors import (
     SupervisorError,
 )
 from supervisor.runtime.clock import jitter
-from supervisor.runtime.encryption import open_
-from supervisor.runtime.pauses import Pauses, wait_at_most
+from supervisor.runtime.encryption import unseal
+from supervisor.runtime.pauses import RetryDelays, wait_at_most
 
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
@@ -102,7 +102,7 @@ class AwaitedJob:
             case "done":
                 if state.value is not None:
                     try:
-                        self.value = json.loads(open_(state.value))
+                        self.value = json.loads(unseal(state.value))
                     except SupervisorError as error:  # its key is missing, or the setting with the keys is invalid
                         self.error = error
                 elif state.kept_until is not None:
@@ -149,7 +149,7 @@ class _RecheckTimer:
     def __init__(self, timeout: float | None) -> None:
         self._deadline = float("inf") if timeout is None else time.monotonic() + timeout
         self._timeout = timeout
-        self._busy_backoff = Pauses(*_BUSY_BACKOFF_S)
+        self._busy_backoff = RetryDelays(*_BUSY_BACKOFF_S)
 
     def pause(self, state: JobStateRow) -> float:
         """Return the seconds to wait. Raise TimeoutError if the caller's time is up."""
@@ -202,7 +202,7 @@ def is_pool_timeout(error: BaseException | None) -> bool:
 # ---- on one connection for many
 
 
-class Listening(ABC):
+class JobListener(ABC):
     """A connection that listens for job notifications on the channel *waiter*, and reconnects if it is lost.
 
     It must be created, used and closed on one event loop.
@@ -293,7 +293,7 @@ class Listening(ABC):
         self._ids_to_query.update(int(job_id) for job_id in payload.split(",") if job_id.isdigit())
 
 
-class Hub(Listening):
+class ResultHub(JobListener):
     """Waits for any number of jobs over one connection."""
 
     def __init__(self, conninfo: str, schema: str, *, connect_timeout_s: float) -> None:
@@ -334,7 +334,7 @@ class Hub(Listening):
     async def _serve(self, conn: AsyncConnection) -> None:
         self._ids_to_query = set(self._waiting)
         recheck_at = time.monotonic() + jitter.uniform(*_RECHECK_S)
-        busy_backoff = Pauses(*_BUSY_BACKOFF_S)
+        busy_backoff = RetryDelays(*_BUSY_BACKOFF_S)
         polls: dict[int, float] = {}  # behind a pooler: when each job is queried next
         while True:
             busy: set[int] = set()

@@ -14,8 +14,8 @@ import asyncio
 import time
 from typing import Any, Final, Protocol
 
-from supervisor.features.stacks.model import Stack, build_stacks, for_error
-from supervisor.patches.stacks import ProcessSnapshot, Thread, of_task, patch, work_awaited_by
+from supervisor.features.stacks.model import Stack, build_stacks, format_stacks_for_error
+from supervisor.patches.stacks import ProcessSnapshot, Thread, future_ids_awaited_by, patch, positions_of_task
 from supervisor.runtime import log
 
 _SNAPSHOT_TTL_S: Final = 0.05
@@ -55,21 +55,21 @@ def stacks_of(run: InspectedRun, loop: asyncio.AbstractEventLoop | None, *, sinc
     raw_stacks = [
         (
             "handler" if task in (run.task, run.inner) else "task",
-            of_task(task, getattr(_branch(run, task), "coroutine", None)),
+            positions_of_task(task, getattr(_branch(run, task), "coroutine", None)),
         )
         for task in sorted(tasks, key=lambda task: task not in (run.task, run.inner))
     ]
-    awaited = {awaited for task in tasks for awaited in work_awaited_by(task)}
+    awaited = {awaited for task in tasks for awaited in future_ids_awaited_by(task)}
     unmarked = []
     for thread in census.threads:
         if thread.mark != run.mark:
             unmarked += [thread] if thread.mark is None else []
         elif run.task is None and run.inner is None:
             raw_stacks.insert(0, ("handler", thread.positions))
-            awaited |= thread.awaits
+            awaited |= thread.awaited_ids
     while run_threads := [thread for thread in unmarked if _thread_works_for(thread, run, awaited)]:
         raw_stacks += [("thread", thread.positions) for thread in run_threads]
-        awaited.update(*(thread.awaits for thread in run_threads))
+        awaited.update(*(thread.awaited_ids for thread in run_threads))
         unmarked = [thread for thread in unmarked if thread not in run_threads]
     return build_stacks(raw_stacks)
 
@@ -79,7 +79,9 @@ def last_stack(run: InspectedRun) -> str:
     try:
         loop = asyncio._get_running_loop()
         in_handler = loop is None or asyncio.current_task(loop) is not None
-        return for_error(stacks_of(run, loop, since=time.monotonic() - (0 if in_handler else _SNAPSHOT_TTL_S)))
+        return format_stacks_for_error(
+            stacks_of(run, loop, since=time.monotonic() - (0 if in_handler else _SNAPSHOT_TTL_S))
+        )
     except Exception as error:
         logger.warning(
             "job.stack_unread",
@@ -93,7 +95,7 @@ def last_stack(run: InspectedRun) -> str:
 def _thread_works_for(thread: Thread, run: InspectedRun, awaited: set[int]) -> bool:
     branch = _branch(run, thread.ident)
     is_job_branch = branch is not None and branch.tree.job_id == run.job.id
-    return is_job_branch or thread.owner == id(run) or thread.work in awaited or thread.ident in awaited
+    return is_job_branch or thread.owner_id == id(run) or thread.future_id in awaited or thread.ident in awaited
 
 
 def _branch(run: InspectedRun, task_or_thread: asyncio.Task[Any] | int) -> Any:

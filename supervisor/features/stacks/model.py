@@ -129,7 +129,7 @@ def _storable(text: str) -> str:
     return text[: 2 * _MAX_LINE_CHARS].replace("\0", "").encode("utf-8", "replace").decode()
 
 
-def for_error(stacks: Sequence[Stack]) -> str:
+def format_stacks_for_error(stacks: Sequence[Stack]) -> str:
     """Format *stacks* for an error text. Outer frames are dropped first, since failures are grouped by the last one."""
     kept = sorted(stacks, key=lambda stack: stack.of != "unknown")
     while len((text := "\n".join(map(str, kept))).encode()) > _MAX_ERROR_BYTES:

@@ -14,9 +14,9 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
 
-from supervisor.db.connections.shared_links import Caller
+from supervisor.db.connections.shared_links import AnyLink
 from supervisor.features.stacks import queries as stacks_sql
-from supervisor.features.stacks.model import for_error, to_data
+from supervisor.features.stacks.model import format_stacks_for_error, to_data
 from supervisor.features.stacks.worker_socket import StackReader
 from supervisor.parent.health import HealthState
 from supervisor.parent.periodic import Periodic
@@ -49,7 +49,7 @@ class StackRequests:
 
     def __init__(
         self,
-        link: Caller,
+        link: AnyLink,
         settings: Settings,
         *,
         periodic: Periodic,
@@ -122,7 +122,7 @@ class StackRequests:
         if not worker.alive:
             return None
         sample = await self._readers[worker].read(entry, stalled_after_s=_STALLED_AFTER_S)
-        if not worker.runs(entry):
+        if not worker.is_still_running(entry):
             return None
         note: str | None = None
         if sample is None:
@@ -141,7 +141,7 @@ async def _record_last_stacks(reader: StackReader, worker: WorkerProcess, entrie
 
     async def record(entry: ScoreboardEntry) -> None:
         if (sample := await reader.read(entry, stalled_after_s=_STALLED_BEFORE_KILL_S)) is not None:
-            worker.last_stacks[entry.job_id, entry.token] = for_error(sample.stacks)
+            worker.last_stacks[entry.job_id, entry.token] = format_stacks_for_error(sample.stacks)
             if sample.holds_gil:
                 worker.gil_holders.add((entry.job_id, entry.token))
 

@@ -9,7 +9,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from supervisor.db.fetch import rows
-from supervisor.db.sending import ask, moment, send
+from supervisor.db.sending import ask, parse_timestamp, send
 
 if TYPE_CHECKING:
     from psycopg import AsyncConnection
@@ -37,7 +37,7 @@ def request(schema: str, job_id: int) -> Operation[None]:
 def look_up(schema: str, job_id: int) -> Operation[StackLookup | None]:
     """Read the job's state and latest answer, or None if the job does not exist."""
     for status, worker, version, alive, now, at, answer in (yield from ask(schema, "stack_of", id=job_id)):
-        return StackLookup(status, worker, version, alive, datetime.fromisoformat(now), moment(at), answer)
+        return StackLookup(status, worker, version, alive, datetime.fromisoformat(now), parse_timestamp(at), answer)
     return None
 
 

@@ -37,7 +37,7 @@ log = get_logger("worker")
 def answer_requests(sock: socket.socket, running: Mapping[RunKey, Run]) -> None:
     """Answer on *sock* from now on. Call it on the event loop, when the application has set its signal handlers."""
     # Outside Linux, the signal could go to any thread and interrupt a handler's system call.
-    can_dump = patch.apply() and has_proc() and not this_process.handles(DUMP_SIGNAL)
+    can_dump = patch.apply() and has_proc() and not this_process.has_signal_handler(DUMP_SIGNAL)
     if can_dump:
         faulthandler.register(DUMP_SIGNAL, sock.fileno())
     arguments = (sock, running, asyncio.get_running_loop(), can_dump)

@@ -38,7 +38,7 @@ from confluent_kafka import KafkaError, KafkaException, Message, Producer
 
 from supervisor.db.connections.link import first_line
 from supervisor.errors import BrokerRefused
-from supervisor.outbox.debezium import unpacked
+from supervisor.outbox.debezium import unpack_headers
 from supervisor.outbox.driver import Address, Delivery, split_headers
 from supervisor.outbox.event import BrokerDown, Event, EventRefused
 from supervisor.runtime.version import VERSION
@@ -335,7 +335,7 @@ async def _stop_client(client: Any) -> None:
 
 
 def _delivery(record: Any) -> Delivery:
-    attributes, headers = split_headers(unpacked(dict(record.headers)))
+    attributes, headers = split_headers(unpack_headers(dict(record.headers)))
     key = record.key.decode(errors="replace") if record.key is not None else None
     return Delivery(
         topic=record.topic,

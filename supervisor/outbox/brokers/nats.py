@@ -75,7 +75,7 @@ class NatsPublisher:
             await self._connection.client.subscribe(f"{self._inbox}.*", cb=self._on_reply)
         except ERRORS as error:
             await self.close()
-            raise self._connection.down(first_line(error)) from error
+            raise self._connection.broker_down_error(first_line(error)) from error
 
     async def check(self) -> None:
         """See Publisher."""
@@ -90,7 +90,7 @@ class NatsPublisher:
             raise EventRefused(f"its topic is {RESERVED_RULE}")
         headers = event.extras()
         attributes = event.attributes(self._source)
-        if self._connection.encoded:
+        if self._connection.uses_encoded_headers:
             headers |= {f"ce-{name}": quote(value, safe=_NOT_ENCODED) for name, value in attributes.items()}
         else:
             for name, value in attributes.items():
@@ -107,7 +107,7 @@ class NatsPublisher:
         except (nats.errors.BadHeaderError, nats.errors.BadSubjectError, nats.errors.MaxPayloadError) as error:
             raise EventRefused(f"the client refused it: {first_line(error)}") from error
         except (nats.errors.Error, OSError) as error:
-            raise self._connection.down(first_line(error)) from error
+            raise self._connection.broker_down_error(first_line(error)) from error
         finally:
             self._pending.pop(number, None)
         await self._check_reply(event, reply)
@@ -121,9 +121,9 @@ class NatsPublisher:
                     f"no stream captures its subject, or JetStream is unavailable (the driver cannot tell which): {exc}"
                 ) from None
             except NoAnswer as exc:
-                raise self._connection.down(str(exc)) from exc
+                raise self._connection.broker_down_error(str(exc)) from exc
             if has_stream:
-                raise self._connection.down("no answer, although a stream captures the subject")
+                raise self._connection.broker_down_error("no answer, although a stream captures the subject")
             raise EventRefused(f"no stream captures the subject {event.topic!r}")
         try:
             ack = json.loads(reply.data)
@@ -136,7 +136,7 @@ class NatsPublisher:
         details = error if isinstance(error, dict) else {}
         code, description = details.get("err_code"), details.get("description")
         if code in _OUTAGE_CODES:
-            raise self._connection.down(f"JetStream: {description} ({code})")
+            raise self._connection.broker_down_error(f"JetStream: {description} ({code})")
         status = details.get("code")
         server_error = isinstance(status, int) and status >= _SERVER_ERROR and code != _WRONG_SEQUENCE
         if server_error or code == _ACCOUNT_FULL:

@@ -26,7 +26,7 @@ from supervisor.outbox.event import BrokerDown
 from supervisor.runtime.version import VERSION
 
 ERRORS: Final = (nats.errors.Error, OSError, TimeoutError)
-API_S: Final = 3.0
+API_TIMEOUT_S: Final = 3.0
 """The timeout for requests to JetStream's API."""
 _PORT: Final = 4222
 _PING_S: Final = 10
@@ -59,7 +59,7 @@ class NatsConnection:
         headers = address.take("headers").get("headers", "plain")
         if headers not in ("plain", "encoded"):
             raise BrokerRefused(address.setting, "headers must be plain or encoded")
-        self.encoded = headers == "encoded"
+        self.uses_encoded_headers = headers == "encoded"
         """Whether the attributes in headers are %-encoded."""
         self._address = address
         self._on_lost = on_lost
@@ -117,41 +117,43 @@ class NatsConnection:
         except ERRORS as error:
             await self.close()
             cause = last_error if isinstance(error, nats.errors.NoServersError) else None
-            raise self.down(first_line(cause or error)) from error
+            raise self.broker_down_error(first_line(cause or error)) from error
         if address.scheme == "tls" and not tls.used:
             await self.close()
-            raise self.down(_NO_TLS)
-        self._js = client.jetstream(timeout=API_S)
+            raise self.broker_down_error(_NO_TLS)
+        self._js = client.jetstream(timeout=API_TIMEOUT_S)
         try:
-            await self.ask("INFO")
+            await self.api_request("INFO")
         except NotAllowed:
             pass  # publishing will show whether JetStream works
         except NoAnswer as error:
             await self.close()
-            raise self.down(f"{error}; is it enabled?") from error
+            raise self.broker_down_error(f"{error}; is it enabled?") from error
 
     @property
     def client(self) -> Client:
         """The connected client. Raises BrokerDown if it is not connected."""
         if self._client is None or not self._client.is_connected:
-            raise self.down("not connected")
+            raise self.broker_down_error("not connected")
         return self._client
 
     @property
     def js(self) -> JetStreamContext:
         """The JetStream context of the connected client. Raises BrokerDown if it is not connected."""
         if self._js is None or not self.client.is_connected:
-            raise self.down("not connected")
+            raise self.broker_down_error("not connected")
         return self._js
 
-    async def ask(self, endpoint: str, **params: str) -> dict[str, Any]:
+    async def api_request(self, endpoint: str, **params: str) -> dict[str, Any]:
         """The answer to a request to JetStream's API. Raises NoAnswer, or BrokerDown if there is no connection."""
         subject = f"$JS.API.{endpoint}"
         client = self.client
         refused: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         requests = self._requests.setdefault(subject.lower(), set())  # several may ask the same at one time
         requests.add(refused)
-        request_task = asyncio.ensure_future(client.request(subject, json.dumps(params).encode(), timeout=API_S))
+        request_task = asyncio.ensure_future(
+            client.request(subject, json.dumps(params).encode(), timeout=API_TIMEOUT_S)
+        )
         try:
             await asyncio.wait({request_task, refused}, return_when=asyncio.FIRST_COMPLETED)
             if not request_task.done():
@@ -167,10 +169,10 @@ class NatsConnection:
         return answer
 
     async def streams(self, subject: str) -> list[str]:
-        """The streams that take *subject*, or a part of it if it is a pattern. Raises the errors of `ask`."""
-        return (await self.ask("STREAM.NAMES", subject=subject)).get("streams") or []
+        """The streams that take *subject*, or a part of it if it is a pattern. Raises the errors of `api_request`."""
+        return (await self.api_request("STREAM.NAMES", subject=subject)).get("streams") or []
 
-    def down(self, reason: str) -> BrokerDown:
+    def broker_down_error(self, reason: str) -> BrokerDown:
         """A BrokerDown with the address of the broker."""
         return BrokerDown(f"{self._address.shown}: {reason}")
 

@@ -42,7 +42,7 @@ async def handled_by(
     handled = []
     for pattern in (pattern for pattern in other_consumers if _overlap(pattern, topic)):
         try:
-            info = await connection.ask(f"CONSUMER.INFO.{stream}.{other_consumers[pattern]}")
+            info = await connection.api_request(f"CONSUMER.INFO.{stream}.{other_consumers[pattern]}")
         except NotAllowed as error:
             log.warning("consumer.may_repeat", topic=pattern, reason=str(error), did="relies on the inbox alone")
         except NoAnswer as error:

@@ -28,7 +28,7 @@ from nats.js.client import JetStreamContext
 
 from supervisor.db.connections.link import first_line
 from supervisor.errors import BrokerRefused
-from supervisor.outbox.brokers.nats_connection import API_S, ERRORS, NatsConnection, NoAnswer
+from supervisor.outbox.brokers.nats_connection import API_TIMEOUT_S, ERRORS, NatsConnection, NoAnswer
 from supervisor.outbox.brokers.nats_handled import HandledEvents, handled_by
 from supervisor.outbox.driver import Address, Delivery, split_headers
 from supervisor.outbox.event import BrokerDown, TopicDown
@@ -171,8 +171,8 @@ class NatsSubscriber:
                 await self._unsubscribe(source)
                 self._refresh_now.set()
             except ERRORS as error:
-                raise self._connection.down(first_line(error)) from error
-        return [_delivery(message, encoded=self._connection.encoded) for message in messages]
+                raise self._connection.broker_down_error(first_line(error)) from error
+        return [_delivery(message, encoded=self._connection.uses_encoded_headers) for message in messages]
 
     async def ack(self, deliveries: Sequence[Delivery]) -> None:
         """See Subscriber."""
@@ -180,9 +180,9 @@ class NatsSubscriber:
             for delivery in deliveries:
                 message: Any = delivery.handle
                 await message.ack()
-            await self._connection.client.flush(round(API_S))
+            await self._connection.client.flush(round(API_TIMEOUT_S))
         except ERRORS as error:
-            raise self._connection.down(first_line(error)) from error
+            raise self._connection.broker_down_error(first_line(error)) from error
 
     async def check(self) -> None:
         """See Subscriber. This reports topics that are not consumed; `receive` notices a lost connection."""

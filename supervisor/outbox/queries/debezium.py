@@ -79,7 +79,7 @@ def server(conn: Connection, schema: str) -> Server:
     return Server(info.host, info.port, info.server_version, info.get_parameters().get("sslmode", "prefer"), *row)
 
 
-def publication(schema: str, name: str) -> str:
+def publication_statement(schema: str, name: str) -> str:
     """One statement that creates the publication, or repairs it."""
     return _format_sql(
         "do $$ begin\n"
@@ -94,7 +94,7 @@ def publication(schema: str, name: str) -> str:
     )
 
 
-def preparation(schema: str, name: str, database: str) -> str:
+def setup_script(schema: str, name: str, database: str) -> str:
     """A script that creates the connector's role and publication. It may be run more than once.
 
     RDS and Aurora have no superuser. There a role of theirs gives the right to replicate.
@@ -117,10 +117,10 @@ def preparation(schema: str, name: str, database: str) -> str:
         name,
         database=sql.Identifier(database),
     )
-    return f"{role}{publication(schema, name)};"
+    return f"{role}{publication_statement(schema, name)};"
 
 
-def heartbeat(schema: str, name: str) -> str:
+def heartbeat_statement(schema: str, name: str) -> str:
     """The statement that the connector sends as its heartbeat."""
     return _format_sql("select {schema}.debezium_beat({text})", schema, name)
 

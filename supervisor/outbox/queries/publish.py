@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from supervisor.adapters.operation import Block
+from supervisor.adapters.operation import RunAtomically
 from supervisor.db.sending import send
 
 if TYPE_CHECKING:
@@ -48,5 +48,5 @@ def add_events(schema: str, documents: Sequence[str]) -> Operation[list[PublishA
 
     if len(documents) < 2:
         return (yield from send_documents())
-    answers: list[PublishAnswer] = yield Block(send_documents())
+    answers: list[PublishAnswer] = yield RunAtomically(send_documents())
     return answers

@@ -106,17 +106,19 @@ async def lead_parts(
     return [Lead(*row) for row in result_rows]
 
 
-async def give_parts(conn: AsyncConnection, schema: str, *, relay: int, parts: Iterable[int]) -> None:
+async def release_parts(conn: AsyncConnection, schema: str, *, relay: int, parts: Iterable[int]) -> None:
     """Stop leading these parts. Other relays may take them at once."""
     await execute(conn, schema, "give_parts", relay=relay, parts=numbers(parts))
 
 
-async def relay_gone(conn: AsyncConnection, schema: str, *, relay: int) -> None:
+async def deregister_relay(conn: AsyncConnection, schema: str, *, relay: int) -> None:
     """Report that the relay has stopped."""
     await execute(conn, schema, "relay_gone", relay=relay)
 
 
-async def raise_low(conn: AsyncConnection, schema: str, *, relay: int, lows: Sequence[tuple[int, int, int]]) -> None:
+async def advance_low_water_marks(
+    conn: AsyncConnection, schema: str, *, relay: int, lows: Sequence[tuple[int, int, int]]
+) -> None:
     """Store where the next leader of a part begins to read. Each of *lows* is (part, token, low)."""
     await execute(
         conn,
@@ -134,15 +136,15 @@ async def read_outbox(
     schema: str,
     *,
     positions: Sequence[tuple[int, int]],
-    each: int,
+    limit_per_part: int,
     limit: int,
     since: TransactionSnapshot | None,
-    most_late: int,
+    max_late_rows: int,
 ) -> tuple[TransactionSnapshot, list[Row]]:
     """Read the pending events that were not read before, in the parts of *positions* (part, position).
 
-    The answer has the snapshot of this read too. The next call needs it as *since*. *each* limits the rows of one
-    part, and *most_late* the rows at or below the positions.
+    The answer has the snapshot of this read too. The next call needs it as *since*. *limit_per_part* limits the rows of
+    one part, and *max_late_rows* the rows at or below the positions.
     """
     result_rows = await rows(
         conn,
@@ -150,11 +152,11 @@ async def read_outbox(
         "read_outbox",
         parts=numbers(part for part, _ in positions),
         pos=numbers(pos for _, pos in positions),
-        each=each,
+        each=limit_per_part,
         limit=limit,
         open=numbers(since.open if since else ()),
         since=None if since is None else str(since.next),
-        most_late=most_late,
+        most_late=max_late_rows,
     )
     return TransactionSnapshot.parse(result_rows[0][0]), [Row(*row[1:]) for row in result_rows if row[2] is not None]
 
@@ -218,7 +220,7 @@ async def held_keys(conn: AsyncConnection, schema: str, *, parts: Iterable[int])
     return [(row[0], row[1]) for row in await rows(conn, schema, "held_keys", parts=numbers(parts))]
 
 
-async def tidy(
+async def delete_expired_batch(
     conn: AsyncConnection,
     schema: str,
     *,

@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable, Container, Iterable
 from typing import Final, NamedTuple
 
-from supervisor.db.connections.shared_links import Caller
+from supervisor.db.connections.shared_links import AnyLink
 from supervisor.db.queries import parent as parent_sql
 from supervisor.parent.health import HealthState
 from supervisor.parent.periodic import Periodic
@@ -54,7 +54,7 @@ class Cancellations:
 
     def __init__(
         self,
-        link: Caller,
+        link: AnyLink,
         settings: Settings,
         *,
         periodic: Periodic,
@@ -128,7 +128,7 @@ class Cancellations:
         for start in range(0, len(run_keys), _MAX_RUNS_PER_QUERY):
             part = run_keys[start : start + _MAX_RUNS_PER_QUERY]
             cancellations = await self._link.call(
-                lambda conn, part=part: parent_sql.cancels_of(conn, self._settings.schema_, part)  # type: ignore[misc]
+                lambda conn, part=part: parent_sql.find_cancelled_runs(conn, self._settings.schema_, part)  # type: ignore[misc]
             )
             for job_id, token, kill_s, overdue in cancellations:
                 self._cancel_run(runs[job_id, token], _CancelledRun(job_id, token, overdue), kill_s)

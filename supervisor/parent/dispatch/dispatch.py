@@ -80,7 +80,7 @@ class Dispatch:
             health=common.health,
             clock=common.clock,
             throttle=self._throttle,
-            on_wanted=self.poller.poll_now,
+            on_notifications_enabled=self.poller.poll_now,
             slots=workers.slots,
             quarantine=workers.extras.quarantine,
             waits=workers.waits_report,
@@ -88,7 +88,7 @@ class Dispatch:
         on_throttle_change.add(self.heartbeat.beat_now)
         common.kinds.on_stored.add(self.heartbeat.set_handlers_digest)
         self._cancellations = Cancellations(
-            links, settings, periodic=periodic, workers=workers.fleet.living, health=common.health
+            links, settings, periodic=periodic, workers=workers.fleet.live_workers, health=common.health
         )
         self.notifications = Notifications(
             kinds=common.kinds,
@@ -115,13 +115,13 @@ class Dispatch:
         fleet.on_ready.add(self._worker_ready)
         fleet.on_extra_ready.add(self.before_first_claim)
         fleet.on_hungry.add(self._worker_hungry)
-        fleet.on_more.add(self._worker_full)
-        fleet.on_due.add(self.waker.due_in)
+        fleet.on_full_claim.add(self._worker_full)
+        fleet.on_due.add(self.waker.schedule_wake)
         workers.on_idle.add(self.heartbeat.worker_idle)
         workers.on_check.add(lambda: self.poller.poll_now() if fleet.recycling.needs_poll else None)
         self.notifications.on_quarantine.add(workers.quarantines.refresh)
         self.on_listening_again.add(workers.quarantines.refresh)
-        workers.line.lanes = lambda: self.lanes.known
+        workers.waiting_line.lanes = lambda: self.lanes.known
         fleet.on_extra_failed.add(lambda *_: self.heartbeat.beat_now())
         fleet.on_lazy_hook_failed.add(lambda *_: self.heartbeat.beat_now())
         common.kinds.on_foreign.add(self._send_foreign_kinds)
@@ -150,7 +150,7 @@ class Dispatch:
 
     # ---- lanes and wake-ups
 
-    async def learn(self, lanes: Mapping[Lane, Mark]) -> bool:
+    async def update_lanes(self, lanes: Mapping[Lane, Mark]) -> bool:
         """Update the known lanes from the table `lane`, as read by a maintenance tick.
 
         Returns:
@@ -178,7 +178,7 @@ class Dispatch:
 
     def _send_foreign_kinds(self) -> None:
         # Send the foreign kinds before the lanes, or workers would claim jobs of those kinds.
-        for worker in self._workers.fleet.living():
+        for worker in self._workers.fleet.live_workers():
             worker.send(Foreign(self._common.kinds.skipped))
         self._own_marks.forget()
         self.lanes.refresh(self._own_marks.for_workers())
@@ -190,7 +190,7 @@ class Dispatch:
         self.waker.wake(Wake(), "flood")
         if (now := time.monotonic()) - self._gates_polled_at >= _THROTTLED_GATE_POLL_S:
             self._gates_polled_at = now
-            self.notifications.on_gates(self._common.clock.now())
+            self.notifications.on_gate_timer(self._common.clock.now())
 
     def jobs_admitted(self) -> None:
         """Wake a worker for jobs that this supervisor has admitted, unless a notification will. Waiting for the next
@@ -201,7 +201,7 @@ class Dispatch:
 
     def release_queue(self, queue: str) -> None:
         """Have the workers release their unstarted jobs of *queue*."""
-        for worker in self._workers.fleet.living():
+        for worker in self._workers.fleet.live_workers():
             worker.send(HandBack(queue))
 
     def release_unstarted(self) -> None:
@@ -217,8 +217,8 @@ class Dispatch:
 
     def _worker_ready(self, worker: WorkerProcess, message: Ready) -> None:
         self._common.kinds.declare(message.declared)
-        self._workers.extras.quarantine.isolated.update(needs.kind for needs in message.isolated)
-        self._common.idle.work()
+        self._workers.extras.quarantine.isolated_kinds.update(needs.kind for needs in message.isolated)
+        self._common.idle.record_activity()
         self.before_first_claim(worker)
         if self._common.kinds.known:
             worker.send(Foreign(self._common.kinds.skipped))
@@ -233,29 +233,29 @@ class Dispatch:
     def _worker_hungry(self, worker: WorkerProcess, message: Hungry) -> None:
         self._throttle.note_poll_result(message.found)
         if message.found:
-            self._common.idle.work()
+            self._common.idle.record_activity()
         self.heartbeat.worker_idle()
         if message.paced:
-            self.waker.paced(worker, message.found)
+            self.waker.mark_paced(worker, message.found)
         else:
-            self.waker.hungry(worker, message.next_due_in_s, message.blocked)
-        self._workers.suspects.idle(worker)
+            self.waker.mark_hungry(worker, message.next_due_in_s, message.blocked)
+        self._workers.suspects.note_worker_idle(worker)
 
     def _worker_full(self, worker: WorkerProcess) -> None:
         self._throttle.note_poll_result(True)
-        self._common.idle.work()
-        self.waker.more(worker)
+        self._common.idle.record_activity()
+        self.waker.wake_another(worker)
 
     # ---- whether notifications arrive
 
     def _listening_lost(self) -> None:
-        self._common.idle.work()
+        self._common.idle.record_activity()
         self._cancellations.poll_now()
         self.on_listening_lost()
 
     def _listening_again(self) -> None:
         self._cancellations.poll_now()
-        self._common.idle.work()
+        self._common.idle.record_activity()
         self.heartbeat.beat_now()
         self.poller.poll_now()
         self.on_listening_again()

@@ -17,9 +17,9 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from supervisor.db.connections.shared_links import Caller
+from supervisor.db.connections.shared_links import AnyLink
 from supervisor.db.queries import parent as parent_sql
-from supervisor.parent.health import BEAT_PART, HealthState
+from supervisor.parent.health import CELERY_BEAT_COMPONENT, HealthState
 from supervisor.parent.periodic import Periodic
 from supervisor.parent.workers.isolation.quarantine import Quarantine
 from supervisor.parent.workers.processes.concurrency import WorkerSlots
@@ -48,7 +48,7 @@ class Heartbeat:
 
     def __init__(
         self,
-        link: Caller,
+        link: AnyLink,
         settings: Settings,
         parent: int,
         *,
@@ -57,7 +57,7 @@ class Heartbeat:
         health: HealthState,
         clock: DbClock,
         throttle: NotifyThrottle,
-        on_wanted: Callable[[], None],
+        on_notifications_enabled: Callable[[], None],
         slots: WorkerSlots,
         quarantine: Quarantine,
         waits: Callable[[], dict[str, object]] = dict,
@@ -70,7 +70,7 @@ class Heartbeat:
         self._health = health
         self._clock = clock
         self._throttle = throttle
-        self._on_wanted = on_wanted
+        self._on_wanted = on_notifications_enabled
         self._slots = slots
         self._waits_report = waits
         self._quarantine = quarantine
@@ -118,7 +118,7 @@ class Heartbeat:
             self._wakeup.clear()
 
     async def _beat_shielded(self) -> bool:
-        """Write the row, shielded: a cancelled statement may still run, and recreate the row after `gone`."""
+        """Write the row, shielded: a cancelled statement may still run, and recreate the row after `deregister`."""
         self._beat_task = asyncio.create_task(self._periodic.run(self._beat, "beat"))
         return await (asyncio.shield(self._beat_task) if self.written else self._beat_task)
 
@@ -129,11 +129,11 @@ class Heartbeat:
         turned_on = wants_notify and not self._wants_notify
         workers = [
             (worker.role, {"slot": worker.number, "pid": worker.pid, "state": worker.state, "running": worker.load})
-            for worker in self._fleet.living()
+            for worker in self._fleet.live_workers()
         ]
         self._lacked_workers = sum(role is Role.REGULAR for role, _ in workers) < settings.processes
         slots_set = await self._link.call(
-            lambda conn: parent_sql.beat(
+            lambda conn: parent_sql.send_heartbeat(
                 conn,
                 settings.schema_,
                 parent=self._parent_id,
@@ -149,7 +149,7 @@ class Heartbeat:
                             {**worker, "role": role} for role, worker in workers if role is not Role.REGULAR
                         ],
                         "quarantined": self._quarantine.causes,
-                        "quarantined_isolated": sorted(self._quarantine.isolated & self._quarantine.terms.keys()),
+                        "quarantined_isolated": sorted(self._quarantine.isolated_kinds & self._quarantine.terms.keys()),
                         **self._waits_report(),
                         "listening": self._health.listening,
                         **self._celery_beat_fields(),
@@ -180,12 +180,19 @@ class Heartbeat:
             self._on_wanted()
 
     def _celery_beat_fields(self) -> dict[str, object]:
-        if not (problem := self._health.beat_problem):
+        if not (problem := self._health.celery_beat_problem):
             return {}
-        return {"celery_beat": {"problem": problem, "for_s": round(self._health.lateness.trying()[BEAT_PART])}}
+        return {
+            "celery_beat": {
+                "problem": problem,
+                "for_s": round(self._health.lateness.seconds_trying()[CELERY_BEAT_COMPONENT]),
+            }
+        }
 
-    async def gone(self) -> None:
+    async def deregister(self) -> None:
         """Delete the row, once any write in progress has finished."""
         if self._beat_task is not None and not self._beat_task.done():
             await self._beat_task
-        await self._link.call(lambda conn: parent_sql.gone(conn, self._settings.schema_, parent=self._parent_id))
+        await self._link.call(
+            lambda conn: parent_sql.report_stopped(conn, self._settings.schema_, parent=self._parent_id)
+        )

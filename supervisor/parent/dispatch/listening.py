@@ -93,7 +93,7 @@ class ListenStatus:
         min_s, max_s = _WARNING_INTERVAL_RANGE_S
         self._warning_interval_s = min(max_s, max(min_s, 2 * self._warning_interval_s))
         self._next_warning_at = self._now() + self._warning_interval_s
-        cause = self._listener.elsewhere or "goes through a transaction-mode pooler"
+        cause = self._listener.wrong_database or "goes through a transaction-mode pooler"
         log.warning(
             "listener.deaf",
             reason=f"a test notification did not arrive: the connection {cause}",

@@ -72,10 +72,10 @@ class Notifications:
         self._log_throttle = LogThrottle()
         self.is_paused: Callable[[str], bool] = lambda _: False
         """Tells whether a queue is paused. Its new jobs then wake no worker."""
-        self.on_gates: Callbacks[[float]] = Callbacks()
+        self.on_gate_timer: Callbacks[[float]] = Callbacks()
         """Called with a timer's time (epoch seconds) when blocked jobs must be checked."""
-        self.on_waits: Callbacks[[float]] = Callbacks()
-        """Called instead of `on_gates` for a signal, or for a workflow that has begun to wait."""
+        self.on_wait_timer: Callbacks[[float]] = Callbacks()
+        """Called instead of `on_gate_timer` for a signal, or for a workflow that has begun to wait."""
         self.on_dashboard_viewer: Callbacks[[float]] = Callbacks()
         """Called when someone is viewing the running jobs, with the number of seconds to keep reporting them."""
         self.on_settings: Callbacks[[str, dict[str, Any]]] = Callbacks()
@@ -87,7 +87,7 @@ class Notifications:
 
     def handle_notification(self, payload: str) -> None:
         """Act on one notification of the schema's channel."""
-        self._idle.work()
+        self._idle.record_activity()
         previous_at, self._received_at = self._received_at, self._clock.now()
         was_uncontended = False
         try:
@@ -123,7 +123,7 @@ class Notifications:
             run = int(message["cancel"]), int(message["session"]), int(message["claims"])
             self._cancellations.handle_notification(*run, kill_s, "overdue" in message)
         elif "gate" in message:
-            (self.on_waits if "wait" in message else self.on_gates)(float(message["at"]))
+            (self.on_wait_timer if "wait" in message else self.on_gate_timer)(float(message["at"]))
         elif "settings" in message:
             self.on_settings(str(message["queue"]), dict(message["settings"]))
         else:
@@ -139,10 +139,10 @@ class Notifications:
             return
         lanes = [Lane(queue, priority) for priority in priorities]
         if any(lane.suspects for lane in lanes):
-            self._suspects.due()
+            self._suspects.note_due()
         self._lanes.announce(lanes)
         if not lanes:
             self._poller.poll_now()  # more priorities than fit in a notification
             lanes = self._lanes.of_queue(queue)
         if not self.is_paused(queue):
-            self._waker.job(queue, lanes, due_at, None if job_id is None else int(job_id))
+            self._waker.wake_for_job(queue, lanes, due_at, None if job_id is None else int(job_id))

@@ -15,7 +15,7 @@ import time
 from collections.abc import Mapping
 from typing import Final
 
-from supervisor.db.connections.shared_links import Caller
+from supervisor.db.connections.shared_links import AnyLink
 from supervisor.db.queries import parent as parent_sql
 from supervisor.model.claims import Lane, Mark
 from supervisor.parent.kinds import Kinds
@@ -28,7 +28,7 @@ _SLOW_SCAN_MS: Final = 1.0
 class OwnMarks:
     """The lane marks of one supervisor."""
 
-    def __init__(self, link: Caller, schema: str, *, kinds: Kinds) -> None:
+    def __init__(self, link: AnyLink, schema: str, *, kinds: Kinds) -> None:
         self._link = link
         self._schema = schema
         self._kinds = kinds

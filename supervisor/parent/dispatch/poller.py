@@ -15,7 +15,7 @@ import random
 import time
 from typing import Final
 
-from supervisor.db.connections.shared_links import Caller
+from supervisor.db.connections.shared_links import AnyLink
 from supervisor.db.queries import parent as parent_sql
 from supervisor.metrics import metrics
 from supervisor.model.claims import Mark
@@ -39,7 +39,7 @@ class Poller:
 
     def __init__(
         self,
-        link: Caller,
+        link: AnyLink,
         settings: Settings,
         *,
         periodic: Periodic,
@@ -95,11 +95,11 @@ class Poller:
             )
         )
         for low_water in low_waters:
-            if low_water.next_s is not None:
-                self._waker.due_in(low_water.next_s)
+            if low_water.next_due_s is not None:
+                self._waker.schedule_wake(low_water.next_due_s)
         if any(low_water.due for low_water in low_waters if not low_water.lane.suspects):
             self._waker.wake(Wake(), "poll")
             if not has_room:
-                self._fleet.recycling.jobs_wait()
+                self._fleet.recycling.note_jobs_waiting()
         if any(low_water.due for low_water in low_waters if low_water.lane.suspects):
-            self._suspects.due()
+            self._suspects.note_due()

@@ -15,7 +15,7 @@ from supervisor.runtime.log import get_logger
 log = get_logger("parent")
 
 
-class SmallBatches:
+class BatchLimitCheck:
     """The batch handlers of one supervisor. *limits_of* returns the limits of a queue by name."""
 
     def __init__(self, limits_of: Callable[[str], Mapping[str, int | None]], max_jobs: int | None) -> None:

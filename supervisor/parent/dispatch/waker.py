@@ -91,13 +91,13 @@ class Waker:
 
     # ---- jobs
 
-    def job(self, queue: str, lanes: Iterable[Lane], due_at: float, job_id: int | None = None) -> None:
+    def wake_for_job(self, queue: str, lanes: Iterable[Lane], due_at: float, job_id: int | None = None) -> None:
         """Wake a worker, now or later, for a job enqueued in one of *lanes*. *due_at* is its due time in epoch seconds
         on the database's clock. *job_id* is its id, if it was enqueued alone.
         """
         due_in = due_at - self._clock.now()
         if due_in > _DUE_TOLERANCE_S:
-            self.due_in(due_in)
+            self.schedule_wake(due_in)
             return
         # A job committed long after its timestamp is behind the lane marks. Tell the worker how far back to read.
         set_back: tuple[SetBack, ...] = ()
@@ -125,7 +125,7 @@ class Waker:
                 for _ in wakes:
                     self.wake(merged_wake, "notice")
 
-    def due_in(self, seconds: float) -> None:
+    def schedule_wake(self, seconds: float) -> None:
         """Schedule a wake for a job that is due in *seconds*."""
         if seconds > _MAX_TIMER_S:
             return  # a poll will see it long before it is due
@@ -221,7 +221,7 @@ class Waker:
             self._repeated_set_backs.append(set_backs)
         self.wake(message, "no_answer")
 
-    def hungry(self, worker: Wakeable, next_s: float | None, blocked: bool = False) -> None:
+    def mark_hungry(self, worker: Wakeable, next_s: float | None, blocked: bool = False) -> None:
         """Record that *worker* has claimed, and still has room for more jobs.
 
         Args:
@@ -237,7 +237,7 @@ class Waker:
             pause = _PERMIT_RETRY_S * random.uniform(0.8, 1.2)
             self._permit_timer = asyncio.get_running_loop().call_later(pause, self._wake_for_permits)
         if next_s is not None:
-            self.due_in(next_s)
+            self.schedule_wake(next_s)
         if self._pending_wake is not None:
             message, self._pending_wake = self._pending_wake, None
             self.wake(message, "unserved")
@@ -245,7 +245,7 @@ class Waker:
             self.wake(Wake(), "more")
         self._has_leftover_jobs = False
 
-    def paced(self, worker: Wakeable, found: bool) -> None:
+    def mark_paced(self, worker: Wakeable, found: bool) -> None:
         """Record that *worker* has room only for some kinds. If it was woken or has *found* a job, it may have left
         others, so wake a worker that is not paced.
         """
@@ -266,7 +266,7 @@ class Waker:
         self._permit_timer = None
         self.wake(Wake(), "place")
 
-    def more(self, worker: Wakeable) -> None:
+    def wake_another(self, worker: Wakeable) -> None:
         """Wake another worker, because *worker* claimed all it could take and there may be more jobs."""
         worker.woken_at = 0.0
         worker.hungry = False

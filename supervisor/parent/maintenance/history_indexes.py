@@ -12,7 +12,7 @@ from functools import partial
 from typing import Final
 
 from supervisor.db.connections.link import DatabaseError, Link
-from supervisor.db.connections.shared_links import Caller
+from supervisor.db.connections.shared_links import AnyLink
 from supervisor.db.queries import retention as retention_sql
 from supervisor.parent.periodic import Periodic
 from supervisor.runtime.log import get_logger
@@ -24,7 +24,7 @@ _EVERY_S: Final = 3600.0
 log = get_logger("tender")
 
 
-async def run(link: Caller, new_link: Callable[[], Link], settings: Settings, periodic: Periodic) -> None:
+async def run(link: AnyLink, new_link: Callable[[], Link], settings: Settings, periodic: Periodic) -> None:
     """Call `index_days` regularly until cancelled. If the settings forbid builds, return at once."""
     succeeded = False
     while settings.rebuild_indexes_mb and settings.runtime_ddl:
@@ -32,7 +32,7 @@ async def run(link: Caller, new_link: Callable[[], Link], settings: Settings, pe
         succeeded = await periodic.run(partial(index_days, link, new_link, settings.schema_), "rebuild")
 
 
-async def index_days(link: Caller, new_link: Callable[[], Link], schema: str) -> None:
+async def index_days(link: AnyLink, new_link: Callable[[], Link], schema: str) -> None:
     """Index past days, one per transaction. *new_link* creates a dedicated connection, since a build can be slow."""
     if not await link.call(partial(retention_sql.lacks_index, schema=schema)):
         return

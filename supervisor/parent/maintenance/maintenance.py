@@ -22,7 +22,7 @@ from supervisor.parent.maintenance.reindex import Reindexer
 from supervisor.parent.maintenance.retention import Retention
 from supervisor.parent.maintenance.sweeper import Sweeper
 from supervisor.parent.maintenance.timers import TimerRunner
-from supervisor.parent.maintenance.vacuum import TIMEOUT_S, Vacuum
+from supervisor.parent.maintenance.vacuum import STATEMENT_TIMEOUT_S, Vacuum
 from supervisor.parent.workers.workers import Workers
 
 # A claim that was in flight when its worker died commits a moment later, so sweep again after these delays.
@@ -46,26 +46,26 @@ class Maintenance:
             links,
             settings,
             common.id,
-            resting=lambda: idle.resting,
+            is_idle=lambda: idle.is_idle,
             foreign=lambda: common.kinds.foreign,
-            living=lambda: [session for worker in workers.fleet.living() for session in worker.sessions()],
-            gone=common.lifeline.others_gone,
+            living=lambda: [session for worker in workers.fleet.live_workers() for session in worker.sessions()],
+            gone=common.lifeline.dead_supervisor_ids,
         )
         self._retention = Retention(links, settings, periodic=periodic)
         self.timers = TimerRunner(links, settings, periodic=periodic, clock=common.clock, idle=idle)
         self._vacuum = Vacuum(
             links,
-            lambda: common.new_link("pg-supervisor vacuum", statement_timeout_s=TIMEOUT_S),
+            lambda: common.new_link("pg-supervisor vacuum", statement_timeout_s=STATEMENT_TIMEOUT_S),
             settings,
             periodic=periodic,
             idle=idle,
         )
-        new_index_link = partial(common.new_link, "pg-supervisor index", statement_timeout_s=TIMEOUT_S)
+        new_index_link = partial(common.new_link, "pg-supervisor index", statement_timeout_s=STATEMENT_TIMEOUT_S)
         self._index_days = partial(history_indexes.run, links, new_index_link, settings, periodic)
         self._reindexer = Reindexer(links, settings, common.database_url, periodic=periodic, idle=idle)
         dispatch.on_listening_again.add(self._sweeper.discover_soon)  # a lost notification may have named a new lane
-        dispatch.notifications.on_gates.add(self.timers.handle_notification)
-        dispatch.notifications.on_waits.add(self.timers.handle_wait_notification)
+        dispatch.notifications.on_gate_timer.add(self.timers.handle_notification)
+        dispatch.notifications.on_wait_timer.add(self.timers.handle_wait_notification)
         self.timers.on_admitted.add(dispatch.jobs_admitted)
         common.kinds.on_foreign.add(self._tick_requested.set)
         workers.fleet.on_recovered.add(self._sweep_after_recovery)
@@ -85,7 +85,7 @@ class Maintenance:
         """Begin the next tick now, without waiting for its interval."""
         self._tick_requested.set()
 
-    def draining(self) -> None:
+    def begin_drain(self) -> None:
         """Stop index rebuilds, because the supervisor is draining."""
         self._reindexer.stop()
 
@@ -102,16 +102,16 @@ class Maintenance:
         common, workers = self._common, self._workers
         self._next_tick_s = 0.0
         report = await self._sweeper.tick()
-        common.lifeline.forget(report.gone)
+        common.lifeline.forget(report.dead_supervisors)
         workers.lost_claims.note_marks(report.lanes)
         for callback in self.after_sweep:
-            await callback(report.tended)
-        new_lanes = await self._dispatch.learn(report.lanes)
+            await callback(report.had_sweep_lock)
+        new_lanes = await self._dispatch.update_lanes(report.lanes)
         if report.suspects_due:
-            workers.suspects.due()
+            workers.suspects.note_due()
         self._next_tick_s = report.next_in_s
-        if report.found or new_lanes:
-            common.idle.work()
+        if report.found_work or new_lanes:
+            common.idle.record_activity()
 
     async def _until_tick(self, wakeup: asyncio.Event, seconds: float) -> None:
         await self._common.idle.wait(wakeup, seconds, self._next_tick_s)

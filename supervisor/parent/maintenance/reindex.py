@@ -29,9 +29,9 @@ from typing import Final
 from supervisor.db.connections.link import DatabaseError, first_line
 from supervisor.db.connections.listener import LISTEN_URL_REMEDY
 from supervisor.db.connections.service_connection import ServiceConnection
-from supervisor.db.connections.shared_links import Caller
+from supervisor.db.connections.shared_links import AnyLink
 from supervisor.db.queries import reindex as reindex_sql
-from supervisor.db.queries.database_health import IndexFigures
+from supervisor.db.queries.database_health import IndexStats
 from supervisor.db.queries.reindex import LastRebuild
 from supervisor.db.schema.naming import identity_async
 from supervisor.errors import DatabaseUnavailable
@@ -74,7 +74,7 @@ class Reindexer:
 
     def __init__(
         self,
-        link: Caller,
+        link: AnyLink,
         settings: Settings,
         address: str,
         *,
@@ -131,7 +131,7 @@ class Reindexer:
             return
         limits = self._limits
         try:
-            async with reindex_sql.opened(
+            async with reindex_sql.connect_with_rebuild_lock(
                 self._url,
                 self._schema,
                 connect_timeout_s=self._connect_timeout_s,
@@ -172,10 +172,10 @@ class Reindexer:
 
     async def _find_work(
         self, conn: ServiceConnection
-    ) -> tuple[list[tuple[IndexFigures, str]], tuple[IndexFigures, LastRebuild | None] | None]:
+    ) -> tuple[list[tuple[IndexStats, str]], tuple[IndexStats, LastRebuild | None] | None]:
         """Return the leftovers of earlier rebuilds, and the most bloated index that is eligible for a rebuild."""
-        state = await reindex_sql.state(conn, self._schema)
-        leftovers = [(index, original) for index, original in state.left if self._may_try(index.table)]
+        state = await reindex_sql.index_inventory(conn, self._schema)
+        leftovers = [(index, original) for index, original in state.leftovers if self._may_try(index.table)]
         bloated = [
             index
             for index in state.indexes
@@ -185,7 +185,7 @@ class Reindexer:
         ]
         if not bloated:
             return leftovers, None
-        past_rebuilds = await reindex_sql.past(conn, self._schema)
+        past_rebuilds = await reindex_sql.last_rebuilds(conn, self._schema)
         eligible = [
             index for index in bloated if index.name not in past_rebuilds or past_rebuilds[index.name].next_s <= 0
         ]
@@ -195,7 +195,7 @@ class Reindexer:
     async def _run_as_leader(self, round_: ReindexRound) -> None:
         leftovers, candidate = await self._find_work(round_.conn)  # again: another leader may have just finished
         for index, _ in leftovers:
-            await round_.clear(index)
+            await round_.drop_leftover(index)
         if candidate is not None:
             await round_.rebuild(*candidate)
 

@@ -11,7 +11,7 @@ Elsewhere: the rebuild itself (reindex.py).
 
 from typing import Final
 
-from supervisor.db.queries.database_health import IndexFigures
+from supervisor.db.queries.database_health import IndexStats
 from supervisor.db.queries.reindex import LastRebuild, Obstacle, Rights
 from supervisor.runtime.formatting import size
 
@@ -30,11 +30,11 @@ def blocks_rebuild(obstacle: Obstacle, old_s: float, unknown_age_keys: set[str])
     return obstacle.key in unknown_age_keys if obstacle.age_s is None else obstacle.age_s >= old_s
 
 
-def problem(rights: Rights, index: IndexFigures, schema: str, *, drops: bool) -> tuple[str, str] | None:
+def rebuild_refusal(rights: Rights, index: IndexStats, schema: str, *, drops: bool) -> tuple[str, str] | None:
     """Return why this role cannot rebuild the index on this server, and the remedy; None if it can."""
     if rights.standby:
         return "this server is a standby", "set SUPERVISOR_DATABASE_URL to the primary"
-    if rights.corrupting:
+    if rights.may_corrupt_index:
         return (
             f"PostgreSQL {rights.version // 10000}.{rights.version % 10000} can leave rows out of an index that is "
             "built while others write",
@@ -57,7 +57,7 @@ def problem(rights: Rights, index: IndexFigures, schema: str, *, drops: bool) ->
     return None
 
 
-def next_wait(last_rebuild: LastRebuild | None, outcome: str) -> float:
+def retry_delay_after(last_rebuild: LastRebuild | None, outcome: str) -> float:
     """Return the seconds until an index may be tried again.
 
     Args:

@@ -17,13 +17,13 @@ from typing import Final, TypeVar
 
 from supervisor.db.connections.link import DatabaseError, first_line
 from supervisor.db.connections.service_connection import ServiceConnection
-from supervisor.db.connections.shared_links import Caller
+from supervisor.db.connections.shared_links import AnyLink
 from supervisor.db.queries import reindex as reindex_sql
-from supervisor.db.queries.database_health import IndexFigures
+from supervisor.db.queries.database_health import IndexStats
 from supervisor.db.queries.reindex import LastRebuild, Obstacle
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import metrics
-from supervisor.parent.maintenance.reindex_policy import blocks_rebuild, next_wait, problem
+from supervisor.parent.maintenance.reindex_policy import blocks_rebuild, rebuild_refusal, retry_delay_after
 from supervisor.runtime.log import get_logger
 
 T = TypeVar("T")
@@ -74,19 +74,19 @@ class RebuildYielded(Exception):
 class ReindexRound:
     """One round. *conn* is the connection of the rebuild, and *link* is for everything else."""
 
-    def __init__(self, conn: ServiceConnection, link: Caller, schema: str, limits: RebuildLimits) -> None:
+    def __init__(self, conn: ServiceConnection, link: AnyLink, schema: str, limits: RebuildLimits) -> None:
         self.conn = conn
         self._link = link
         self._schema = schema
         self._limits = limits
 
-    async def clear(self, index: IndexFigures) -> None:
+    async def drop_leftover(self, index: IndexStats) -> None:
         """Drop an index left by a failed rebuild, since it slows every insert. Raises what `reindex_sql` does."""
         await self._wait_until_possible(index, drops=True)
         await self._run_unless_blocking(index, reindex_sql.drop(self.conn, self._schema, index.name))
         log.info("rebuild.cleared", index=index.name, bytes=index.bytes, reason="a failed rebuild had left it behind")
 
-    async def rebuild(self, index: IndexFigures, last_rebuild: LastRebuild | None) -> None:
+    async def rebuild(self, index: IndexStats, last_rebuild: LastRebuild | None) -> None:
         """Rebuild *index*.
 
         Raises:
@@ -95,7 +95,7 @@ class ReindexRound:
         """
         await self._wait_until_possible(index, drops=False)
         # Record the start first, so that the rebuild counts as failed if this process is killed.
-        retry_s = next_wait(last_rebuild, "failed")
+        retry_s = retry_delay_after(last_rebuild, "failed")
         await self._record_outcome(index, "begun", retry_s)
         log.info("rebuild.begun", index=index.name, bytes=index.bytes, unneeded_bytes=index.gain_bytes)
         started_at = time.monotonic()
@@ -106,7 +106,9 @@ class ReindexRound:
         except (DatabaseUnavailable, DatabaseError, RebuildYielded) as error:
             await self._record_outcome(index, "failed", retry_s, reason=first_line(error))
             raise
-        wait_s = next_wait(last_rebuild, "vain" if bytes_after > _INEFFECTIVE_SIZE_RATIO * index.bytes else "done")
+        wait_s = retry_delay_after(
+            last_rebuild, "vain" if bytes_after > _INEFFECTIVE_SIZE_RATIO * index.bytes else "done"
+        )
         await self._record_outcome(index, "done", wait_s, after=bytes_after)
         metrics().rebuilds.labels("done").inc()
         log.info(
@@ -118,10 +120,10 @@ class ReindexRound:
             again_after_s=round(wait_s),
         )
 
-    async def _wait_until_possible(self, index: IndexFigures, *, drops: bool) -> None:
+    async def _wait_until_possible(self, index: IndexStats, *, drops: bool) -> None:
         """Check the privileges, and wait until nothing blocks the work. Raises RebuildRefused or RebuildBlocked."""
         rights = await reindex_sql.rights(self.conn, self._schema, index.table)
-        if rights is not None and (refusal := problem(rights, index, self._schema, drops=drops)) is not None:
+        if rights is not None and (refusal := rebuild_refusal(rights, index, self._schema, drops=drops)) is not None:
             raise RebuildRefused(*refusal, index.table)
         limits = self._limits
         deadline = time.monotonic() + limits.obstacle_wait_s
@@ -142,14 +144,14 @@ class ReindexRound:
                 raise RebuildBlocked(index.name, obstacle)
             await asyncio.sleep(limits.step_s)
 
-    async def _run_unless_blocking(self, index: IndexFigures, work: Awaitable[T]) -> T:
+    async def _run_unless_blocking(self, index: IndexStats, work: Awaitable[T]) -> T:
         """Await *work*. If another session waits for its locks, cancel it and raise RebuildYielded."""
         pid = await reindex_sql.own_pid(self.conn, self._schema)
         task = asyncio.ensure_future(work)
         try:
             while not (await asyncio.wait({task}, timeout=self._limits.step_s))[0]:
                 waiter = await self._link.call(
-                    lambda shared: reindex_sql.waiter(shared, self._schema, index.table, pid)
+                    lambda shared: reindex_sql.find_blocked_session(shared, self._schema, index.table, pid)
                 )
                 if waiter is not None:
                     raise RebuildYielded(
@@ -162,10 +164,10 @@ class ReindexRound:
                 await asyncio.wait({task})
 
     async def _record_outcome(
-        self, index: IndexFigures, outcome: str, wait_s: float, *, after: int | None = None, reason: str | None = None
+        self, index: IndexStats, outcome: str, wait_s: float, *, after: int | None = None, reason: str | None = None
     ) -> None:
         await self._link.call(
-            lambda conn: reindex_sql.note(
+            lambda conn: reindex_sql.record_rebuild(
                 conn,
                 self._schema,
                 index.name,

@@ -19,7 +19,7 @@ from typing import Final
 
 from supervisor.db.chores import Chore
 from supervisor.db.connections.link import DatabaseError
-from supervisor.db.connections.shared_links import Caller
+from supervisor.db.connections.shared_links import AnyLink
 from supervisor.db.queries import retention as retention_sql
 from supervisor.db.queries.worker import Connection
 from supervisor.db.schema.constants import PRUNED
@@ -39,7 +39,7 @@ log = get_logger("tender")
 class Retention:
     """Removes old rows for one supervisor."""
 
-    def __init__(self, link: Caller, settings: Settings, *, periodic: Periodic) -> None:
+    def __init__(self, link: AnyLink, settings: Settings, *, periodic: Periodic) -> None:
         self._link = link
         self._schema = settings.schema_
         self._retention_s = settings.kept_s
@@ -79,7 +79,7 @@ class Retention:
 
     async def _run_piece(self, chore: Chore) -> None:
         schema, keep = self._schema, self._retention_s
-        [count] = await chore.piece(
+        [count] = await chore.run_piece(
             lambda conn, size: retention_sql.prune(conn, schema, [chore.name], keep=keep, limit=size),
             partial(retention_sql.set_dead_aside, schema=schema, keep=keep) if chore.name == "dead" else None,
         )
@@ -87,7 +87,7 @@ class Retention:
 
     async def _maintain_partitions(self) -> None:
         schema, keep_s = self._schema, max(self._retention_s["done"].values())
-        await self._partitions.piece(
+        await self._partitions.run_piece(
             lambda conn, _: retention_sql.make_partitions(conn, schema, days_ahead=_PARTITIONS_AHEAD)
         )
         try:
@@ -111,7 +111,7 @@ class Retention:
         """Repeat *work* while it finds a partition, and log their names."""
         names: list[str] = []
         try:
-            while partitions := await self._partitions.piece(work):
+            while partitions := await self._partitions.run_piece(work):
                 names += partitions
                 await asyncio.sleep(self._partitions.pause_s)
         finally:

@@ -40,7 +40,7 @@ from datetime import datetime
 from typing import Final
 
 from supervisor.db.connections.link import in_transaction
-from supervisor.db.connections.shared_links import Caller
+from supervisor.db.connections.shared_links import AnyLink
 from supervisor.db.queries import parent as parent_sql
 from supervisor.db.queries.worker import Connection
 from supervisor.db.schema.constants import PARKED_AT
@@ -67,10 +67,10 @@ log = get_logger("tender")
 
 @dataclass(slots=True)
 class TickReport:
-    """What one tick did. `tended` is False if another supervisor had the lock."""
+    """What one tick did. `had_sweep_lock` is False if another supervisor had the lock."""
 
-    tended: bool = False
-    gone: list[int] = field(default_factory=list)
+    had_sweep_lock: bool = False
+    dead_supervisors: list[int] = field(default_factory=list)
     """Supervisors whose sessions were closed because none of their processes exists."""
     reaped: list[str] = field(default_factory=list)
     moved: int = 0
@@ -100,7 +100,7 @@ class TickReport:
         )
 
     @property
-    def found(self) -> bool:
+    def found_work(self) -> bool:
         """Whether the tick found anything to do."""
         return bool(self.reaped or self.moved or self.released or self.ended or self.suspects_due)
 
@@ -117,11 +117,11 @@ class Sweeper:
 
     def __init__(
         self,
-        link: Caller,
+        link: AnyLink,
         settings: Settings,
         parent: int,
         *,
-        resting: Callable[[], bool],
+        is_idle: Callable[[], bool],
         foreign: Callable[[], Sequence[str]] = tuple,
         living: Callable[[], Sequence[int]] = tuple,
         gone: Callable[[], Sequence[int]] = tuple,
@@ -129,7 +129,7 @@ class Sweeper:
         self._link = link
         self._settings = settings
         self._parent_id = parent
-        self._is_idle = resting
+        self._is_idle = is_idle
         self._foreign_kinds = foreign
         self._live_sessions = living
         self._dead_supervisors = gone
@@ -168,7 +168,7 @@ class Sweeper:
                 jobs_suspect=report.suspects,
                 jobs_dead=report.buried,
                 reason="a supervisor on this machine has died, along with all of its workers"
-                if report.gone
+                if report.dead_supervisors
                 else "the leases were not renewed in time: a supervisor or its machine was lost",
             )
         if report.moved or report.released:
@@ -180,20 +180,22 @@ class Sweeper:
         report = TickReport()
         if self._is_idle():
             report.was_idle = True
-            report.next_expiry_s = await parent_sql.next_lapse(conn, schema, parent=self._parent_id)
+            report.next_expiry_s = await parent_sql.next_lease_expiry_s(conn, schema, parent=self._parent_id)
         if not await parent_sql.try_lock_sweep(conn, schema):
             report.lanes = await parent_sql.lanes(conn, schema)
             return report
-        report.tended = True
-        report.gone = list(self._dead_supervisors())
-        if checked_at is not None or report.gone:
-            reaped = await parent_sql.reap(conn, schema, at=checked_at, gone=report.gone, living=self._live_sessions())
+        report.had_sweep_lock = True
+        report.dead_supervisors = list(self._dead_supervisors())
+        if checked_at is not None or report.dead_supervisors:
+            reaped = await parent_sql.reap(
+                conn, schema, at=checked_at, gone=report.dead_supervisors, living=self._live_sessions()
+            )
             report.reaped = [name for _, name in reaped]
         if report.reaped:
             self._next_full, self._unswept = 0.0, {}
         if self._must_discover or now >= self._next_discover:
             self._must_discover = False
-            await parent_sql.discover(conn, schema)
+            await parent_sql.discover_lanes(conn, schema)
             self._next_discover = time.monotonic() + max(1.0, _PAUSE_PER_SCAN_TIME * (time.monotonic() - now))
         report.lanes = await parent_sql.lanes(conn, schema)
         low_waters = await parent_sql.low_water(conn, schema, list(report.lanes.items()), lookback_s=_LOOKBACK_S)
@@ -237,14 +239,14 @@ class Sweeper:
             repairs_by_lane: dict[Lane, int] = {}
             for job in swept:
                 repairs_by_lane[job.lane] = repairs_by_lane.get(job.lane, 0) + 1
-                report.moved += job.what == "moved"
-                report.released += job.what == "released"
+                report.moved += job.action == "moved"
+                report.released += job.action == "released"
                 report.buried += job.status == "dead"
-                if job.what in ("crashed", "suspect"):
-                    charged = job.what == "crashed" or job.status == "dead"
+                if job.action in ("crashed", "suspect"):
+                    charged = job.action == "crashed" or job.status == "dead"
                     report.crashed += charged
                     report.suspects += not charged
-                    report.ended.append((job.lane.queue, job.what if job.status == "queued" else job.status))
+                    report.ended.append((job.lane.queue, job.action if job.status == "queued" else job.status))
             ranges = [lane_range for lane_range in ranges if repairs_by_lane.get(lane_range.lane, 0) >= limit]
             crowded_lanes = {lane_range.lane: lane_range.lo for lane_range in ranges if lane_range.front is not None}
             if crowded_lanes:
@@ -303,7 +305,7 @@ class Sweeper:
         """
         if not (starts := self._unswept):
             return [], {}
-        resume_marks = await parent_sql.lane_cuts(conn, self._schema, starts, limit=max(1, jobs // len(starts)))
+        resume_marks = await parent_sql.sweep_end_marks(conn, self._schema, starts, limit=max(1, jobs // len(starts)))
         end = Mark(PARKED_AT, 0)
         return [
             parent_sql.SweepRange(lane, start, resume_marks.get(lane, end), None) for lane, start in starts.items()

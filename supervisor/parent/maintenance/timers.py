@@ -31,7 +31,7 @@ from typing import Final
 
 from supervisor.db.chores import Chore
 from supervisor.db.connections.link import DatabaseError
-from supervisor.db.connections.shared_links import Caller
+from supervisor.db.connections.shared_links import AnyLink
 from supervisor.db.queries import parent as parent_sql
 from supervisor.metrics import bounded_label, metrics
 from supervisor.parent.idle_backoff import IdleBackoff
@@ -60,7 +60,7 @@ class TimerRunner:
     """Processes timers for one supervisor."""
 
     def __init__(
-        self, link: Caller, settings: Settings, *, periodic: Periodic, clock: DbClock, idle: IdleBackoff
+        self, link: AnyLink, settings: Settings, *, periodic: Periodic, clock: DbClock, idle: IdleBackoff
     ) -> None:
         self._chore = Chore("gates", link, _MAX_TIMERS_PER_CHECK)
         self._schema = settings.schema_
@@ -121,16 +121,16 @@ class TimerRunner:
         since, self._scan_from = self._scan_from, max(self._scan_from, database_now - _LOOKBACK_S)
         start = 0.0 if is_full_scan else since
         try:
-            result = await self._chore.piece(
-                lambda conn, size: parent_sql.pass_gates(conn, self._schema, since=start, limit=size),
-                lambda conn: parent_sql.set_note_aside(conn, self._schema, since=start),
+            result = await self._chore.run_piece(
+                lambda conn, size: parent_sql.process_timers(conn, self._schema, since=start, limit=size),
+                lambda conn: parent_sql.set_timer_aside(conn, self._schema, since=start),
             )
         except BaseException:
             self._scan_from = min(self._scan_from, since)
             raise
-        self._chore.record_piece(result.looked, more=result.looked >= self._chore.size)
+        self._chore.record_piece(result.processed_count, more=result.processed_count >= self._chore.size)
         self.on_checked(result)
-        if result.let_in:
+        if result.admitted_count:
             self.on_admitted()
         for outcome, ended_jobs in (("expired", result.expired), ("dead", result.overdue)):
             for queue, kind in ended_jobs or ():
@@ -144,24 +144,24 @@ class TimerRunner:
                 reason="the job has finished" + (f", and no new job could be enqueued: {error}" if error else ""),
                 remedy=f"supervisor jobs hand-on {job_id} OTHER-ID; or send with send_or_start",
             )
-        if result.looked < 0 or result.read_ms is None:
+        if result.processed_count < 0 or result.read_ms is None:
             self._scan_from = min(self._scan_from, since)
             self._wait_s = _BUSY_INTERVAL_S
             return
         if self._chore.has_more:
             self._scan_from = min(self._scan_from, since)
-            self._idle.work()
+            self._idle.record_activity()
             return
         if is_full_scan:
             costly = result.read_ms > _CHEAP_SCAN_MS
             self._next_full_scan_at = started_at + (
                 min(_MAX_FULL_SCAN_GAP_S, _PAUSE_PER_SCAN_TIME * result.read_ms / 1000) if costly else 0.0
             )
-        if result.looked:
-            self._idle.work()
+        if result.processed_count:
+            self._idle.record_activity()
             self._wait_s = _BUSY_INTERVAL_S
         else:
             self._idle_wait_s = _IDLE_INTERVAL_S
-        if result.next_s is not None:
-            self._wait_s = min(self._wait_s, max(_MIN_INTERVAL_S, result.next_s))
-            self._idle_wait_s = min(self._idle_wait_s, max(_MIN_INTERVAL_S, result.next_s))
+        if result.next_due_s is not None:
+            self._wait_s = min(self._wait_s, max(_MIN_INTERVAL_S, result.next_due_s))
+            self._idle_wait_s = min(self._idle_wait_s, max(_MIN_INTERVAL_S, result.next_due_s))

@@ -21,7 +21,7 @@ from collections.abc import Callable
 from typing import Final
 
 from supervisor.db.connections.link import Link
-from supervisor.db.connections.shared_links import Caller
+from supervisor.db.connections.shared_links import AnyLink
 from supervisor.db.queries import parent as parent_sql
 from supervisor.db.queries.parent import TableToVacuum
 from supervisor.metrics import metrics
@@ -32,7 +32,7 @@ from supervisor.settings import Settings
 
 LOOK_S: Final = 10.0  # the usual interval between two checks
 LONGEST_S: Final = 600.0
-TIMEOUT_S: Final = 3600.0
+STATEMENT_TIMEOUT_S: Final = 3600.0
 _IDLE_INTERVAL_S: Final = 86_400.0
 _MIN_DEAD_RATIO: Final = 0.1  # minimum ratio of dead to live rows; below it, scanning the whole index is not worth it
 _LOG_AGAIN_S: Final = 3600.0
@@ -50,7 +50,7 @@ class Vacuum:
 
     def __init__(
         self,
-        link: Caller,
+        link: AnyLink,
         new_link: Callable[[], Link],
         settings: Settings,
         *,

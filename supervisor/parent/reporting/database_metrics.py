@@ -14,13 +14,13 @@ from typing import Final
 from supervisor.db.queries.database_health import HolderKind, SnapshotHolder, TableHealth
 from supervisor.db.queries.depths import Depths
 from supervisor.db.queries.failures import Failure
-from supervisor.db.queries.gates import Gates
+from supervisor.db.queries.gates import WaitingCounts
 from supervisor.db.queries.held import HeldCompensations
 from supervisor.db.queries.run_stats import RecentCount
 from supervisor.db.queries.set_aside import SetAsideItem
 from supervisor.db.queries.stuck import StuckJob
-from supervisor.metrics import OTHER, bounded_label, known_labels, learned_label
-from supervisor.metrics.gauges import FACTS, Values
+from supervisor.metrics import OTHER, bounded_dynamic_label, bounded_label, known_labels
+from supervisor.metrics.gauges import GAUGE_DESCRIPTIONS, GaugeValues
 
 _STATUSES: Final = ("due", "scheduled", "waiting", "running", "dead")
 _SNAPSHOT_OWNERS: Final = ("supervisor", "session", "standby", "prepared")
@@ -30,7 +30,7 @@ _MAX_SET_ASIDE: Final = 10
 _MAX_INDEXES: Final = 50  # ten are ours, and users may add some
 
 
-def queue_gauges(depths: Depths) -> Values:
+def queue_gauges(depths: Depths) -> GaugeValues:
     """Return the gauges of the queues' depths and ages."""
     jobs: dict[tuple[str, ...], float] = {
         (queue, status): 0.0 for queue in known_labels("queue") for status in _STATUSES
@@ -62,9 +62,13 @@ def queue_gauges(depths: Depths) -> Values:
     }
 
 
-def recent_event_gauges(counts: Iterable[RecentCount]) -> Values:
+def recent_event_gauges(counts: Iterable[RecentCount]) -> GaugeValues:
     """Return the gauges of rare events. Each has a series "other", so it exists even if nothing has happened."""
-    gauges = {name: {(OTHER,) * len(gauge.labels): 0.0} for name, gauge in FACTS.items() if name.startswith("recent_")}
+    gauges = {
+        name: {(OTHER,) * len(gauge.labels): 0.0}
+        for name, gauge in GAUGE_DESCRIPTIONS.items()
+        if name.startswith("recent_")
+    }
     for event, source, detail, times in sorted(counts, key=lambda count: (-count.times, count)):
         if (series := gauges.get(f"recent_{event}")) is None:  # a later release has stored it
             continue
@@ -77,7 +81,7 @@ def recent_event_gauges(counts: Iterable[RecentCount]) -> Values:
     return gauges
 
 
-def gate_gauges(gates: Gates | None) -> Values:
+def gate_gauges(gates: WaitingCounts | None) -> GaugeValues:
     """Return the gauges of blocked jobs and waiting workflows, or none if counting timed out."""
     if gates is None:
         return {}
@@ -90,7 +94,7 @@ def gate_gauges(gates: Gates | None) -> Values:
     }
 
 
-def stuck_job_gauges(stuck: Iterable[StuckJob]) -> Values:
+def stuck_job_gauges(stuck: Iterable[StuckJob]) -> GaugeValues:
     """Return the gauge of stuck jobs."""
     jobs: dict[tuple[str, ...], float] = {(kind,): 0.0 for kind in (*known_labels("kind"), OTHER)}
     for job in stuck:
@@ -98,12 +102,12 @@ def stuck_job_gauges(stuck: Iterable[StuckJob]) -> Values:
     return {"stuck_jobs": jobs}
 
 
-def set_aside_gauges(items: Sequence[SetAsideItem]) -> Values:
+def set_aside_gauges(items: Sequence[SetAsideItem]) -> GaugeValues:
     """Return the gauge of the jobs and keys that maintenance skips. *items* begins with the longest pauses."""
     return {"set_aside_seconds": {(item.name,): item.pause_s for item in reversed(items[:_MAX_SET_ASIDE])}}
 
 
-def held_compensation_gauges(held: Iterable[HeldCompensations]) -> Values:
+def held_compensation_gauges(held: Iterable[HeldCompensations]) -> GaugeValues:
     """Return the gauge of held compensations."""
     jobs: dict[tuple[str, ...], float] = {(OTHER,): 0.0}
     for compensations in held:
@@ -112,12 +116,12 @@ def held_compensation_gauges(held: Iterable[HeldCompensations]) -> Values:
     return {"held_compensations": jobs}
 
 
-def failure_gauges(failures: Iterable[Failure], now: datetime) -> Values:
+def failure_gauges(failures: Iterable[Failure], now: datetime) -> GaugeValues:
     """Return the gauges of the failures of dead and retried jobs."""
     jobs: dict[tuple[str, ...], float] = {}
     by_recency: dict[tuple[str, ...], float] = {("new",): 0.0, ("recent",): 0.0, ("past",): 0.0}
     for failure in failures:
-        error = learned_label("error", failure.type or OTHER)
+        error = bounded_dynamic_label("error", failure.type or OTHER)
         for status, count in (("dead", failure.dead), ("retried", failure.retried)):
             jobs[error, status] = jobs.get((error, status), 0.0) + count
         if (now - failure.first_at).total_seconds() < _NEW_FAILURE_S:
@@ -128,7 +132,7 @@ def failure_gauges(failures: Iterable[Failure], now: datetime) -> Values:
     return {"failed_jobs": jobs, "failures": by_recency}
 
 
-def table_gauges(health: TableHealth) -> Values:
+def table_gauges(health: TableHealth) -> GaugeValues:
     """Return the gauges of tables, indexes, snapshots, slots and the server."""
     indexes = sorted(health.indexes, key=lambda index: -index.bytes)[:_MAX_INDEXES]
     active_slots = [slot for slot in health.slots if slot.active]

@@ -22,7 +22,7 @@ from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
 from typing import Final, TypeVar
 
-from supervisor.db.connections.shared_links import Caller
+from supervisor.db.connections.shared_links import AnyLink
 from supervisor.db.fetch import rows
 from supervisor.db.queries import backlog as backlog_sql
 from supervisor.db.queries import database_health as health_sql
@@ -30,10 +30,10 @@ from supervisor.db.queries import run_stats
 from supervisor.db.queries import set_aside as set_aside_sql
 from supervisor.db.queries import stuck as stuck_sql
 from supervisor.db.queries.depths import Depths
-from supervisor.db.queries.figures import DEPTHS, FAILURES, GATES, OUTBOX, SharedFigure
+from supervisor.db.queries.figures import DEPTHS, FAILURES, GATES, OUTBOX, CachedCount
 from supervisor.db.queries.held import MAX_HELD, HeldCompensations
 from supervisor.metrics import Gauges
-from supervisor.metrics.gauges import Values
+from supervisor.metrics.gauges import GaugeValues
 from supervisor.outbox.outbox_metrics import outbox_gauges
 from supervisor.parent.idle_backoff import IdleBackoff
 from supervisor.parent.periodic import Periodic
@@ -70,7 +70,7 @@ class MetricsRefresh:
 
     def __init__(
         self,
-        link: Caller,
+        link: AnyLink,
         settings: Settings,
         *,
         periodic: Periodic,
@@ -78,7 +78,7 @@ class MetricsRefresh:
         tally: Throughput,
         serves_metrics: bool,
         idle: IdleBackoff,
-        feature_gauges: Callable[[Depths], Awaitable[Values]] | None = None,
+        feature_gauges: Callable[[Depths], Awaitable[GaugeValues]] | None = None,
         now: Callable[[], float] = time.monotonic,
     ) -> None:
         self._link = link
@@ -104,9 +104,9 @@ class MetricsRefresh:
     async def run(self) -> None:
         """Refresh until cancelled."""
         while True:
-            await asyncio.to_thread(self._tally.take)
+            await asyncio.to_thread(self._tally.sample_counters)
             await self._periodic.run(self._tally.write, "tally")
-            self._may_have_jobs |= not self._idle.resting
+            self._may_have_jobs |= not self._idle.is_idle
             if self._serves_metrics:
                 await self._periodic.run(self._refresh_queues, "watch")
                 if self._now() >= self._tables_due:
@@ -120,19 +120,21 @@ class MetricsRefresh:
 
     async def finish(self) -> None:
         """Write the final counts at shutdown. Raises what Link.call does."""
-        self._tally.take()
+        self._tally.sample_counters()
         await self._tally.write()
 
-    async def _figure(self, figure: SharedFigure[T], every_s: float) -> tuple[T, float]:
+    async def _figure(self, figure: CachedCount[T], every_s: float) -> tuple[T, float]:
         """Return another supervisor's shared result and its age in seconds, or count if it is our turn."""
         call, schema, was_cheap = self._link.call, self._schema, figure.name in self._cheap_figures
-        if not was_cheap and (shared := await call(lambda conn: figure.shared_or_turn(conn, schema, every_s))):
+        if not was_cheap and (
+            shared := await call(lambda conn: figure.read_cached_or_claim_refresh(conn, schema, every_s))
+        ):
             return shared
         value = await call(lambda conn: figure.count(conn, schema))
         costly = figure.is_costly(value)
         if costly or not was_cheap:
             self._cheap_figures.discard(figure.name)
-            await call(lambda conn: figure.share(conn, schema, value, _TTL_INTERVALS * every_s + _SLACK_S))
+            await call(lambda conn: figure.update_cache(conn, schema, value, _TTL_INTERVALS * every_s + _SLACK_S))
         if not costly:
             self._cheap_figures.add(figure.name)
         return value, 0.0
@@ -193,11 +195,11 @@ class MetricsRefresh:
                 remedy="check what it is doing, then end it with pg_terminate_backend or ROLLBACK PREPARED",
             )
 
-    def _publish(self, figures: str, values: Values, every_s: float, age_s: float) -> None:
+    def _publish(self, figures: str, values: GaugeValues, every_s: float, age_s: float) -> None:
         self._read_at[figures] = self._now() - age_s
         self._gauges.put(figures, values, good_for_s=_TTL_INTERVALS * every_s + _SLACK_S)
 
-    def _age_gauges(self) -> Values:
+    def _age_gauges(self) -> GaugeValues:
         if not self._serves_metrics:
             return {}
         return {"refresh_age_seconds": {(figures,): self._now() - at for figures, at in self._read_at.items()}}

@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from supervisor.runtime.platform.processes import started
+from supervisor.runtime.platform.processes import start_time_of
 
 
 class RunFile:
@@ -21,7 +21,7 @@ class RunFile:
 
     def __init__(self, run_dir: Path) -> None:
         self.path = run_dir / f"parent-{os.getpid()}.json"
-        self._started = started(os.getpid())
+        self._started = start_time_of(os.getpid())
 
     def write(self, **fields: Any) -> None:
         """Write the state. Errors are ignored, since only `supervisor drain` depends on the file."""
@@ -38,7 +38,7 @@ class RunFile:
             self.path.unlink()
 
 
-def living(run_dir: Path) -> list[dict[str, Any]]:
+def read_live_run_files(run_dir: Path) -> list[dict[str, Any]]:
     """Return the contents of the files of running parents, and delete the files of dead ones."""
     parents = []
     for path in sorted(run_dir.glob("parent-*.json")):
@@ -47,7 +47,7 @@ def living(run_dir: Path) -> list[dict[str, Any]]:
             pid, recorded_start = int(fields["pid"]), fields.get("started")
         except (OSError, ValueError, KeyError, TypeError):
             continue
-        actual_start = started(pid)
+        actual_start = start_time_of(pid)
         if actual_start is None or (actual_start and recorded_start and actual_start != recorded_start):
             with contextlib.suppress(OSError):
                 path.unlink()
@@ -57,8 +57,8 @@ def living(run_dir: Path) -> list[dict[str, Any]]:
 
 
 def state_of(run_dir: Path, parent: Mapping[str, Any]) -> str | None:
-    """Return the state of *parent*, which is one of `living`, or None if it is gone."""
-    for fields in living(run_dir):
+    """Return the state of *parent*, which is one of `read_live_run_files`, or None if it is gone."""
+    for fields in read_live_run_files(run_dir):
         if fields["pid"] == parent["pid"] and fields.get("started") == parent.get("started"):
             return str(fields.get("state"))
     return None

@@ -16,7 +16,7 @@ import json
 import time
 from typing import Final
 
-from supervisor.db.connections.shared_links import Caller
+from supervisor.db.connections.shared_links import AnyLink
 from supervisor.db.queries import parent as parent_sql
 from supervisor.parent.periodic import Periodic
 from supervisor.parent.workers.processes.fleet import Fleet
@@ -33,7 +33,7 @@ _MAX_JOBS: Final = 100
 class RunningJobsReport:
     """Periodically writes the running jobs to the database."""
 
-    def __init__(self, link: Caller, settings: Settings, *, periodic: Periodic, fleet: Fleet, clock: DbClock) -> None:
+    def __init__(self, link: AnyLink, settings: Settings, *, periodic: Periodic, fleet: Fleet, clock: DbClock) -> None:
         self._link = link
         self._settings = settings
         self._periodic = periodic
@@ -62,7 +62,7 @@ class RunningJobsReport:
     async def _write(self) -> None:
         reports = {
             session: json.dumps(self._worker_report(worker))
-            for worker in self._fleet.living()
+            for worker in self._fleet.live_workers()
             for session in worker.sessions()[:1]
         }
         if reports:
@@ -77,7 +77,7 @@ class RunningJobsReport:
             "state": str(worker.state),
             "role": str(worker.role),
             "running": len(started),
-            "claimed": worker.board.glance().claimed,
+            "claimed": worker.board.read_summary().claimed,
             "jobs": [
                 {
                     "id": entry.job_id,

@@ -7,12 +7,12 @@ Elsewhere: the figures of the database (database_metrics.py); what the gauges me
 
 import time
 
-from supervisor.metrics.gauges import Values
+from supervisor.metrics.gauges import GaugeValues
 from supervisor.parent.health import Degraded, HealthState
 from supervisor.runtime.version import VERSION
 
 
-def service_gauges(health: HealthState, *, renewed_at: float) -> Values:
+def service_gauges(health: HealthState, *, renewed_at: float) -> GaugeValues:
     """Return the supervisor's gauges. *renewed_at* is when leases were last renewed, in monotonic seconds."""
     degraded, lateness = health.degraded(), health.lateness
     return {
@@ -22,5 +22,5 @@ def service_gauges(health: HealthState, *, renewed_at: float) -> Values:
         "database_up": {(): int(Degraded.DATABASE_UNREACHABLE not in degraded)},
         "lease_renewal_age_seconds": {(): time.monotonic() - renewed_at},
         "part_success_age_seconds": {(part,): age for part, age in lateness.since_success().items()},
-        "part_trying_seconds": {(part,): age for part, age in lateness.trying().items()},
+        "part_trying_seconds": {(part,): age for part, age in lateness.seconds_trying().items()},
     }

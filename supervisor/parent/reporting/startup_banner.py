@@ -10,7 +10,7 @@ from typing import Final
 
 from supervisor.parent.workers.processes.fleet import Fleet
 from supervisor.runtime.log import get_logger
-from supervisor.runtime.short_line import START
+from supervisor.runtime.short_line import BANNER_EVENT
 from supervisor.runtime.version import VERSION
 from supervisor.settings import Settings
 from supervisor.wire.messages import Ready
@@ -48,7 +48,7 @@ def log_banner(settings: Settings, fleet: Fleet, health_port: int | None) -> Non
 
 
 def _log_line(label: str, text: str) -> None:
-    log.info(START, label=label, text=text)
+    log.info(BANNER_EVENT, label=label, text=text)
 
 
 def _format_kinds(kinds: Sequence[str]) -> str:

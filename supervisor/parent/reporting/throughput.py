@@ -23,10 +23,10 @@ from typing import Final, TypeAlias
 
 from supervisor import metrics
 from supervisor.db.connections.link import in_transaction
-from supervisor.db.connections.shared_links import Caller
+from supervisor.db.connections.shared_links import AnyLink
 from supervisor.db.queries import parent as parent_sql
 from supervisor.db.queries import run_stats
-from supervisor.db.queries.run_stats import MINUTE_S, Stats, Times
+from supervisor.db.queries.run_stats import MINUTE_S, DurationHistogram, Stats
 from supervisor.db.queries.worker import Connection
 from supervisor.errors import DatabaseUnavailable
 from supervisor.runtime.clock import DbClock
@@ -70,10 +70,10 @@ def counted_runs(directory: Path) -> dict[Figure, float]:
 
 def _as_stats(category: str, label: str, amount: float) -> Stats:
     if category == "rare":
-        return Stats(rare={label: round(amount)})
+        return Stats(rare_events={label: round(amount)})
     if category == "end":
         return Stats({_EVENTS.get(label, label): round(amount)})
-    times = Times(amount) if label == "sum" else Times(buckets={float(label): round(amount)})
+    times = DurationHistogram(amount) if label == "sum" else DurationHistogram(buckets={float(label): round(amount)})
     return Stats(run=times) if category == "run" else Stats(wait=times)
 
 
@@ -87,7 +87,13 @@ class Throughput:
     """
 
     def __init__(
-        self, link: Caller, schema: str, *, totals: Callable[[], Mapping[Figure, float]], clock: DbClock, name: str = ""
+        self,
+        link: AnyLink,
+        schema: str,
+        *,
+        totals: Callable[[], Mapping[Figure, float]],
+        clock: DbClock,
+        name: str = "",
     ) -> None:
         self._link = link
         self._schema = schema
@@ -98,7 +104,7 @@ class Throughput:
         self._kept: _Rows = {}  # the buffer of counts that are not written yet
         self._in_doubt: tuple[str, _Rows] | None = None
 
-    def take(self) -> None:
+    def sample_counters(self) -> None:
         """Buffer the counters' increase since the last call."""
         minute = int(self._clock.now()) // MINUTE_S * MINUTE_S
         rows: _Rows = defaultdict(Stats)
@@ -131,15 +137,15 @@ class Throughput:
         ended: Counter[parent_sql.TallyRow] = Counter()
         rare: Counter[tuple[str, str]] = Counter()
         for (minute, queue, detail), stats in rows.items():
-            rare.update({(event, detail): count for event, count in stats.rare.items()})
-            ended.update({(minute, queue, event): count for event, count in stats.ends.items()})
+            rare.update({(event, detail): count for event, count in stats.rare_events.items()})
+            ended.update({(minute, queue, event): count for event, count in stats.outcome_counts.items()})
 
         async def apply(conn: Connection) -> None:
             nonlocal xid
             xid = await parent_sql.transaction_id(conn, self._schema)
             await parent_sql.add_tally(conn, self._schema, ended)
             await run_stats.add(conn, self._schema, rows)
-            await run_stats.add_rare(conn, self._schema, self._name, rare)
+            await run_stats.add_rare_events(conn, self._schema, self._name, rare)
 
         try:
             await self._link.call(lambda conn: in_transaction(conn, apply))
@@ -155,7 +161,7 @@ class Throughput:
         """Find out whether the transaction whose reply was lost has committed."""
         assert self._in_doubt is not None
         xid, rows = self._in_doubt
-        status = await self._link.call(lambda conn: parent_sql.transaction_fate(conn, self._schema, xid))
+        status = await self._link.call(lambda conn: parent_sql.transaction_status(conn, self._schema, xid))
         if status == "in progress":
             return
         self._in_doubt = None

@@ -77,9 +77,11 @@ class Housekeeping:
             self._on_idle()
         self._fleet.recycle()
         self._on_check()
-        self._fleet.kill_stuck_workers(database_away=Degraded.DATABASE_UNREACHABLE in self._health.facts.degraded)
+        self._fleet.kill_stuck_workers(
+            database_unreachable=Degraded.DATABASE_UNREACHABLE in self._health.facts.degraded
+        )
         other_pids = (self._fleet.spawner_pid, self._companion.pid, *(process.pid for process in self._side_processes))
-        reap_orphans({worker.pid for worker in self._fleet.living()} | {pid for pid in other_pids if pid})
+        reap_orphans({worker.pid for worker in self._fleet.live_workers()} | {pid for pid in other_pids if pid})
         marks.way().forget_ended()
         newly_dropped = dropped_lines() - self._dropped_lines
         if newly_dropped:
@@ -95,10 +97,10 @@ class Housekeeping:
         self._last_tick_at = max([self._last_tick_at, *(board.tick_ns / 1e9 for board in boards)])
         lateness.observe("workers", bool(responsive), self._last_tick_at)
         if responsive:  # a stalled worker tells us nothing about the database
-            waiting_since_ns = [board.owed_ns for board in responsive]
+            waiting_since_ns = [board.db_wait_since_ns for board in responsive]
             claim_fault = max(worker.board.claim_fault for worker in self._fleet.ready())
             lateness.observe("claims", not all(waiting_since_ns), max(waiting_since_ns) / 1e9, claim_fault)
-        pool_fault = max((worker.board.pool_fault for worker in self._fleet.living()), default="")
+        pool_fault = max((worker.board.pool_fault for worker in self._fleet.live_workers()), default="")
         lateness.observe("pools", not pool_fault, fault=pool_fault)
         next_renewal_at = self._leases.renewed_at + 2 * self._settings.renew_every_s
         lateness.observe("renew", now < next_renewal_at, next_renewal_at)

@@ -29,7 +29,7 @@ from supervisor.parent.workers.housekeeping import Housekeeping
 from supervisor.parent.workers.isolation.crash_suspects import SuspectTurns
 from supervisor.parent.workers.isolation.extra_room import ExtraRoom
 from supervisor.parent.workers.isolation.extra_workers import ExtraWorkers
-from supervisor.parent.workers.isolation.isolated_aftermath import IsolatedAftermath
+from supervisor.parent.workers.isolation.isolated_aftermath import IsolatedExitWatcher
 from supervisor.parent.workers.isolation.shared_quarantine import SharedQuarantine
 from supervisor.parent.workers.isolation.waiting_line import WaitingLine
 from supervisor.parent.workers.processes.celery_companion import CompanionProcess
@@ -38,7 +38,7 @@ from supervisor.parent.workers.processes.fleet import Fleet
 from supervisor.parent.workers.processes.fork_server import ForkServer
 from supervisor.parent.workers.processes.head_start import can_fork
 from supervisor.parent.workers.processes.side_process import SideProcess, side_processes
-from supervisor.parent.workers.processes.spare import Spare
+from supervisor.parent.workers.processes.spare import SpareSpawner
 from supervisor.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.parent.workers.processes.worker_states import ProcessState
 from supervisor.parent.workers.recovery.leases import LeaseHolder, Leases
@@ -70,7 +70,7 @@ class Workers:
         """Called regularly while some worker has nothing to do."""
         self.on_check: Callbacks[[]] = Callbacks()
         """Called twice a second."""
-        spawner = (ForkServer if can_fork() else Spare)(
+        spawner = (ForkServer if can_fork() else SpareSpawner)(
             settings.modules,
             str(common.metrics_dir),
             () if settings.traces == "off" else _TRACING_MODULES,
@@ -87,32 +87,32 @@ class Workers:
             spawner=spawner,
             link=common.lease_link,
             metrics_dir=common.metrics_dir,
-            once_declared=common.kinds.once_known,
+            once_declared=common.kinds.call_when_known,
         )
         self.leases = Leases(
             common.lease_link,
             settings,
-            holders=self.fleet.living,
+            holders=self.fleet.live_workers,
             on_closed=self._session_closed,
             on_fenced=lambda fenced: common.health.set_degraded(Degraded.FENCED, fenced),
             direct=common.direct_link,
         )
         self.slots = WorkerSlots(settings, self.fleet)
         self.room = room = ExtraRoom(settings, self.fleet, lambda: common.connections)
-        self.line = WaitingLine(common)
-        self.extras = ExtraWorkers(settings, self.fleet, room, self.slots, self.line)
-        IsolatedAftermath(self.fleet, self.extras.processes, common.metrics_dir)
+        self.waiting_line = WaitingLine(common)
+        self.extras = ExtraWorkers(settings, self.fleet, room, self.slots, self.waiting_line)
+        IsolatedExitWatcher(self.fleet, self.extras.processes, common.metrics_dir)
         self.quarantines = SharedQuarantine(common, self.extras.quarantine, applies=lambda: room.limit > 0)
         self.suspects = SuspectTurns(self.fleet, self.extras, self.slots, settings.processes)
-        self.extras.on_suspects_turn.add(self.suspects.skipped_are_due)
+        self.extras.on_suspects_turn.add(self.suspects.note_skipped_due)
         self.fleet.on_ready.add(self._on_worker_ready)
         self.fleet.may_retire = self._may_retire
         self.fleet.recycling.has_memory = lambda: room.free_bytes() - room.reserved_bytes() > room.worker_bytes()
         self.on_check.add(self.extras.check)
         self.lost_claims = LostClaims(common.lease_link, settings, common.id)
         self.dashboard, self.roles = side_processes(settings, common.database_url, str(common.metrics_dir))
-        self._companion = CompanionProcess(spawner, self.fleet.entries, common.health)
-        self._companion_imports = settings.celery is not None and isinstance(spawner, Spare)
+        self._companion = CompanionProcess(spawner, self.fleet.board_entries, common.health)
+        self._companion_imports = settings.celery is not None and isinstance(spawner, SpareSpawner)
         self.fleet.on_companion_wanted.add(self._start_companion)
         self.fleet.on_gone.add(self._on_worker_exit)
 
@@ -135,11 +135,11 @@ class Workers:
         start("leases", self.leases.run, longest_pause_s=common.settings.renew_every_s / 10)
         start("house", housekeeping.run)
         start("quarantine", self.quarantines.run)
-        start("waiting_line", self.line.run)
+        start("waiting_line", self.waiting_line.run)
         start("giveback", unstarted.run)
         start("suspects", lambda: self.suspects.watch_risk(common.periodic, self._suspect_at_risk))
-        start("deadlines", TimeoutWatchdog(fleet.living, self.slots, unstarted.blocked).run)
-        start("memory", MemoryWatch(fleet.living).run)
+        start("deadlines", TimeoutWatchdog(fleet.live_workers, self.slots, unstarted.note_worker_blocked).run)
+        start("memory", MemoryWatch(fleet.live_workers).run)
         start("memory", RunMemoryWatch(fleet).run)
 
     def start_processes(self) -> None:
@@ -171,13 +171,13 @@ class Workers:
 
     def waits_report(self) -> dict[str, object]:
         """What the heartbeat says about why jobs wait."""
-        failures, waits, obstacle = self.room.failures, self.extras.waits(), self.suspects.obstacle
+        failures, waits, obstacle = self.room.failures, self.extras.bottlenecks_by_kind(), self.suspects.wait_reason
         fallback = Bottleneck.SUSPECTS if obstacle else next(iter(waits.values()), Bottleneck.NONE)
         return {
             "bottlenecks": [(worker.board.bottleneck or fallback).name.lower() for worker in self.fleet.ready()],
             "kinds_wait": {kind: cause.name.lower() for kind, cause in waits.items()},
             "suspects_wait": obstacle,
-            "start_failure": clean((failures.recent or self.extras.processes.hook_failures.recent)[:500]),
+            "start_failure": clean((failures.recent_reason or self.extras.processes.hook_failures.recent_reason)[:500]),
             "isolation_suspended": failures.has_given_up,
             "capacities": self._capacities(),
         }
@@ -201,7 +201,7 @@ class Workers:
     def _may_retire(self) -> bool:
         # A replacement that fails would call off the deadline of the old worker each time.
         is_first = Role.RETIRED not in self.fleet.extra_roles()
-        if self.room.failures.recent:
+        if self.room.failures.recent_reason:
             return False
         if is_first:
             self.extras.placement.free_memory("the replacement of a worker")
@@ -236,11 +236,11 @@ class Workers:
         self._companion.start(replace(self._config(self._common.settings.processes), is_companion=True))
 
     def _on_worker_exit(self, worker: WorkerProcess) -> None:
-        self.lost_claims.gone(worker, worker.board.read_header())
+        self.lost_claims.note_exit(worker, worker.board.read_header())
 
     def _session_closed(self, holder: LeaseHolder, session: int) -> None:
         """Wake a worker whose session was closed, so that it finds out now and not at its next statement."""
-        for worker in self.fleet.living():
+        for worker in self.fleet.live_workers():
             # The scoreboard of a starting worker names its session before the database has it.
             if worker is holder and worker.state is not ProcessState.STARTING and worker.sessions() == [session]:
                 worker.wake(Wake())

@@ -36,7 +36,7 @@ def runner() -> asyncio.Runner:
     return asyncio.Runner(loop_factory=new_loop if is_windows() else None)
 
 
-def run_fast(work: Coroutine[Any, Any, T]) -> T:
+def run_on_fast_loop(work: Coroutine[Any, Any, T]) -> T:
     """Run *work* on a new `fast_loop`."""
     with asyncio.Runner(loop_factory=fast_loop) as loop_runner:
         return loop_runner.run(work)

@@ -32,12 +32,12 @@ class LimitMarks:
     inherited: ClassVar = True
 
     def unmarked(self) -> int:
-        """Return the value that means "no mark". Call this before `take`."""
+        """Return the value that means "no mark". Call this before `set_mark`."""
         import resource
 
         return resource.getrlimit(LIMIT)[0]
 
-    def take(self, mark: int, pid: int = 0) -> None:
+    def set_mark(self, mark: int, pid: int = 0) -> None:
         """Set *mark* on this process, or on *pid*. Its future children inherit the mark."""
         import resource
 
@@ -49,13 +49,13 @@ class LimitMarks:
     def forget_ended(self) -> None:
         """Do nothing: a mark ends with its process."""
 
-    def marked(self, marks: range) -> list[int]:
+    def pids_with(self, marks: range) -> list[int]:
         """Return the pids of the living processes that have one of *marks*."""
         pids = [pid for pid in processes.all_pids() if self._mark(pid) in marks]
         return [pid for pid in pids if (status := processes.status(pid)) and not status.ended]
 
     def send(self, pid: int, signum: int) -> None:
-        """Send a signal to one of `marked`."""
+        """Send a signal to one of `pids_with`."""
         os.kill(pid, signum)
 
     @staticmethod
@@ -84,7 +84,7 @@ class NotedMarks:
     def unmarked(self) -> int:
         return 0
 
-    def take(self, mark: int) -> None:
+    def set_mark(self, mark: int) -> None:
         """Do nothing: no child would inherit it."""
 
     def note(self, pid: int, mark: int) -> None:
@@ -96,7 +96,7 @@ class NotedMarks:
         """Delete the notes of exited subprocesses. One of the supervisor's processes must call this regularly."""
         self._live_notes()
 
-    def marked(self, marks: range) -> list[int]:
+    def pids_with(self, marks: range) -> list[int]:
         """Return the pids with one of *marks* whose process or process group is still alive."""
         return sorted({pid for mark, pid in self._live_notes() if mark in marks})
 

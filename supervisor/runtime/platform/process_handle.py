@@ -14,7 +14,7 @@ import signal
 from collections.abc import Callable
 from typing import Final
 
-from supervisor.runtime.platform.processes import started
+from supervisor.runtime.platform.processes import start_time_of
 
 _POLL_EVERY_S: Final = 0.1
 
@@ -36,7 +36,7 @@ class ProcessHandle:
         try:
             self._pidfd = os.pidfd_open(pid)
         except (AttributeError, OSError):  # ENOSYS or EPERM, depending on the seccomp profile
-            self._start_time = None if is_child_alive else started(pid)
+            self._start_time = None if is_child_alive else start_time_of(pid)
 
     def watch(self, on_gone: Callable[[], None]) -> None:
         """Call *on_gone* once, in the running loop, when the process has ended."""
@@ -84,4 +84,4 @@ class ProcessHandle:
             self._pidfd = None
 
     def _is_same_process(self) -> bool:
-        return self._start_time is not None and started(self._pid) in (self._start_time, "")
+        return self._start_time is not None and start_time_of(self._pid) in (self._start_time, "")

@@ -37,7 +37,7 @@ def status(pid: int) -> ProcessStatus | None:
         return None
 
 
-def started(pid: int) -> str | None:
+def start_time_of(pid: int) -> str | None:
     """Return the start time of *pid*, for detecting pid reuse. None if it is gone, "" if unknown."""
     if not has_proc():
         return _ask_ps(pid, "lstart")
@@ -54,7 +54,7 @@ def command_line(pid: int) -> str | None:
     try:
         return os.fsdecode(Path(f"/proc/{pid}/cmdline").read_bytes().replace(b"\0", b" ")).strip() or None
     except OSError:
-        return None if started(pid) is None else ""
+        return None if start_time_of(pid) is None else ""
 
 
 def _ask_ps(pid: int, column: str) -> str | None:

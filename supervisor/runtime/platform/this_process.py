@@ -45,7 +45,7 @@ def pid_namespace() -> int:
         return 0
 
 
-def handles(signum: int) -> bool:
+def has_signal_handler(signum: int) -> bool:
     """Whether this signal has a handler. Unless /proc tells, one that was installed from C is not seen."""
     if has_proc():
         with contextlib.suppress(*_PROC_ERRORS):
@@ -64,7 +64,7 @@ def _numbers_in(directory: str) -> list[int]:
 # ---- descriptors
 
 
-def allow_usual_open_files() -> None:
+def raise_open_files_limit() -> None:
     """Raise the limit of open files to that of Linux, as far as the hard limit allows. macOS begins with 256."""
     import resource
 

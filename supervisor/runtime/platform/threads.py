@@ -36,7 +36,7 @@ def others_processor_s(others: Iterable[int]) -> float:
     return sum(processor_s(thread) or 0.0 for thread in others)
 
 
-def own_sleeps() -> int:
+def voluntary_context_switches() -> int:
     """How often the calling thread has waited for something other than a processor. 0 if that is unknown."""
     if sys.platform != "linux" or not has_clocks():
         return 0

@@ -37,7 +37,7 @@ from supervisor.worker.claiming.claim_order import LaneMarks
 from supervisor.worker.claiming.claimer import NO_CLAIM, Claimer
 from supervisor.worker.claiming.session import Session
 from supervisor.worker.claiming.session_recovery import SessionRecovery
-from supervisor.worker.claiming.unknown_floods import UnknownFloods
+from supervisor.worker.claiming.unknown_floods import UnknownKindFloods
 from supervisor.worker.isolation.taken_calls import TakenCalls
 from supervisor.worker.results.result_writer import ResultWriter
 from supervisor.worker.results.run_metrics import RunMetrics
@@ -76,7 +76,7 @@ class ClaimLoop:
         self._keep_level = settings.keep_level
         self._board = board
         self._counts = counts
-        self.taken: TakenCalls | None = None
+        self.taken_calls: TakenCalls | None = None
         """Set in a worker whose jobs use the slots of another worker."""
         self._results = ResultWriter(
             link=link, session=session, settings=settings, board=board, counts=counts, on_settled=self._on_settled
@@ -87,7 +87,7 @@ class ClaimLoop:
             board=board, counts=counts, known=known, on_short=on_short, on_full=on_full, on_paced=on_paced,
         )  # fmt: skip
         self.plan = self._claimer.plan
-        self._floods = UnknownFloods(link, marks, settings, known)
+        self._floods = UnknownKindFloods(link, marks, settings, known)
         self._wakeup = asyncio.Event()
         self._closing = False
         self._wants_record = False
@@ -110,16 +110,16 @@ class ClaimLoop:
     def room_made(self) -> None:
         """Request a claim, because jobs may be due that the last one did not see or could not take."""
         self._claimer.requests += 1
-        self._claimer.ahead.again()
+        self._claimer.read_ahead.note_new_jobs()
         self._wakeup.set()
 
     def pace_changed(self) -> None:
         """Check again whether a requested claim can be made."""
         if self._claimer.wants_jobs():
             self._wakeup.set()
-        elif self.taken is not None:
-            self.taken.publish()
-        elif self._claimer.requests != self._claimer.served:
+        elif self.taken_calls is not None:
+            self.taken_calls.publish()
+        elif self._claimer.requests != self._claimer.served_requests:
             self._claimer.follow_pacing()
 
     def record_wanted(self) -> None:
@@ -129,20 +129,22 @@ class ClaimLoop:
 
     def offer_changed(self, offer: Offer) -> None:
         """Request a claim if *offer* may let jobs start that the last claim had to leave."""
-        has_room = any(offer.room.get(kind, 1) or offer.coming.get(kind) for kind in self._claimer.ahead.without_room)
-        if has_room or self._claimer.ahead.stalled is not None:
+        has_room = any(
+            offer.room.get(kind, 1) or offer.coming.get(kind) for kind in self._claimer.read_ahead.kinds_without_room
+        )
+        if has_room or self._claimer.read_ahead.stalled is not None:
             self.wake()
         if not offer.room:
-            self._claimer.ahead.without_room = frozenset()
+            self._claimer.read_ahead.kinds_without_room = frozenset()
 
     def wake(self, job: int | None = None) -> None:
         """Request a claim, by id if *job* is given. If the lease may have expired, also check the session."""
-        if job is not None and self._claimer.named is None and self._claimer.is_on:
-            self._claimer.named = job
+        if job is not None and self._claimer.requested_job_id is None and self._claimer.is_on:
+            self._claimer.requested_job_id = job
         else:
             self.room_made()
         # With all slots busy, no claim may come soon to reveal a lost lease, and our jobs could be running twice.
-        self._claimer.checks_session |= bool(self._session.id) and time.monotonic() >= self._session.lease_until()
+        self._claimer.must_check_session |= bool(self._session.id) and time.monotonic() >= self._session.lease_until()
         self._wakeup.set()
 
     async def claim_suspect(self) -> bool:
@@ -160,13 +162,13 @@ class ClaimLoop:
 
     def take_over(self, request: TakeOver) -> None:
         """Take over the jobs of *request* in the next round, and pass them to the executor."""
-        assert self.taken is not None
-        self.taken.asked.append(request)
+        assert self.taken_calls is not None
+        self.taken_calls.pending_requests.append(request)
         self._wakeup.set()
 
     def stop_claiming(self) -> None:
         """Claim no more jobs."""
-        self._claimer.is_on, self._claimer.named = False, None
+        self._claimer.is_on, self._claimer.requested_job_id = False, None
         self._answer_suspect_request(False)
         self._wakeup.set()
 
@@ -179,12 +181,12 @@ class ClaimLoop:
         """Log the counts of suppressed lines, and retry rejected results. Call it a few times a second."""
         self._results.log_suppressed()
         self._results.count_committed()  # the loop may be waiting for the database
-        self._claimer.ahead.again()  # no wake comes for every job that becomes due
+        self._claimer.read_ahead.note_new_jobs()  # no wake comes for every job that becomes due
         if self._results.retry_set_aside():
             self._wakeup.set()
 
     @property
-    def unstored(self) -> int:
+    def unstored_count(self) -> int:
         """How many results wait to be stored."""
         return self._results.waiting
 
@@ -215,13 +217,13 @@ class ClaimLoop:
                         await self._collect(remaining_s)
                     else:
                         await self._try_round()
-                    if self.taken is not None:
-                        self.taken.report_ended(self._recovery.held())
+                    if self.taken_calls is not None:
+                        self.taken_calls.report_ended(self._recovery.leased_runs())
                 self._board.note_answer()  # also after a failure: the request may no longer be needed
-                if self._claimer.requests != self._claimer.served:
+                if self._claimer.requests != self._claimer.served_requests:
                     self._claimer.follow_pacing()
-                if self.taken is not None:
-                    self.taken.report_ended(self._recovery.held())
+                if self.taken_calls is not None:
+                    self.taken_calls.report_ended(self._recovery.leased_runs())
             except asyncio.CancelledError:
                 if self._closing:
                     raise
@@ -233,21 +235,21 @@ class ClaimLoop:
 
     def _batch_time_left_s(self) -> float:
         """Seconds left to batch outcomes before sending them. Zero if anything else has to be sent."""
-        if self._claimer.named is not None or self._claimer.limited or not self._claimer.is_on:
+        if self._claimer.requested_job_id is not None or self._claimer.limited_queues or not self._claimer.is_on:
             return 0.0
         if not self.executor.jobs.backlog:
             return 0.0
-        remaining_s = self._claimer.sent_at + self._results.batch_s - time.monotonic()
+        remaining_s = self._claimer.sent_at + self._results.batch_interval_s - time.monotonic()
         return 0.0 if remaining_s <= 0 or self._claimer.wants_jobs() or self._has_urgent_work() else remaining_s
 
     def _ends_collecting(self) -> bool:
         """Whether runs that have just returned end `_collect`. The timer and all other reasons wake it themselves."""
-        if self._results.batch_s < self._batch_s:
+        if self._results.batch_interval_s < self._batch_s:
             return True
         return len(self.executor.jobs.backlog) <= self._refill_at and self._batch_time_left_s() <= 0
 
     async def _collect(self, remaining_s: float) -> None:
-        self._collecting, self._batch_s = True, self._results.batch_s
+        self._collecting, self._batch_s = True, self._results.batch_interval_s
         self._refill_at = self.executor.refill_at()
         timer = asyncio.get_running_loop().call_later(remaining_s, self._wakeup.set)
         try:
@@ -266,8 +268,8 @@ class ClaimLoop:
             self._failures = 0
             self._board.note_answer()
         except SessionClosed:
-            if self._recovery.closed():
-                self._claimer.checks_session = (
+            if self._recovery.handle_closed_session():
+                self._claimer.must_check_session = (
                     self._claimer.is_on
                 )  # open a new session even if the executor needs a lease to claim
             self.room_made()
@@ -300,11 +302,11 @@ class ClaimLoop:
         # A claim whose reply was lost may have leased jobs to this worker. Only changing the session frees them.
         return (
             self._recovery.must_move
-            or self._claimer.checks_session
+            or self._claimer.must_check_session
             or self._wants_record
-            or self._results.has_doubtful
+            or self._results.has_results_in_doubt
             or self._suspect_request is not None
-            or (self.taken is not None and bool(self.taken.asked))
+            or (self.taken_calls is not None and bool(self.taken_calls.pending_requests))
         )
 
     async def _round(self) -> None:
@@ -312,25 +314,25 @@ class ClaimLoop:
         if not self._session.id:
             await self._session.open()
         elif self._recovery.must_move or (
-            time.monotonic() >= self._session.lease_until() and self._recovery.at_most_once()
+            time.monotonic() >= self._session.lease_until() and self._recovery.at_most_once_runs()
         ):
-            await self._recovery.move()
-        while self.taken is not None and self.taken.asked:
-            await self._take_over(self.taken, self.taken.asked.popleft())
-        if self._results.has_special:
+            await self._recovery.move_to_new_session()
+        while self.taken_calls is not None and self.taken_calls.pending_requests:
+            await self._take_over(self.taken_calls, self.taken_calls.pending_requests.popleft())
+        if self._results.needs_own_statement:
             await self._store_separately()
         if self._floods.is_due and self._claimer.is_on:
             await self._floods.put_back()
             self.room_made()
-        done = await self._results.gather() if self._results.has_any else []
-        if self._wants_record and not self._results.has_special:
+        done = await self._results.next_ack_batch() if self._results.has_any else []
+        if self._wants_record and not self._results.needs_own_statement:
             await self._record_starts(done)
             done = []
         if self._suspect_request is not None:
             self._answer_suspect_request(await self._claimer.claim_suspect(done))
-        elif not await self._claimer.claim(done) and (done or self._claimer.checks_session):
+        elif not await self._claimer.claim(done) and (done or self._claimer.must_check_session):
             await self._claimer.work(done, NO_CLAIM, [], [])
-            if self._claimer.frees_permit(done):
+            if self._claimer.note_freed_permits(done):
                 self._claimer.on_full()  # this worker may have no slot for the next job
 
     async def _record_starts(self, done: list[Run]) -> None:
@@ -352,19 +354,19 @@ class ClaimLoop:
                 await self._claimer.work(done, NO_CLAIM, [], [])
             runs = await recorder.record(None, self._keep_level)
         self._wants_record = False
-        self._claimer.frees_permit(done)
+        self._claimer.note_freed_permits(done)
         self.executor.start_recorded(runs)
 
     async def _store_separately(self) -> None:
         """Store the outcomes that need statements of their own."""
-        if self._results.has_doubtful:
+        if self._results.has_results_in_doubt:
             await self._results.resolve_doubts()
-        if self._results.has_spent:
-            await self._results.note_spent()
+        if self._results.has_unstored_costs:
+            await self._results.store_costs()
         if self._results.has_unsettled:
             await self._results.settle()
         if self._results.has_with_result:
-            self._claimer.frees_permit(await self._results.store_with_results())
+            self._claimer.note_freed_permits(await self._results.store_with_results())
 
     async def _take_over(self, taken: TakenCalls, request: TakeOver) -> None:
         """Move the leases of a call to this worker. After an error, the worker that has claimed them releases them."""
@@ -380,7 +382,7 @@ class ClaimLoop:
             self._recovery.must_move |= error.unsure
             raise
         finally:
-            taken.took(request.call, jobs)
+            taken.report_taken(request.call, jobs)
         if jobs:
             self._counts.record_round_trip(now, claimed=None, acked=0, sent=sent_at)
             # The parent has observed its pacing.
@@ -391,10 +393,10 @@ class ClaimLoop:
         # says when the next job is due.
         released = [run.job for run in batch if run.outcome is not None and run.outcome.reason in ("paced", "stuck")]
         for job in released:
-            self._claimer.read_again(job)
+            self._claimer.set_mark_back_to(job)
         if released or any(item.due_in_s is not None and item.due_in_s > 0 for item in settled):
             self.room_made()
-        self._claimer.frees_permit(batch)
+        self._claimer.note_freed_permits(batch)
         self._floods.settled(batch)
 
     async def _pause(self, log_method: Callable[..., None], event: str, reason: str) -> None:
@@ -403,5 +405,7 @@ class ClaimLoop:
         min_pause_s, max_pause_s = _PAUSE_S
         pause = min(max_pause_s, min_pause_s * 2 ** min(self._failures, 10)) * (0.5 + jitter.random())
         metrics().errors.labels("exchange").inc()
-        self._log_throttle.emit(log_method, event, reason=reason, unstored=self.unstored, retry_in_s=round(pause, 2))
+        self._log_throttle.emit(
+            log_method, event, reason=reason, unstored=self.unstored_count, retry_in_s=round(pause, 2)
+        )
         await asyncio.sleep(pause)

@@ -143,7 +143,7 @@ class LaneMarks:
         """Make the next claim read every lane from its published mark."""
         self._restart_at = 0.0
 
-    def leave_to_others(self, kinds: tuple[str, ...]) -> None:
+    def set_foreign_kinds(self, kinds: tuple[str, ...]) -> None:
         """Set the foreign kinds, which claims skip.
 
         If a kind is no longer foreign, its jobs may be below the marks, so the marks move back.
@@ -213,19 +213,21 @@ class LaneMarks:
         queues = list(self._by_queue)
         if len(queues) < 2:
             return queues
-        if not self.turns.apply:
+        if not self.turns.has_weights:
             return sorted(queues, key=lambda _: self._rng.random(), reverse=True)
         # Efraimidis and Spirakis (2006): sorting by u^(1/w) is a weighted draw without replacement.
         draw = self._rng.random
         weight = self.turns.weight
-        owed = self.turns.first()
+        owed = self.turns.owed_queues()
         return sorted(queues, key=lambda queue: (queue in owed) + draw() ** (1.0 / weight(queue)), reverse=True)
 
-    def learn(self, lanes: Sequence[Lane], answer: WorkAnswer, lookback_s: float, *, has_skipped: bool = False) -> None:
+    def update_from_reply(
+        self, lanes: Sequence[Lane], answer: WorkAnswer, lookback_s: float, *, has_skipped: bool = False
+    ) -> None:
         """Update the marks from the reply to a claim that read *lanes*, unless it *has_skipped* jobs of this worker."""
         self._last_claim_was_short = answer.short
-        if self.turns.apply:
-            self.turns.served(lanes, answer)
+        if self.turns.has_weights:
+            self.turns.note_claim(lanes, answer)
         self._clock_offset_s = answer.now - time.monotonic()
         if has_skipped:
             return
@@ -247,7 +249,7 @@ class LaneMarks:
             self._backlogs.clear()
         for lane in lanes[: last_index + 1]:
             self._backlogs.pop(lane, None)
-        was_full = answer.jobs and not answer.short and not answer.unloaded
+        was_full = answer.jobs and not answer.short and not answer.jobs_over_byte_limit
         if was_full and last_index not in answer.unread and lanes[last_index] in self._published:
             last_job = answer.jobs[-1]
             self._marks[lanes[last_index]] = max(

@@ -18,7 +18,7 @@ class HeldKinds(NamedTuple):
 
 
 @dataclass(slots=True)
-class Allowance:
+class PacingAllowance:
     """Pacing lets a claim take *jobs* that are not *held*. The first *starts* of them may start whatever their kind."""
 
     jobs: int
@@ -34,17 +34,17 @@ class WorkerRoom:
 
     jobs: int
     """In its slots and its backlog together."""
-    free: int
+    startable_now: int
     """To start at once. Jobs that form a batch share a slot."""
-    limited: int
+    max_from_limited_queues: int
     """Of queues with a limit, whose jobs hold a permit and so must start promptly."""
     starts_left: int
     """Before the worker is recycled."""
-    pacing: Allowance
+    pacing: PacingAllowance
     keeps_order: bool = False
     """Whether no job may pass an older one. A claim by id can, because not every job is announced."""
     per_slot: int = 1
-    """How many of the *free* jobs are expected to share a slot."""
+    """How many of the *startable_now* jobs are expected to share a slot."""
 
 
 @dataclass(slots=True)
@@ -52,30 +52,37 @@ class ClaimPlan:
     """A claim of up to *limit* jobs. Pacing has *admitted* the first ones. `WorkerRoom` explains the other fields."""
 
     limit: int
-    free: int
-    limited: int
+    startable_now: int
+    max_from_limited_queues: int
     admitted: int = 0
     held: HeldKinds | None = None
     by_id: bool = False
     slots: int = 0
     """How many slots are free."""
-    pacing: Allowance | None = None
+    pacing: PacingAllowance | None = None
     fills_batch: bool = False
 
 
-def plan_claim(room: WorkerRoom, *, only_named: bool = False, expiring: int = 0) -> ClaimPlan | None:
+def plan_claim(room: WorkerRoom, *, only_by_id: bool = False, expiring: int = 0) -> ClaimPlan | None:
     """The claim to make if jobs may be due, or None.
 
     Args:
-        only_named: Whether nothing is pending except for one job whose id is known.
+        only_by_id: Whether nothing is pending except for one job whose id is known.
         expiring: How many held jobs must start now, so that none misses its deadline.
     """
     limit = min(room.jobs, room.starts_left, expiring or room.pacing.jobs)
-    if limit <= 0 or (room.pacing.held is not None and not room.free):
+    if limit <= 0 or (room.pacing.held is not None and not room.startable_now):
         return None
-    by_id = only_named and room.free > 0 and room.pacing.held is None and not room.keeps_order
-    admitted = min(expiring or room.pacing.starts, room.free)
-    slots = room.free // room.per_slot
+    by_id = only_by_id and room.startable_now > 0 and room.pacing.held is None and not room.keeps_order
+    admitted = min(expiring or room.pacing.starts, room.startable_now)
+    slots = room.startable_now // room.per_slot
     return ClaimPlan(
-        1 if by_id else limit, room.free, room.limited, admitted, room.pacing.held, by_id, slots, room.pacing
+        1 if by_id else limit,
+        room.startable_now,
+        room.max_from_limited_queues,
+        admitted,
+        room.pacing.held,
+        by_id,
+        slots,
+        room.pacing,
     )

@@ -25,7 +25,7 @@ from supervisor.worker.claiming.queue_turns import QueueTurns
 from supervisor.worker.isolation.offered_room import RoomLeft
 
 
-class Holds(NamedTuple):
+class SkippedKinds(NamedTuple):
     """The kinds that cannot start now: those that are *paced* in this worker, and those without *room* in another."""
 
     paced: HeldKinds | None
@@ -38,56 +38,62 @@ class Holds(NamedTuple):
 
     def skipped_in(self, lane: Lane) -> frozenset[str]:
         """The kinds that a claim must leave in *lane*."""
-        return self.room.full | self.paced_in(lane)
+        return self.room.full_kinds | self.paced_in(lane)
 
     @property
     def keep_slots(self) -> bool:
         """Whether the jobs of any skipped kind keep slots."""
-        return self.paced is not None or self.room.full != self.room.passed
+        return self.paced is not None or self.room.full_kinds != self.room.kinds_expecting_no_room
 
 
 class LaneFront(NamedTuple):
-    """The first jobs of a *lane*: those that are *startable*, and those *in_rank*, which also has the held ones."""
+    """The first jobs of a *lane*: those that are *startable*, and those that are *startable_or_held*."""
 
     lane: Lane
-    in_rank: DueJobs
+    startable_or_held: DueJobs
     startable: DueJobs
 
     @property
-    def is_unfinished(self) -> bool:
+    def needs_more_rows(self) -> bool:
         """Whether more rows must be read before it is known which job is next."""
-        return any(jobs.more and not jobs.kinds for jobs in (self.in_rank, self.startable))
+        return any(jobs.hit_row_limit and not jobs.kinds for jobs in (self.startable_or_held, self.startable))
 
 
 class Route(NamedTuple):
     """A claim of up to *limit* jobs from *lanes*, without the *skipped* kinds.
 
     Attributes:
-        limited: The most jobs from queues with a limit.
-        is_complete: Whether it has all lanes, so that a short claim shows that nothing else can start.
-        passes: The queues whose kept slots it uses.
+        max_from_limited_queues: The most jobs from queues with a limit.
+        has_all_lanes: Whether it has all lanes, so that a short claim shows that nothing else can start.
+        overtaken_queues: The queues whose kept slots it uses.
         would_expire: Whether it takes held jobs because of a deadline.
     """
 
     lanes: dict[Lane, Mark]
     limit: int
-    limited: int
+    max_from_limited_queues: int
     skipped: frozenset[str]
     lookback_s: float = 0.0
-    is_complete: bool = False
-    passes: tuple[str, ...] = ()
+    has_all_lanes: bool = False
+    overtaken_queues: tuple[str, ...] = ()
     would_expire: bool = False
 
 
-def choose_lane(fronts: Sequence[LaneFront], holds: Holds, plan: ClaimPlan, turns: QueueTurns) -> Route | None:
+def choose_lane(fronts: Sequence[LaneFront], holds: SkippedKinds, plan: ClaimPlan, turns: QueueTurns) -> Route | None:
     """Choose the lane from which to claim, or None if no job may start. *fronts* are in the order of a claim."""
     queues: defaultdict[str, list[LaneFront]] = defaultdict(list)
     for front in fronts:
-        if front.in_rank.kinds or front.is_unfinished:
+        if front.startable_or_held.kinds or front.needs_more_rows:
             queues[front.lane.queue].append(front)
     for lanes in queues.values():
         if count := _count_expiring(lanes, holds.room, plan.slots):
-            return Route({lanes[0].lane: lanes[0].in_rank.mark}, count, count, holds.room.passed, would_expire=True)
+            return Route(
+                {lanes[0].lane: lanes[0].startable_or_held.mark},
+                count,
+                count,
+                holds.room.kinds_expecting_no_room,
+                would_expire=True,
+            )
     kept_slots = {queue: _kept_from_other_queues(lanes, holds) for queue, lanes in queues.items()}
     for queue, lanes in queues.items():
         if (startable := _first_startable(lanes, holds, plan.slots)) is None:
@@ -95,11 +101,13 @@ def choose_lane(fronts: Sequence[LaneFront], holds: Holds, plan: ClaimPlan, turn
         front, count = startable
         passes = tuple(other for other, slots in kept_slots.items() if slots and other != queue)
         spare_slots = plan.slots - sum(kept_slots[other] for other in passes)
-        if passes and spare_slots >= 1 and turns.apply:
+        if passes and spare_slots >= 1 and turns.has_weights:
             count, passes = int(min(count, spare_slots)), ()
-        if count := turns.may_pass(passes, queue, count):
-            count = holds.room.fitting(front.startable.kinds, count)
-            return Route({front.lane: front.startable.mark}, count, count, holds.skipped_in(front.lane), passes=passes)
+        if count := turns.allowed_to_overtake(passes, queue, count):
+            count = holds.room.count_that_fit(front.startable.kinds, count)
+            return Route(
+                {front.lane: front.startable.mark}, count, count, holds.skipped_in(front.lane), overtaken_queues=passes
+            )
     return None
 
 
@@ -107,7 +115,7 @@ def _count_expiring(lanes: Sequence[LaneFront], room: RoomLeft, slots: int) -> i
     """How many of a queue's jobs must be claimed now, so that none expires that could have had one of the *slots*."""
     jobs_by_kind, count = Counter[str](), 0
     for front in lanes:
-        for kind, is_expiring in zip(front.in_rank.kinds, front.in_rank.expiring, strict=True):
+        for kind, is_expiring in zip(front.startable_or_held.kinds, front.startable_or_held.expiring, strict=True):
             jobs_by_kind[kind] += 1
             calls = {kind: room.calls_for(kind, jobs) for kind, jobs in jobs_by_kind.items()}
             if sum(calls.values()) > slots or calls[kind] > room.expected.get(kind, slots):
@@ -117,24 +125,24 @@ def _count_expiring(lanes: Sequence[LaneFront], room: RoomLeft, slots: int) -> i
     return count
 
 
-def _kept_from_other_queues(lanes: Sequence[LaneFront], holds: Holds) -> float:
+def _kept_from_other_queues(lanes: Sequence[LaneFront], holds: SkippedKinds) -> float:
     first = lanes[0]
-    if not first.startable.kinds and not holds.paced_in(first.lane).isdisjoint(first.in_rank.kinds):
+    if not first.startable.kinds and not holds.paced_in(first.lane).isdisjoint(first.startable_or_held.kinds):
         return math.inf
-    return holds.room.slots_for(Counter(kind for front in lanes for kind in front.in_rank.kinds))
+    return holds.room.slots_for(Counter(kind for front in lanes for kind in front.startable_or_held.kinds))
 
 
-def _first_startable(lanes: Sequence[LaneFront], holds: Holds, slots: int) -> tuple[LaneFront, int] | None:
+def _first_startable(lanes: Sequence[LaneFront], holds: SkippedKinds, slots: int) -> tuple[LaneFront, int] | None:
     """The first lane of a queue with jobs that may start, and their number."""
     awaiting_process = Counter[str]()
     for front in lanes:
-        if front.is_unfinished:
+        if front.needs_more_rows:
             return None
         skipped = holds.skipped_in(front.lane)
         paced = holds.paced_in(front.lane)
         count = 0
-        overlap = sum(kind not in skipped for kind in front.in_rank.kinds)
-        for kind in (*front.in_rank.kinds, *front.startable.kinds[overlap:]):
+        overlap = sum(kind not in skipped for kind in front.startable_or_held.kinds)
+        for kind in (*front.startable_or_held.kinds, *front.startable.kinds[overlap:]):
             if kind in skipped:
                 awaiting_process[kind] += kind not in paced
                 continue
@@ -143,6 +151,6 @@ def _first_startable(lanes: Sequence[LaneFront], holds: Holds, slots: int) -> tu
                 # It might take the last permit.
                 break
             count += 1
-        if front.startable.kinds or not paced.isdisjoint(front.in_rank.kinds):
+        if front.startable.kinds or not paced.isdisjoint(front.startable_or_held.kinds):
             return (front, min(count, len(front.startable.kinds))) if count else None
     return None

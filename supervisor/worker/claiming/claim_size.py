@@ -52,11 +52,11 @@ class Capacity:
         self.slots = slots
         self.per_slot = 1
         """How many jobs of the next claim are expected to share one slot, as a batch."""
-        self.keeps_spares = True
+        self.keeps_min_backlog = True
         """Whether to keep a few jobs in the backlog even if they will not start in time."""
         self.records_starts = False
         """Whether the last job needed a record of its start (running/start_recorder.py)."""
-        self.moved_at = time.monotonic()
+        self.last_activity_at = time.monotonic()
         """When a job last started or ended."""
         self._prefetch = PREFETCH if prefetch is None else prefetch
         self._prefetch_short = PREFETCH_SHORT if prefetch is None else 0
@@ -67,7 +67,7 @@ class Capacity:
 
     def ended(self, took_s: float, at: float) -> None:
         """Note that a job has ended."""
-        self.moved_at = at
+        self.last_activity_at = at
         self._mean_s += _MEAN_WEIGHT * (took_s - self._mean_s)
         if self._mean_s < self._min_mean_s:
             self._min_mean_s = self._mean_s
@@ -129,7 +129,7 @@ class Capacity:
         # Use the lowest recent mean, so that waiting for a CPU does not make jobs look long.
         return int(self.slots * seconds / (self._min_mean_s or self._mean_s))
 
-    def limited_room(self, used: int, waiting: int) -> int:
+    def room_for_limited_queues(self, used: int, waiting: int) -> int:
         """How many jobs to claim now from queues with a limit, if *waiting* such jobs are already in the backlog.
 
         These jobs hold a permit from the moment of their claim, so they start before the rest of the backlog. A worker
@@ -141,7 +141,7 @@ class Capacity:
             starting_soon = min(self._prefetch_now(), max(1, int(self.slots * _LIMITED_FOR_S / self._mean_s)))
         return max(0, max((self.slots - used) * self.per_slot, starting_soon) - waiting)
 
-    def free(self, used: int, waiting: int) -> int:
+    def startable_now(self, used: int, waiting: int) -> int:
         """How many newly claimed jobs could start immediately."""
         free = (self.slots - used) * self.per_slot - waiting
         return free if free > 0 else 0
@@ -160,7 +160,7 @@ class Capacity:
 
     # ---- how many to keep
 
-    def keeps(self, waiting: int) -> int:
+    def backlog_to_keep(self, waiting: int) -> int:
         """How many of the *waiting* jobs may stay in the backlog while all slots are busy.
 
         Zero if no job has started or finished for a while. If jobs have become slower, as many as will start in time.
@@ -168,16 +168,16 @@ class Capacity:
         Either condition must have held since the last tick. Waiting for a CPU briefly looks the same, and releasing
         short jobs costs far more than running them.
         """
-        stuck_s = time.monotonic() - self.moved_at
-        if stuck_s >= _STUCK_AFTER_S and self.moved_at < self._ticked_at - _STUCK_AFTER_S / 4:
+        stuck_s = time.monotonic() - self.last_activity_at
+        if stuck_s >= _STUCK_AFTER_S and self.last_activity_at < self._ticked_at - _STUCK_AFTER_S / 4:
             self._mean_s = max(self._mean_s, stuck_s)
             return 0
         in_time = int(self.slots * _KEPT_FOR_S / self._min_mean_s) if self._min_mean_s > 0 else waiting
-        return max(2 * self._prefetch, in_time) if self.keeps_spares else in_time
+        return max(2 * self._prefetch, in_time) if self.keeps_min_backlog else in_time
 
-    def stream_has_stopped(self) -> bool:
+    def is_stalled(self) -> bool:
         """Whether no job has started or finished for a moment, and for far longer than recent jobs took."""
-        typical_s, stalled_s = self._min_mean_s or self._mean_s, time.monotonic() - self.moved_at
+        typical_s, stalled_s = self._min_mean_s or self._mean_s, time.monotonic() - self.last_activity_at
         return typical_s > 0 and stalled_s >= max(_STREAM_ENDED_AFTER_S, _STREAM_ENDED_AFTER_RUNS * typical_s)
 
     def expect_long_jobs(self) -> None:

@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable, Collection, Set
 from typing import Final, Protocol
 
-from supervisor.db.connections.link import RETRYABLE, DatabaseError, Link, first_line
+from supervisor.db.connections.link import RETRYABLE_SQLSTATES, DatabaseError, Link, first_line
 from supervisor.db.queries import worker as worker_sql
 from supervisor.errors import DatabaseUnavailable
 from supervisor.model.claims import ClaimedJob, Lane, Mark, WorkAnswer, mark_at
@@ -95,15 +95,15 @@ class Claimer:
         self._on_paced = on_paced
         self._known_kinds = known
         keeps_order = settings.concurrency == settings.processes == 1
-        self.ahead = ReadAhead(link, settings.schema_, marks, keeps_order=keeps_order)
+        self.read_ahead = ReadAhead(link, settings.schema_, marks, keeps_order=keeps_order)
         self.requests = 1  # counts the reasons to believe that jobs are due
-        self.served = 0  # that count when the last claim was sent that took all due jobs
+        self.served_requests = 0  # that count when the last claim was sent that took all due jobs
         self.is_on = True  # False once the worker has stopped claiming
         self._search_timer: asyncio.TimerHandle | None = None
-        self.checks_session = False
-        self.limited: Set[str] = frozenset()  # queues with a limit, as of the last claim
+        self.must_check_session = False
+        self.limited_queues: Set[str] = frozenset()  # queues with a limit, as of the last claim
         self.sent_at = 0.0
-        self.named: int | None = None  # a job to claim by id; any other reason to claim is a request
+        self.requested_job_id: int | None = None  # a job to claim by id; any other reason to claim is a request
         self._last_named_job_id = 0  # the job of the last claim, if that was by id
 
     def plan(self, *, only_named: bool = False, expiring: int = 0) -> ClaimPlan | None:
@@ -111,15 +111,15 @@ class Claimer:
         room = self._loop.executor.room() if self.is_on else None
         if room is None or (self._results.has_any and self._results.waiting >= self._max_unacked):
             return None
-        return plan_claim(room, only_named=only_named, expiring=expiring)
+        return plan_claim(room, only_by_id=only_named, expiring=expiring)
 
     def wants_jobs(self) -> bool:
         """Whether there is a reason and room to claim. Asking changes nothing."""
-        if self.named is not None:
+        if self.requested_job_id is not None:
             return True
-        if self.requests == self.served or (plan := self.plan()) is None:
+        if self.requests == self.served_requests or (plan := self.plan()) is None:
             return False
-        return self.ahead.stalled is None or self.ahead.is_due(plan)
+        return self.read_ahead.stalled is None or self.read_ahead.is_due(plan)
 
     def follow_pacing(self) -> None:
         """Have the pacer observe again soon, if a claim waits for that."""
@@ -128,11 +128,13 @@ class Claimer:
 
     async def claim(self, done: list[Run]) -> bool:
         """Acknowledge *done* and claim, if there is a reason and room to. Return False if neither was done."""
-        named_job_id, self.named = self.named, None
+        named_job_id, self.requested_job_id = self.requested_job_id, None
         offered = self._loop.executor.jobs.hand_overs.room
         if named_job_id is not None:
-            is_only_request = self.requests == self.served and not (done or self.checks_session or self.limited)
-            lacks_room = bool(offered.offer.room and offered.left(self._loop.executor.jobs.backlog).full)
+            is_only_request = self.requests == self.served_requests and not (
+                done or self.must_check_session or self.limited_queues
+            )
+            lacks_room = bool(offered.offer.room and offered.left(self._loop.executor.jobs.backlog).full_kinds)
             if (plan := self.plan(only_named=is_only_request and not lacks_room)) is None:
                 self.on_full()
             elif plan.by_id and await self._claim_one(named_job_id, plan):
@@ -140,7 +142,7 @@ class Claimer:
             self._loop.room_made()
         # An acknowledgement may unblock jobs, unless it is that of a job that was claimed by id and so has no keys.
         may_unblock = len(done) > 1 or (done and done[0].job.id != self._last_named_job_id)
-        if not (may_unblock or self.checks_session or self.requests != self.served):
+        if not (may_unblock or self.must_check_session or self.requests != self.served_requests):
             return False
         if self._loop.executor.paced_at > self.sent_at or (plan := self.plan()) is None:  # releases are stored first
             return False
@@ -153,21 +155,21 @@ class Claimer:
 
     async def claim_suspect(self, done: list[Run]) -> bool:
         """Acknowledge *done* and claim one suspect. Return whether there was one."""
-        plan = ClaimPlan(1, free=int(self._loop.executor.lending.keeps_suspect), limited=1)
+        plan = ClaimPlan(1, startable_now=int(self._loop.executor.lending.keeps_suspect), max_from_limited_queues=1)
         lanes, marks, lookback_s = self._marks.plan_suspects()
         skipped = self._loop.executor.jobs.hand_overs.room.offer.suspects_wait
         answer, sent_at = await self.work(done, plan if lanes else NO_CLAIM, lanes, marks, lookback_s, skipped)
         for job in answer.jobs:
-            self._loop.executor.take_alone(job, sent_at)
+            self._loop.executor.take_suspect(job, sent_at)
         return bool(answer.jobs)
 
-    def frees_permit(self, runs: list[Run]) -> bool:
+    def note_freed_permits(self, runs: list[Run]) -> bool:
         """Request a claim if one of *runs*, whose outcomes are being stored, holds a permit of its queue."""
-        if has_permit := bool(self.limited) and any(run.job.queue in self.limited for run in runs):
+        if has_permit := bool(self.limited_queues) and any(run.job.queue in self.limited_queues for run in runs):
             self._loop.room_made()
         return has_permit
 
-    def read_again(self, job: ClaimedJob) -> None:
+    def set_mark_back_to(self, job: ClaimedJob) -> None:
         """A released job keeps its position, which is now behind the mark."""
         self._marks.set_back(Lane(job.queue, job.priority), mark_at(int(job.run_at * 1e6) - 1))
 
@@ -182,12 +184,12 @@ class Claimer:
     ) -> tuple[WorkAnswer, float]:
         """Acknowledge *done* and claim as planned. Return the reply, and the time at which it was requested."""
         limit, running = plan.limit, None
-        if self.limited:
+        if self.limited_queues:
             held = self._loop.executor.jobs.by_queue()
             running = [held[lane.queue] for lane in lanes]
         backlog = self._marks.backlog(lanes) if lanes and skipped is None else None
-        checked_session = self.checks_session
-        self.checks_session = False
+        checked_session = self.must_check_session
+        self.must_check_session = False
         sent_at = time.monotonic()
         try:
             answer = await self._link.call(
@@ -201,22 +203,22 @@ class Claimer:
                     marks=marks,
                     limit=limit,
                     lookback_s=lookback_s,
-                    hands=plan.limited,
-                    slots=plan.free,
+                    hands=plan.max_from_limited_queues,
+                    slots=plan.startable_now,
                     foreign=self._marks.foreign if skipped is None else (*self._marks.foreign, *skipped),
                     running=running,
                     backlog=backlog,
                 )
             )
         except DatabaseUnavailable as error:
-            self.checks_session |= checked_session
+            self.must_check_session |= checked_session
             if error.unsure:
                 self._recovery.must_move |= limit > 0
                 self._results.mark_unsure(done)
             raise
         except DatabaseError as error:
-            if error.sqlstate not in RETRYABLE:
-                self._results.refused(len(done), f"{error.sqlstate}: {first_line(error)}")
+            if error.sqlstate not in RETRYABLE_SQLSTATES:
+                self._results.note_batch_rejected(len(done), f"{error.sqlstate}: {first_line(error)}")
             raise
         self._counts.record_round_trip(
             answer.now, claimed=len(answer.jobs) if limit else None, acked=len(done), sent=sent_at
@@ -258,20 +260,20 @@ class Claimer:
         skipped: Collection[str] | None = None,
     ) -> bool:
         """Claim from all lanes. If that takes all due jobs, it has served so many *requests*."""
-        knew_limited_queues = bool(self.limited)
+        knew_limited_queues = bool(self.limited_queues)
         if not lanes:
-            self.served = requests
+            self.served_requests = requests
             self._on_short(None, False, False)
             return False
         answer, sent_at = await self.work(done, plan, lanes, marks, lookback_s, skipped)
-        took_all = answer.short and not answer.unloaded
+        took_all = answer.short and not answer.jobs_over_byte_limit
         if self._loop.executor.batch_kinds and (not took_all or answer.left):
             await self._take_with_full_batches(answer, sent_at, plan, took_all=took_all)
         else:
             self._take(answer, sent_at, plan, took_all=took_all)
         if answer.short and answer.jobs and not self._results.has_unsettled:
             await asyncio.sleep(0)  # start the jobs before updating the marks, to reduce latency
-        self._marks.learn(lanes, answer, lookback_s, has_skipped=skipped is not None)
+        self._marks.update_from_reply(lanes, answer, lookback_s, has_skipped=skipped is not None)
         if took_all:
             self._counts.found_nothing()
             self._on_short(answer.next_s, bool(answer.jobs), answer.blocked)
@@ -285,19 +287,19 @@ class Claimer:
             self.on_full()
         # A limited queue may yield more once a claim reports the jobs held per queue, or has room for more permits.
         may_get_more = (answer.blocked and not knew_limited_queues) or (
-            answer.left and 0 < len(answer.jobs) < plan.free
+            answer.left and 0 < len(answer.jobs) < plan.startable_now
         )
-        self.served = requests if took_all and not may_get_more else 0
+        self.served_requests = requests if took_all and not may_get_more else 0
         return True
 
     async def _claim_past_held(self, done: list[Run], plan: ClaimPlan) -> bool:
         """Claim while some kinds are paced, or may lack room in extra workers."""
-        self.frees_permit(done)
-        if not self.ahead.is_due(plan):
+        self.note_freed_permits(done)
+        if not self.read_ahead.is_due(plan):
             return False
-        requests, self.served = self.requests, 0
+        requests, self.served_requests = self.requests, 0
         offered = self._loop.executor.jobs.hand_overs.room
-        route = await self.ahead.route(plan, offered, offered.left(self._loop.executor.jobs.backlog))
+        route = await self.read_ahead.route(plan, offered, offered.left(self._loop.executor.jobs.backlog))
         current_plan = self.plan(expiring=route.limit if route and route.would_expire else 0)
         if current_plan is None or current_plan.held != plan.held:
             return False
@@ -305,8 +307,8 @@ class Claimer:
             self._on_paced(False)
             return False
         current_plan.limit = min(route.limit, current_plan.limit)
-        current_plan.limited = min(route.limited, current_plan.limited)
-        if not route.is_complete:
+        current_plan.max_from_limited_queues = min(route.max_from_limited_queues, current_plan.max_from_limited_queues)
+        if not route.has_all_lanes:
             await self._claim_from_lane(done, current_plan, route)
             return True
         lanes, marks = list(route.lanes), list(route.lanes.values())
@@ -316,16 +318,16 @@ class Claimer:
 
     async def _claim_from_lane(self, done: list[Run], plan: ClaimPlan, route: Route) -> None:
         [lane] = route.lanes
-        knew_limited_queues = bool(self.limited)
+        knew_limited_queues = bool(self.limited_queues)
         answer, sent_at = await self._work_in_lane(done, plan, route)
         await self._take_with_full_batches(answer, sent_at, plan, took_all=False)
         if answer.jobs:
             self._marks.turns.repay(lane.queue, len(answer.jobs))
-            self._marks.turns.passed(route.passes, lane.queue, len(answer.jobs))
+            self._marks.turns.note_overtaken(route.overtaken_queues, lane.queue, len(answer.jobs))
             self.on_full()
         elif knew_limited_queues or not answer.blocked:
             # Otherwise the next claim reports what is held, and may succeed.
-            self.ahead.found_nothing(lane)
+            self.read_ahead.found_nothing(lane)
             if answer.next_s is not None and lane.queue in answer.limited:  # its rate limit allows more then
                 self._search_again_in(answer.next_s)
 
@@ -333,7 +335,7 @@ class Claimer:
         [(lane, mark)] = route.lanes.items()
         answer, sent_at = await self.work(done, plan, [lane], [mark], skipped=route.skipped)
         # The reply speaks only of this lane's queue.
-        return answer._replace(limited=frozenset(self.limited - {lane.queue}) | answer.limited), sent_at
+        return answer._replace(limited=frozenset(self.limited_queues - {lane.queue}) | answer.limited), sent_at
 
     def _search_again_in(self, seconds: float) -> None:
         if self._search_timer is not None:
@@ -346,13 +348,13 @@ class Claimer:
         """Take the jobs of *answer*. Before they start, claim the rest of their batches, which needs no more slots."""
         executor = self._loop.executor
         last_jobs = {job.kind: job for job in answer.jobs if job.kind in executor.batch_kinds}
-        kinds_with_slot = {job.kind for job in answer.jobs[: plan.free]}
-        executor.jobs.pauses.add("filling")
+        kinds_with_slot = {job.kind for job in answer.jobs[: plan.startable_now]}
+        executor.jobs.pause_reasons.add("filling")
         try:
             self._take(answer, sent_at, plan, took_all=took_all)
             for kind, last_job in last_jobs.items():
-                missing = 0 if answer.unloaded else executor.missing_from_batch(kind)
-                route = missing and await self.ahead.rest_of_batch(
+                missing = 0 if answer.jobs_over_byte_limit else executor.missing_from_batch(kind)
+                route = missing and await self.read_ahead.rest_of_batch(
                     last_job, missing, frozenset(self._known_kinds) - {kind}
                 )
                 if route and self.is_on:
@@ -362,11 +364,11 @@ class Claimer:
                     fill_answer, fill_sent_at = await self._work_in_lane([], fill_plan, route)
                     self._take(fill_answer, fill_sent_at, fill_plan, took_all=False)
         finally:
-            executor.jobs.pauses.discard("filling")
-            executor.fill()
+            executor.jobs.pause_reasons.discard("filling")
+            executor.fill_slots()
 
     def _take(self, answer: WorkAnswer, sent_at: float, plan: ClaimPlan, *, took_all: bool) -> None:
-        self.limited, self._last_named_job_id = answer.limited, 0
+        self.limited_queues, self._last_named_job_id = answer.limited, 0
         self._loop.executor.pacer.claimed(len(answer.jobs), took_all=took_all)
         if not self.is_on:
             self._release_claimed(answer.jobs, "drain")
@@ -382,10 +384,10 @@ class Claimer:
                 starts_recorded=answer.starts_recorded,
                 fills_batch=plan.fills_batch,
             )
-        if answer.unloaded:
-            self._release_claimed(answer.unloaded, "size")
-            for job in answer.unloaded:
-                self.read_again(job)
+        if answer.jobs_over_byte_limit:
+            self._release_claimed(answer.jobs_over_byte_limit, "size")
+            for job in answer.jobs_over_byte_limit:
+                self.set_mark_back_to(job)
 
     def _release_claimed(self, claimed: Collection[ClaimedJob], reason: str) -> None:
         """Release newly claimed jobs that the executor does not get."""

@@ -16,7 +16,7 @@ class QueueTurns:
 
     def __init__(self, weights: Mapping[str, int]) -> None:
         self._weights = weights
-        self.apply = any(weight != 1 for weight in weights.values())
+        self.has_weights = any(weight != 1 for weight in weights.values())
         """Whether the queues have weights, so that turns must be counted."""
         self._owed: dict[tuple[str, str], float] = {}  # by the held queue and the one that has passed it
         self._restricted: Set[str] = frozenset()
@@ -25,11 +25,11 @@ class QueueTurns:
         """The weight of *queue*."""
         return self._weights.get(queue) or self._weights.get("*", 1)
 
-    def first(self) -> set[str]:
+    def owed_queues(self) -> set[str]:
         """The queues that are owed a turn."""
         return {held for (held, _), turns in self._owed.items() if turns >= 1}
 
-    def may_pass(self, held: Iterable[str], queue: str, wanted: int) -> int:
+    def allowed_to_overtake(self, held: Iterable[str], queue: str, wanted: int) -> int:
         """How many of the *wanted* jobs of *queue* may start before those of the *held* queues."""
         blocking_queues = [
             held_queue for held_queue in self._weighted(held) if self.weight(held_queue) >= self.weight(queue)
@@ -40,7 +40,7 @@ class QueueTurns:
             else wanted
         )
 
-    def passed(self, held: Iterable[str], queue: str, count: int) -> None:
+    def note_overtaken(self, held: Iterable[str], queue: str, count: int) -> None:
         """Note that *count* jobs of *queue* have started before those of the *held* queues."""
         for held_queue in self._weighted(held):
             turns = self._owed.get((held_queue, queue), 0) + count * self.weight(held_queue) / self.weight(queue)
@@ -48,7 +48,7 @@ class QueueTurns:
                 turns, sum(self._weights.values())
             )  # one round, so that no debt piles up
 
-    def served(self, lanes: Sequence[Lane], answer: WorkAnswer) -> None:
+    def note_claim(self, lanes: Sequence[Lane], answer: WorkAnswer) -> None:
         """Note an ordinary claim. If it read a queue first and found nothing there, that queue has had its turns."""
         self._restricted = answer.limited | {lanes[index].queue for index in answer.unread}
         queue = lanes[0].queue
@@ -62,4 +62,4 @@ class QueueTurns:
                 del self._owed[pair]
 
     def _weighted(self, queues: Iterable[str]) -> list[str]:
-        return [queue for queue in queues if self.apply and queue not in self._restricted]
+        return [queue for queue in queues if self.has_weights and queue not in self._restricted]

@@ -27,7 +27,7 @@ from supervisor.model.batch import MAX_BATCH
 from supervisor.model.claims import ClaimedJob, Lane, Mark, Scan, mark_at
 from supervisor.worker.claiming.claim_order import LOOKBACK_S, LaneMarks
 from supervisor.worker.claiming.claim_plan import ClaimPlan, HeldKinds
-from supervisor.worker.claiming.claim_route import Holds, LaneFront, Route, choose_lane
+from supervisor.worker.claiming.claim_route import LaneFront, Route, SkippedKinds, choose_lane
 from supervisor.worker.isolation.offered_room import OfferedRoom, RoomLeft
 
 _ROWS: Final = 5000  # of one scan
@@ -76,11 +76,11 @@ class ReadAhead:
         self._unclaimable_lanes: set[Lane] = set()
         self.stalled: tuple[HeldKinds | None, float] | None = None
         """If the last read found nothing to claim: what was paced, and up to how many free slots that stays true."""
-        self.without_room: frozenset[str] = frozenset()
+        self.kinds_without_room: frozenset[str] = frozenset()
         """The kinds that lacked room in extra workers at the last claim."""
         marks.on_move_back = self._move_back
 
-    def again(self) -> None:
+    def note_new_jobs(self) -> None:
         """Note that there may be new jobs."""
         self.stalled = None
         self._unclaimable_lanes = set()
@@ -90,32 +90,39 @@ class ReadAhead:
         return self.stalled is None or plan.held != self.stalled[0] or plan.slots > self.stalled[1]
 
     def found_nothing(self, lane: Lane) -> None:
-        """Leave out the jobs of *lane* until `again`, because its queue is at a limit, or others took them."""
+        """Leave out the jobs of *lane* until `note_new_jobs`, because its queue is at a limit, or others took them."""
         self._unclaimable_lanes.add(lane)
 
     async def route(self, plan: ClaimPlan, offered: OfferedRoom, room: RoomLeft) -> Route | None:
         """Find out what *plan* may claim. If that is nothing, `is_due` says whether to ask again."""
-        holds, turns = Holds(plan.held, room), self._marks.turns
-        self.without_room = room.full
+        holds, turns = SkippedKinds(plan.held, room), self._marks.turns
+        self.kinds_without_room = room.full_kinds
         self.stalled = plan.held, plan.slots if room.expected else math.inf  # first: a wake may precede the reply
-        if self._keeps_order and room.full and not plan.slots:  # the running job may be about to make room
+        if self._keeps_order and room.full_kinds and not plan.slots:  # the running job may be about to make room
             return None
         order, marks, lookback_s = self._marks.plan()
         lanes = dict(zip(order, marks, strict=True))
-        limits = plan.limit, plan.limited
-        is_stale = bool(room.full) and time.monotonic() - self._read_at.get(room.full, -math.inf) > _CURSORS_FRESH_S
+        limits = plan.limit, plan.max_from_limited_queues
+        is_stale = (
+            bool(room.full_kinds)
+            and time.monotonic() - self._read_at.get(room.full_kinds, -math.inf) > _CURSORS_FRESH_S
+        )
         if holds.keep_slots or is_stale or offered.may_exceed(room, plan.limit):
-            fronts = await self._read(lanes, holds, plan, every_lane=holds.keep_slots or turns.apply)
+            fronts = await self._read(lanes, holds, plan, every_lane=holds.keep_slots or turns.has_weights)
             startable = [front.startable for front in fronts]
             has_extra_jobs = offered.note_read(startable)
-            if holds.keep_slots or (turns.apply and has_extra_jobs) or any(jobs.more for jobs in startable):
+            if (
+                holds.keep_slots
+                or (turns.has_weights and has_extra_jobs)
+                or any(jobs.hit_row_limit for jobs in startable)
+            ):
                 return self._choose(fronts, holds, plan)
-            self._read_at[room.full] = time.monotonic()
+            self._read_at[room.full_kinds] = time.monotonic()
             limits = room.limits(startable, plan.limit)
         self.stalled = None
-        if room.full:
-            lanes = {lane: max(mark, self._cursors[lane].start(room.full)) for lane, mark in lanes.items()}
-        return Route(lanes, *limits, room.full, lookback_s, is_complete=True)
+        if room.full_kinds:
+            lanes = {lane: max(mark, self._cursors[lane].start(room.full_kinds)) for lane, mark in lanes.items()}
+        return Route(lanes, *limits, room.full_kinds, lookback_s, has_all_lanes=True)
 
     async def rest_of_batch(self, last_job: ClaimedJob, max_jobs: int, other_kinds: frozenset[str]) -> Route | None:
         """Find up to *max_jobs* jobs of the kind of *last_job* that follow it in its lane."""
@@ -129,23 +136,25 @@ class ReadAhead:
         count = next((index for index, kind in enumerate(due_jobs.kinds) if kind != last_job.kind), len(due_jobs.kinds))
         return Route({lane: due_jobs.mark}, count, count, other_kinds) if count else None
 
-    def _choose(self, fronts: list[LaneFront], holds: Holds, plan: ClaimPlan) -> Route | None:
+    def _choose(self, fronts: list[LaneFront], holds: SkippedKinds, plan: ClaimPlan) -> Route | None:
         blocked = {
-            front.lane.queue for front in fronts if front.lane in self._unclaimable_lanes and front.in_rank.kinds
+            front.lane.queue
+            for front in fronts
+            if front.lane in self._unclaimable_lanes and front.startable_or_held.kinds
         }
         fronts = [front for front in fronts if front.lane.queue not in blocked]
         route = choose_lane(fronts, holds, plan, self._marks.turns)
         if route is None:
             self._marks.cancel_plan()
-        if route is not None or any(front.is_unfinished for front in fronts):
+        if route is not None or any(front.needs_more_rows for front in fronts):
             self.stalled = None
         return route
 
     async def _read(
-        self, lanes: Mapping[Lane, Mark], holds: Holds, plan: ClaimPlan, *, every_lane: bool
+        self, lanes: Mapping[Lane, Mark], holds: SkippedKinds, plan: ClaimPlan, *, every_lane: bool
     ) -> list[LaneFront]:
-        rewind = self._rewind(holds.room.full.union(holds.paced.kinds if holds.paced else ()))
-        passed_kinds = holds.room.passed
+        rewind = self._rewind(holds.room.full_kinds.union(holds.paced.kinds if holds.paced else ()))
+        passed_kinds = holds.room.kinds_expecting_no_room
         foreign = self._marks.foreign
         in_rank_limit = (
             max(plan.limit, min(MAX_BATCH, plan.slots * holds.room.largest_batch)) if every_lane else plan.limit
@@ -170,7 +179,7 @@ class ReadAhead:
         )
         due_jobs = dict(zip(scans, replies, strict=False))
         for (lane, skipped), jobs in due_jobs.items():
-            if jobs.more and jobs.mark > scans[lane, skipped].cursor and not jobs.kinds:
+            if jobs.hit_row_limit and jobs.mark > scans[lane, skipped].cursor and not jobs.kinds:
                 self._reread_at += _REREAD_AFTER_S
             self._cursors[lane].advance(skipped, jobs.mark)
         for lane, mark in self._moved_back.items():

@@ -49,7 +49,7 @@ class Session:
         self.id = 0
         """The session's id; 0 while there is none."""
 
-    def settled(self) -> int:
+    def stable_id(self) -> int:
         """The session's id; 0 while there is none, or while the leases move to another one."""
         return 0 if self._next_id else self.id
 

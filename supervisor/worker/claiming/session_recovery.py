@@ -29,39 +29,39 @@ class SessionRecovery:
         self.must_move = False
         """Whether the session may hold jobs that the worker does not know. It must not claim until it has moved."""
 
-    def held(self) -> list[Run]:
+    def leased_runs(self) -> list[Run]:
         """All runs whose jobs the session should hold."""
         return [*self._executor().jobs.all(), *self._results.all()]
 
-    def at_most_once(self) -> list[Run]:
+    def at_most_once_runs(self) -> list[Run]:
         """The at-most-once runs, which keep their jobs even after the lease has expired."""
-        return [run for run in self.held() if run.at_most_once and not run.lost]
+        return [run for run in self.leased_runs() if run.at_most_once and not run.lost]
 
-    async def move(self) -> None:
+    async def move_to_new_session(self) -> None:
         """Move the known jobs to a new session, and stop the runs whose leases are lost."""
-        held = self.held()
+        held = self.leased_runs()
         self.must_move = True  # until the move is complete
         moved = await self._session.move([run.key for run in held])
-        if expired := [run.key for run in self.at_most_once() if run.key not in moved]:
+        if expired := [run.key for run in self.at_most_once_runs() if run.key not in moved]:
             for job_id, token in await self._session.reclaim(expired):
                 log.warning("lease.reclaimed", job_id=job_id, reason="its lease expired, but its task kept running")
                 moved.add((job_id, token))
         self.must_move = False
-        still_held = set(self.held())  # an extra worker may have confirmed a hand-over meanwhile
+        still_held = set(self.leased_runs())  # an extra worker may have confirmed a hand-over meanwhile
         lost_runs = [run for run in held if run.key not in moved and run in still_held]
         log.info("session.moved", held=len(held), gone=len(lost_runs))
         self._drop(lost_runs)
 
-    def closed(self) -> bool:
+    def handle_closed_session(self) -> bool:
         """Handle a session that a supervisor has closed because the worker seemed dead. All its leases are lost.
 
         Stop all runs, and return True: the caller opens a new session. If the worker holds at-most-once tasks, it has
-        to `move` instead, which reclaims their jobs and stops the other runs.
+        to `move_to_new_session` instead, which reclaims their jobs and stops the other runs.
         """
-        self.must_move = bool(self.at_most_once())
+        self.must_move = bool(self.at_most_once_runs())
         if self.must_move:
             return False
-        held = self.held()
+        held = self.leased_runs()
         self._session.lost()
         log.error(
             "session.closed",

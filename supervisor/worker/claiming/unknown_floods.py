@@ -21,7 +21,7 @@ _FLOOD_ROWS: Final = 5000  # rows that one `put_back` statement examines during 
 _DUE_FOR_S: Final = 0.5  # `put_back` skips jobs due for less than this, so that another worker can claim them
 
 
-class UnknownFloods:
+class UnknownKindFloods:
     """The floods that one worker meets. It has handlers for the *known_kinds*, and that collection may grow."""
 
     def __init__(self, link: Link, marks: LaneMarks, settings: Settings, known_kinds: Collection[str]) -> None:

@@ -31,7 +31,7 @@ async def isolate(executor: Executor, claim_loop: ClaimLoop, *, here: bool) -> I
 async def reserve(executor: Executor, *, empty: bool) -> None:
     """Start no jobs until `resume`, and wait for a free slot. With *empty*, also wait until nothing runs."""
     jobs = executor.jobs
-    jobs.pauses.add("emptying" if empty else "reserving")
+    jobs.pause_reasons.add("emptying" if empty else "reserving")
     if empty:
         executor.release(jobs.take_waiting(), "isolation")
     await executor.wait_while(lambda: jobs.slots_used >= jobs.slots or (empty and bool(jobs.running)))
@@ -40,5 +40,5 @@ async def reserve(executor: Executor, *, empty: bool) -> None:
 
 def resume(executor: Executor) -> None:
     """Let ordinary jobs start again."""
-    executor.jobs.pauses -= {"emptying", "reserving"}
-    executor.fill()
+    executor.jobs.pause_reasons -= {"emptying", "reserving"}
+    executor.fill_slots()

@@ -43,7 +43,7 @@ class _LoopExecutor(ThreadPoolExecutor):
         return future
 
 
-class Fitness:
+class ProcessReuseCheck:
     """Watches the runs of a process that has one at a time. Create it on the event loop, before the start hooks."""
 
     def __init__(self) -> None:

@@ -61,7 +61,7 @@ class FreezeWatch:
         if not self._running:
             self.is_sampling = False
 
-    def excuses(self, run: Run) -> bool:
+    def may_have_delayed(self, run: Run) -> bool:
         """Whether another job may have made *run* miss its deadline. A protected run cannot be repeated to find out."""
         self.tick()
         since = max(self._last_freeze[0], run.started)
@@ -107,7 +107,7 @@ class FreezeWatch:
                 at_work_s[run.key] = at_work_s.get(run.key, 0.0) + min(period_s, now - run.started)
             frozen_s = now - max(ticked_at, run.started)
             if run.deadline <= now and _is_to_blame(run, at_work_s.get(run.key, 0.0), frozen_s) and not run.ended:
-                self._board.blame(run.entry)
+                self._board.note_froze_worker(run.entry)
 
     def _computing_threads(self, runs: list[Run], period_s: float) -> set[int]:
         """The threads that have used more of the processor than they could have before a freeze in this period."""

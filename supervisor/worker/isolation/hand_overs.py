@@ -32,7 +32,7 @@ def call_of(runs: list[Run], *, main_thread: bool) -> HandlerCall:
     return HandlerCall(tuple(run.key for run in runs), tuple(run.job.queue for run in runs), main_thread)
 
 
-def needs_of(kind: str, handler: Handler[...]) -> ProcessNeeds:
+def process_needs_of(kind: str, handler: Handler[...]) -> ProcessNeeds:
     """Describe the process that a job of *kind* needs."""
     return ProcessNeeds(
         kind,
@@ -65,13 +65,13 @@ class HandOvers:
         self._pending: dict[CallKey, list[Run]] = {}
         self.quarantined: frozenset[str] = frozenset()
         self.room = OfferedRoom({} if handlers is None else handlers)
-        self.loans: dict[CallKey, LentSlot] = {}
+        self.lent_slots: dict[CallKey, LentSlot] = {}
 
-    def learn(self, offer: Offer) -> None:
+    def update_offer(self, offer: Offer) -> None:
         """Use what the parent has said about extra workers."""
         self.quarantined = frozenset(offer.quarantined)
         self._isolates = offer.isolates
-        self.room.learn(offer)
+        self.room.update_offer(offer)
 
     def role_for(self, run: Run, handler: Handler[...], *, alone: bool) -> Role | None:
         """Which extra worker *run* needs, or None if it runs here. *alone* means that no job would run next to it."""
@@ -90,13 +90,15 @@ class HandOvers:
         """Ask the parent for an extra worker for *call*, which consists of *runs*."""
         assert self._send is not None
         job = runs[0].job
-        self._send(HandOver(call, role, self._session(), needs_of(job.kind, handler), job.suspect, job.priority))
+        self._send(
+            HandOver(call, role, self._session(), process_needs_of(job.kind, handler), job.suspect, job.priority)
+        )
         self.room.handed_over(job.kind)
         self._pending[call.key] = runs
 
     def lend(self, call: HandlerCall) -> None:
         """Count *call* against the worker's slots."""
-        self.loans[call.key] = LentSlot(call, time.monotonic())
+        self.lent_slots[call.key] = LentSlot(call, time.monotonic())
 
     def pending(self) -> Iterator[Run]:
         """The runs that no extra worker is known to have taken."""

@@ -6,7 +6,7 @@ from supervisor.wire.hand_over_messages import Takes
 from supervisor.worker.running.executor import Executor
 
 
-class Intake:
+class QuarantineCapacityReporter:
     """The reports of the worker for *kind*."""
 
     def __init__(self, executor: Executor, kind: str, send: Callable[[Takes], object]) -> None:

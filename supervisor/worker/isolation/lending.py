@@ -39,7 +39,7 @@ class SlotLending:
     def hand_over(self, run: Run, handler: Handler[...], *, in_main_thread: bool) -> bool:
         """Ask for an extra worker if *run* needs one, and lend it a slot. Return whether it does."""
         jobs = self._jobs
-        excludes_others = "emptying" in jobs.pauses or jobs.concurrency == 1 or in_main_thread
+        excludes_others = "emptying" in jobs.pause_reasons or jobs.concurrency == 1 or in_main_thread
         alone = not jobs.running and excludes_others and (self.keeps_suspect or not run.job.suspect)
         role = self._hand_overs.role_for(run, handler, alone=alone)
         if role is None:
@@ -56,9 +56,9 @@ class SlotLending:
 
     def lend(self, call: HandlerCall) -> None:
         """Count *call*, which runs in another process, as if it ran here."""
-        self._jobs.calls += call.key not in self._hand_overs.loans
+        self._jobs.calls += call.key not in self._hand_overs.lent_slots
         self._hand_overs.lend(call)
-        self._capacity.moved_at = time.monotonic()
+        self._capacity.last_activity_at = time.monotonic()
         if call.main_thread:
             self._jobs.in_main_thread = call.key
         self._jobs.main_thread_mode = self._jobs.in_main_thread is not None
@@ -71,7 +71,7 @@ class SlotLending:
 
     def loan_ended(self, key: CallKey) -> None:
         """Use the slot of a call again, because it has ended in another process."""
-        if (loan := self._hand_overs.loans.pop(key, None)) is not None:
+        if (loan := self._hand_overs.lent_slots.pop(key, None)) is not None:
             self._jobs.calls -= 1
             if key == self._jobs.in_main_thread:
                 self._jobs.in_main_thread = None

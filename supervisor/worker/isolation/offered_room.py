@@ -26,9 +26,9 @@ class RoomLeft:
     """What is left of an *offer* after so many *calls* that it does not account for, and so many prefetched *jobs*.
 
     Attributes:
-        full: The kinds of which no job fits now.
+        full_kinds: The kinds of which no job fits now.
         expected: How many calls of each kind fit once the processes that are on their way are ready.
-        passed: The full kinds that expect no room.
+        kinds_expecting_no_room: The full kinds that expect no room.
         paced: The full kinds that wait for the pacing of their extra workers.
     """
 
@@ -47,11 +47,11 @@ class RoomLeft:
             self._shares[kind] = owner, 1 / (room * batch) if room else math.inf
             self._used[owner] += used_calls / max(1, room)
             self.expected[kind] = max(0, room + offer.coming.get(kind, 0) - int(used_calls))
-        self.full = frozenset(
+        self.full_kinds = frozenset(
             kind for kind, (owner, share) in self._shares.items() if self._used[owner] + share > _FULL_ROOM
         )
-        self.passed = frozenset(kind for kind in self.full if not self.expected[kind])
-        self.paced = (self.full - self.passed).intersection(offer.paced)
+        self.kinds_expecting_no_room = frozenset(kind for kind in self.full_kinds if not self.expected[kind])
+        self.paced = (self.full_kinds - self.kinds_expecting_no_room).intersection(offer.paced)
         self.largest_batch = max(self._batch_sizes.values(), default=1)
 
     def calls_for(self, kind: str, jobs: int) -> int:
@@ -68,15 +68,15 @@ class RoomLeft:
         limited_lanes = [lane.kinds for lane in lanes if lane.is_limited]
         all_kinds = [kind for lane in lanes for kind in lane.kinds]
         if self._shares.keys().isdisjoint(unlimited_kinds):
-            limit = min(limit, len(all_kinds) + self.fitting((), limit))
+            limit = min(limit, len(all_kinds) + self.count_that_fit((), limit))
         else:
-            limit = self.fitting(all_kinds, self.fitting(unlimited_kinds, limit))
+            limit = self.count_that_fit(all_kinds, self.count_that_fit(unlimited_kinds, limit))
         # Any of the limited queues may turn out to be at its limit.
         orders = (*limited_lanes, [kind for kinds in limited_lanes for kind in kinds])
-        fitting = (self.fitting(kinds, limit) for kinds in orders if not self._shares.keys().isdisjoint(kinds))
+        fitting = (self.count_that_fit(kinds, limit) for kinds in orders if not self._shares.keys().isdisjoint(kinds))
         return limit, min(fitting, default=limit)
 
-    def fitting(self, kinds: Sequence[str], limit: int) -> int:
+    def count_that_fit(self, kinds: Sequence[str], limit: int) -> int:
         """How many of *limit* jobs fit, if the first are of these *kinds*, and the others of any that is claimed."""
         used = self._used.copy()
         for position, kind in enumerate(kinds[:limit]):
@@ -86,7 +86,7 @@ class RoomLeft:
                 if used[owner] > _FULL_ROOM:
                     return max(1, position)
         for kind, (owner, share) in self._shares.items():
-            if kind not in self.full:
+            if kind not in self.full_kinds:
                 limit = min(limit, max(1, len(kinds) + int(max(0.0, _FULL_ROOM - used[owner]) / share)))
         return limit
 
@@ -103,7 +103,7 @@ class OfferedRoom:
         self._expected_until = 0.0
         self._read_at = deque([-math.inf] * _READS_PER_S, _READS_PER_S)
 
-    def learn(self, offer: Offer) -> None:
+    def update_offer(self, offer: Offer) -> None:
         """Replace the previous offer."""
         if (self.offer.room or offer.quarantined) and offer.room != self.offer.room:
             self._expect_jobs()
@@ -129,7 +129,7 @@ class OfferedRoom:
     def may_exceed(self, room: RoomLeft, limit: int) -> bool:
         """Whether a claim of *limit* jobs is likely enough to take too many that the lanes have to be read first."""
         now = time.monotonic()
-        return (now < self._expected_until or now - self._read_at[0] >= 1) and room.fitting((), limit) < limit
+        return (now < self._expected_until or now - self._read_at[0] >= 1) and room.count_that_fit((), limit) < limit
 
     def note_read(self, lanes: Iterable[DueJobs]) -> bool:
         """Note what a read has found. Return whether that includes jobs for extra workers."""

@@ -29,11 +29,11 @@ class TakenCalls:
         self.publish = publish
         self.before_end: Callable[[], None] = lambda: None
         """Called before each CallEnded, after which the parent may send the next call."""
-        self.asked: deque[TakeOver] = deque()
+        self.pending_requests: deque[TakeOver] = deque()
         """The calls that the claim loop has yet to take."""
         self.watched: list[HandlerCall] = []
 
-    def took(self, call: HandlerCall, jobs: Iterable[ClaimedJob]) -> None:
+    def report_taken(self, call: HandlerCall, jobs: Iterable[ClaimedJob]) -> None:
         """Tell the parent which *jobs* of *call* this worker now holds."""
         self._send(TookOver(call.key, tuple(job.id for job in jobs)))
         self.watched.append(call)

@@ -22,11 +22,11 @@ from supervisor.worker.leftovers.subprocesses import calling_run
 log = get_logger("worker")
 
 
-class Directory:
+class WorkingDirectoryRestorer:
     """The directory of a worker, which all its jobs share."""
 
     def __init__(self) -> None:
-        self.adopt()
+        self.save_current()
         self.dependent_runs: set[object] = set()
         """The runs that may need a changed directory. Empty unless a change has been noticed."""
         self._has_audit_hook = False
@@ -34,7 +34,7 @@ class Directory:
         self._lock = threading.RLock()
         self._log_throttle = LogThrottle(60.0)
 
-    def adopt(self) -> None:
+    def save_current(self) -> None:
         """Make the current directory the one to restore."""
         self._home = _current_directory()
         self._identity = _identity()
@@ -69,11 +69,11 @@ class Directory:
             )
         with suppress(OSError):
             os.chdir(self._home)
-            self.adopt()
+            self.save_current()
 
     def _install_audit_hook(self) -> None:
         def audit_hook(event: str, arguments: tuple[Any, ...]) -> None:  # Python calls a function faster than a method
-            if event == "os.chdir" and not forks.inside and (run := calling_run()) is not None:
+            if event == "os.chdir" and not forks.in_fork and (run := calling_run()) is not None:
                 self._will_change(run, arguments[0])
 
         self._has_audit_hook = True
@@ -82,7 +82,7 @@ class Directory:
     def _will_change(self, run: object, target: str | bytes | int) -> None:
         with self._lock:
             if not self.dependent_runs:
-                self.adopt()
+                self.save_current()
             if run not in self.dependent_runs and os.path.isdir(target):
                 path = (
                     f"descriptor {target}"

@@ -33,7 +33,7 @@ _SIGNALS: Final = [
     member for member in signal.Signals if member.name in ("SIGINT", "SIGTERM", "SIGHUP", "SIGUSR1", "SIGUSR2")
 ]
 
-inside = False
+in_fork = False
 """Whether this process is a fork of a worker."""
 _worker_fds: Final[dict[int, os.stat_result]] = {}
 _forking: Final = threading.local()
@@ -54,7 +54,7 @@ def keep_from_forks(fds: Iterable[int]) -> None:
 def ignore_signals() -> None:
     """Ignore signals to the process group, such as Ctrl-C. The application's handlers stay, except for SIGINT."""
     for signum in _SIGNALS:
-        if signum == signal.SIGINT or (signum != signal.SIGTERM and not this_process.handles(signum)):
+        if signum == signal.SIGINT or (signum != signal.SIGTERM and not this_process.has_signal_handler(signum)):
             signal.signal(signum, _ignore)
 
 
@@ -72,13 +72,13 @@ def prepare(board: Scoreboard) -> None:
     for fd, status in _stat_open_fds(descriptors()):
         if stat.S_ISFIFO(status.st_mode):  # pipes to `multiprocessing` helpers, which exit once all are closed
             os.set_inheritable(fd, False)
-    os.set_inheritable(board.fault_fd(), False)
+    os.set_inheritable(board.faulthandler_fd(), False)
     os.register_at_fork(
         before=_block_signals, after_in_parent=_unblock_signals, after_in_child=lambda: _clean_up_fork(board)
     )
 
 
-def leave(error: BaseException | None) -> NoReturn:
+def exit_fork(error: BaseException | None) -> NoReturn:
     """Exit a fork that has returned from the handler or raised *error*, as Python would exit a script."""
     code: object = None if error is None else 1
     if isinstance(error, SystemExit):
@@ -112,11 +112,11 @@ def _unblock_signals() -> None:
 
 
 def _clean_up_fork(board: Scoreboard) -> None:
-    global inside
+    global in_fork
     try:
-        if inside:  # a fork of a fork inherits only the handler's own state
+        if in_fork:  # a fork of a fork inherits only the handler's own state
             return
-        inside = True
+        in_fork = True
         signal.set_wakeup_fd(-1)
         for signum in _SIGNALS:
             if signum in (signal.SIGINT, signal.SIGTERM) or signal.getsignal(signum) is _ignore:

@@ -27,7 +27,7 @@ from concurrent.futures import BrokenExecutor, Future
 from typing import Any, Final, Protocol, cast
 
 from supervisor import compatibility
-from supervisor.model.outlive import outlived
+from supervisor.model.outlive import outlive_scope
 from supervisor.patches import programs as program_patch
 from supervisor.runtime import log
 from supervisor.runtime.platform.marks import LimitMarks
@@ -48,7 +48,7 @@ logger = log.get_logger("worker")
 class StartingRun(Protocol):
     """What this module needs of a run."""
 
-    programs: Programs | None
+    programs: RunSubprocesses | None
     finished: bool
 
     @property
@@ -74,26 +74,26 @@ class _Marks(program_patch.Marks):
 
     def was_ended(self, pid: int) -> bool:
         run = calling_run()
-        return run is not None and run.programs is not None and pid in run.programs.ended and not run.finished
+        return run is not None and run.programs is not None and pid in run.programs.terminated_pids and not run.finished
 
     def terminated(self, pid: int) -> None:
         run = calling_run()
         if run is not None and run.programs is not None and run.lost_program(None):
-            run.programs.ended.append(pid)
+            run.programs.terminated_pids.append(pid)
 
     def for_run(self) -> int:
         return self.all[1 + next(self._run_counter) % (len(self.all) - 1)]
 
     def for_program(self) -> int:
-        outlives = outlived.get()
+        outlives = outlive_scope.get()
         if outlives == "worker":
-            return self.none
+            return self.no_mark
         run = calling_run()
         if outlives or run is None or self.in_fork or program_patch.is_starting_shared_process():
             self.shared = True
-            return self.own
+            return self.own_mark
         with self._lock:
-            run.programs = run.programs or Programs(self.for_run)
+            run.programs = run.programs or RunSubprocesses(self.for_run)
         return run.programs.marks[-1]
 
 
@@ -102,23 +102,23 @@ _loop: asyncio.AbstractEventLoop | None = None
 _got_sigterm = False
 
 
-class Programs:
+class RunSubprocesses:
     """The subprocesses of one run."""
 
     def __init__(self, new_mark: Callable[[], int]) -> None:
         self._new_mark = new_mark
         self.marks = [new_mark()]
-        self.ended: list[int] = []
+        self.terminated_pids: list[int] = []
         """The pids of the subprocesses that were sent SIGTERM."""
         self._terminations: list[Future[None]] = []
 
-    def end(self, run: StartingRun) -> None:
+    def terminate(self, run: StartingRun) -> None:
         """Start terminating the current subprocesses. The handler may still start new ones, to clean up."""
         mark = self.marks[-1]
         self.marks.append(self._new_mark())
-        pids = program_marks.marked(range(mark, mark + 1))
+        pids = program_marks.find_marked_pids(range(mark, mark + 1))
         if pids and _loop is not None:
-            self.ended += pids
+            self.terminated_pids += pids
             program_marks.send(pids, signal.SIGTERM)
             grace_s = SHORT_GRACE_S if run.stop_reason in ("drain", "recycle") else GRACE_S
             self._terminations.append(
@@ -128,18 +128,18 @@ class Programs:
 
     def detach(self, kind: str, *, every: bool = False) -> None:
         """Unmark subprocesses that should outlive the worker: daemons in their own session, or all with *every*."""
-        if _marks is None or not isinstance(_marks.way, LimitMarks):  # elsewhere, each has its own session
+        if _marks is None or not isinstance(_marks.backend, LimitMarks):  # elsewhere, each has its own session
             return
-        pids = program_marks.marked(range(self.marks[-1], self.marks[-1] + 1))
+        pids = program_marks.find_marked_pids(range(self.marks[-1], self.marks[-1] + 1))
         for pid in pids:
             with contextlib.suppress(ProcessLookupError, PermissionError):
                 outlives_worker = every or (os.getsid(pid) in pids and legacy_overrides.detaches_sessions(kind))
                 if outlives_worker or compatibility.keeps("detached_program", kind):
-                    _marks.way.take(_marks.none, pid)
+                    _marks.backend.set_mark(_marks.no_mark, pid)
 
-    async def gone(self, run: StartingRun) -> None:
+    async def terminate_and_wait(self, run: StartingRun) -> None:
         """Terminate the remaining subprocesses after the handler has returned, and wait until all have exited."""
-        self.end(run)
+        self.terminate(run)
         await asyncio.gather(*map(asyncio.wrap_future, self._terminations))
         for mark in self.marks:  # catch subprocesses that were just starting when SIGTERM was sent
             program_marks.kill(range(mark, mark + 1))
@@ -151,12 +151,12 @@ def calling_run() -> StartingRun | None:
     return run if run is not None and any(member.outcome is None for member in run.batch_runs or (run,)) else None
 
 
-def follow(marks: range) -> None:
+def use_marks(marks: range) -> None:
     """Use *marks* for the subprocesses that this worker starts from now on."""
     global _marks
     worker_marks = _Marks(marks)
     try:
-        program_patch.give(worker_marks)
+        program_patch.install_marks(worker_marks)
     except (OSError, ValueError) as error:
         logger.warning(
             "programs.not_followed",
@@ -203,9 +203,9 @@ def hit_by_sigterm(run: StartingRun, error: BaseException | None) -> bool:
     return _got_sigterm and (_marks is None or _marks.shared or (run.batch_runs or (run,))[0].programs is not None)
 
 
-def end_all(grace_s: float) -> None:
+def terminate_all(grace_s: float) -> None:
     """Terminate all subprocesses of this worker, which is about to exit."""
-    if _marks is None or not (pids := program_marks.marked(_marks.all)):
+    if _marks is None or not (pids := program_marks.find_marked_pids(_marks.all)):
         return
     program_marks.send(pids, signal.SIGTERM)
     logger.info("programs.ended", pids=pids[:20], reason="their worker is exiting")
@@ -221,7 +221,7 @@ async def _until_gone(marks: range, grace_s: float) -> None:
 def _poll_until_gone(marks: range, grace_s: float) -> Iterator[None]:
     """Yield while subprocesses with *marks* are running. After *grace_s*, kill them."""
     deadline = time.monotonic() + grace_s
-    while program_marks.marked(marks):
+    while program_marks.find_marked_pids(marks):
         if time.monotonic() >= deadline:
             program_marks.kill(marks)
             return

@@ -45,10 +45,10 @@ class InterpreterMeter:
     def __init__(self) -> None:
         self.is_saturated = False
         """Whether the interpreter has used a whole core between the last two measurements."""
-        self.worked_s = 0.0
+        self.total_cpu_s = 0.0
         """The processor time of all jobs, as far as `measure` has seen it."""
         self._is_parallel = False
-        self._sleeps = threads.own_sleeps()
+        self._sleeps = threads.voluntary_context_switches()
         self._restart(time.monotonic())
 
     def _restart(self, now: float) -> None:
@@ -76,7 +76,7 @@ class InterpreterMeter:
         Async jobs cannot be told apart, so only those whose kinds have the highest *weight* are charged.
         """
         elapsed_s = now - self.measured_at
-        sleeps = threads.own_sleeps()
+        sleeps = threads.voluntary_context_switches()
         noise_s = min((1 - _BUSY_SHARE) * elapsed_s, _MAX_NOISE_S)
         total_s = time.process_time() - self._process_s
         loop_s = time.thread_time() - self._loop_s
@@ -97,17 +97,17 @@ class InterpreterMeter:
             for run in charged if each_s * len(charged) > noise_s else ():
                 used[run] = min(each_s, (run.ended or now) - run.started)
                 run.used_s += used[run]
-        self.worked_s += sum(used.values())
+        self.total_cpu_s += sum(used.values())
         self._restart(now)
         return used
 
     def is_busy_with(self, runs: Sequence[Run], used: Mapping[Run, float]) -> bool:
         """Whether the interpreter is used up, and one of *runs* has a part in that. *used* is the last measurement."""
         if used.keys().isdisjoint(runs):
-            return self.is_wanted_by(runs)
-        return self.is_saturated or self.is_wanted_by(sorted(used, key=used.__getitem__))
+            return self.is_any_runnable(runs)
+        return self.is_saturated or self.is_any_runnable(sorted(used, key=used.__getitem__))
 
-    def is_wanted_by(self, runs: Sequence[Run]) -> bool:
+    def is_any_runnable(self, runs: Sequence[Run]) -> bool:
         """Whether one of the last few *runs* is ready to compute. On a busy machine it may not have used any time."""
         if self._is_parallel:
             return False

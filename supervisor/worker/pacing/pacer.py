@@ -21,7 +21,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from supervisor.db.connections.handler_pools import HandlerPools
-from supervisor.worker.claiming.claim_plan import Allowance, HeldKinds
+from supervisor.worker.claiming.claim_plan import HeldKinds, PacingAllowance
 from supervisor.worker.pacing import rule
 from supervisor.worker.pacing.connections import ConnectionRule
 from supervisor.worker.pacing.meter import InterpreterMeter
@@ -70,31 +70,31 @@ class Pacer:
         self.has_released = False
         """Whether held jobs were released since a claim last took all due jobs."""
 
-    def allowance(self, free: int) -> Allowance:
+    def allowance(self, free: int) -> PacingAllowance:
         """What the next claim may ask for, if so many slots are *free*. Asking changes nothing."""
         if not self.is_on:
-            return Allowance(sys.maxsize, 0, None)
-        starts = self.interpreter.allowed()
+            return PacingAllowance(sys.maxsize, 0, None)
+        starts = self.interpreter.allowed_starts()
         held = None
         may_grow = False
         if not starts or self.connections.limits:
             starts, held = min(starts, 1), self.held_kinds()
             may_grow = free > 0 and (not starts or held is not None)
             if not starts and (held is None or not self.interpreter.is_busy):  # the next observation decides
-                return Allowance(0, 0, None, may_grow)
+                return PacingAllowance(0, 0, None, may_grow)
         if self._claims_in_full and (held is not None or not self.has_released):
-            return Allowance(sys.maxsize, starts, held, may_grow)
+            return PacingAllowance(sys.maxsize, starts, held, may_grow)
         # After a hold, the held jobs are the first in their lanes.
         claimed, ended = (0, 0) if self.was_holding and held is None else (self._claimed_count, self._ended_count)
         if (jobs := _CLAIM_GROWTH * ended) < free:  # until jobs end, claims grow by half, and prefetch nothing
             jobs = min(free, max(jobs, starts, 1 + claimed // 2))
             may_grow |= claimed > 1 and not ended
-        return Allowance(jobs, starts, held, may_grow)
+        return PacingAllowance(jobs, starts, held, may_grow)
 
-    def follow(self, allowance: Allowance) -> None:
+    def follow(self, allowance: PacingAllowance) -> None:
         """Note that the worker wants jobs, and now claims or waits as *allowance* says."""
         if allowance.may_grow:
-            self.watch()
+            self.schedule_observation()
         if allowance.held is not None:
             self.was_holding = True
         elif self.was_holding and allowance.starts:
@@ -105,7 +105,7 @@ class Pacer:
     def held_kinds(self) -> HeldKinds | None:
         """The jobs to leave to other workers, if any."""
         kinds = self.interpreter.held_kinds()
-        priorities = [job.priority for job in self.interpreter.recent.values() if kinds]
+        priorities = [job.priority for job in self.interpreter.recent_jobs.values() if kinds]
         if self.connections.limits:
             pool_kinds = self.connections.held_kinds(self._running_kinds())
             kinds |= pool_kinds
@@ -129,9 +129,9 @@ class Pacer:
         if not (run.admitted or self.interpreter.admits(kind, priority)):
             return False
         if kind not in self.interpreter.light:
-            if not self.interpreter.recent:  # the job must be neither charged nor judged for earlier time
+            if not self.interpreter.recent_jobs:  # the job must be neither charged nor judged for earlier time
                 self._measure(now)
-            self.interpreter.started(run.key, rule.RecentJob(kind, priority, now, self.meter.worked_s))
+            self.interpreter.started(run.key, rule.RecentJob(kind, priority, now, self.meter.total_cpu_s))
         self._claimed_count = 0
         self._ended_count = 0
         self._moved_at = now
@@ -168,17 +168,17 @@ class Pacer:
             self._claimed_count = self._ended_count = 0
 
     def _learn(self, run: Run, *, has_ended: bool) -> None:
-        limit_s = rule.heavy_from_s(self._jobs.slots, run.deadline - run.started)
-        self.interpreter.learn(run.job.kind, run.used_s, limit_s, has_ended=has_ended)
+        limit_s = rule.heavy_threshold_s(self._jobs.slots, run.deadline - run.started)
+        self.interpreter.classify(run.job.kind, run.used_s, limit_s, has_ended=has_ended)
 
     def woken(self) -> None:
         """Prepare for a claim that the parent has asked for."""
-        if time.monotonic() - self._moved_at >= rule.PAUSE_S:
+        if time.monotonic() - self._moved_at >= rule.BURST_GAP_S:
             self._claimed_count = self._ended_count = 0
         if self._jobs.running:
             self.observe()
 
-    def watch(self) -> None:
+    def schedule_observation(self) -> None:
         """Observe again soon. Each observation interrupts a computing job, so they are rarer the longer it computes."""
         if self._timer is None:
             busy_s = time.monotonic() - self.interpreter.idle_at if self.interpreter.is_busy else 0.0
@@ -204,11 +204,11 @@ class Pacer:
         if computing:
             self._learn_from_running(computing)
         self._switching.adapt(len(computing))
-        interpreter.presume_light(self.meter.worked_s)
+        interpreter.presume_light(self.meter.total_cpu_s)
         waits_s = self._connection_waits(now)
         if waits_s or self.connections.limits:
             self.connections.observed(self._running_kinds(), waits_s, self._jobs.concurrency)
-        paced = [running[key] for key in interpreter.recent]
+        paced = [running[key] for key in interpreter.recent_jobs]
         paced = paced or [run for run in running.values() if run.job.kind in interpreter.heavy]
         # Until a wait for a connection has lasted long enough to set a limit, more jobs would only join it.
         undecided = any(run.job.kind in waits_s and run.job.kind not in self.connections.limits for run in paced)
@@ -220,12 +220,14 @@ class Pacer:
         were_light = set(self.interpreter.light)
         for run in computing:
             if not self._ended_count:  # no job of this burst has confirmed what earlier ones showed
-                interpreter.doubt_light(run.job.kind, run.used_s)
+                interpreter.recheck_light_kind(run.job.kind, run.used_s)
             self._learn(run, has_ended=False)
         if changed := were_light - interpreter.light:
             for key, run in self._jobs.running.items():
                 if (job := run.job).kind in changed and not run.ended:
-                    interpreter.started(key, rule.RecentJob(job.kind, job.priority, run.started, self.meter.worked_s))
+                    interpreter.started(
+                        key, rule.RecentJob(job.kind, job.priority, run.started, self.meter.total_cpu_s)
+                    )
 
     def _measure(self, now: float) -> dict[Run, float]:
         light, heavy = self.interpreter.light, self.interpreter.heavy

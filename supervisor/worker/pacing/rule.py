@@ -31,22 +31,22 @@ PERIOD_S: Final = 0.01
 """The shortest time between two measurements."""
 LONGEST_PERIOD_S: Final = 0.05
 """The longest time between two measurements while a job waits for them."""
-PAUSE_S: Final = 0.05
+BURST_GAP_S: Final = 0.05
 """If no job has started or ended for so long, the next jobs are a new burst, and may be unlike the earlier ones."""
 LAST_RUN_WEIGHT: Final = 0.2
 """The weight of a run in the mean of its kind. One unusual run then does not change the class, but a few do."""
 
 
 class RecentJob(NamedTuple):
-    """A running job of a heavy or unknown kind. *worked_s* is the processor time of all jobs at its start."""
+    """A running job of a heavy or unknown kind. *total_cpu_s* is the processor time of all jobs at its start."""
 
     kind: str
     priority: int
     started: float
-    worked_s: float = 0.0
+    total_cpu_s: float = 0.0
 
 
-def heavy_from_s(slots: int, timeout_s: float) -> float:
+def heavy_threshold_s(slots: int, timeout_s: float) -> float:
     """The cost from which a kind is heavy: in all slots, its jobs would use half a second or half their timeout."""
     return min(HEAVY_S, max(MEASURABLE_S, min(CROWD_DELAY_S, timeout_s / 2) / max(1, slots)))
 
@@ -59,59 +59,63 @@ class PacingRule:
         self.heavy: set[str] = set()
         self.costs: dict[str, float] = {}
         """The mean processor time of each kind of which a run has ended."""
-        self.recent: dict[RunKey, RecentJob] = {}
+        self.recent_jobs: dict[RunKey, RecentJob] = {}
         self.is_busy = False
         self.idle_at = 0.0
         self._granted_starts = 0  # starts that the last observation has allowed
         self._vacated_starts = 0.0  # starts that the ends of jobs have allowed
 
-    def allowed(self) -> int:
+    def allowed_starts(self) -> int:
         """How many heavy jobs may start now. Short ones overlap, or the interpreter would be idle during each claim."""
         if self._granted_starts or self._vacated_starts >= 1:
             return max(self._granted_starts, int(self._vacated_starts))
-        if not self.recent:
+        if not self.recent_jobs:
             return 1
-        return int(sum(self.costs.get(job.kind, OVERLAP_S) for job in self.recent.values()) < OVERLAP_S)
+        return int(sum(self.costs.get(job.kind, OVERLAP_S) for job in self.recent_jobs.values()) < OVERLAP_S)
 
     def admits(self, kind: str, priority: int) -> bool:
         """Whether a job may start. The first one of an unknown kind always may, so that the kind can be measured."""
-        if kind in self.light or self.allowed() or all(priority < job.priority for job in self.recent.values()):
+        if (
+            kind in self.light
+            or self.allowed_starts()
+            or all(priority < job.priority for job in self.recent_jobs.values())
+        ):
             return True
-        return kind not in self.heavy and all(job.kind != kind for job in self.recent.values())
+        return kind not in self.heavy and all(job.kind != kind for job in self.recent_jobs.values())
 
     def held_kinds(self) -> set[str]:
         """The kinds to leave in the queue. There are none while the recent jobs may still turn out to be light."""
-        recent = {job.kind for job in self.recent.values()}
-        return set() if self.heavy.isdisjoint(recent) or self.allowed() else self.heavy | recent
+        recent = {job.kind for job in self.recent_jobs.values()}
+        return set() if self.heavy.isdisjoint(recent) or self.allowed_starts() else self.heavy | recent
 
     def started(self, key: RunKey, job: RecentJob) -> None:
         """Note the start of a job whose kind is not light."""
-        self._granted_starts = max(0, self._granted_starts - 1) if self.recent else 0
+        self._granted_starts = max(0, self._granted_starts - 1) if self.recent_jobs else 0
         self._vacated_starts = max(0.0, self._vacated_starts - 1)
-        self.recent[key] = job
+        self.recent_jobs[key] = job
 
     def ended(self, key: RunKey, started: float) -> None:
         """Note the end of a job whose kind is not light."""
-        self.recent.pop(key, None)
+        self.recent_jobs.pop(key, None)
         # Only the latest observation counts. On a busy machine some are wrong, and each would renew the whole crowd.
         self._vacated_starts += 1 if self.idle_at > started and not self.is_busy else 0.5
 
     def expect_other_jobs(self) -> None:
         """Withdraw the starts that earlier jobs have allowed, because the next jobs may be unlike them."""
         self._vacated_starts = 0.0
-        if not self.recent:
+        if not self.recent_jobs:
             self._granted_starts = 0
 
     def observed(self, now: float, *, is_busy: bool) -> None:
         """Note whether the recent jobs have kept the interpreter busy since the last observation."""
-        for key in [key for key, job in self.recent.items() if now - job.started >= RECENT_S]:
-            del self.recent[key]
+        for key in [key for key, job in self.recent_jobs.items() if now - job.started >= RECENT_S]:
+            del self.recent_jobs[key]
         self.is_busy = is_busy
-        self._granted_starts = 0 if is_busy else len(self.recent)
+        self._granted_starts = 0 if is_busy else len(self.recent_jobs)
         if not is_busy:
             self.idle_at = now
 
-    def learn(self, kind: str, used_s: float, limit_s: float, *, has_ended: bool) -> None:
+    def classify(self, kind: str, used_s: float, limit_s: float, *, has_ended: bool) -> None:
         """Classify *kind*, which is heavy from *limit_s* on, after one of its runs has used *used_s*."""
         mean_s = self.costs.get(kind, used_s)
         mean_s += LAST_RUN_WEIGHT * (used_s - mean_s)
@@ -123,7 +127,7 @@ class PacingRule:
         elif has_ended and kind not in self.light:
             self._set_light(kind)
 
-    def doubt_light(self, kind: str, used_s: float) -> None:
+    def recheck_light_kind(self, kind: str, used_s: float) -> None:
         """Treat a light kind as unknown if one of its runs has already used measurably more than the kind's mean."""
         if kind in self.light and used_s > self.costs.get(kind, used_s) + MEASURABLE_S:
             self.light.remove(kind)
@@ -131,12 +135,12 @@ class PacingRule:
 
     def presume_light(self, worked_s: float) -> None:
         """Treat an unknown kind as light once each recent job could have used HEAVY_S, and its own job has not."""
-        before_s = worked_s - HEAVY_S * (len(self.recent) + 1)
-        for kind in {job.kind for job in self.recent.values() if job.worked_s <= before_s} - self.heavy:
+        before_s = worked_s - HEAVY_S * (len(self.recent_jobs) + 1)
+        for kind in {job.kind for job in self.recent_jobs.values() if job.total_cpu_s <= before_s} - self.heavy:
             self._set_light(kind)
 
     def _set_light(self, kind: str) -> None:
         self.heavy.discard(kind)
         self.light.add(kind)
-        for key in [key for key, job in self.recent.items() if job.kind == kind]:
-            del self.recent[key]
+        for key in [key for key, job in self.recent_jobs.items() if job.kind == kind]:
+            del self.recent_jobs[key]

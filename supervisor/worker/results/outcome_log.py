@@ -28,7 +28,7 @@ from typing import Final
 from supervisor.model.claims import SettledJob
 from supervisor.model.outcome import REJECTED
 from supervisor.model.transitions import RUN_ENDS, JobEvent
-from supervisor.runtime.log import LogThrottle, enabled, get_logger, is_short, keeps_up
+from supervisor.runtime.log import LogThrottle, enabled, get_logger, is_short_format, reader_keeps_up
 from supervisor.worker.run import Run
 
 _THROTTLE_S: Final = 1.0
@@ -49,7 +49,7 @@ class OutcomeLog:
         self._levels: dict[str, str] = {}
         self._debug = enabled("debug")
         self._second = self._line_count = 0
-        self.each: Final = self._debug or (is_short() and enabled("info"))
+        self.logs_every_outcome: Final = self._debug or (is_short_format() and enabled("info"))
         """Whether every outcome is logged, including successes."""
 
     def stored(self, run: Run, settled_job: SettledJob) -> None:
@@ -64,7 +64,7 @@ class OutcomeLog:
         elif settled_job.status == "cancelled" and outcome.reason == REJECTED:
             log_as = _REJECTED
         level, event = log_as or RUN_ENDS[outcome.event].log or ("", "")
-        if not event or (level == "debug" and not self.each):
+        if not event or (level == "debug" and not self.logs_every_outcome):
             return
         level = "info" if level == "debug" and not self._debug else level
         suppressed = self._allow(event, run)
@@ -96,7 +96,7 @@ class OutcomeLog:
 
     def done(self, run: Run) -> None:
         """Log that *run* succeeded, if successes are logged."""
-        if not self.each or (suppressed := self._allow("job.done", run)) is None:
+        if not self.logs_every_outcome or (suppressed := self._allow("job.done", run)) is None:
             return
         level = self._levels["job.done"] = "debug" if self._debug else "info"
         extra_fields = {"suppressed": suppressed} if suppressed else {}
@@ -106,10 +106,10 @@ class OutcomeLog:
         """Return None to suppress this line, or else the number of lines suppressed before it."""
         if self._debug:
             return 0
-        if self.each:
+        if self.logs_every_outcome:
             second = int(time.monotonic())
             self._line_count = self._line_count + 1 if second == self._second else 1
             self._second = second
-            if self._line_count <= _MAX_LINES_PER_S and keeps_up():
+            if self._line_count <= _MAX_LINES_PER_S and reader_keeps_up():
                 return 0
         return self._log_throttle.allow((event, run.job.kind))

@@ -32,7 +32,7 @@ from supervisor.db.queries import run_ends as run_ends_sql
 from supervisor.db.queries import sessions as sessions_sql
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import metrics
-from supervisor.model.backoff import Backoff, evaluate
+from supervisor.model.backoff import Backoff, evaluate_backoff
 from supervisor.model.claims import AckRow, SettledJob, Settlement, WorkAnswer
 from supervisor.model.outcome import MAX_ERROR_BYTES, Outcome
 from supervisor.model.transitions import JobEvent
@@ -114,17 +114,17 @@ class ResultWriter:
         )
 
     @property
-    def has_special(self) -> bool:
+    def needs_own_statement(self) -> bool:
         """Whether anything is pending that a claim cannot store on its way."""
         return bool(self._unsettled or self._with_result or self._with_cost or self._doubtful)
 
     @property
-    def has_doubtful(self) -> bool:
+    def has_results_in_doubt(self) -> bool:
         """Whether the worker must ask the database if some results were stored."""
         return bool(self._doubtful)
 
     @property
-    def has_spent(self) -> bool:
+    def has_unstored_costs(self) -> bool:
         """Whether any reported cost has yet to be stored."""
         return bool(self._with_cost)
 
@@ -134,7 +134,7 @@ class ResultWriter:
         return bool(self._unsettled)
 
     @property
-    def batch_s(self) -> float:
+    def batch_interval_s(self) -> float:
         """The least time between two round trips for what is pending, while more jobs are waiting to start."""
         if self._with_cost or (self._unsettled and self._is_urgent):
             return 0.0
@@ -183,14 +183,14 @@ class ResultWriter:
                 remedy="call job.set_result(value) before the transaction ends",
             )
         if run.finished:
-            if self._job_log.each:
+            if self._job_log.logs_every_outcome:
                 self._job_log.done(run)
             if outcome is _SUCCESS and run.result is None:  # if this worker dies, the scoreboard says the same
                 self._committed.append(run)
                 return
             self._count_done([run])
         self._board.free(run.entry)
-        self._counts.settled()
+        self._counts.publish_run_count()
 
     def count_committed(self) -> None:
         """Count the runs that have finished their jobs in their own transactions, and take them off the scoreboard."""
@@ -241,7 +241,7 @@ class ResultWriter:
 
     # ---- reported costs, for rate limits by key
 
-    async def note_spent(self) -> None:
+    async def store_costs(self) -> None:
         """Store the costs that runs have reported. Their outcomes are stored afterwards.
 
         Raises:
@@ -251,7 +251,9 @@ class ResultWriter:
         costs = [(*run.key, run.spent) for run in batch if run.spent is not None]
         if costs:
             try:
-                await self._link.call(lambda conn: run_ends_sql.note_spent(conn, self._schema, self._session.id, costs))
+                await self._link.call(
+                    lambda conn: run_ends_sql.store_rate_costs(conn, self._schema, self._session.id, costs)
+                )
             except DatabaseError as error:
                 if is_transient_sqlstate(error.sqlstate):
                     raise
@@ -263,7 +265,7 @@ class ResultWriter:
 
     # ---- successes without a result, acknowledged with the next claim
 
-    async def gather(self) -> list[Run]:
+    async def next_ack_batch(self) -> list[Run]:
         """Return the next batch of successes to acknowledge.
 
         Yields to the event loop while more jobs keep finishing, which is cheaper than another round trip.
@@ -276,7 +278,7 @@ class ResultWriter:
         return self._done[: self._ack_batch_size]
 
     def acknowledged(self, runs: list[Run], answer: WorkAnswer) -> None:
-        """Process the database's reply for *runs*, the batch that `gather` returned."""
+        """Process the database's reply for *runs*, the batch that `next_ack_batch` returned."""
         self._ack_batch_size = min(_MAX_BATCH_SIZE, self._ack_batch_size * 2)
         del self._done[: len(runs)]
         stored = runs
@@ -284,12 +286,12 @@ class ResultWriter:
             stored, lost = _split_by_reply(runs, {run.job.id for run in runs}.difference(answer.lost))
             self._report_lost(lost)
         self._count_done(stored)
-        if self._job_log.each:
+        if self._job_log.logs_every_outcome:
             for run in stored:
                 self._job_log.done(run)
         self._forget(runs)
 
-    def refused(self, count: int, reason: str) -> None:
+    def note_batch_rejected(self, count: int, reason: str) -> None:
         """Halve the batch size after the database has rejected *count* acknowledgements.
 
         A single run may be the cause. If a batch of one is rejected, that run is set aside.
@@ -344,7 +346,7 @@ class ResultWriter:
         self._forget([run])
 
     async def _store_with_results(self, batch: list[Run]) -> None:
-        results = [(run.ack(), *run.kept()) for run in batch]
+        results = [(run.ack(), *run.result_and_retention()) for run in batch]
         try:
             acked = await self._link.call(
                 lambda conn: run_ends_sql.finish_with_results(
@@ -487,11 +489,11 @@ class ResultWriter:
             (run.job.id, run.job.token, run.outcome is not None and run.outcome.event == JobEvent.DONE)
             for run in doubtful
         ]
-        lost = await self._link.call(lambda conn: sessions_sql.overtaken(conn, self._schema, runs))
+        lost = await self._link.call(lambda conn: sessions_sql.find_unstored_runs(conn, self._schema, runs))
         del self._doubtful[: len(doubtful)]
         self._log_lost([run for run in doubtful if run.key in lost])
         self._count([(run, "queued") for run in doubtful if run.key not in lost])
-        self._counts.settled()
+        self._counts.publish_run_count()
 
     def _report_lost(self, runs: list[Run]) -> None:
         """Handle results that the database did not accept, because their leases were lost.
@@ -526,7 +528,7 @@ class ResultWriter:
 
     def _forget(self, runs: list[Run]) -> None:
         self._board.free(*[run.entry for run in runs])
-        self._counts.settled()
+        self._counts.publish_run_count()
 
 
 def _split_by_reply(runs: list[Run], ids: Container[int]) -> tuple[list[Run], list[Run]]:
@@ -554,12 +556,12 @@ def settlement_of(run: Run, default: Backoff) -> Settlement:
     outcome = run.outcome or Outcome(JobEvent.RELEASED)
     backoff: Any = outcome.backoff or (run.handler.backoff if run.handler is not None else None)
     if outcome.event == JobEvent.FAILED and outcome.delay is None and callable(backoff):
-        delay, problem = evaluate(backoff, run.job.attempt)
+        delay, problem = evaluate_backoff(backoff, run.job.attempt)
         if problem is not None:
             log.warning("backoff.ignored", kind=run.job.kind, job_id=run.job.id, reason=problem)
         outcome = replace(outcome, delay=delay)
     chosen_backoff = backoff if isinstance(backoff, Backoff) else default
     if outcome.event == JobEvent.UNAVAILABLE and callable(backoff):  # the database may count it as a failure
-        delay, _ = evaluate(backoff, run.job.attempt)
+        delay, _ = evaluate_backoff(backoff, run.job.attempt)
         chosen_backoff = default if delay is None else Backoff(delay, delay)
     return Settlement(run.job.id, run.job.token, outcome, chosen_backoff.base, chosen_backoff.cap)

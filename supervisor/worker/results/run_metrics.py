@@ -23,7 +23,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from supervisor.metrics import OTHER, BatchedCounter, BatchedHistogram, Metrics, known_labels
-from supervisor.metrics.counters import BATCH_SIZES, RUN_SECONDS, TRIP_SECONDS, WAIT_SECONDS
+from supervisor.metrics.counters import BATCH_SIZE_BUCKETS, ROUND_TRIP_BUCKETS, RUN_SECONDS, WAIT_SECONDS
 from supervisor.model.steps import STEP_KINDS
 from supervisor.model.transitions import JobEvent
 from supervisor.wire.scoreboard import Scoreboard
@@ -45,12 +45,12 @@ class RunMetrics:
         self._steps = lru_cache(None)(metrics.steps.labels)
         self._runs = BatchedHistogram(metrics.job_run_seconds, RUN_SECONDS, "queue", "kind")
         self._waits = BatchedHistogram(metrics.job_wait_seconds, WAIT_SECONDS, "queue", "kind")
-        self._acks = BatchedHistogram(metrics.ack_seconds, TRIP_SECONDS)
-        self._wakes = BatchedHistogram(metrics.wake_seconds, TRIP_SECONDS)
+        self._acks = BatchedHistogram(metrics.ack_seconds, ROUND_TRIP_BUCKETS)
+        self._wakes = BatchedHistogram(metrics.wake_seconds, ROUND_TRIP_BUCKETS)
         self._claims = BatchedCounter(metrics.claims)
-        self._claim_sizes = BatchedHistogram(metrics.claim_batch, BATCH_SIZES)
-        self._ack_sizes = BatchedHistogram(metrics.ack_batch, BATCH_SIZES)
-        self._round_trips = BatchedHistogram(metrics.claim_seconds, TRIP_SECONDS)
+        self._claim_sizes = BatchedHistogram(metrics.claim_batch, BATCH_SIZE_BUCKETS)
+        self._ack_sizes = BatchedHistogram(metrics.ack_batch, BATCH_SIZE_BUCKETS)
+        self._round_trips = BatchedHistogram(metrics.claim_seconds, ROUND_TRIP_BUCKETS)
         self._answers: list[tuple[int, int | None, float]] = []  # of each round trip: acked, claimed, seconds
         self._clock_offset_s = 0.0  # database time minus monotonic time
         self._woken_at = 0.0
@@ -119,7 +119,7 @@ class RunMetrics:
     def steps_ended(self, runs: Sequence[Any], kind: str, outcome: str) -> None:
         """Do what `step_ended` does for each of *runs*, with one write to the metrics files."""
         if outcome == "done":
-            self._board.progress(*[run.entry for run in runs])
+            self._board.note_step_completed(*[run.entry for run in runs])
         self._steps(kind, outcome).inc(len(runs))
 
     def stored(self, run: Run, status: str, at: float) -> None:
@@ -180,6 +180,6 @@ class RunMetrics:
         ):  # fmt: skip
             batched.flush()
 
-    def settled(self) -> None:
+    def publish_run_count(self) -> None:
         """Publish the number of counted runs on the scoreboard. Call it after the flushed runs have left it."""
-        self._board.set_header(counted=self._counted)
+        self._board.set_header(runs_in_metrics=self._counted)

@@ -18,11 +18,11 @@ from collections.abc import Sequence
 from typing import Any, cast
 
 from supervisor.client.inheriting import parent_headers
-from supervisor.model.batch import Batch, BatchSignature, outcomes
+from supervisor.model.batch import Batch, BatchSignature, split_batch_result
 from supervisor.model.handler import Handler
 from supervisor.model.inherited import shared_batch_headers
 from supervisor.runtime.log import bind
-from supervisor.worker.hooks import HandlerThread, Layers
+from supervisor.worker.hooks import HandlerThread, MiddlewareStack
 from supervisor.worker.run import Run
 from supervisor.worker.running.invoke import Invoker
 from supervisor.worker.tracing import RunSpan
@@ -40,7 +40,7 @@ class _Member:
         self._run = run
         self._span = span
         self._thread = thread
-        self._layers = Layers(invoker.hooks, self.job, thread)
+        self._layers = MiddlewareStack(invoker.hooks, self.job, thread)
 
     async def enter(self, signature: BatchSignature) -> bool:
         """Parse the payload and enter the middleware. Return False if either has failed the job."""
@@ -99,8 +99,12 @@ async def call_batch(
             Batch([member.item for member in members], [member.job for member in members]), invoker.hooks.start_values
         )
         await invoker.check_connections(thread)
-        value = handler.fn(**arguments) if thread is None else invoker.call_plain(runs[0], handler, arguments)
-        results = outcomes(await value if thread is None and inspect.isawaitable(value) else value, len(members))
+        value = (
+            handler.fn(**arguments) if thread is None else invoker.call_in_current_thread(runs[0], handler, arguments)
+        )
+        results = split_batch_result(
+            await value if thread is None and inspect.isawaitable(value) else value, len(members)
+        )
     except BaseException as error:
         results = [error] * len(members)
     for member, result in reversed([*zip(members, results, strict=True)]):  # so the layers of middleware close in order

@@ -19,7 +19,7 @@ from supervisor.model.outcome import Outcome
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.leftovers.subprocesses import Programs
+from supervisor.worker.leftovers.subprocesses import RunSubprocesses
 from supervisor.worker.run import Run, RunKey
 from supervisor.worker.running.invoke import Invoker
 
@@ -114,7 +114,7 @@ class CallEnds:
                 self.note_end(member, member.outcome)
             elif member.outcome is None:  # its task was cancelled before it started
                 self._invoker.never_called(member)
-        if was_called or not self._invoker.hooks.errors:
+        if was_called or not self._invoker.hooks.error_hooks:
             self.ended.append(run)
         else:
             self._finish_after(run, self._invoker.report_never_called(run.batch_runs or (run,)))
@@ -122,7 +122,7 @@ class CallEnds:
     def note_end(self, run: Run, outcome: Outcome) -> None:
         """Write the outcome of *run* to the scoreboard. A MemoryError is only logged."""
         try:
-            self._board.return_(run.entry, outcome.event, outcome.error, outcome.delay, outcome.sent_reason)
+            self._board.note_returned(run.entry, outcome.event, outcome.error, outcome.delay, outcome.sql_reason)
         except MemoryError as error:
             metrics().errors.labels("board").inc()
             self._log_throttle.emit(
@@ -133,14 +133,16 @@ class CallEnds:
                 did="storing the result anyway; if this process dies first, that may count as a crash of the job",
             )
 
-    def waits_for_programs(self, run: Run, programs: Programs) -> bool:
+    def waits_for_subprocesses(self, run: Run, programs: RunSubprocesses) -> bool:
         """Whether *run* was stopped, and so keeps its slot until its subprocesses exit. Otherwise they are detached."""
         if all(member.stop_reason is not None for member in run.batch_runs or (run,)):
             run.programs = None
-            self._finish_after(run, programs.gone(run))  # so that they cannot overlap with the job's next run
+            self._finish_after(
+                run, programs.terminate_and_wait(run)
+            )  # so that they cannot overlap with the job's next run
             return True
         rules = run.task_rules
-        programs.detach(run.job.kind, every=rules is not None and rules.has_limits)
+        programs.detach(run.job.kind, every=rules is not None and rules.recycles_workers)
         return False
 
     def _finish_after(self, run: Run, work: Coroutine[None, None, None]) -> None:

@@ -35,7 +35,7 @@ from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.errors import UnknownKind
 from supervisor.metrics import metrics
 from supervisor.model.claims import ClaimedJob
-from supervisor.model.finders import find
+from supervisor.model.finders import find_handler
 from supervisor.model.handler import Handler
 from supervisor.model.outcome import Outcome
 from supervisor.model.transitions import JobEvent
@@ -81,7 +81,7 @@ class Sink(Protocol):
 
 def _find_handler(kind: str) -> Handler[...]:
     """The handler of a *kind* that is not registered yet. Raises UnknownKind."""
-    handler = find(kind)
+    handler = find_handler(kind)
     if handler is None:
         metrics().unknown_kinds.inc()
         raise UnknownKind(kind)
@@ -138,7 +138,7 @@ class Executor:
         self._keeps_order = slots == 1 and not has_peers
         self._prefetch_is_set = bool(prefetch)
         self._capacity = Capacity(slots, prefetch)
-        self._capacity.keeps_spares = main_thread is None
+        self._capacity.keeps_min_backlog = main_thread is None
         self._limited_queues: Set[str] = frozenset()  # queues with a limit, as of the last claim
         self.batch_kinds = frozenset(kind for kind, handler in handlers.items() if handler.batch is not None)
         self._slot_freed = asyncio.Event()
@@ -190,11 +190,11 @@ class Executor:
 
     def _room_made(self) -> None:
         self._slot_freed.set()
-        self.fill()
+        self.fill_slots()
         self._sink.room_made()
 
     def _check_again(self) -> None:
-        self.fill()
+        self.fill_slots()
         self._sink.pace_changed()
 
     async def wait_while(self, is_busy: Callable[[], bool]) -> None:
@@ -209,15 +209,17 @@ class Executor:
         """Describe the room for more jobs. None if starts are paused, or the backlog is not low yet."""
         jobs, capacity = self.jobs, self._capacity
         capacity.slots, used, waiting = jobs.slots, jobs.slots_used, len(jobs.backlog)
-        on_board = len(jobs.all()) - waiting if jobs.hand_overs.loans else len(self.running)
-        if jobs.pauses or not (count := capacity.room(used, waiting, on_board)):
+        on_board = len(jobs.all()) - waiting if jobs.hand_overs.lent_slots else len(self.running)
+        if jobs.pause_reasons or not (count := capacity.room(used, waiting, on_board)):
             return None
         if self._recorded_kinds and time.monotonic() >= self._lease_until():  # a claim might record a start in vain
             return None
-        pacing = self.pacer.allowance(free := capacity.free(used, waiting))
+        pacing = self.pacer.allowance(free := capacity.startable_now(used, waiting))
         limited = free  # the reply names any limited queue, even if the claim takes none of its jobs
         if self._limited_queues:
-            limited = capacity.limited_room(used, sum(run.job.queue in self._limited_queues for run in jobs.backlog))
+            limited = capacity.room_for_limited_queues(
+                used, sum(run.job.queue in self._limited_queues for run in jobs.backlog)
+            )
         starts_left = sys.maxsize if self._limits is None else self._limits.starts_left - waiting
         return WorkerRoom(
             count, free, limited, starts_left, pacing, keeps_order=self._keeps_order, per_slot=capacity.per_slot
@@ -263,7 +265,7 @@ class Executor:
             max_batch = min(1 if handler is None else handler.batch or 1 for handler in handlers)
             self._capacity.learn_batches(max_batch, len(jobs), self.jobs.slots_used)
         runs = list(map(Run, jobs, self._board.claim_all(jobs, self._counts.queue_numbers)))
-        if claim_sent < self._board.void_until:
+        if claim_sent < self._board.claims_withdrawn_before:
             self.release(runs, "withdrawn")
             return
         for run in runs[:admitted]:
@@ -280,17 +282,19 @@ class Executor:
             if self.recorder is not None and (pending := self.recorder.pending):  # these have their slots already
                 self.jobs.backlog.extendleft(reversed(self.jobs.take_waiting(pending.__contains__)))
         self.jobs.backlog.extend(runs)
-        if "drain" in self.jobs.pauses or "emptying" in self.jobs.pauses:  # the claim was sent just before
-            self.release(self.jobs.take_waiting(), "drain" if "drain" in self.jobs.pauses else "isolation")
-        self.fill()
+        if (
+            "drain" in self.jobs.pause_reasons or "emptying" in self.jobs.pause_reasons
+        ):  # the claim was sent just before
+            self.release(self.jobs.take_waiting(), "drain" if "drain" in self.jobs.pause_reasons else "isolation")
+        self.fill_slots()
 
-    def take_alone(self, job: ClaimedJob, claim_sent: float = math.inf) -> None:
+    def take_suspect(self, job: ClaimedJob, claim_sent: float = math.inf) -> None:
         """Start a newly claimed suspect in the reserved slot, or hand it over."""
         queue_number = self._counts.queue_number(job.queue)
         run = Run(job, self._board.claim(job.id, job.token, job.kind, suspect=True, queue=queue_number))
-        if claim_sent < self._board.void_until:
+        if claim_sent < self._board.claims_withdrawn_before:
             self.release([run], "withdrawn")
-        elif self.jobs.pauses not in ({"reserving"}, {"emptying"}) or time.monotonic() >= self._lease_until():
+        elif self.jobs.pause_reasons not in ({"reserving"}, {"emptying"}) or time.monotonic() >= self._lease_until():
             self.release([run], "isolation")
         else:
             run.admitted = run.start_recorded = True  # a suspect always counts as started
@@ -300,13 +304,15 @@ class Executor:
 
     # ---- starting
 
-    def fill(self) -> None:
+    def fill_slots(self) -> None:
         """Start jobs from the backlog while slots are free."""
         jobs, is_refused = self.jobs, False
-        if not jobs.backlog or "filling" in jobs.pauses:  # admitted jobs must not be taken for held ones meanwhile
+        if (
+            not jobs.backlog or "filling" in jobs.pause_reasons
+        ):  # admitted jobs must not be taken for held ones meanwhile
             return
         lease_until = self._lease_until()
-        while jobs.backlog and jobs.calls < jobs.concurrency and jobs.in_main_thread is None and not jobs.pauses:
+        while jobs.backlog and jobs.calls < jobs.concurrency and jobs.in_main_thread is None and not jobs.pause_reasons:
             now = time.monotonic()
             if now >= lease_until:
                 # The lease may have expired, so start nothing until the parent has renewed it.
@@ -321,7 +327,7 @@ class Executor:
             if is_refused:
                 jobs.backlog.appendleft(run)
                 break
-        if jobs.backlog and (self.pacer.interpreter.recent or self.pacer.connections.limits):
+        if jobs.backlog and (self.pacer.interpreter.recent_jobs or self.pacer.connections.limits):
             self._release_paced(is_refused=is_refused)
         if self.calls.ends.new_tasks:
             self.calls.ends.watch_new_tasks()
@@ -334,7 +340,12 @@ class Executor:
 
     def _record_starts(self) -> None:
         """Record the starts of the waiting jobs for which slots are free."""
-        if self.recorder is None or self.recorder.pending or self.jobs.pauses or self.jobs.in_main_thread is not None:
+        if (
+            self.recorder is None
+            or self.recorder.pending
+            or self.jobs.pause_reasons
+            or self.jobs.in_main_thread is not None
+        ):
             return
         runs = []
         for run in islice(self.jobs.backlog, max(0, self.jobs.concurrency - self.jobs.calls)):
@@ -352,13 +363,13 @@ class Executor:
         confirmed = [run for run in runs if run.start_recorded]
         if refused := [run for run in runs if not run.start_recorded]:
             self.release(self.jobs.take_waiting(refused.__contains__), "withdrawn")
-        self.fill()
+        self.fill_slots()
         if confirmed and not confirmed[-1].started:  # they must not wait, because they count as started now
             self.release(self.jobs.take_waiting(confirmed.__contains__), "stuck")
 
     def _check_lease(self) -> None:
         self._lease_timer = None
-        self.fill()
+        self.fill_slots()
 
     def _start(self, run: Run, now: float) -> bool:
         """Start *run*, hand it over, or set the outcome that prevents its start. False if pacing holds it."""
@@ -383,7 +394,7 @@ class Executor:
             if is_paced and pacer.is_on and not pacer.admits(run, now):
                 return False
             timeout = handler.timeout if job.timeout_s is None else job.timeout_s
-            run.started = self._capacity.moved_at = now
+            run.started = self._capacity.last_activity_at = now
             self.calls.begin(run, handler, timeout, run)
             jobs.main_thread_mode, jobs.in_main_thread = in_main_thread, run.key if in_main_thread else None
             if self._limits is not None:
@@ -399,7 +410,7 @@ class Executor:
         """End *run* if its start deadline has passed or a dependency is unavailable. Return whether it was ended."""
         if run.job.timeout_s == 0:
             self._end(run, Outcome.expired())
-        elif (name := self._needs.closed_for(run.job, handler)) is not None:
+        elif (name := self._needs.blocking_need(run.job, handler)) is not None:
             self._end(run, Outcome.held(name))
         return run.outcome is not None
 
@@ -408,7 +419,7 @@ class Executor:
         run.batch_runs = batch = [run]
         skipped: list[Run] = []
         max_batch = 1 if run.job.suspect else handler.batch or 1
-        while self.jobs.backlog and len(batch) < max_batch and "starved" not in self.jobs.pauses:
+        while self.jobs.backlog and len(batch) < max_batch and "starved" not in self.jobs.pause_reasons:
             member = self.jobs.backlog.popleft()
             if not member.fits_batch_of(run, handler):
                 skipped.append(member)
@@ -440,7 +451,7 @@ class Executor:
                 self._end(member, Outcome.from_exception(error))
 
     def _undo_start(self, run: Run) -> list[Run]:
-        self.pacer.interpreter.recent.pop(run.key, None)
+        self.pacer.interpreter.recent_jobs.pop(run.key, None)
         for member in (batch := run.batch_runs or [run]):
             self.calls.leave_slot(member)
         return batch
@@ -452,9 +463,9 @@ class Executor:
         """
         if run.task is not None:
             run.task.cancel()  # the task has not started yet
-        if "starved" not in self.jobs.pauses:
+        if "starved" not in self.jobs.pause_reasons:
             self._loop.call_later(_STARVED_FOR_S, self._resume_starting)
-            self.jobs.pauses.add("starved")
+            self.jobs.pause_reasons.add("starved")
         self.release([*self._undo_start(run), *self.jobs.take_waiting()], "starved")
         metrics().errors.labels("start").inc()
         self._log_throttle.emit(
@@ -468,7 +479,7 @@ class Executor:
         )
 
     def _resume_starting(self) -> None:
-        self.jobs.pauses.discard("starved")
+        self.jobs.pause_reasons.discard("starved")
         self._room_made()
 
     # ---- the end of a run
@@ -483,23 +494,23 @@ class Executor:
         try:
             self.pacer.ended(ended)
         except MemoryError:  # the measurement is lost, but the runs must still be finished
-            self.pacer.interpreter.recent.clear()
+            self.pacer.interpreter.recent_jobs.clear()
         for run in ended:
             try:
-                if run.programs is None or not ends.waits_for_programs(run, run.programs):
+                if run.programs is None or not ends.waits_for_subprocesses(run, run.programs):
                     self._finish(run, finished)
             except Exception as error:  # the other runs of the group must still be finished
                 self._loop.call_exception_handler({"message": "a job could not be finished", "exception": error})
         if not finished:
             return
-        if self.jobs.pauses:
+        if self.jobs.pause_reasons:
             self._slot_freed.set()
         self.calls.directory.runs_ended(finished, self.running.values())
         self._sink.returned(*finished)
         if self._limits is not None:
             for run in finished:
                 self._limits.ended(run, len(self.running))
-        self.fill()
+        self.fill_slots()
 
     def _finish(self, first: Run, finished: list[Run]) -> None:
         """Free the slot of the call that *first* began, and add the call's runs to *finished*."""
@@ -511,7 +522,7 @@ class Executor:
             self.calls.leave_slot(run)
             finished.append(run)
             if self._needs.known or (run.outcome is not None and run.outcome.need):
-                self._needs.ended(run)
+                self._needs.record_outcome(run)
         self._capacity.records_starts = first.start_recorded
         self._capacity.ended(took_s + first.recording_s, first.ended)
 
@@ -542,14 +553,14 @@ class Executor:
             self.paced_at, self.pacer.has_released = time.monotonic(), True
             self.release(self.jobs.take_waiting(), "paced")
         else:
-            self.pacer.watch()
+            self.pacer.schedule_observation()
 
     def _release_stuck(self) -> None:
         """Release jobs that would wait too long for a slot, because other workers may have free ones."""
         backlog, meter = self.jobs.backlog, self.pacer.meter
-        keep_count = self._capacity.keeps(len(backlog))
-        has_stopped = self.pacer.is_on and not self._keeps_order and self._capacity.stream_has_stopped()
-        if has_stopped and not meter.is_wanted_by([*self.running.values()]):  # or else the machine may only be busy
+        keep_count = self._capacity.backlog_to_keep(len(backlog))
+        has_stopped = self.pacer.is_on and not self._keeps_order and self._capacity.is_stalled()
+        if has_stopped and not meter.is_any_runnable([*self.running.values()]):  # or else the machine may only be busy
             self._capacity.expect_long_jobs()
             self._board.note_no_slot()  # the parent may not have seen these jobs wait
             keep_count = 0
@@ -580,7 +591,7 @@ class Executor:
 
     def stop_starting(self) -> None:
         """Start no more jobs, and release the waiting ones."""
-        self.jobs.pauses.add("drain")
+        self.jobs.pause_reasons.add("drain")
         self.release(self._withdraw(lambda _: True), "drain")
 
     def forget(self, runs: list[Run]) -> None:

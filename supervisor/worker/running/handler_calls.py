@@ -21,10 +21,10 @@ from supervisor.runtime.clock import to_ns
 from supervisor.runtime.log import enabled, get_logger
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.frameworks import IDLE_S, release_connections, release_pooled_connections
-from supervisor.worker.hooks import HandlerThread, in_thread
+from supervisor.worker.hooks import HandlerThread, run_without_loop
 from supervisor.worker.isolation.freezes import FreezeWatch
 from supervisor.worker.leftovers import context
-from supervisor.worker.leftovers.directory import Directory
+from supervisor.worker.leftovers.directory import WorkingDirectoryRestorer
 from supervisor.worker.pacing.meter import this_thread
 from supervisor.worker.results.run_metrics import RunMetrics
 from supervisor.worker.run import Run
@@ -76,7 +76,7 @@ class HandlerCalls:
         self._timeouts = shared.time_limits
         self._loop = asyncio.get_running_loop()
         self._logs_starts = enabled("debug")
-        self.directory = Directory()
+        self.directory = WorkingDirectoryRestorer()
         self.invoker = Invoker(board, shared)
         self.ends = CallEnds(board, self.invoker, jobs.running, finish=finish, starved=starved)
         self.threads = Threads(self._loop, release_connections, IDLE_S)
@@ -89,7 +89,7 @@ class HandlerCalls:
 
     def adopt_context(self) -> None:
         """Make the caller's context variables and working directory the initial state of all later jobs."""
-        self.directory.adopt()
+        self.directory.save_current()
         self.ends.context = contextvars.copy_context()
         self._context_of_job = context.for_jobs()
 
@@ -98,10 +98,10 @@ class HandlerCalls:
         run.handler = handler
         has_deadline = timeout is not None or handler.progress_timeout is not None or PROGRESS_HEADER in run.job.headers
         if has_deadline:
-            run.limit(timeout, progress_timeout_of(run.job.headers, handler.progress_timeout))
+            run.set_deadline(timeout, progress_timeout_of(run.job.headers, handler.progress_timeout))
             has_deadline = run.deadline != math.inf
         if handler.signature.job_parameter is not None or self._hooks.middleware or handler.batch is not None:
-            run.context = self.invoker.context(run, None if timeout is None else run.started + timeout)
+            run.context = self.invoker.create_job(run, None if timeout is None else run.started + timeout)
         self._jobs.running[run.key] = run
         self._jobs.calls += run is first
         run.mark = self._free_marks.pop()
@@ -115,7 +115,7 @@ class HandlerCalls:
         if self._logs_starts:
             log.debug("job.started", **run.log_fields())
         if has_deadline:
-            run.at_deadline(self._loop, self._time_out, run, kill_after)
+            run.call_at_deadline(self._loop, self._time_out, run, kill_after)
             if self.freezes is not None and not self.freezes.is_sampling:
                 self.freezes.begin_sampling()
         self._counts.started(run)
@@ -125,8 +125,10 @@ class HandlerCalls:
 
         This unblocks a handler that is waiting for the database before the parent has to kill the process.
         """
-        run.stop("frozen" if self.freezes is not None and self.freezes.excuses(run) else "timeout")
-        run.timer = self._loop.call_later(kill_after - min(_HANG_UP_BEFORE_KILL_S, kill_after / 2), run.hang_up)
+        run.stop("frozen" if self.freezes is not None and self.freezes.may_have_delayed(run) else "timeout")
+        run.timer = self._loop.call_later(
+            kill_after - min(_HANG_UP_BEFORE_KILL_S, kill_after / 2), run.close_connection
+        )
 
     def call(self, run: Run, handler: Handler[...]) -> None:
         """Schedule the handler. Nothing may fail after that, or the job would be recorded as finished while it runs."""
@@ -167,7 +169,9 @@ class HandlerCalls:
         run.task = None  # if the task is not watched yet, this tells `CallEnds` that the call has returned
 
     def _call_batch_sync(self, run: Run, handler: Handler[...]) -> None:
-        in_thread(call_batch(self.invoker, run.batch_runs or [run], handler, HandlerThread(self._loop, run.wait_for)))
+        run_without_loop(
+            call_batch(self.invoker, run.batch_runs or [run], handler, HandlerThread(self._loop, run.set_awaited_task))
+        )
         release_pooled_connections()
 
     def leave_slot(self, run: Run) -> None:

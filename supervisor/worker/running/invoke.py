@@ -34,18 +34,18 @@ from supervisor.errors import LeaseLost
 from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import Handler, Job
 from supervisor.model.hooks import hooks
-from supervisor.model.outcome import FROZEN, RECYCLED, REJECTED, Outcome
+from supervisor.model.outcome import RECYCLED, REJECTED, WORKER_FROZEN_ERROR, Outcome
 from supervisor.model.retry_on import apply_retry_rules
 from supervisor.model.run_services import RunServices
-from supervisor.model.steps import FOLLOWS_HEADER, INHERITED_HEADER, is_wait
+from supervisor.model.steps import FOLLOW_UP_SOURCE_JOB_HEADER, INHERITED_HEADER, is_wait
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import bind, get_logger
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker import workflow_engine
 from supervisor.worker.features import reclassify
 from supervisor.worker.frameworks import AsyncConnections, close_stale_connections, release_pooled_connections
-from supervisor.worker.hooks import HandlerThread, in_thread
-from supervisor.worker.isolation.fitness import Fitness
+from supervisor.worker.hooks import HandlerThread, run_without_loop
+from supervisor.worker.isolation.fitness import ProcessReuseCheck
 from supervisor.worker.leftovers import forks, subprocesses
 from supervisor.worker.run import Run
 from supervisor.worker.shared_services import SharedServices
@@ -83,10 +83,10 @@ class Invoker:
         self.hooks = shared.hooks
         self._loop = asyncio.get_running_loop()
         self._django = AsyncConnections()
-        self.fitness: Fitness | None = None
+        self.reuse_check: ProcessReuseCheck | None = None
         """Set in an isolated process."""
 
-    def context(self, run: Run, deadline: float | None) -> Job:
+    def create_job(self, run: Run, deadline: float | None) -> Job:
         """Create the `Job` object for *run*. To save time, call this only if something will use it."""
         return job_of(run.job, deadline, self._run_services(run, self._shared))
 
@@ -100,8 +100,8 @@ class Invoker:
 
     def job_of(self, run: Run) -> Job:
         """Return the `Job` object of *run*, creating one if the handler did not need it."""
-        deadline = run.deadline if run.renewal is None else run.renewal.latest
-        return run.context or self.context(run, None if deadline == math.inf else deadline)
+        deadline = run.deadline if run.renewal is None else run.renewal.max_deadline
+        return run.context or self.create_job(run, None if deadline == math.inf else deadline)
 
     async def call_async(self, run: Run, handler: Handler[...]) -> None:
         """Call an async handler, and set `run.outcome`."""
@@ -117,7 +117,7 @@ class Invoker:
             if self._django.maybe_broken:
                 await self._django.close_broken()
             if self.hooks.middleware and run.context is not None:
-                value = await self.hooks.wrap(run.context, partial(run.call, handler, arguments))
+                value = await self.hooks.call_with_middleware(run.context, partial(run.call, handler, arguments))
             else:
                 value = await (handler.fn(**arguments) if run.root is None else run.call(handler, arguments))
             outcome = run.returned(value)
@@ -138,19 +138,21 @@ class Invoker:
                 parent_headers.set(run.job.headers)
             span = self._traces.begin(run)
             if self.hooks.lazy.pending:
-                in_thread(self.load_hooks(run, handler, in_thread=True))
+                run_without_loop(self.load_hooks(run, handler, in_thread=True))
             arguments = handler.signature.bind(run.job.payload, run.context, self.hooks.start_values)
             close_stale_connections()
             if self.hooks.middleware and run.context is not None:
-                thread = HandlerThread(self._loop, run.wait_for)
-                value = in_thread(
-                    self.hooks.wrap(run.context, partial(self._call_as_coroutine, run, handler, arguments), thread)
+                thread = HandlerThread(self._loop, run.set_awaited_task)
+                value = run_without_loop(
+                    self.hooks.call_with_middleware(
+                        run.context, partial(self._call_as_coroutine, run, handler, arguments), thread
+                    )
                 )
             else:
-                value = self.call_plain(run, handler, arguments)
+                value = self.call_in_current_thread(run, handler, arguments)
             outcome = run.returned(value)
         except BaseException as error:
-            outcome = in_thread(self.failed(run, error, span, HandlerThread(self._loop, run.wait_for)))
+            outcome = run_without_loop(self.failed(run, error, span, HandlerThread(self._loop, run.set_awaited_task)))
         self.ended(run, outcome)
         if span is not NO_SPAN:
             span.end(outcome)
@@ -159,9 +161,9 @@ class Invoker:
         release_pooled_connections()
 
     async def _call_as_coroutine(self, run: Run, handler: Handler[...], arguments: dict[str, Any]) -> Any:
-        return self.call_plain(run, handler, arguments)
+        return self.call_in_current_thread(run, handler, arguments)
 
-    def call_plain(self, run: Run, handler: Handler[...], arguments: dict[str, Any]) -> Any:
+    def call_in_current_thread(self, run: Run, handler: Handler[...], arguments: dict[str, Any]) -> Any:
         """Call a synchronous handler in the current thread, and return its value."""
         value = run.call(handler, arguments)
         if value is None:  # the usual case, which needs none of the slow checks below
@@ -201,7 +203,7 @@ class Invoker:
         for run in runs:
             if run.outcome and (failure := failure_of(run, run.outcome, asyncio.CancelledError())) is not None:
                 bind(run.log_fields, run)
-                await self.hooks.report(self.job_of(run), failure)
+                await self.hooks.call_error_hooks(self.job_of(run), failure)
 
     # ---- the parts of a call
 
@@ -209,7 +211,7 @@ class Invoker:
         """Wait for the lazy start hooks that *run* needs. As with a wait for a connection, its timeout is suspended."""
         if missing := self.hooks.missing(handler.signature.provided.values()):
             with self._shared.time_limits.waiting_for_connection(run):
-                loading = self.hooks.lazy.provide(missing)
+                loading = self.hooks.lazy.wait_for_values(missing)
                 if in_thread:
                     self._await_on_loop(run, loading)
                 else:
@@ -230,30 +232,30 @@ class Invoker:
         self, run: Run, error: BaseException, span: RunSpan, thread: HandlerThread | None = None
     ) -> Outcome:
         """Return the outcome of a run that raised *error*, after calling the application's error hooks."""
-        if forks.inside:
-            forks.leave(error)
-        if self.fitness is not None:
-            self.fitness.note_error(error)
+        if forks.in_fork:
+            forks.exit_fork(error)
+        if self.reuse_check is not None:
+            self.reuse_check.note_error(error)
         if thread is None:
             self._django.note_error(error)
         outcome = outcome_of_error(run, error)
         if outcome.event in (JobEvent.FAILED, JobEvent.DEAD) and await _lost_program(run, error, thread):
             outcome = outcome_of_error(run, error)
         span.raised(error)
-        if self.hooks.errors and (failure := failure_of(run, outcome, error)) is not None:
-            await self.hooks.report(self.job_of(run), failure, thread)
+        if self.hooks.error_hooks and (failure := failure_of(run, outcome, error)) is not None:
+            await self.hooks.call_error_hooks(self.job_of(run), failure, thread)
         return outcome
 
     def ended(self, run: Run, outcome: Outcome) -> None:
         """Set the outcome of *run*, and write it to the scoreboard."""
-        if forks.inside:
-            forks.leave(None)
-        if self.fitness is not None and (run.stop_reason is not None or run.has_step_timeout):
-            self.fitness.note_stop()
+        if forks.in_fork:
+            forks.exit_fork(None)
+        if self.reuse_check is not None and (run.stop_reason is not None or run.has_step_timeout):
+            self.reuse_check.note_stop()
         run.ended = time.monotonic()
         run.outcome = outcome
-        reason = outcome.sent_reason if outcome.diverged else outcome.reason  # the test saves a call
-        self._board.return_(run.entry, outcome.event, outcome.error, outcome.delay, reason)
+        reason = outcome.sql_reason if outcome.diverged else outcome.reason  # the test saves a call
+        self._board.note_returned(run.entry, outcome.event, outcome.error, outcome.delay, reason)
 
 
 async def _lost_program(run: Run, error: BaseException, thread: HandlerThread | None) -> bool:
@@ -292,17 +294,17 @@ def outcome_of_error(run: Run, error: BaseException) -> Outcome:
         return Outcome(JobEvent.DONE)
     if run.stop_reason == "timeout":
         timeout = run.job.timeout_s if run.job.timeout_s is not None else run.handler and run.handler.timeout
-        if run.renewal is not None and run.deadline < run.renewal.latest:
-            timeout_outcome = Outcome.stalled(run.renewal.seconds).at(run.stack)
+        if run.renewal is not None and run.deadline < run.renewal.max_deadline:
+            timeout_outcome = Outcome.stalled(run.renewal.seconds).with_stack(run.stack)
         else:
-            timeout_outcome = Outcome.timed_out(timeout or 0.0).at(run.stack)
+            timeout_outcome = Outcome.timed_out(timeout or 0.0).with_stack(run.stack)
         if run.task_rules is not None:  # same outcome as after a kill, so that the failure handler sees the timeout
             return timeout_outcome
         return reclassify(run, _apply_handler_rules(run, timeout_outcome, TimeoutError()), TimeoutError())
     if run.stop_reason == "cancel" and isinstance(error, asyncio.CancelledError):
-        return Outcome.failed(error).at(run.stack)
+        return Outcome.failed(error).with_stack(run.stack)
     if run.stop_reason == "frozen":
-        return Outcome(JobEvent.SUSPECT, FROZEN, reason="killed")
+        return Outcome(JobEvent.SUSPECT, WORKER_FROZEN_ERROR, reason="killed")
     if run.stop_reason == "recycle":
         return Outcome(JobEvent.INTERRUPTED, RECYCLED, reason="interrupted")
     if run.stop_reason == "drain":
@@ -317,7 +319,7 @@ def outcome_of_error(run: Run, error: BaseException) -> Outcome:
         outcome = reclassify(run, _apply_handler_rules(run, Outcome.from_exception(error), error), error)
     else:
         outcome = _workflow_outcome(run, error)
-    if outcome.reason == REJECTED and FOLLOWS_HEADER in json.loads(run.job.headers):
+    if outcome.reason == REJECTED and FOLLOW_UP_SOURCE_JOB_HEADER in json.loads(run.job.headers):
         return replace(outcome, reason="cancel")  # a compensation that gives up must not go unnoticed
     return outcome
 
@@ -335,10 +337,10 @@ def _workflow_outcome(run: Run, error: BaseException) -> Outcome:
     if run.handled is None:
         return outcome
     if outcome.event != JobEvent.DEAD:
-        return Outcome.handled(error, run.handled, run.job.id)
+        return Outcome.raised_after_handled_step(error, run.handled, run.job.id)
     # The other errors have their own remedy, or are the application's message, which is stored as it is.
     invites_retry = outcome.reason in ("signal", "message", "jobs", "no_retry")
-    return outcome.after_handling(run.handled, run.job.id) if invites_retry else outcome
+    return outcome.with_handled_step_note(run.handled, run.job.id) if invites_retry else outcome
 
 
 def _apply_handler_rules(run: Run, outcome: Outcome, error: BaseException) -> Outcome:

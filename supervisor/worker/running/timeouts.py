@@ -59,7 +59,7 @@ class RunTimeouts:
         self._lock = threading.Lock()
 
     @contextmanager
-    def until(self, run: Run, deadline: float) -> Iterator[None]:
+    def enforce_deadline(self, run: Run, deadline: float) -> Iterator[None]:
         """Have the worker killed if the block outlasts *deadline* (monotonic) by `kill_after`."""
         with self._lock:
             self._step_deadlines.setdefault(run, []).append(deadline)
@@ -136,9 +136,9 @@ class RunTimeouts:
             if run.renewal is None:
                 run.deadline += seconds
             else:
-                latest = run.renewal.latest + seconds
-                run.deadline = latest if run.deadline == run.renewal.latest else min(run.deadline, latest)
-                run.renewal = run.renewal._replace(latest=latest)
+                latest = run.renewal.max_deadline + seconds
+                run.deadline = latest if run.deadline == run.renewal.max_deadline else min(run.deadline, latest)
+                run.renewal = run.renewal._replace(max_deadline=latest)
             self._publish_deadline(run)
 
     def _set_progress_deadline(self, member: Run, seconds: float) -> None:
@@ -151,7 +151,7 @@ class RunTimeouts:
             # A handler that was asked to stop must not keep its worker alive by reporting progress.
             if run.renewal is not None and run.stop_reason is None and now < run.deadline:
                 run.renewal = run.renewal._replace(paused=pause is not None)
-                run.deadline = min(run.renewal.latest, now + seconds)
+                run.deadline = min(run.renewal.max_deadline, now + seconds)
                 self._publish_deadline(run)
 
     def end_renewal(self, run: Run) -> None:
@@ -172,7 +172,7 @@ class RunTimeouts:
 
 def _max_extension_s(run: Run, now: float) -> float:
     """For how long the `timeout` of *run* may be suspended from *now* on."""
-    latest = run.deadline if run.renewal is None else run.renewal.latest
+    latest = run.deadline if run.renewal is None else run.renewal.max_deadline
     if run.stop_reason is not None or now >= run.deadline or latest == math.inf:
         return 0.0
     timeout = latest - run.started - run.timeout_extension_s

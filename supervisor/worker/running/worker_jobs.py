@@ -29,7 +29,7 @@ class WorkerJobs:
     running: dict[RunKey, Run] = field(default_factory=dict)
     calls: int = 0
     """The handler calls that use a slot, here or in extra workers."""
-    pauses: set[Literal["drain", "starved", "reserving", "emptying", "filling"]] = field(default_factory=set)
+    pause_reasons: set[Literal["drain", "starved", "reserving", "emptying", "filling"]] = field(default_factory=set)
     """Why no job starts: a drain, a lack of threads or memory, a suspect's need for room, or an unfilled batch."""
 
     @property
@@ -53,7 +53,7 @@ class WorkerJobs:
     def by_queue(self) -> Counter[str]:
         """How many jobs of each queue run or wait here, or use a slot of this worker."""
         held = Counter(run.job.queue for run in (*self.running.values(), *self.backlog))
-        for loan in self.hand_overs.loans.values():
+        for loan in self.hand_overs.lent_slots.values():
             held.update(loan.call.queues)
         return held
 

@@ -27,7 +27,7 @@ from supervisor.model.handler import Handler, registry
 from supervisor.patches import exit_functions, uncaught_errors
 from supervisor.runtime import exit_codes, log, this_worker
 from supervisor.runtime.log import get_logger
-from supervisor.runtime.platform.this_process import handles, has_children, resident_bytes
+from supervisor.runtime.platform.this_process import has_children, has_signal_handler, resident_bytes
 from supervisor.wire import program_marks
 from supervisor.wire.channel import send_blocking
 from supervisor.wire.lifeline import hold_lock
@@ -56,20 +56,22 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, sta
             log.bind_process(worker=f"{config.name}/{COMPANION}", **settings.log_fields)
         else:
             log.bind_process(worker=f"{config.name}/{config.number}", slot=config.number, **settings.log_fields)
-        compatibility.expect(config.as_release)
+        compatibility.set_expected_release(config.as_release)
         replay.use(config.settings.replay)
         this_worker.facts = this_worker.WorkerFacts(
             config.number, config.database_url, settings.schema_, config.metrics_dir
         )
         metrics.setup(config.metrics_dir, COMPANION if config.is_companion else f"w{config.identity}")
-        if faulthandler.is_enabled() or not handles(signal.SIGSEGV):  # some runtimes use it in their normal work
-            faulthandler.enable(board.fault_fd())
+        if faulthandler.is_enabled() or not has_signal_handler(
+            signal.SIGSEGV
+        ):  # some runtimes use it in their normal work
+            faulthandler.enable(board.faulthandler_fd())
         board.set_header(pid=os.getpid(), rss=resident_bytes(), state=WorkerState.STARTING)
         forks.keep_from_forks([sock.fileno(), stack_socket.fileno(), *hold_lock(settings.run_dir, config.parent)])
         forks.prepare(board)
         program_marks.set_directory(config.metrics_dir)
         if marks := program_marks.of_worker(config.parent, config.identity):  # only the first 1024 workers have marks
-            subprocesses.follow(marks)
+            subprocesses.use_marks(marks)
         preload = sys.modules.get("supervisor.worker.starting.preload")
         if preload is None:
             raise RuntimeError("the fork server did not preload the worker's code")
@@ -138,7 +140,7 @@ def _run_loop(
             if threading.current_thread() is threading.main_thread():  # otherwise a handler occupies that thread
                 exit_functions.run(max(_MIN_EXIT_S, worker.left_s - subprocesses.GRACE_S))
             if not config.role.runs_alone or has_children():  # the parent kills what has left the tree
-                subprocesses.end_all(min(subprocesses.GRACE_S, max(subprocesses.SHORT_GRACE_S, worker.left_s)))
+                subprocesses.terminate_all(min(subprocesses.GRACE_S, max(subprocesses.SHORT_GRACE_S, worker.left_s)))
         _exit(code)
 
     if main_thread is not None:

@@ -9,7 +9,7 @@ from supervisor.wire.scoreboard import Scoreboard
 from supervisor.wire.worker_config import WorkerConfig
 
 
-def enter(config: WorkerConfig, sock: socket.socket, board: Scoreboard, stack_socket: socket.socket) -> None:
+def become_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, stack_socket: socket.socket) -> None:
     """Become a worker. It never returns."""
     from supervisor.worker.starting.boot import run_worker
 

@@ -1,6 +1,6 @@
 """Detects resources that an import has left open and that a fork would break.
 
-    before = BeforeImport.take()    before the handlers are imported
+    before = PreImportSnapshot.take()    before the handlers are imported
     found = hazards(before)         after the import
 
 A fork copies only the memory of a process. Two processes that share a connection read each other's replies. A thread
@@ -38,7 +38,7 @@ from typing import Any, Final
 
 from supervisor.runtime.platform import processes, this_process
 
-SETTLE_S: Final = 1.0
+CLOSE_GRACE_S: Final = 1.0
 """How long closing may take before something counts as open."""
 TCP_CONNECTION: Final = "TCP connection to "
 """In the description of a hazard, this is followed by host:port."""
@@ -60,15 +60,15 @@ class HazardRole(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Hazard:
-    """One open resource, which `what` describes. `pid` is set for a child process."""
+    """One open resource, which `description` describes. `pid` is set for a child process."""
 
-    what: str
+    description: str
     role: HazardRole
     pid: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class BeforeImport:
+class PreImportSnapshot:
     """The descriptors, threads and child processes before the import."""
 
     files: dict[int, str]
@@ -76,12 +76,14 @@ class BeforeImport:
     children: frozenset[int]
 
     @classmethod
-    def take(cls) -> BeforeImport:
+    def take(cls) -> PreImportSnapshot:
         """The state of this process now."""
         return cls(_files(), frozenset(this_process.threads()), frozenset(this_process.children()))
 
 
-def hazards(before: BeforeImport, exit_functions: Iterable[str] = (), settle_s: float = SETTLE_S) -> list[Hazard]:
+def hazards(
+    before: PreImportSnapshot, exit_functions: Iterable[str] = (), settle_s: float = CLOSE_GRACE_S
+) -> list[Hazard]:
     """Return the resources opened since *before* that would break in a fork.
 
     *exit_functions* are the call sites of `atexit.register`. Libraries use it to flush buffers, which is correct in
@@ -97,7 +99,7 @@ def hazards(before: BeforeImport, exit_functions: Iterable[str] = (), settle_s: 
         gc.collect()  # this closes objects that are no longer referenced
         if not is_last:
             time.sleep(0.05)
-    other_descriptions = [f"{place}: function for atexit" for place in of_application(exit_functions)]
+    other_descriptions = [f"{place}: function for atexit" for place in application_locations(exit_functions)]
     if breaks_fork_server():
         other_descriptions.append("sockets that do not block (gevent, or a default timeout)")
     return [
@@ -106,7 +108,7 @@ def hazards(before: BeforeImport, exit_functions: Iterable[str] = (), settle_s: 
     ]
 
 
-def of_application(places: Iterable[str]) -> list[str]:
+def application_locations(places: Iterable[str]) -> list[str]:
     """Filter the source locations *places* down to those outside libraries."""
     return [place for place in places if not _LIBRARIES.search(place) and not place.startswith(_PACKAGE)]
 
@@ -123,11 +125,11 @@ def needs_one_process(open_hazards: Iterable[Hazard]) -> bool:
     return HazardRole.SERVER in roles and HazardRole.CLIENT not in roles
 
 
-def described(open_hazards: Iterable[Hazard]) -> list[str]:
+def describe_hazards(open_hazards: Iterable[Hazard]) -> list[str]:
     """One line for each distinct hazard, with its count."""
     lines = [
         description if count == 1 else f"{count} x {description}"
-        for description, count in Counter(hazard.what for hazard in open_hazards).items()
+        for description, count in Counter(hazard.description for hazard in open_hazards).items()
     ]
     return lines if len(lines) <= _MAX_LINES else [*lines[:_MAX_LINES], f"and {len(lines) - _MAX_LINES} more"]
 
@@ -139,7 +141,7 @@ def _files() -> dict[int, str]:
     return {fd: target for fd in this_process.descriptors() if (target := this_process.path_of(fd))}
 
 
-def _open_files(before: BeforeImport) -> Iterator[Hazard]:
+def _open_files(before: PreImportSnapshot) -> Iterator[Hazard]:
     open_files = _files()
     mapped = this_process.mapped_files()
     tracker_fd = resource_tracker.getfd() if any(map(is_resource_tracker, this_process.children())) else None
@@ -213,13 +215,13 @@ def _address(get_address: Callable[[], Any]) -> str:
 # ---- threads and processes
 
 
-def _threads(before: BeforeImport) -> Iterator[Hazard]:
+def _threads(before: PreImportSnapshot) -> Iterator[Hazard]:
     for thread in threading.enumerate():
         if thread.native_id not in before.tasks and thread is not threading.main_thread():
             yield Hazard(f"thread {thread.name}", HazardRole.PART)
 
 
-def _native_threads(before: BeforeImport) -> list[Hazard]:
+def _native_threads(before: PreImportSnapshot) -> list[Hazard]:
     """Find threads unknown to Python. Numeric libraries stop theirs before a fork, so fork once and check again."""
     if set(this_process.threads()) <= before.tasks:
         return []
@@ -237,7 +239,7 @@ def _native_threads(before: BeforeImport) -> list[Hazard]:
     return open_hazards
 
 
-def _child_processes(before: BeforeImport) -> Iterator[Hazard]:
+def _child_processes(before: PreImportSnapshot) -> Iterator[Hazard]:
     for pid in this_process.children():
         if pid in before.children or is_resource_tracker(pid):
             continue

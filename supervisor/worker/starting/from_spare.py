@@ -11,7 +11,7 @@ from multiprocessing.connection import Connection
 
 from supervisor.runtime import exit_codes
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.starting.entry import enter
+from supervisor.worker.starting.entry import become_worker
 
 
 def wait_and_run(pipe: Connection, sock: socket.socket, board: Scoreboard, stack_socket: socket.socket) -> None:
@@ -24,4 +24,4 @@ def wait_and_run(pipe: Connection, sock: socket.socket, board: Scoreboard, stack
     except EOFError:  # the parent is gone
         os._exit(exit_codes.OK)
     multiprocessing.current_process().name = f"worker-{config.number}"
-    enter(config, sock, board, stack_socket)
+    become_worker(config, sock, board, stack_socket)

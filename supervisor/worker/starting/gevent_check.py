@@ -57,7 +57,7 @@ def _harmful_patches() -> list[str]:
 
 
 @contextmanager
-def declined() -> Iterator[None]:
+def suppress_patch_all() -> Iterator[None]:
     """Suppress any `patch_all` that includes threads. Use this block to import a web server's code."""
     events = import_module("gevent.events") if find_spec("gevent") else None
 

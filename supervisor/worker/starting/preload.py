@@ -49,25 +49,25 @@ from supervisor.worker import legacy_overrides, workflow_engine
 from supervisor.worker.handler_import import import_handlers
 from supervisor.worker.starting import changed_code, gevent_check, go_ahead
 from supervisor.worker.starting.fork_hazards import (
-    BeforeImport,
     Hazard,
     HazardRole,
-    described,
+    PreImportSnapshot,
+    application_locations,
+    describe_hazards,
     needs_one_process,
-    of_application,
 )
 from supervisor.worker.starting.preload_names import (
-    ENGINE_NAME,
-    HELD_SIGNALS,
-    IMPORT_AFTER_FORK_NAME,
+    IMPORT_AFTER_FORK_MARKER,
     LIBRARIES_VARIABLE,
     METRICS_VARIABLE,
     MODULES_VARIABLE,
+    NEEDS_ENGINE_MARKER,
     OPTIONS_VARIABLE,
     PATH_VARIABLE,
-    REPORT_NAME,
+    REPORT_FILE_NAME,
+    SPARE_BLOCKED_SIGNALS,
 )
-from supervisor.worker.starting.sharing import Sharing, end_with_main_thread
+from supervisor.worker.starting.sharing import ForkSafetyCheck, end_with_main_thread
 
 _in_spare = multiprocessing.parent_process() is not None
 
@@ -79,7 +79,7 @@ for _signum in () if _in_spare else (signal.SIGTERM, signal.SIGHUP, signal.SIGUS
 
 statements.preload()  # workers need the SQL even if the files or their descriptors are gone
 go_ahead.wait()  # all that follows may depend on the settings
-programs.wrap_starts()
+programs.wrap_subprocess_starts()
 failure: HandlersFailed | None = None
 replaced = False  # the parent replaces this fork server, because the import left something open
 
@@ -88,7 +88,7 @@ _modules: list[str] = json.loads(os.environ.pop(MODULES_VARIABLE, "[]"))
 this_worker.run_options = this_worker.RunOptions(*json.loads(os.environ.pop(OPTIONS_VARIABLE, "[]")))
 _python_path = os.environ.pop(PATH_VARIABLE, None)
 _metrics_dir = os.environ.pop(METRICS_VARIABLE, None)
-_imports_after_fork = _in_spare or (_metrics_dir is not None and Path(_metrics_dir, IMPORT_AFTER_FORK_NAME).exists())
+_imports_after_fork = _in_spare or (_metrics_dir is not None and Path(_metrics_dir, IMPORT_AFTER_FORK_MARKER).exists())
 if _python_path is not None:  # processes that handlers start get the user's own PYTHONPATH
     os.environ.pop("PYTHONPATH", None)
     if _python_path:
@@ -133,7 +133,7 @@ def _load_engine_if_needed() -> None:
     if failure is None and workflow_engine.is_needed(registry()):
         if _metrics_dir is not None:
             with contextlib.suppress(OSError):  # then each worker imports the engine itself
-                Path(_metrics_dir, ENGINE_NAME).touch()
+                Path(_metrics_dir, NEEDS_ENGINE_MARKER).touch()
         if not replaced:
             workflow_engine.load()
 
@@ -142,10 +142,10 @@ def _import_and_check() -> None:
     """Import the handlers before any fork, and check whether workers may share the result."""
     global replaced
     log.configure_before_fork(this_worker.run_options.log_format, this_worker.run_options.log_level)
-    before = BeforeImport.take()
+    before = PreImportSnapshot.take()
     started_at = time.monotonic()
     rss_before = resident_bytes()
-    sharing = Sharing(before)
+    sharing = ForkSafetyCheck(before)
     with seeds.recording_unseeded_generators(), exit_functions.recording_exit_functions():
         _import_here(sharing.imported)
         if failure is None and this_worker.integration is not None and sharing.decide_early():
@@ -157,7 +157,7 @@ def _import_and_check() -> None:
     hazards: list[Hazard] = []
     try:
         hazards, allowed = sharing.decide()
-        lines, replaced = described(hazards), not allowed
+        lines, replaced = describe_hazards(hazards), not allowed
     except Exception:  # it is always safe to let each worker import the handlers itself
         lines = [f"the check failed: {traceback.format_exc()}"]
         replaced = True
@@ -171,7 +171,7 @@ def _import_and_check() -> None:
     report["as_celery"] = this_worker.integration is not None and not needs_one_process(hazards)
     report["has_clients"] = any(hazard.role is HazardRole.CLIENT for hazard in hazards)
     report["children"] = [hazard.pid for hazard in hazards if hazard.pid is not None]
-    Path(_metrics_dir, REPORT_NAME).write_text(json.dumps(report), encoding="utf-8")
+    Path(_metrics_dir, REPORT_FILE_NAME).write_text(json.dumps(report), encoding="utf-8")
 
 
 def _end_children(hazards: list[Hazard]) -> None:
@@ -193,7 +193,9 @@ def adopt_handlers(board: Scoreboard, *, is_companion: bool = False) -> None:
     skips_exit_functions = (
         this_worker.integration is not None and not is_companion and not compatibility.is_kept("celery_atexit")
     )
-    exit_functions.adopt(of_application(exit_functions.places()) if skips_exit_functions else ())
+    exit_functions.keep_recorded_except(
+        application_locations(exit_functions.registration_sites()) if skips_exit_functions else ()
+    )
     default_method = "forkserver" if compatibility.is_kept("start_method") else None
     multiprocessing.set_start_method(_start_method or default_method, force=True)  # undo the method used to start us
     if not _imports_after_fork:
@@ -206,7 +208,7 @@ def adopt_handlers(board: Scoreboard, *, is_companion: bool = False) -> None:
         os._exit(exit_codes.OK)
 
     signal.signal(signal.SIGTERM, exit_on_sigterm)
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, HELD_SIGNALS)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, SPARE_BLOCKED_SIGNALS)
     with changed_code.watching(_metrics_dir) if _in_spare and _metrics_dir else contextlib.nullcontext():
         _import_here()
     _prepare_integration()
@@ -233,7 +235,7 @@ _path_before_import = sys.path.copy()
 if not _imports_after_fork:
     _import_and_check()
     _load_engine_if_needed()
-elif _metrics_dir is not None and Path(_metrics_dir, ENGINE_NAME).exists():
+elif _metrics_dir is not None and Path(_metrics_dir, NEEDS_ENGINE_MARKER).exists():
     workflow_engine.load()
 _path_after_import = sys.path.copy()
 _start_method = multiprocessing.get_start_method(allow_none=True)  # None unless the handlers have chosen one

@@ -21,14 +21,14 @@ from typing import Final
 from supervisor.model.handler import registry
 from supervisor.patches import exit_functions
 from supervisor.runtime import exit_codes
-from supervisor.runtime.stop_budget import GOODBYE_S
+from supervisor.runtime.stop_budget import PROCESS_EXIT_S
 from supervisor.worker.frameworks import close_all_connections, close_pools
 from supervisor.worker.starting.fork_hazards import (
-    SETTLE_S,
+    CLOSE_GRACE_S,
     TCP_CONNECTION,
-    BeforeImport,
     Hazard,
     HazardRole,
+    PreImportSnapshot,
     breaks_fork_server,
     hazards,
     needs_one_process,
@@ -38,13 +38,13 @@ _DATABASE_PORTS: Final = ("5432", "6432", "3306")
 _PORT: Final = re.compile(r"(?::|port=)(\d+)")
 
 
-class Sharing:
+class ForkSafetyCheck:
     """The decision for one import. *before* is the state of the process before that import.
 
     Django's connections are closed first, if the process *can_reconnect*.
     """
 
-    def __init__(self, before: BeforeImport, *, can_reconnect: bool = True) -> None:
+    def __init__(self, before: PreImportSnapshot, *, can_reconnect: bool = True) -> None:
         self._can_reconnect = can_reconnect
         self._before = before
         self._celery_hazards: list[Hazard] = []
@@ -59,7 +59,7 @@ class Sharing:
     def decide_early(self) -> bool:
         """Decide before Celery's first signals are sent. They must not be sent in a fork server that is replaced."""
         try:
-            self._early_decision = self._allows(self._find_hazards(SETTLE_S))
+            self._early_decision = self._allows(self._find_hazards(CLOSE_GRACE_S))
         except Exception as error:
             self._early_decision = error
         return self._early_decision is True
@@ -69,18 +69,18 @@ class Sharing:
         if isinstance(self._early_decision, Exception):
             raise self._early_decision
         if self._early_decision is None:
-            open_hazards = self._find_hazards(SETTLE_S)
+            open_hazards = self._find_hazards(CLOSE_GRACE_S)
             return open_hazards, self._allows(open_hazards)
         open_hazards = self._find_hazards(0.0)
         if not self._early_decision and not open_hazards:  # closed just now, but too late for the signals to be sent
             open_hazards = [Hazard("something that closed late", HazardRole.PART)]
         return open_hazards, self._early_decision and not breaks_fork_server()
 
-    def obstacles(self) -> list[Hazard]:
+    def blocking_hazards(self) -> list[Hazard]:
         """What is open, if that would keep workers from being forked. `supervisor check` asks this."""
         if self._allows(self._find_hazards(0.0)):
             return []
-        open_hazards = self._find_hazards(SETTLE_S)
+        open_hazards = self._find_hazards(CLOSE_GRACE_S)
         return [] if self._allows(open_hazards) else open_hazards
 
     def _find_hazards(self, settle_s: float) -> list[Hazard]:
@@ -89,7 +89,7 @@ class Sharing:
         if has_celery() and self._can_reconnect:
             close_all_connections()  # Django opens them again in each worker
             close_pools()
-        return hazards(self._before, exit_functions.places(), settle_s)
+        return hazards(self._before, exit_functions.registration_sites(), settle_s)
 
     def _allows(self, open_hazards: list[Hazard]) -> bool:
         if not open_hazards or needs_one_process(open_hazards):
@@ -115,8 +115,8 @@ def has_only_celery_tasks() -> bool:
 def _is_to_database(hazard: Hazard) -> bool:
     """Guess from the address whether *hazard* is a database connection. Unlike Redis clients, these ignore forks."""
     ports = {*_DATABASE_PORTS, *_PORT.findall(os.environ.get("SUPERVISOR_DATABASE_URL", ""))}
-    is_to_port = hazard.what.startswith(TCP_CONNECTION) and hazard.what.rpartition(":")[2] in ports
-    return is_to_port or ".s.PGSQL." in hazard.what or hazard.what.endswith(("mysql.sock", "mysqld.sock"))
+    is_to_port = hazard.description.startswith(TCP_CONNECTION) and hazard.description.rpartition(":")[2] in ports
+    return is_to_port or ".s.PGSQL." in hazard.description or hazard.description.endswith(("mysql.sock", "mysqld.sock"))
 
 
 def end_with_main_thread() -> None:
@@ -124,7 +124,7 @@ def end_with_main_thread() -> None:
 
     def end() -> None:
         threading.main_thread().join()
-        time.sleep(GOODBYE_S)
+        time.sleep(PROCESS_EXIT_S)
         os._exit(exit_codes.OK)
 
     if any(not thread.daemon and thread is not threading.main_thread() for thread in threading.enumerate()):

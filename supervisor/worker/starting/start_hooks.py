@@ -81,7 +81,7 @@ class StartHooks:
             return "signal"
         return None
 
-    def end(self) -> None:
+    def interrupt(self) -> None:
         """Interrupt the hooks, because a drain has begun."""
         self._is_draining = True
         if self._timeout is not None:

@@ -21,11 +21,11 @@ from typing import Any
 from django.core.management.base import BaseCommand, CommandError
 from django.db import DEFAULT_DB_ALIAS, connections
 
-from supervisor.adapters.django import address
+from supervisor.adapters.django import conninfo_of
 from supervisor.cli import env_files
 from supervisor.cli.app import main, run
 from supervisor.cli.common import before_exit
-from supervisor.cli.error_report import print_notice, report
+from supervisor.cli.error_report import print_notice, report_error
 from supervisor.django import launcher
 from supervisor.django.aliases import SHARING_REMEDY, find_sharing_problem, queues
 from supervisor.django.checks import check_address
@@ -38,7 +38,7 @@ from supervisor.django.database import (
     worker_database,
 )
 from supervisor.django.embedded import SERVER
-from supervisor.django.settings import exported, names_database
+from supervisor.django.settings import exported_variables, has_own_database_url
 from supervisor.errors import SettingsInvalid
 from supervisor.runtime import exit_codes
 from supervisor.runtime.address_setting import note_copied_from
@@ -116,11 +116,11 @@ def start_again_with_env_files(cli_args: list[str]) -> None:
     parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
     parser.add_argument(env_files.OPTION, action="append", nargs="?", default=[])
     paths = filter(None, parser.parse_known_args(cli_args)[0].env_file)
-    environment = {name: value for name, value in os.environ.items() if name not in exported}
+    environment = {name: value for name, value in os.environ.items() if name not in exported_variables}
     try:
         new_variables, _ = env_files.read(paths, environment)
     except SettingsInvalid as error:
-        sys.exit(report(error))
+        sys.exit(report_error(error))
     if not new_variables:
         return
     sys.stdout.flush()
@@ -143,7 +143,7 @@ def choose_database(cli_args: list[str]) -> list[str]:
     if options.database != DEFAULT_DB_ALIAS and (problem := find_sharing_problem(options.database)):
         raise CommandError(f"--database {options.database}: {problem}. {SHARING_REMEDY}.")
     os.environ[NAME_VARIABLE] = database_name(options.database)
-    if names_database() and (difference := check_address()):
+    if has_own_database_url() and (difference := check_address()):
         raise CommandError(f"--database {options.database}: {difference[0].msg} {difference[0].hint}")
     return other_args
 
@@ -166,7 +166,7 @@ def choose_all_databases(cli_args: list[str]) -> None:
     if (
         command in _ONE_QUEUE_COMMANDS
         or keeps_json_format
-        or names_database()
+        or has_own_database_url()
         or f"{_LISTEN_VARIABLE}_FILE" in os.environ
     ):
         if not any(f"SUPERVISOR_DATABASES{suffix}" in os.environ for suffix in ("", "_FILE")):
@@ -175,7 +175,7 @@ def choose_all_databases(cli_args: list[str]) -> None:
             )
         return
     os.environ["SUPERVISOR_DATABASES"] = json.dumps(
-        {database_name(alias): address(connections[alias]) for alias in aliases}
+        {database_name(alias): conninfo_of(connections[alias]) for alias in aliases}
     )
     note_copied_from(_URL_SOURCE)
     if listen_url := os.environ.pop(_LISTEN_VARIABLE, None):
@@ -184,14 +184,14 @@ def choose_all_databases(cli_args: list[str]) -> None:
 
 def prepare() -> None:
     """Set the defaults of a project: its database, and its handlers."""
-    if not names_database():
+    if not has_own_database_url():
         connection = connections[worker_database() or queue_alias()]
         if connection.vendor != "postgresql":
             raise CommandError(
                 f"the database {connection.alias!r} is {connection.vendor}, and the job queue needs PostgreSQL: change "
                 "DATABASES, or let a router send the app 'supervisor' to a PostgreSQL database"
             )
-        os.environ["SUPERVISOR_DATABASE_URL"] = address(connection)
+        os.environ["SUPERVISOR_DATABASE_URL"] = conninfo_of(connection)
         note_copied_from(_URL_SOURCE)
     os.environ.setdefault("SUPERVISOR_HANDLERS", "supervisor.django.handlers")
     # Commands that start others import the project. Under `python -m django`, the script's folder is Django's own.
@@ -206,7 +206,7 @@ def prepare() -> None:
 def pass_settings_on(cli_args: list[str]) -> None:
     """If the command of *cli_args* needs that, let its subprocesses get the settings that manage.py has made."""
     if {"--help", "-h"}.isdisjoint(cli_args) and _IMPORTING_COMMANDS.intersection(cli_args):
-        launcher.hand_over()
+        launcher.pass_settings_to_children()
 
 
 def without_django_options(cli_args: list[str]) -> list[str]:

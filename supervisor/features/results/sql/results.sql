@@ -7,7 +7,7 @@
 -- Moves    running -> done for (ids, claims).
 -- Params   p_session, p_ids, p_claims, p_took, p_keep: as in work. p_values: JSON texts; null: no result. p_for_s: how
 --          many seconds each result is kept, or null. Both are parallel to p_ids.
--- Exact    A child job's text may be followed by EXACT_SEPARATOR (model/steps.py) and the form for its workflow.
+-- Exact    A child job's text may be followed by EXACT_RESULT_SEPARATOR (model/steps.py) and the form for its workflow.
 -- Owed     An empty text means that a child job is finishing before its result is known. The run then calls again, with
 --          the result, or with the empty text if there is none.
 -- Returns  the ids that were acknowledged. If an id is missing, the job's lease was lost, and its result is not stored.

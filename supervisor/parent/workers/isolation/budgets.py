@@ -15,12 +15,12 @@ from typing import Final
 from supervisor.parent.workers.isolation.extra_policy import (
     Activity,
     Budget,
-    Loading,
+    LazyHookState,
     PoolProcess,
     RunNeed,
     max_quarantine_workers,
 )
-from supervisor.parent.workers.isolation.extra_processes import SMALL_BOARD, Extra, ExtraProcesses, pool_of
+from supervisor.parent.workers.isolation.extra_processes import SMALL_BOARD_ENTRIES, Extra, ExtraProcesses, pool_of
 from supervisor.parent.workers.isolation.extra_room import ExtraRoom
 from supervisor.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.settings import Settings
@@ -62,9 +62,11 @@ class Budgets:
         suspects_are_long = all(self._has_run_long(extra, now) for extra in extras if extra.role is Role.SUSPECT)
         processes = tuple(self._describe(extra, priorities, now, suspects_share=suspects_are_long) for extra in extras)
         budget = Budget(processes, self._settings.isolated_workers, free_bytes, room.starts_left(), room.cores)
-        budget.promised = frozenset(index for index, extra in enumerate(extras) if extra.is_starting and extra.calls)
+        budget.assigned_indexes = frozenset(
+            index for index, extra in enumerate(extras) if extra.is_starting and extra.calls
+        )
         if automatic:
-            budget.headroom = room.spare()
+            budget.headroom = room.headroom()
         return budget
 
     def need(self, role: Role, needs: ProcessNeeds, priority: int = 0, jobs: int = 1) -> RunNeed:
@@ -81,7 +83,7 @@ class Budgets:
             priority=priority,
             jobs=jobs,
             loads=needs.has_lazy_hooks,
-            is_paused=room.failures.paused or self._processes.hook_failures.pauses(needs.handler),
+            is_paused=room.failures.paused or self._processes.hook_failures.is_paused(needs.handler),
         )
         if role is not Role.ISOLATED or not room.has_memory_limit:
             return need
@@ -94,7 +96,7 @@ class Budgets:
     def _describe(
         self, extra: Extra, priorities: Mapping[str, int], now: float, *, suspects_share: bool
     ) -> PoolProcess:
-        is_open, is_starting = extra.is_open, extra.is_starting
+        is_open, is_starting = extra.accepts_calls, extra.is_starting
         if is_open and is_starting:
             activity = Activity.STARTING
         elif extra.calls:
@@ -102,7 +104,7 @@ class Budgets:
         else:
             activity = Activity.IDLE if is_open else Activity.EXITING
         priority = priorities.get(extra.pool, extra.priority)
-        loading = extra.loading if is_starting else Loading.NOTHING
+        loading = extra.lazy_hook_state if is_starting else LazyHookState.NOTHING
         process = PoolProcess(
             extra.pool,
             activity,
@@ -122,13 +124,13 @@ class Budgets:
             return process
         if extra.role is Role.QUARANTINE:  # large batches fill a scoreboard before they fill the slots
             jobs = sum(len(hand_over.call.runs) for hand_over in calls)
-            return process._replace(takes=extra.takes, entries=self._entries - jobs)
+            return process._replace(takes=extra.call_capacity, entries=self._entries - jobs)
         if suspects_share and (max_jobs is None or extra.jobs < max_jobs):
-            return process._replace(takes=SMALL_BOARD, entries=SMALL_BOARD - len(calls))
+            return process._replace(takes=SMALL_BOARD_ENTRIES, entries=SMALL_BOARD_ENTRIES - len(calls))
         return process
 
     def _has_run_long(self, extra: Extra, now: float) -> bool:
-        if extra.worker is None or extra.is_leaving or extra.unanswered:
+        if extra.worker is None or extra.is_exiting or extra.pending_requests:
             return False
         start_times = [entry.started_ns / 1e9 for entry in extra.worker.board.started()]
         return len(start_times) >= max(1, len(extra.calls)) and now - max(start_times) >= self._alone_s
@@ -137,7 +139,7 @@ class Budgets:
         if extra.role is Role.ISOLATED:
             self._process_bytes[extra.pool] = self._room.worker_bytes([worker])
         elif (
-            self._processes.of(Role.SUSPECT) == [extra]
+            self._processes.with_role(Role.SUSPECT) == [extra]
             and time.monotonic() - self._suspect_gone_at > _FORGET_SUSPECTS_S
         ):
             self._alone_s = _SUSPECTS_ALONE_S

@@ -61,14 +61,14 @@ class SuspectTurns:
         self._recheck = asyncio.Event()
         self._pending_requests: dict[WorkerProcess, tuple[Isolate, float]] = {}
         self._log_throttle = LogThrottle(600.0)
-        fleet.on_suspects.add(lambda seconds: asyncio.get_running_loop().call_later(seconds, self.due))
+        fleet.on_suspects.add(lambda seconds: asyncio.get_running_loop().call_later(seconds, self.note_due))
         fleet.on_isolated.add(self._handle_answer)
         fleet.on_gone.add(lambda worker: self._pending_requests.pop(worker, None))
         fleet.on_extra_ready.add(lambda _: self._request_next_suspect())
         extras.on_room.add(self._request_next_suspect)
 
     @property
-    def obstacle(self) -> str:
+    def wait_reason(self) -> str:
         """Why due suspects are not claimed now. Empty if none is known to wait."""
         return self._obstacle if time.monotonic() - self._reported_at < _REPORTED_FOR_S else ""
 
@@ -85,11 +85,11 @@ class SuspectTurns:
             self._recheck.clear()
             await periodic.run(check, "suspects")
             # The next one may be held back.
-            if self._extras.loans.suspects or self._pending_requests or self._awaits_check:
+            if self._extras.loans.suspect_slots or self._pending_requests or self._awaits_check:
                 self._request_next_suspect()
             await asyncio.sleep(_RISK_PAUSE_S)
 
-    def due(self) -> None:
+    def note_due(self) -> None:
         """Have a worker claim a suspect when possible, because some may be due."""
         self._may_be_due = self._at_risk = True  # until the database says otherwise
         self._are_isolated = False if self.are_isolated is None else None
@@ -97,12 +97,12 @@ class SuspectTurns:
         self._recheck.set()
         self._request_next_suspect()
 
-    def skipped_are_due(self) -> None:
-        """Like `due`, for suspects that claims have skipped so far, including any claim that is under way."""
+    def note_skipped_due(self) -> None:
+        """Like `note_due`, for suspects that claims have skipped so far, including any claim that is under way."""
         self._turn_came_at = time.monotonic()
-        self.due()
+        self.note_due()
 
-    def idle(self, worker: WorkerProcess) -> None:
+    def note_worker_idle(self, worker: WorkerProcess) -> None:
         """Note that *worker* has found no more jobs, so a suspect would delay none."""
         if self._may_be_due and worker.hungry:
             self._request_next_suspect()
@@ -114,7 +114,7 @@ class SuspectTurns:
             return
         if any(now - sent_at < _ANSWER_TIMEOUT_S for _, sent_at in self._pending_requests.values()):
             return
-        if self._at_risk and extras.loans.suspects + len(self._pending_requests) >= self._max_at_risk:
+        if self._at_risk and extras.loans.suspect_slots + len(self._pending_requests) >= self._max_at_risk:
             self._obstacle = "they take turns, because the loss of another machine would make one of them dead"
             return
         running, slots = extras.count(Role.SUSPECT), self._slots.count
@@ -137,7 +137,7 @@ class SuspectTurns:
             for worker in self._fleet.ready()
             if worker not in self._pending_requests
             and not worker.retiring
-            and extras.loans.suspects_of(worker.number) < max_suspects
+            and extras.loans.suspect_slots_of(worker.number) < max_suspects
         ]
         if not candidates:
             self._obstacle = "other suspects use their share of SUPERVISOR_CONCURRENCY"

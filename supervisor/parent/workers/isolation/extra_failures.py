@@ -16,7 +16,7 @@ import time
 from typing import Final
 
 from supervisor.runtime.log import get_logger
-from supervisor.runtime.pauses import Pauses
+from supervisor.runtime.pauses import RetryDelays
 
 _PAUSE_S: Final = (1.0, 30.0)
 _GIVEN_UP_PAUSE_S: Final = (60.0, 3600.0)
@@ -29,7 +29,7 @@ class ExtraFailures:
     """The failed starts of one supervisor's extra workers, since the last one that succeeded."""
 
     def __init__(self) -> None:
-        self._pauses, self._long_pauses = Pauses(*_PAUSE_S), Pauses(*_GIVEN_UP_PAUSE_S)
+        self._pauses, self._long_pauses = RetryDelays(*_PAUSE_S), RetryDelays(*_GIVEN_UP_PAUSE_S)
         self._paused_until = float("-inf")
         self._count = 0
         self._gave_up = False
@@ -52,7 +52,7 @@ class ExtraFailures:
         return self._gave_up and self.paused
 
     @property
-    def recent(self) -> str:
+    def recent_reason(self) -> str:
         """Why the last start has failed. Empty if one has succeeded since, or none has been needed for a while."""
         return self._reason if time.monotonic() < self._paused_until + _GIVEN_UP_PAUSE_S[0] else ""
 
@@ -107,17 +107,17 @@ class HookFailures:
 
     def __init__(self) -> None:
         self._timeouts: dict[str, str] = {}
-        self._pauses: dict[str, Pauses] = {}
+        self._pauses: dict[str, RetryDelays] = {}
         self._paused_until: dict[str, float] = {}
         self._reason = ""
 
     @property
-    def recent(self) -> str:
-        """Like `ExtraFailures.recent`."""
+    def recent_reason(self) -> str:
+        """Like `ExtraFailures.recent_reason`."""
         is_recent = any(time.monotonic() < until + _GIVEN_UP_PAUSE_S[0] for until in self._paused_until.values())
         return self._reason if is_recent else ""
 
-    def pauses(self, handler: str) -> bool:
+    def is_paused(self, handler: str) -> bool:
         """Whether no worker is started for *handler* at present."""
         return handler in self._paused_until and time.monotonic() < self._paused_until[handler]
 
@@ -132,7 +132,7 @@ class HookFailures:
     def failed(self, handler: str, reason: str) -> None:
         """Pause the starts for *handler*."""
         if handler not in self._pauses:
-            self._pauses[handler] = Pauses(*_PAUSE_S)
+            self._pauses[handler] = RetryDelays(*_PAUSE_S)
             log.warning(
                 "extra_workers.unavailable",
                 kind=handler,
@@ -140,7 +140,7 @@ class HookFailures:
                 did="trying again shortly; the jobs of this kind wait meanwhile",
                 remedy="if this persists, fix the hook, or give it more time or memory",
             )
-        if not self.pauses(handler):
+        if not self.is_paused(handler):
             self._paused_until[handler], self._reason = time.monotonic() + self._pauses[handler].next_s(), reason
 
     def started(self, handler: str) -> None:

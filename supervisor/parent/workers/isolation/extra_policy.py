@@ -44,7 +44,7 @@ class Activity(Enum):
     EXITING = auto()
 
 
-class Loading(Enum):
+class LazyHookState(Enum):
     """How far a starting process has got with the lazy hooks of its handler."""
 
     NOTHING = auto()
@@ -69,7 +69,7 @@ class Decision(Enum):
 
 
 _PROCESS_COMES_SOON: Final = frozenset({Decision.START, Decision.EVICT, Decision.AWAIT_PROCESS, Decision.AWAIT_EXIT})
-_SLOW_LOADING: Final = (Loading.SLOW_COMPUTING, Loading.SLOW_WAITING)
+_SLOW_LOADING: Final = (LazyHookState.SLOW_COMPUTING, LazyHookState.SLOW_WAITING)
 
 
 class Headroom(NamedTuple):
@@ -129,7 +129,7 @@ class PoolProcess(NamedTuple):
     role: Role = Role.ISOLATED
     is_warm: bool = False
     priority: int = 0
-    loading: Loading = Loading.NOTHING
+    loading: LazyHookState = LazyHookState.NOTHING
     kinds: tuple[str, ...] = ()
     takes: int = 1
     entries: int = 0
@@ -175,20 +175,20 @@ class Budget:
     Attributes:
         limit: The most isolated processes.
         free_bytes: The container's free memory, less what running jobs and starting processes may still take.
-        starts: How many more processes may be starting at once. Those in a lazy hook do not count.
+        starts_left: How many more processes may be starting at once. Those in a lazy hook do not count.
         cores: How many processes may compute in lazy hooks at once.
         yields_memory: Whether isolated runs must leave memory to an automatic worker that is about to start.
-        promised: The indexes of the processes that `assign` has given to calls.
+        assigned_indexes: The indexes of the processes that `assign` has given to calls.
     """
 
     processes: tuple[PoolProcess, ...]
     limit: int
     free_bytes: float
-    starts: int
+    starts_left: int
     cores: int = 1
     headroom: Headroom = Headroom(0, 0, 0)  # noqa: RUF009 - a tuple
     yields_memory: bool = False
-    promised: frozenset[int] = frozenset()
+    assigned_indexes: frozenset[int] = frozenset()
 
     def assign(self, need: RunNeed) -> tuple[Decision, int]:
         """Decide for the next call in line. For RUN and EVICT, the number is the index of the process."""
@@ -199,16 +199,16 @@ class Budget:
         obstacle = self._obstacle(need, pool, own_index)
         if obstacle is None and own_index is not None:
             self.free_bytes -= need.run_bytes
-            self.promised |= {own_index}
+            self.assigned_indexes |= {own_index}
             if self.processes[own_index].activity is Activity.IDLE:
                 return Decision.RUN, own_index
             is_slow = self.processes[own_index].loading in _SLOW_LOADING
             return Decision.AWAIT_HOOK if is_slow else Decision.AWAIT_PROCESS, own_index
         decision = obstacle or self._turn_to_start(need, pool)
-        if decision is not Decision.START and (shared := self.shared(need)) is not None:
+        if decision is not Decision.START and (shared := self.process_to_share(need)) is not None:
             return Decision.RUN, shared
         if obstacle is None:
-            self.starts -= decision is Decision.START
+            self.starts_left -= decision is Decision.START
             self._add_starting_process(need)
         elif need.role is Role.ISOLATED and obstacle is not Decision.AWAIT_RETRY:
             return self._replace(need, pool, own_index, obstacle)
@@ -216,13 +216,13 @@ class Budget:
 
     def started_ahead(self, needs: Iterable[RunNeed]) -> None:
         """Count new processes that no call has been promised yet."""
-        promised = self.promised
+        promised = self.assigned_indexes
         for need in needs:
-            self.starts -= 1
+            self.starts_left -= 1
             self._add_starting_process(need._replace(run_bytes=0))
-        self.promised = promised
+        self.assigned_indexes = promised
 
-    def shared(self, need: RunNeed) -> int | None:
+    def process_to_share(self, need: RunNeed) -> int | None:
         """The busy process that a call may join: the one with the fewest calls, and then the least work to lose."""
         candidates = [index for index in self._pool(need) if self.processes[index].room_for(need)]
         return min(
@@ -298,7 +298,8 @@ class Budget:
         loading = [
             process.loading
             for index, process in enumerate(self.processes if need.loads else ())
-            if process.loading is not Loading.NOTHING and (process.loading is not Loading.SLOW_WAITING or index in pool)
+            if process.loading is not LazyHookState.NOTHING
+            and (process.loading is not LazyHookState.SLOW_WAITING or index in pool)
         ]
         one_at_a_time = need.role is Role.QUARANTINE or not need.is_measured
         awaits_previous_start = one_at_a_time and any(
@@ -306,7 +307,7 @@ class Budget:
         )
         if awaits_previous_start or len(loading) >= self.cores:
             return Decision.AWAIT_HOOK if any(state in _SLOW_LOADING for state in loading) else Decision.AWAIT_PROCESS
-        return Decision.START if self.starts > 0 else Decision.AWAIT_PROCESS
+        return Decision.START if self.starts_left > 0 else Decision.AWAIT_PROCESS
 
     def _replace(
         self, need: RunNeed, pool: list[int], own_index: int | None, obstacle: Decision
@@ -324,13 +325,15 @@ class Budget:
             self._add_starting_process(need)
         else:
             self.free_bytes -= need.run_bytes
-        self.promised |= {victim} if own_index is None else {victim, own_index}
+        self.assigned_indexes |= {victim} if own_index is None else {victim, own_index}
         leaving = self.processes[victim]._replace(activity=Activity.EXITING, is_closed=True)
         self.processes = (*self.processes[:victim], leaving, *self.processes[victim + 1 :])
         return Decision.AWAIT_EXIT if exiting else Decision.EVICT, victim
 
     def _victim(self, need: RunNeed, pool: list[int], others: list[int]) -> int | None:
-        is_served = any(self.processes[index].activity is Activity.BUSY or index in self.promised for index in pool)
+        is_served = any(
+            self.processes[index].activity is Activity.BUSY or index in self.assigned_indexes for index in pool
+        )
         idle = self._unpromised(others, Activity.IDLE)[::-1]
         for index in idle:
             process = self.processes[index]
@@ -353,7 +356,7 @@ class Budget:
             index
             for index in self._with_role(Role.ISOLATED)
             if self.processes[index].activity is Activity.BUSY
-            or (index in self.promised and self.processes[index].activity is not Activity.EXITING)
+            or (index in self.assigned_indexes and self.processes[index].activity is not Activity.EXITING)
         }
         runs = min(self.limit - len(taken), (need.max_processes or self.limit) - len(taken.intersection(pool)))
         if self.free_bytes < math.inf:
@@ -362,8 +365,8 @@ class Budget:
 
     def _add_starting_process(self, need: RunNeed) -> None:
         self.free_bytes -= need.run_bytes + need.process_bytes
-        self.promised |= {len(self.processes)}
-        loading = Loading.EXPECTED if need.loads else Loading.NOTHING
+        self.assigned_indexes |= {len(self.processes)}
+        loading = LazyHookState.EXPECTED if need.loads else LazyHookState.NOTHING
         self.processes += (PoolProcess(need.pool, Activity.STARTING, role=need.role, loading=loading),)
 
     def _pool(self, need: RunNeed) -> list[int]:
@@ -391,7 +394,9 @@ class Budget:
 
     def _unpromised(self, candidates: Iterable[int], activity: Activity) -> list[int]:
         indexes = [
-            index for index in candidates if self.processes[index].activity is activity and index not in self.promised
+            index
+            for index in candidates
+            if self.processes[index].activity is activity and index not in self.assigned_indexes
         ]
         return sorted(indexes, key=lambda index: self.processes[index].for_s)
 

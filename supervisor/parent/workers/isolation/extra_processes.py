@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from supervisor.parent.workers.isolation.extra_failures import HookFailures
-from supervisor.parent.workers.isolation.extra_policy import Loading, takes_next_suspect
+from supervisor.parent.workers.isolation.extra_policy import LazyHookState, takes_next_suspect
 from supervisor.parent.workers.processes.fleet import Fleet
 from supervisor.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.parent.workers.processes.worker_states import ProcessState
@@ -26,7 +26,7 @@ from supervisor.wire.hand_over_messages import CallKey, HandOver, ProcessNeeds, 
 from supervisor.wire.scoreboard_layout import kind_on_board
 from supervisor.wire.worker_config import Role
 
-SMALL_BOARD: Final = 50
+SMALL_BOARD_ENTRIES: Final = 50
 """The entries of a worker that runs calls alone. The parent reads every scoreboard ten times a second."""
 _IDLE_S: Final = {Role.SUSPECT: 2.0, Role.QUARANTINE: 30.0, Role.ISOLATED: 30.0}
 _REUSED_IDLE_S: Final = 600.0
@@ -51,11 +51,11 @@ class Extra:
     pool: str
     handler: str
     reuses: bool = False
-    loading: Loading = Loading.NOTHING
+    lazy_hook_state: LazyHookState = LazyHookState.NOTHING
     worker: WorkerProcess | None = None
-    unanswered: dict[CallKey, Request] = field(default_factory=dict)
+    pending_requests: dict[CallKey, Request] = field(default_factory=dict)
     calls: dict[CallKey, HandOver] = field(default_factory=dict)
-    takes: int = 1  # how many calls a quarantine worker can hold at present
+    call_capacity: int = 1  # how many calls a quarantine worker can hold at present
     jobs: int = 0  # how many it has been given
     last_kind: str = ""
     priority: int = 0  # of its last call
@@ -69,21 +69,21 @@ class Extra:
         return self.worker is None or not self.worker.session
 
     @property
-    def is_leaving(self) -> bool:
+    def is_exiting(self) -> bool:
         """Whether it has been told to exit, or has exited."""
         return self.worker is not None and self.worker.state not in (ProcessState.STARTING, ProcessState.READY)
 
     @property
-    def is_open(self) -> bool:
+    def accepts_calls(self) -> bool:
         """Whether it may get another call."""
-        return not self.closed and not self.is_leaving
+        return not self.closed and not self.is_exiting
 
 
 def pool_of(role: Role, needs: ProcessNeeds) -> str:
     """The kind whose processes a call needs. It is empty if any process with that *role* will do."""
     if role is not Role.ISOLATED:
         return needs.kind if role is Role.QUARANTINE else ""
-    is_special = needs.reuses or needs.has_lazy_hooks or needs.max_processes or needs.batch > SMALL_BOARD
+    is_special = needs.reuses or needs.has_lazy_hooks or needs.max_processes or needs.batch > SMALL_BOARD_ENTRIES
     return needs.handler if is_special else ""
 
 
@@ -103,7 +103,7 @@ class ExtraProcesses:
         fleet.on_extra_ready.add(self._on_worker_ready)
         fleet.on_gone.add(self._on_worker_exit)
 
-    def of(self, role: Role) -> list[Extra]:
+    def with_role(self, role: Role) -> list[Extra]:
         """The workers with *role* that exist or are being started, the oldest first."""
         return [extra for extra in self.all if extra.role is role]
 
@@ -111,14 +111,14 @@ class ExtraProcesses:
         """The entry of *worker*, or None if it is a regular or retired worker."""
         return next((extra for extra in self.all if extra.worker is worker), None)
 
-    def hosts_of(self, kind: str) -> list[Extra]:
+    def quarantine_workers_for(self, kind: str) -> list[Extra]:
         """The open quarantine workers of *kind*, which may be cut as on a scoreboard."""
-        hosts = self.of(Role.QUARANTINE)
-        return [extra for extra in hosts if extra.is_open and kind in (extra.pool, kind_on_board(extra.pool))]
+        hosts = self.with_role(Role.QUARANTINE)
+        return [extra for extra in hosts if extra.accepts_calls and kind in (extra.pool, kind_on_board(extra.pool))]
 
     def start(self, role: Role, needs: ProcessNeeds) -> Extra:
         """Start a worker for calls with these *needs*."""
-        loading = Loading.EXPECTED if needs.has_lazy_hooks else Loading.NOTHING
+        loading = LazyHookState.EXPECTED if needs.has_lazy_hooks else LazyHookState.NOTHING
         extra = Extra(role, pool_of(role, needs), needs.handler, needs.reuses and role is Role.ISOLATED, loading)
         self.all.append(extra)
 
@@ -127,16 +127,16 @@ class ExtraProcesses:
             if worker is None:
                 self._remove(extra)
 
-        entries = max(needs.batch, SMALL_BOARD) if role.runs_alone else self._fleet.entries
+        entries = max(needs.batch, SMALL_BOARD_ENTRIES) if role.runs_alone else self._fleet.board_entries
         kind = needs.handler if role is Role.ISOLATED else needs.kind
         self._fleet.start_extra(role, kind, entries, started, self.hook_failures.take_timeout(needs.handler))
         return extra
 
-    def give(self, extra: Extra, request: Request) -> None:
+    def assign_call(self, extra: Extra, request: Request) -> None:
         """Have *extra* take over a call, as soon as it is ready."""
         hand_over = request.hand_over
         extra.calls[hand_over.call.key] = hand_over
-        extra.unanswered[hand_over.call.key] = request
+        extra.pending_requests[hand_over.call.key] = request
         extra.jobs += len(hand_over.call.runs)
         extra.used_at = time.monotonic()
         extra.last_kind = hand_over.needs.handler
@@ -170,7 +170,7 @@ class ExtraProcesses:
     def close_idle(self) -> None:
         """Close the workers that have had no call for long, and reused ones that have grown too old meanwhile."""
         for extra in self.all:
-            if extra.worker is not None and extra.is_open and not extra.calls and not extra.is_starting:
+            if extra.worker is not None and extra.accepts_calls and not extra.calls and not extra.is_starting:
                 idle_s = time.monotonic() - extra.used_at
                 if idle_s > (_REUSED_IDLE_S if extra.reuses else _IDLE_S[extra.role]) or (
                     extra.reuses and extra.jobs and self._needs_recycling(extra, extra.worker)
@@ -181,8 +181,10 @@ class ExtraProcesses:
         """Note which starting workers have been in a lazy hook for long, and whether they compute there."""
         for extra in self.all:
             worker = extra.worker
-            if worker is not None and worker.in_lazy_hook and time.monotonic() - worker.hook_began > _SLOW_HOOK_S:
-                extra.loading = Loading.SLOW_COMPUTING if is_computing(worker.pid) else Loading.SLOW_WAITING
+            if worker is not None and worker.in_lazy_hook and time.monotonic() - worker.hook_started_at > _SLOW_HOOK_S:
+                extra.lazy_hook_state = (
+                    LazyHookState.SLOW_COMPUTING if is_computing(worker.pid) else LazyHookState.SLOW_WAITING
+                )
 
     def _needs_recycling(self, extra: Extra, worker: WorkerProcess) -> bool:
         settings = self._settings
@@ -190,9 +192,9 @@ class ExtraProcesses:
             reason = "max_jobs"
         elif settings.max_age_s and time.monotonic() - worker.started_at > settings.max_age_s:
             reason = "max_age"
-        elif settings.max_rss_mb is not None and worker.grown_mb > settings.max_rss_mb:
+        elif settings.max_rss_mb is not None and worker.rss_growth_mb > settings.max_rss_mb:
             reason = "max_rss"
-        elif worker.memory.is_outgrown():
+        elif worker.memory.has_leaked_past_limit():
             reason = "max_memory"
         else:
             return False
@@ -206,7 +208,7 @@ class ExtraProcesses:
             if extra.role is Role.ISOLATED and not extra.reuses:
                 self.last_start_s = extra.start_s
             self.hook_failures.started(extra.handler)
-            for request in extra.unanswered.values():
+            for request in extra.pending_requests.values():
                 worker.send(TakeOver(request.hand_over.call, request.hand_over.session))
             if extra.closed:
                 self.close(extra)

@@ -53,16 +53,16 @@ class ExtraRoom:
         """Why no automatic extra worker may start now, or None if one may."""
         if self.failures.paused:
             return "the last one could not start"
-        return shortage(self.spare(), is_first=is_first)
+        return shortage(self.headroom(), is_first=is_first)
 
     def starts_left(self) -> int:
         """How many more extra workers may begin to start now. Regular workers that are starting leave them one core."""
         starting = self._fleet.starting_roles()
         regular = starting.count(Role.REGULAR)
-        loading = sum(worker.in_lazy_hook and worker.role is not Role.REGULAR for worker in self._fleet.living())
+        loading = sum(worker.in_lazy_hook and worker.role is not Role.REGULAR for worker in self._fleet.live_workers())
         return max(1, self.cores - regular) - (len(starting) - regular - loading)
 
-    def spare(self) -> Headroom:
+    def headroom(self) -> Headroom:
         """What is left for automatic extra workers."""
         settings, fleet = self._settings, self._fleet
         automatic = [role for role in fleet.extra_roles() if role is not Role.ISOLATED]
@@ -70,7 +70,7 @@ class ExtraRoom:
         per_worker = _WORKER_CONNECTIONS + max(pool_size, settings.least_pool_size)
         # Regular workers that are starting, and extra workers, count with what they are about to open.
         used = self._parent_connections() + settings.processes + CONNECTIONS * len(automatic)
-        for worker in fleet.living():
+        for worker in fleet.live_workers():
             # One with more uses two pools, which the formula counts twice.
             opened = min(per_worker, worker.board.connections)
             if worker.role is not Role.ISOLATED:
@@ -84,8 +84,8 @@ class ExtraRoom:
 
     def isolated_would_free_enough(self) -> bool:
         """Whether an automatic worker would have memory if there were no isolated processes."""
-        isolated = [worker for worker in self._fleet.living() if worker.role is Role.ISOLATED]
-        freed = sum(self.worker_bytes([worker]) + max(0.0, worker.grown_mb) * _MIB for worker in isolated)
+        isolated = [worker for worker in self._fleet.live_workers() if worker.role is Role.ISOLATED]
+        freed = sum(self.worker_bytes([worker]) + max(0.0, worker.rss_growth_mb) * _MIB for worker in isolated)
         return bool(isolated) and self.free_bytes() + freed >= self.worker_bytes()
 
     @property
@@ -102,12 +102,13 @@ class ExtraRoom:
 
     def reserved_bytes(self) -> int:
         """How much more memory the running isolated jobs may take."""
-        return sum(worker.memory.unused_bytes() for worker in self._fleet.living())
+        return sum(worker.memory.unused_bytes() for worker in self._fleet.live_workers())
 
     def worker_bytes(self, samples: Iterable[WorkerProcess] = ()) -> int:
         """The memory that a new worker takes, if it is like the *samples* or the regular ones."""
         fleet = self._fleet
         shared_bytes = resident_bytes(pid) if (pid := fleet.spawner_pid) else 0
         return (
-            max([0, *(worker.birth_rss - shared_bytes for worker in samples or fleet.ready())]) + _WORKER_OVERHEAD_BYTES
+            max([0, *(worker.initial_rss - shared_bytes for worker in samples or fleet.ready())])
+            + _WORKER_OVERHEAD_BYTES
         )

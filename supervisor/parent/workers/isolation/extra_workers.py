@@ -80,7 +80,7 @@ class ExtraWorkers:
         """Called when there may be room for another suspect."""
         self.on_suspects_turn: Callbacks[[]] = Callbacks()
         """Called when the suspects of a kind may be claimed again."""
-        self.placement = CallPlacement(processes, room, Budgets(settings, processes, room, fleet.entries))
+        self.placement = CallPlacement(processes, room, Budgets(settings, processes, room, fleet.board_entries))
         self._offers = Offers(fleet, self.loans, self._update)
         self._waiting_requests: list[Request] = []
         self._quarantined_kinds: tuple[str, ...] = ()
@@ -96,17 +96,17 @@ class ExtraWorkers:
         fleet.on_ready.add(self._regular_ready)
         fleet.on_lazy_hook_failed.add(self._lazy_hook_failed)
         fleet.on_culprit.add(self._quarantine_culprit)
-        fleet.on_unproven.add(self._narrow_down)
+        fleet.on_possible_culprits.add(self._narrow_down)
 
     def count(self, role: Role) -> int:
         """How many workers with *role* exist or are being started."""
-        return len(self.processes.of(role))
+        return len(self.processes.with_role(role))
 
     @property
     def awaits_suspect(self) -> bool:
         """Whether the next suspect needs no new worker."""
         return self.suspects_are_long or any(
-            extra.is_open and not extra.calls for extra in self.processes.of(Role.SUSPECT)
+            extra.accepts_calls and not extra.calls for extra in self.processes.with_role(Role.SUSPECT)
         )
 
     @property
@@ -114,7 +114,7 @@ class ExtraWorkers:
         """Whether the next suspect should not wait for those that run."""
         return self.count(Role.SUSPECT) > 0 and self.placement.suspects_may_share()
 
-    def waits(self) -> dict[str, Bottleneck]:
+    def bottlenecks_by_kind(self) -> dict[str, Bottleneck]:
         """The kinds whose jobs are left in the queue for lack of an extra worker, each with the cause."""
         without_room = {kind for kind, room in self.placement.offers.items() if not room.calls}
         return {kind: self.placement.bottleneck(kind) for kind, *_ in self._waiting_line.kinds if kind in without_room}
@@ -137,9 +137,11 @@ class ExtraWorkers:
             metrics().extra_workers.labels(role).set(counts[role])
 
     def _warn_of_idle_processes(self) -> None:
-        kinds = [kind for kind, cause in self.waits().items() if cause is Bottleneck.EXTRA_WORKERS]
-        extras = self.processes.of(Role.ISOLATED)
-        idle = [extra.handler for extra in extras if extra.reuses and extra.jobs and extra.is_open and not extra.calls]
+        kinds = [kind for kind, cause in self.bottlenecks_by_kind().items() if cause is Bottleneck.EXTRA_WORKERS]
+        extras = self.processes.with_role(Role.ISOLATED)
+        idle = [
+            extra.handler for extra in extras if extra.reuses and extra.jobs and extra.accepts_calls and not extra.calls
+        ]
         if kinds and 2 * len(idle) >= len(extras) > 0:
             self._log_throttle.emit(
                 log.warning,
@@ -184,7 +186,7 @@ class ExtraWorkers:
         self._offers.distribute(offer)
         for request in unplaced.keys() - self._waiting_requests:
             self._send_back(request)
-        self.loans.announce()  # after the offers, so that a worker knows of the process that is free with its slot
+        self.loans.announce_free_slots()  # after the offers, so that a worker knows which process has become free
         if not set(suspects_waited).issubset(self._suspects_wait):
             self.on_suspects_turn()
 
@@ -221,7 +223,7 @@ class ExtraWorkers:
         """The quarantined kinds, except those that cannot expect an extra worker."""
         quarantined, failures = tuple(self.quarantine.causes), self._room.failures
         if failures.has_given_up:
-            return tuple(kind for kind in quarantined if self.processes.hosts_of(kind))
+            return tuple(kind for kind in quarantined if self.processes.quarantine_workers_for(kind))
         if not quarantined or failures.may_be_transient or self.count(Role.QUARANTINE) or self.count(Role.SUSPECT):
             return quarantined
         reason = self.shortage(is_first=True)
@@ -261,23 +263,23 @@ class ExtraWorkers:
                         yields_until = time.monotonic() + _URGENT_TURN_S
                         self._last_suspects[needs.kind] = _LastSuspect(message.priority, yields_until)
                 self.loans.begin(worker.number, message.call, suspect=message.suspect)
-                self._offers.used(worker, needs.kind)
+                self._offers.note_hand_over(worker, needs.kind)
                 self._waiting_line.claimed(needs.kind, len(message.call.runs))
                 self._waiting_requests.append(Request(worker, message, time.monotonic()))
                 if message.suspect:
                     self._update()  # before the next suspect is asked for
-            case TookOver() if extra is not None and message.call in extra.unanswered:
-                extra.unanswered.pop(message.call).origin.send(HandedOver(message.call, message.jobs))
+            case TookOver() if extra is not None and message.call in extra.pending_requests:
+                extra.pending_requests.pop(message.call).origin.send(HandedOver(message.call, message.jobs))
                 return
             case CallEnded():
                 self.loans.end(message.call)
                 if extra is not None and (hand_over := extra.calls.get(message.call)) is not None:
-                    self.quarantine.ran(hand_over.needs.kind)
+                    self.quarantine.note_run_ended(hand_over.needs.kind)
                     self.processes.call_ended(extra, worker, message.call)
                     if hand_over.suspect:
                         self.on_room()
             case Takes() if extra is not None:
-                extra.takes = message.calls
+                extra.call_capacity = message.calls
             case Retiring() if extra is not None:
                 self.processes.close(extra)
             case Retiring():
@@ -288,11 +290,11 @@ class ExtraWorkers:
 
     def _on_extra_exit(self, extra: Extra) -> None:
         self._update()  # before the jobs are released, so that workers do not hand them over again in vain
-        for request in extra.unanswered.values():
+        for request in extra.pending_requests.values():
             self._send_back(request)
         for key in extra.calls:
             self.loans.end(key)
-        self.loans.announce()
+        self.loans.announce_free_slots()
         self.on_room()
 
     def _lazy_hook_failed(self, worker: WorkerProcess, reason: str, has_timed_out: bool) -> None:
@@ -308,7 +310,7 @@ class ExtraWorkers:
 
     def _quarantine_culprit(self, worker: WorkerProcess, kind: str, cause: str) -> None:
         if worker.role is not Role.ISOLATED and self._room.limit:
-            self.quarantine.killed(kind, cause, time.monotonic())
+            self.quarantine.note_kill(kind, cause, time.monotonic())
 
     def _narrow_down(self, worker: WorkerProcess, kinds: frozenset[str]) -> None:
         if (kind := self.quarantine.narrow_down(kinds, time.monotonic())) is not None:

@@ -22,7 +22,7 @@ _SLOW_HOOK_S: Final = 0.5
 log = get_logger("fleet")
 
 
-class IsolatedAftermath:
+class IsolatedExitWatcher:
     """Watches the exits of isolated processes, which keep their lists of files in *directory*."""
 
     def __init__(self, fleet: Fleet, processes: ExtraProcesses, directory: Path) -> None:
@@ -35,11 +35,13 @@ class IsolatedAftermath:
     def _on_worker_exit(self, worker: WorkerProcess) -> None:
         if worker.role is not Role.ISOLATED or (extra := self._processes.find(worker)) is None or not extra.jobs:
             return
-        paths = temporary_files.take_list(self._directory, worker.pid)
+        paths = temporary_files.pop_recorded_paths(self._directory, worker.pid)
         killed_runs = worker.board.started()
         if paths and killed_runs:
             run = killed_runs[0]
-            clean_up = partial(temporary_files.clean_up, job_id=run.job_id, kind=run.kind, has_steps=run.progressed)
+            clean_up = partial(
+                temporary_files.clean_up, job_id=run.job_id, kind=run.kind, has_steps=run.has_completed_step
+            )
             asyncio.get_running_loop().run_in_executor(None, clean_up, paths)
         if not extra.reuses:
             self._warn_of_costs(extra, worker)

@@ -41,23 +41,23 @@ class Loans:
             self._loans[call.key] = _Loan(worker.number, call, retiring=worker)
 
     def end(self, key: CallKey) -> None:
-        """Give the slot of a call back, unless that was done before. Its worker learns that from `announce`."""
+        """Give the slot of a call back, at most once. Its worker learns that from `announce_free_slots`."""
         if (loan := self._loans.pop(key, None)) is not None:
             self._ended.append(loan)
 
-    def announce(self) -> None:
+    def announce_free_slots(self) -> None:
         """Tell the workers which of their slots have become free."""
         ended, self._ended = self._ended, []
         for loan in ended:
-            if (worker := self._fleet.regular(loan.number)) is not None:
+            if (worker := self._fleet.regular_worker(loan.number)) is not None:
                 worker.send(CallEnded(loan.call.key))
 
     @property
-    def suspects(self) -> int:
+    def suspect_slots(self) -> int:
         """How many slots are lent to suspects."""
         return sum(loan.suspect for loan in self._loans.values())
 
-    def suspects_of(self, number: int) -> int:
+    def suspect_slots_of(self, number: int) -> int:
         """How many slots of the worker with *number* are lent to suspects."""
         return sum(loan.suspect and loan.number == number for loan in self._loans.values())
 
@@ -73,4 +73,4 @@ class Loans:
     def _on_worker_exit(self, worker: WorkerProcess) -> None:
         for key in [key for key, loan in self._loans.items() if loan.retiring is worker]:
             self.end(key)
-        self.announce()
+        self.announce_free_slots()

@@ -34,7 +34,7 @@ class Offers:
         self._timer: asyncio.TimerHandle | None = None
         fleet.on_gone.add(self._on_worker_exit)
 
-    def used(self, worker: WorkerProcess, kind: str) -> None:
+    def note_hand_over(self, worker: WorkerProcess, kind: str) -> None:
         """Note that *worker* has handed over a call of *kind*."""
         self._hand_over_counts[worker] += 1
         self._unused_since.pop(kind, None)

@@ -70,7 +70,7 @@ class CallPlacement:
                 unplaced[request] = False
         unplaced_kinds = {request.hand_over.needs.kind for request in unplaced}
         quarantine_only = [kind for kind in quarantined if kind not in self.isolated]
-        without_worker = {kind for kind in quarantine_only if not self._processes.hosts_of(kind)}
+        without_worker = {kind for kind in quarantine_only if not self._processes.quarantine_workers_for(kind)}
         waiting_kinds = {*unplaced_kinds, *(waiting.kind for waiting in line)}
         if without_worker & waiting_kinds and self._room.shortage(is_first=True):
             self.make_room("a quarantined kind")
@@ -100,7 +100,7 @@ class CallPlacement:
 
     def suspects_may_share(self) -> bool:
         """Whether all suspects have run for so long that the next one may join them."""
-        return self._budgets.current({}, automatic=False).shared(RunNeed("", role=Role.SUSPECT)) is not None
+        return self._budgets.current({}, automatic=False).process_to_share(RunNeed("", role=Role.SUSPECT)) is not None
 
     def make_room(self, purpose: str) -> bool:
         """Evict a worker, because an automatic *purpose* has none. Return False if there is none to wait for."""
@@ -118,8 +118,8 @@ class CallPlacement:
     def _evict_with_role(self, role: Role, purpose: str) -> bool:
         if (index := self._budgets.current({}, automatic=False).eviction_candidate(role)) is not None:
             self._evict(self._processes.all[index], purpose)
-        self._yielding.update(self._processes.of(role) if role is Role.ISOLATED else ())
-        return bool(self._processes.of(role))
+        self._yielding.update(self._processes.with_role(role) if role is Role.ISOLATED else ())
+        return bool(self._processes.with_role(role))
 
     def _evict(self, extra: Extra, purpose: str) -> None:
         log.info(
@@ -136,10 +136,10 @@ class CallPlacement:
         for need in self._alternatives(request, quarantined):
             decision, index = replace(budget).assign(need)
             if decision is Decision.RUN:
-                self._processes.give(self._processes.all[index], request)
+                self._processes.assign_call(self._processes.all[index], request)
                 return True
             if decision is Decision.START:
-                self._processes.give(self._processes.start(need.role, request.hand_over.needs), request)
+                self._processes.assign_call(self._processes.start(need.role, request.hand_over.needs), request)
                 self._yielding, self._yields_until = set(), 0.0
                 return True
         return False
@@ -169,7 +169,7 @@ class CallPlacement:
             decision, index = (Decision.AWAIT_MEMORY, 0) if is_blocked else budget.assign(need)
             is_blocked = decision is Decision.AWAIT_MEMORY
             if decision is Decision.RUN:
-                self._processes.give(self._processes.all[index], request)
+                self._processes.assign_call(self._processes.all[index], request)
                 continue
             if decision is Decision.START:
                 self._processes.start(Role.ISOLATED, hand_over.needs)
@@ -187,7 +187,9 @@ class CallPlacement:
     def _offer(self, budget: Budget, line: Sequence[WaitingKind], slots: int, *, is_blocked: bool) -> None:
         waiting = {entry.kind: entry for entry in line}
         running = {
-            hand_over.needs.kind for extra in self._processes.of(Role.ISOLATED) for hand_over in extra.calls.values()
+            hand_over.needs.kind
+            for extra in self._processes.with_role(Role.ISOLATED)
+            for hand_over in extra.calls.values()
         }
         for kind in dict.fromkeys((*waiting, *self.isolated)):
             need = self._budgets.need(
@@ -210,7 +212,7 @@ class CallPlacement:
                 continue
             need = self._budgets.need(Role.ISOLATED, needs, waiting.priority)
             for _ in range(min(math.ceil(waiting.jobs / needs.batch), free_slots, budget.limit)):
-                decision = budget.assign(need)[0] if budget.starts > 0 else None
+                decision = budget.assign(need)[0] if budget.starts_left > 0 else None
                 if decision is Decision.START:
                     self._processes.start(Role.ISOLATED, needs)
                     started.append(need)

@@ -48,7 +48,7 @@ class Quarantine:
         self.terms: dict[str, Term] = {}
         self._ended_terms: dict[str, Term] = {}
         self._declared_kinds: tuple[str, ...] = ()
-        self.isolated: set[str] = set()
+        self.isolated_kinds: set[str] = set()
         """The kinds whose handlers are declared as isolated."""
         self._suspected_kinds: frozenset[str] = frozenset()
         self._suspected_until = 0.0
@@ -66,7 +66,7 @@ class Quarantine:
         """Note the kinds that have handlers, in order to complete the names that a scoreboard has cut."""
         self._declared_kinds = tuple(kinds)
 
-    def killed(self, board_kind: str, cause: str, now: float) -> None:
+    def note_kill(self, board_kind: str, cause: str, now: float) -> None:
         """Begin or extend the quarantine of the kind that a scoreboard shows as *board_kind*."""
         if cause == "crash":
             self._suspected_kinds = frozenset()  # this kind explains the earlier crashes
@@ -79,11 +79,15 @@ class Quarantine:
                 period_s = max(self._period_s, doubled_s)
             else:
                 period_s = term.period_s
-            remedy = "fix the handler" if kind in self.isolated else "fix the handler, or declare it with isolated=True"
+            remedy = (
+                "fix the handler"
+                if kind in self.isolated_kinds
+                else "fix the handler, or declare it with isolated=True"
+            )
             self._begin(kind, Term(cause, period_s, now + period_s), remedy, for_s=period_s)
         self.on_local_change()
 
-    def learn(self, stored: StoredQuarantine, now: float) -> bool:
+    def merge_row(self, stored: StoredQuarantine, now: float) -> bool:
         """Adopt a row of the table. Return whether it lacks a run that has ended here."""
         kind, until = stored.kind, now + stored.left_s
         term = self.terms.get(kind) or self._ended_terms.get(kind)
@@ -129,7 +133,7 @@ class Quarantine:
         self._suspected_kinds, self._suspected_until = common or kinds, now + _MAX_PERIOD_S
         return None
 
-    def ran(self, kind: str) -> None:
+    def note_run_ended(self, kind: str) -> None:
         """Note that a run of *kind* has ended, and its worker has survived."""
         if (term := self.terms.get(kind) or self.terms.get(kind_on_board(kind))) is not None and not term.has_run:
             term.has_run = True

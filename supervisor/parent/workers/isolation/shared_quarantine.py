@@ -69,5 +69,5 @@ class SharedQuarantine:
                 )
                 term.is_stored = True
         for stored in await call(partial(isolation_sql.quarantines, schema=schema)):
-            if self._quarantine.learn(stored, time.monotonic()):
-                await call(partial(isolation_sql.quarantine_ran, schema=schema, stored=stored))
+            if self._quarantine.merge_row(stored, time.monotonic()):
+                await call(partial(isolation_sql.record_quarantined_run, schema=schema, stored=stored))

@@ -74,6 +74,8 @@ class WaitingLine:
         lanes = {lane: mark for lane, mark in self.lanes().items() if {lane.queue, ALL_QUEUES} & served_queues}
         kinds = set(self._watched_kinds).difference(common.kinds.skipped)
         self.kinds = await common.links.call(
-            lambda conn: isolation_sql.waiting_line(conn, common.schema, lanes=lanes, kinds=kinds, most_rows=_MAX_ROWS)
+            lambda conn: isolation_sql.list_waiting_kinds(
+                conn, common.schema, lanes=lanes, kinds=kinds, most_rows=_MAX_ROWS
+            )
         )
         self._read_at = started_at

@@ -18,14 +18,14 @@ from pathlib import Path
 from typing import Final
 
 from supervisor.metrics import clear_gauges
-from supervisor.parent.health import BEAT_PART, HealthState
+from supervisor.parent.health import CELERY_BEAT_COMPONENT, HealthState
 from supervisor.parent.workers.processes.restart_backoff import RestartBudget
-from supervisor.parent.workers.processes.spawning import Spawned, Spawner, SpawnFailed
+from supervisor.parent.workers.processes.spawning import SpawnedProcess, Spawner, SpawnFailed
 from supervisor.parent.workers.watchdogs.stuck_workers import START_S
 from supervisor.runtime.log import LogThrottle, get_logger
-from supervisor.runtime.stop_budget import GOODBYE_S
+from supervisor.runtime.stop_budget import PROCESS_EXIT_S
 from supervisor.wire import program_marks
-from supervisor.wire.companion import DRAINED, DRAINING, DRAINING_NAME, READY_NAME
+from supervisor.wire.companion import DRAINED, DRAINING, DRAINING_FILE_NAME, READY_FILE_NAME
 from supervisor.wire.worker_config import COMPANION, WorkerConfig
 
 _RETRY_S: Final = 1.0
@@ -46,7 +46,7 @@ class CompanionProcess:
         self._spawner = spawner
         self._entries = entries
         self._health = health
-        self._spawned: Spawned | None = None
+        self._spawned: SpawnedProcess | None = None
         self._task: asyncio.Task[None] | None = None
         self._shared_dir = ""
         self._stopping = False
@@ -67,7 +67,7 @@ class CompanionProcess:
     def draining(self) -> None:
         """Tell the process that the drain has begun."""
         if not self._stopping and self._spawned is not None:
-            self._touch(DRAINING_NAME)
+            self._touch(DRAINING_FILE_NAME)
         self._stopping = True
         self._send(DRAINING)
 
@@ -80,7 +80,7 @@ class CompanionProcess:
     async def stop(self) -> None:
         """Give the process a short grace period, then kill it."""
         self.draining()
-        deadline = time.monotonic() + GOODBYE_S - _KILL_WAIT_S
+        deadline = time.monotonic() + PROCESS_EXIT_S - _KILL_WAIT_S
         await self.drained(lambda: deadline)
         if self._spawned is not None:
             self._kill(self._spawned, "it was still running at the shutdown deadline")
@@ -114,11 +114,11 @@ class CompanionProcess:
                 self._exited_at = time.monotonic()
                 delay_s = budget.delay()
                 self._set_beat_problem("")
-                self._touch(READY_NAME)  # the first jobs need not wait for a process that may exit again
+                self._touch(READY_FILE_NAME)  # the first jobs need not wait for a process that may exit again
                 log.warning("companion.exited", pid=spawned.pid, code=code, restart_in_s=round(delay_s, 2))
                 await asyncio.sleep(delay_s)
 
-    async def _watch_until_exit(self, spawned: Spawned, config: WorkerConfig) -> int | None:
+    async def _watch_until_exit(self, spawned: SpawnedProcess, config: WorkerConfig) -> int | None:
         """Read the reports of the process until it has ended. Returns its exit code."""
         loop = asyncio.get_running_loop()
         self._spawned = spawned
@@ -141,7 +141,7 @@ class CompanionProcess:
             spawned.close()
             self._spawned = None
 
-    async def _read_reports(self, spawned: Spawned) -> None:
+    async def _read_reports(self, spawned: SpawnedProcess) -> None:
         loop = asyncio.get_running_loop()
         partial_line = b""
         silent_s = 0.0
@@ -168,9 +168,9 @@ class CompanionProcess:
             problem = ""
         elif not problem and time.monotonic() - self._exited_at < _STEADY_S:
             problem = "its process has exited"
-        self._health.beat_problem = problem
-        self._health.lateness.observe(BEAT_PART, not problem)
+        self._health.celery_beat_problem = problem
+        self._health.lateness.observe(CELERY_BEAT_COMPONENT, not problem)
 
-    def _kill(self, spawned: Spawned, reason: str) -> None:
+    def _kill(self, spawned: SpawnedProcess, reason: str) -> None:
         log.warning("companion.killed", pid=spawned.pid, reason=reason)
         spawned.signal(signal.SIGKILL)

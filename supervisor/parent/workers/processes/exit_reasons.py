@@ -7,7 +7,7 @@ from supervisor.runtime import exit_codes
 
 OUT_OF_MEMORY: Final = "memory"
 """The parent killed a worker to forestall the kernel's OOM killer. This counts as a crash."""
-OVER_LIMIT: Final = "max_memory"
+OVER_MEMORY_LIMIT: Final = "max_memory"
 """The parent killed the process of an isolated run that exceeded its `max_memory_mb`."""
 
 _EXIT_DESCRIPTIONS = {

@@ -29,7 +29,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from supervisor.db.connections.shared_links import Caller
+from supervisor.db.connections.shared_links import AnyLink
 from supervisor.errors import HandlersFailed
 from supervisor.metrics import clear_gauges, metrics, register_labels
 from supervisor.model.batch import MAX_BATCH
@@ -89,7 +89,7 @@ class Fleet(FleetEvents):
         settings: Settings,
         config: Callable[[int], WorkerConfig],
         spawner: Spawner,
-        link: Caller,
+        link: AnyLink,
         metrics_dir: Path,
         once_declared: Callable[[Callable[[], object]], None],
     ) -> None:
@@ -101,7 +101,7 @@ class Fleet(FleetEvents):
         self._metrics_dir = metrics_dir
         self.may_retire: Callable[[], bool] = lambda: False
         """Returns whether there is room for another retired worker."""
-        self.entries = settings.most_slots + settings.most_prefetched + settings.max_unacked + _BOARD_SLACK
+        self.board_entries = settings.most_slots + settings.most_prefetched + settings.max_unacked + _BOARD_SLACK
         self._workers: dict[int, WorkerProcess] = {}
         self._extras: list[WorkerProcess] = []
         self._predecessors: dict[int, WorkerProcess] = {}  # retired workers whose replacements are not ready yet
@@ -122,19 +122,19 @@ class Fleet(FleetEvents):
             on_due=self.on_due,
             on_suspects=self.on_suspects,
             on_culprit=self.on_culprit,
-            on_unproven=self.on_unproven,
+            on_possible_culprits=self.on_possible_culprits,
             on_recovered=self.on_recovered,
         )
         self._limits_checked = False
         self._exit_analyzer = ExitAnalyzer()
         self._log_throttle = LogThrottle()
-        self.cut = 0
+        self.interrupted_worker_count = 0
         """How many workers had to exit before their jobs had finished."""
         self._workers_changed = asyncio.Event()
 
     # ---- current workers
 
-    def living(self) -> list[WorkerProcess]:
+    def live_workers(self) -> list[WorkerProcess]:
         """Return every worker whose process exists."""
         return [worker for worker in (*self._workers.values(), *self._extras) if worker.alive]
 
@@ -142,7 +142,7 @@ class Fleet(FleetEvents):
         """Return the regular workers that are ready."""
         return [worker for worker in self._workers.values() if worker.state is ProcessState.READY]
 
-    def regular(self, number: int) -> WorkerProcess | None:
+    def regular_worker(self, number: int) -> WorkerProcess | None:
         """Return the regular worker with *number*, if its process exists."""
         worker = self._workers.get(number)
         return worker if worker is not None and worker.alive else None
@@ -161,7 +161,7 @@ class Fleet(FleetEvents):
         """Return the role of each worker that is `starting`."""
         return [
             *self._forking.values(),
-            *(worker.role for worker in self.living() if worker.state is ProcessState.STARTING),
+            *(worker.role for worker in self.live_workers() if worker.state is ProcessState.STARTING),
         ]
 
     @property
@@ -172,7 +172,7 @@ class Fleet(FleetEvents):
     def states(self) -> dict[str, int]:
         """Return how many workers are in each state."""
         counts = {str(state): 0 for state in ProcessState if state is not ProcessState.EXITED}
-        for worker in self.living():
+        for worker in self.live_workers():
             counts[worker.state] += 1
         return counts
 
@@ -200,7 +200,7 @@ class Fleet(FleetEvents):
     async def _start_worker(self, number: int) -> None:
         while not self.stopping:
             try:
-                await self._fork(self._reserve_config(number, Role.REGULAR), self.entries)
+                await self._fork(self._reserve_config(number, Role.REGULAR), self.board_entries)
             except SpawnFailed as error:
                 await self._spawn_failed(number, error)
             else:
@@ -237,7 +237,7 @@ class Fleet(FleetEvents):
 
     def _reserve_config(self, number: int | None, role: Role) -> WorkerConfig:
         """Return the configuration of a new worker, with an identity that no other has. None means any number."""
-        taken = {*self._forking, *(worker.identity for worker in self.living())}
+        taken = {*self._forking, *(worker.identity for worker in self.live_workers())}
         # The companion has the first number after the workers.
         extra_numbers = itertools.count(self._settings.processes + 1)
         identity = next(
@@ -249,7 +249,7 @@ class Fleet(FleetEvents):
         return replace(self._config(identity if number is None else number), role=role, alias=identity)
 
     async def _fork(self, config: WorkerConfig, entries: int, **log_fields: str) -> WorkerProcess:
-        counted_runs = self._recovery.counted_by(config.identity)
+        counted_runs = self._recovery.runs_counted_by(config.identity)
         self._forking_since = self._forking_since or time.monotonic()
         try:
             spawned = await self._spawner.spawn(config, entries)
@@ -263,7 +263,7 @@ class Fleet(FleetEvents):
             on_exit=self._handle_exit,
             on_overdue=lambda worker, kind: self.on_culprit(worker, kind, "timeout"),
         )
-        worker.counted_before = counted_runs
+        worker.initial_run_count = counted_runs
         if config.role is Role.REGULAR:
             self._workers[config.number] = worker
             log.info("worker.started", slot=worker.number, pid=worker.pid)
@@ -291,7 +291,7 @@ class Fleet(FleetEvents):
         worker.role = Role.RETIRED
         worker.send(Slots(0))
         log.info("worker.retired", slot=worker.number, pid=worker.pid, running=worker.load)
-        metrics().restarts.labels(worker.caused or "recycle").inc()
+        metrics().restarts.labels(worker.stop_reason or "recycle").inc()
         self._start_task(self._spawn(worker.number, 0.0))
         return True
 
@@ -342,7 +342,7 @@ class Fleet(FleetEvents):
             case Ready():
                 worker.apply_event(ProcessEvent.READY)
                 worker.session = message.session
-                worker.birth_rss = message.rss
+                worker.initial_rss = message.rss
                 worker.queues = message.queues
                 worker.async_kinds = frozenset(map(kind_on_board, message.async_kinds))
                 if worker.role is not Role.REGULAR:
@@ -361,7 +361,7 @@ class Fleet(FleetEvents):
             case Hungry() if not worker.retiring and worker.role is Role.REGULAR:
                 self.on_hungry(worker, message)
             case More():
-                self.on_more(worker)
+                self.on_full_claim(worker)
             case Isolated():
                 self.on_isolated(worker, message)
             case LimitReached():
@@ -374,7 +374,7 @@ class Fleet(FleetEvents):
             case HandOver() | TookOver() | Takes() | CallEnded():
                 self.on_hand_over(worker, message)
             case Drained():
-                worker.has_closed, worker.leftover_threads = message.closed, message.threads
+                worker.has_closed_session, worker.leftover_threads = message.closed, message.threads
                 log.log(
                     routine_level(worker),
                     "worker.drained",
@@ -391,7 +391,7 @@ class Fleet(FleetEvents):
     def _warn_of_odd_limits(self, worker: WorkerProcess) -> None:
         if not self._limits_checked:
             self._limits_checked = True
-            for text in limit_warnings(self._settings, birth_rss=worker.birth_rss, memory=usable_memory_bytes()):
+            for text in limit_warnings(self._settings, initial_rss=worker.initial_rss, memory=usable_memory_bytes()):
                 log.warning("limits.odd", reason=text)
 
     # ---- exits
@@ -406,10 +406,15 @@ class Fleet(FleetEvents):
             self._extras.remove(worker)
         self.on_gone(worker)
         clear_gauges(self._metrics_dir, f"w{worker.identity}")
-        self.recycling.gone(worker)
+        self.recycling.note_exit(worker)
         if orderly and code == exit_codes.CUT and self.stopping:
-            self.cut += 1
-        if worker.role.runs_alone and worker.has_closed and board.session == worker.session and not board.entries:
+            self.interrupted_worker_count += 1
+        if (
+            worker.role.runs_alone
+            and worker.has_closed_session
+            and board.session == worker.session
+            and not board.entries
+        ):
             asyncio.get_running_loop().call_soon(worker.close)  # a recovery and its sweeps would cost more than the run
         else:
             self._start_task(self._recovery.run(worker, board, death))
@@ -419,29 +424,29 @@ class Fleet(FleetEvents):
             self._restart(worker, code, death, orderly)
         else:
             self._handle_extra_exit(worker, code, death)
-        self.recycling.take_turns()
+        self.recycling.recycle_due_workers()
         self._workers_changed.set()
 
     def _handle_extra_exit(self, worker: WorkerProcess, code: int | None, death: Death) -> None:
         if not worker.session:
             if not self.stopping and worker.in_lazy_hook:
-                has_timed_out = worker.caused == "start" or (worker.caused is None and code == exit_codes.OK)
+                has_timed_out = worker.stop_reason == "start" or (worker.stop_reason is None and code == exit_codes.OK)
                 self.on_lazy_hook_failed(worker, death.why, has_timed_out)
             elif not self.stopping:
                 no_session = worker.boot_failure is not None and worker.boot_failure.no_session
                 self.on_extra_failed(death.why, not no_session and code != -signal.SIGKILL)
             return
-        is_routine = death.caused not in (None, "fault") and code == exit_codes.OK
+        is_routine = death.stop_reason not in (None, "fault") and code == exit_codes.OK
         if is_routine:
             level = routine_level(worker)
         else:
-            level = logging.WARNING if death.caused in (None, "fault") else logging.INFO
+            level = logging.WARNING if death.stop_reason in (None, "fault") else logging.INFO
         log_exit(level, worker, code, death, death.trace, role=worker.role)
-        if worker.role is not Role.RETIRED and death.caused not in ("done", "drain"):  # `_retire` has counted
-            metrics().restarts.labels(death.caused or "crash").inc()
+        if worker.role is not Role.RETIRED and death.stop_reason not in ("done", "drain"):  # `_retire` has counted
+            metrics().restarts.labels(death.stop_reason or "crash").inc()
 
     def _restart(self, worker: WorkerProcess, code: int | None, death: Death, orderly: bool) -> None:
-        action = restart(code, death.caused, orderly=orderly)
+        action = restart(code, death.stop_reason, orderly=orderly)
         trace = death.trace
         failure = worker.boot_failure.traceback if worker.boot_failure is not None else ""
         if action is Restart.STOP_SERVICE and self._failed_starts.succeeded:
@@ -460,7 +465,7 @@ class Fleet(FleetEvents):
             delay = self._failed_starts.note_failure() if start_failed else self._restart_budgets[worker.number].delay()
         level = logging.WARNING if action is Restart.WITHIN_BUDGET else logging.INFO
         log_exit(level, worker, code, death, trace, restart_in_s=round(delay, 2))
-        metrics().restarts.labels(death.caused or ("crash" if action is Restart.WITHIN_BUDGET else "exit")).inc()
+        metrics().restarts.labels(death.stop_reason or ("crash" if action is Restart.WITHIN_BUDGET else "exit")).inc()
         self._last_exit = death.why
         if not (start_failed and self._give_up_if_hopeless(death.why)):
             self._start_task(self._spawn(worker.number, delay, start_failed=start_failed))
@@ -470,19 +475,19 @@ class Fleet(FleetEvents):
     async def drain(self, deadline: Callable[[], float], reason: str) -> None:
         """Ask all workers to exit by *deadline*, which may be moved earlier. Returns when all have exited."""
         self.stopping = True
-        for worker in self.living():
+        for worker in self.live_workers():
             worker.drain(deadline(), reason)
         sent_deadline = deadline()
-        while self._spawning or self.living():
+        while self._spawning or self.live_workers():
             self._workers_changed.clear()
-            if not self.living():
+            if not self.live_workers():
                 self._spawner.end()  # any worker that it still forks is not needed
             if deadline() < sent_deadline:
                 sent_deadline = deadline()
-                for worker in self.living():
+                for worker in self.live_workers():
                     worker.drain(sent_deadline, reason)
             if remaining(sent_deadline + KILL_AFTER_DRAIN_S) <= 0:
-                for worker in self.living():
+                for worker in self.live_workers():
                     if worker.state is ProcessState.KILLED:
                         continue
                     log.error(
@@ -491,7 +496,7 @@ class Fleet(FleetEvents):
                         pid=worker.pid,
                         reason="it was still running at the drain deadline",
                     )
-                    self.cut += 1
+                    self.interrupted_worker_count += 1
                     worker.kill(reason)
             try:
                 async with asyncio.timeout(0.05):
@@ -510,12 +515,12 @@ class Fleet(FleetEvents):
     def recycle(self) -> None:
         """Recycle workers that are past a limit."""
         if not self.stopping:
-            self.recycling.check([worker for worker in self.living() if worker.state is ProcessState.READY])
+            self.recycling.check([worker for worker in self.live_workers() if worker.state is ProcessState.READY])
 
-    def kill_stuck_workers(self, *, database_away: bool) -> None:
+    def kill_stuck_workers(self, *, database_unreachable: bool) -> None:
         """Kill workers that are stuck in one state for too long."""
-        self._stuck_workers.check(self.living(), database_away=database_away, stopping=self.stopping)
-        self._stuck_workers.forking(self._forking_since)
+        self._stuck_workers.check(self.live_workers(), database_away=database_unreachable, stopping=self.stopping)
+        self._stuck_workers.warn_if_fork_is_slow(self._forking_since)
 
     def _start_task(self, work: Coroutine[None, None, None]) -> None:
         task = asyncio.get_running_loop().create_task(work)

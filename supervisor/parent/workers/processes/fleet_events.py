@@ -25,11 +25,11 @@ class FleetEvents:
         """Called with a worker and its message about a call that runs in an extra worker."""
         self.on_culprit: Callbacks[[WorkerProcess, str, str]] = Callbacks()
         """Called with a worker, the kind (as on its scoreboard) that has cost it its life, and timeout or crash."""
-        self.on_unproven: Callbacks[[WorkerProcess, frozenset[str]]] = Callbacks()
+        self.on_possible_culprits: Callbacks[[WorkerProcess, frozenset[str]]] = Callbacks()
         """Called with a worker, and the kinds of jobs that died in its crash and may or may not have caused it."""
         self.on_hungry: Callbacks[[WorkerProcess, Hungry]] = Callbacks()
         """Called with a worker that has room for more jobs and found none."""
-        self.on_more: Callbacks[[WorkerProcess]] = Callbacks()
+        self.on_full_claim: Callbacks[[WorkerProcess]] = Callbacks()
         """Called with a worker that claimed all it could take."""
         self.on_isolated: Callbacks[[WorkerProcess, Isolated]] = Callbacks()
         """Called with a worker and its answer to Isolate."""

@@ -28,18 +28,18 @@ from typing import Any
 
 from supervisor import metrics
 from supervisor.parent.workers.processes import head_start
-from supervisor.parent.workers.processes.spawning import Spawned, Spawner, start
+from supervisor.parent.workers.processes.spawning import SpawnedProcess, Spawner, start
 from supervisor.patches.worker_processes import fork_server_pid
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.platform import processes
 from supervisor.runtime.platform.process_handle import ProcessHandle
 from supervisor.runtime.this_worker import RunOptions
 from supervisor.wire.worker_config import COMPANION, WorkerConfig
-from supervisor.worker.starting.entry import enter
+from supervisor.worker.starting.entry import become_worker
 from supervisor.worker.starting.preload_names import (
-    IMPORT_AFTER_FORK_NAME,
+    IMPORT_AFTER_FORK_MARKER,
     PRELOAD,
-    REPORT_NAME,
+    REPORT_FILE_NAME,
 )
 
 log = get_logger("spawn")
@@ -62,11 +62,11 @@ class ForkServer(Spawner):
         self._context.set_forkserver_preload([PRELOAD])
         self._metrics_dir = metrics_dir
         self._children: list[ProcessHandle] = []  # what a Celery application has started in the fork server
-        self._report = Path(metrics_dir, REPORT_NAME)
+        self._report = Path(metrics_dir, REPORT_FILE_NAME)
         processes.adopt_orphans()  # workers of a dead fork server, and processes that handlers have left
 
-    def _spawn(self, config: WorkerConfig, entries: int) -> Spawned:
-        head_start.go_ahead()
+    def _spawn(self, config: WorkerConfig, entries: int) -> SpawnedProcess:
+        head_start.allow_handler_import()
         try:
             spawned = self._fork(config, entries)
         except (OSError, EOFError):  # what the import has left may have broken the fork server itself
@@ -97,11 +97,13 @@ class ForkServer(Spawner):
         if pid is not None:
             processes.wait_until_ended(pid)  # multiprocessing takes the exit status
         metrics.forget(self._metrics_dir, metrics.FORK_SERVER)  # from now on each worker counts its own import
-        Path(self._metrics_dir, IMPORT_AFTER_FORK_NAME).touch()
+        Path(self._metrics_dir, IMPORT_AFTER_FORK_MARKER).touch()
 
-    def _fork(self, config: WorkerConfig, entries: int) -> Spawned:
+    def _fork(self, config: WorkerConfig, entries: int) -> SpawnedProcess:
         name = COMPANION if config.is_companion else f"worker-{config.number}"
-        return start(lambda *ends: self._context.Process(target=enter, args=(config, *ends), name=name), entries)
+        return start(
+            lambda *ends: self._context.Process(target=become_worker, args=(config, *ends), name=name), entries
+        )
 
     @property
     def pid(self) -> int | None:

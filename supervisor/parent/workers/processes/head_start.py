@@ -1,6 +1,6 @@
 """Starts the fork server before the parent has imported its own code, so that both import at the same time.
 
-    parent        begin --> imports, settings, schema check --> go_ahead ----------------------> first worker
+    parent        begin --> imports, settings, schema check --> allow_handler_import ----------> first worker
                     |                                              |                                 ^
     fork server     '-----> imports the worker's code --> waits ---'--> imports the handlers --> forks
 
@@ -22,7 +22,7 @@ from supervisor.patches.worker_processes import fork_server_pid
 from supervisor.runtime.platform import has_proc, this_process
 from supervisor.worker.starting import go_ahead as message
 from supervisor.worker.starting.fork_hazards import breaks_fork_server
-from supervisor.worker.starting.preload_names import HELD_SIGNALS, PRELOAD
+from supervisor.worker.starting.preload_names import PRELOAD, SPARE_BLOCKED_SIGNALS
 
 
 class _WaitingServer(NamedTuple):
@@ -47,7 +47,7 @@ def python_path() -> str:
 
 def start_resource_tracker() -> None:
     """Start the resource tracker of `multiprocessing` so that signals to the whole process group do not kill it."""
-    mask = signal.pthread_sigmask(signal.SIG_BLOCK, HELD_SIGNALS)
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, SPARE_BLOCKED_SIGNALS)
     try:
         resource_tracker.ensure_running()  # this unblocks SIGINT and SIGTERM here
     finally:
@@ -64,7 +64,7 @@ def begin() -> None:
 
 
 def _start() -> _WaitingServer:
-    this_process.allow_usual_open_files()
+    this_process.raise_open_files_limit()
     start_resource_tracker()
     forkserver.set_forkserver_preload([PRELOAD])
     with contextlib.ExitStack() as undo:
@@ -97,7 +97,7 @@ def _set_variable(name: str, value: str | None) -> None:
         os.environ[name] = value
 
 
-def go_ahead() -> None:
+def allow_handler_import() -> None:
     """Let the waiting fork server, if there is one, import the handlers with the present environment."""
     global _waiting
     waiting, _waiting = _waiting, None

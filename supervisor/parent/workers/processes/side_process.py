@@ -26,11 +26,11 @@ from supervisor.parent.workers.processes.restart_backoff import RestartBudget
 from supervisor.parent.workers.processes.worker_states import Restart, restart
 from supervisor.parent.workers.watchdogs.stuck_workers import START_S
 from supervisor.runtime.log import get_logger
-from supervisor.runtime.stop_budget import GOODBYE_S
+from supervisor.runtime.stop_budget import PROCESS_EXIT_S
 from supervisor.settings import Settings
-from supervisor.wire.handover import STARTED, Handover
+from supervisor.wire.handover import STARTED, SideProcessConfig
 
-_STOP_S: Final = GOODBYE_S
+_STOP_S: Final = PROCESS_EXIT_S
 _MIN_STOP_S: Final = 0.5
 _SPAWN_RETRY_S: Final = 1.0
 _READ_BYTES: Final = 65536
@@ -62,7 +62,7 @@ class SideProcess:
         self._program = program
         self._stop_s = stop_s
         self._metrics_dir = metrics_dir
-        self._handover_bytes = Handover(settings, database_url, metrics_dir).packed()
+        self._handover_bytes = SideProcessConfig(settings, database_url, metrics_dir).packed()
         self._budget = RestartBudget(settings)
         self._process: asyncio.subprocess.Process | None = None
         self._task: asyncio.Task[None] | None = None

@@ -17,20 +17,20 @@ import signal
 from multiprocessing.connection import Connection
 from typing import NamedTuple
 
-from supervisor.parent.workers.processes.spawning import SPAWN_TIMEOUT_S, Spawned, Spawner, start
+from supervisor.parent.workers.processes.spawning import SPAWN_TIMEOUT_S, SpawnedProcess, Spawner, start
 from supervisor.wire.worker_config import WorkerConfig
 from supervisor.worker.starting.from_spare import wait_and_run
-from supervisor.worker.starting.preload_names import HELD_SIGNALS
+from supervisor.worker.starting.preload_names import SPARE_BLOCKED_SIGNALS
 
 
 class _WaitingSpare(NamedTuple):
     """A spare, and the pipe on which it waits for its config."""
 
-    spawned: Spawned
+    spawned: SpawnedProcess
     pipe: Connection
 
 
-class Spare(Spawner):
+class SpareSpawner(Spawner):
     """Starts workers from a spare process. Its role is not known yet, so it gets the largest scoreboard so far."""
 
     _PROCESS_NAME = "the spare process"
@@ -38,7 +38,7 @@ class Spare(Spawner):
     _ended: _WaitingSpare | None = None
     _entries = 0
 
-    def _spawn(self, config: WorkerConfig, entries: int) -> Spawned:
+    def _spawn(self, config: WorkerConfig, entries: int) -> SpawnedProcess:
         if entries > self._entries:
             self._entries = entries
             self.end()
@@ -75,7 +75,7 @@ def _start(entries: int) -> _WaitingSpare:
     context = multiprocessing.get_context("spawn")
     child_end, parent_end = context.Pipe(duplex=False)
     # The new interpreter inherits this. Otherwise a signal to the whole group would kill it during its imports.
-    old_mask = signal.pthread_sigmask(signal.SIG_BLOCK, HELD_SIGNALS)
+    old_mask = signal.pthread_sigmask(signal.SIG_BLOCK, SPARE_BLOCKED_SIGNALS)
     try:
         spawned = start(
             lambda *ends: context.Process(target=wait_and_run, args=(child_end, *ends), name="worker"),

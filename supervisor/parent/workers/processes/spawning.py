@@ -49,7 +49,7 @@ class SpawnFailed(Exception):
     """No worker could be started. The text says why."""
 
 
-class Spawned:
+class SpawnedProcess:
     """A started worker: its pid, the parent's ends of its sockets, its scoreboard, and its process handle."""
 
     def __init__(
@@ -153,10 +153,10 @@ class Spawner(abc.ABC):
         self._spawn_lock = asyncio.Lock()
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="spawn")
         self._warm_server_pid: int | None = None  # the pid of a fork server that has forked a worker
-        this_process.allow_usual_open_files()
+        this_process.raise_open_files_limit()
         program_marks.set_directory(metrics_dir)
 
-    async def spawn(self, config: WorkerConfig, entries: int) -> Spawned:
+    async def spawn(self, config: WorkerConfig, entries: int) -> SpawnedProcess:
         """Start a worker.
 
         Raises:
@@ -195,7 +195,7 @@ class Spawner(abc.ABC):
         self.end()
 
     @abc.abstractmethod
-    def _spawn(self, config: WorkerConfig, entries: int) -> Spawned:
+    def _spawn(self, config: WorkerConfig, entries: int) -> SpawnedProcess:
         """Start a worker. This is called in the thread."""
 
     @property
@@ -213,7 +213,7 @@ def start(
     entries: int,
     *,
     child: bool = False,
-) -> Spawned:
+) -> SpawnedProcess:
     """Start the process that *make_process* returns for a channel, a scoreboard and a socket for stacks.
 
     Args:
@@ -238,10 +238,10 @@ def start(
         child_end.close()
         child_stack_end.close()
     board.close_fd()
-    return Spawned(process, handle, parent_end, board, parent_stack_end)
+    return SpawnedProcess(process, handle, parent_end, board, parent_stack_end)
 
 
-def _discard(future: asyncio.Future[Spawned]) -> None:
+def _discard(future: asyncio.Future[SpawnedProcess]) -> None:
     """Kill a worker that started after its spawn had timed out or been cancelled."""
     if not future.cancelled() and future.exception() is None:
         spawned = future.result()

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
 from supervisor.metrics import OTHER
-from supervisor.parent.workers.processes.spawning import Spawned
+from supervisor.parent.workers.processes.spawning import SpawnedProcess
 from supervisor.parent.workers.processes.worker_states import NEXT, ProcessEvent, ProcessState
 from supervisor.parent.workers.watchdogs.memory_meter import MemoryMeter
 from supervisor.runtime.clock import to_ns
@@ -51,7 +51,7 @@ class WorkerProcess:
     def __init__(
         self,
         config: WorkerConfig,
-        spawned: Spawned,
+        spawned: SpawnedProcess,
         *,
         on_message: Callable[["WorkerProcess", Message], None],
         on_exit: Callable[["WorkerProcess", int | None], None],
@@ -63,24 +63,24 @@ class WorkerProcess:
         self.pid = spawned.pid
         self.state = ProcessState.STARTING
         self.started_at = time.monotonic()
-        self.caused: str | None = None
+        self.stop_reason: str | None = None
         """Why the parent drained or killed it, or None if it has not."""
         self.session = 0
         """Its session when it became ready. A different session now means that a database reply was lost."""
-        self.birth_rss = 0
+        self.initial_rss = 0
         """Its resident memory when it became ready, in bytes."""
         self.queues: tuple[str, ...] = ()
         """The queues that its scoreboard refers to by number, from 1."""
         self.celery_tasks: frozenset[str] = frozenset()
         self.async_kinds: frozenset[str] = frozenset()
         """The kinds with async handlers, cut as on its scoreboard."""
-        self.counted_before = 0.0
+        self.initial_run_count = 0.0
         """How many runs its metrics files had when it was forked."""
         self.hungry = False
         """Whether it has room for jobs and is waiting to be woken."""
         self.woken_at = 0.0
         """When it was last woken, or 0 if it has answered since."""
-        self.has_closed = False
+        self.has_closed_session = False
         """Whether it has said that it closed its session."""
         self.retiring = False
         """Whether it has said that it starts no more jobs."""
@@ -93,7 +93,7 @@ class WorkerProcess:
         self.blocked_since: float | None = None
         self.is_frozen = False
         """Whether a timeout has passed while it was blocked, and several jobs may be the cause."""
-        self.waited_ns = 0
+        self.last_slot_wait_ns = 0
         """When jobs last waited while all its slots were taken, in monotonic nanoseconds."""
         self.starved_ns = 0
         """When it last started a job, if it was reported as starved after that; else 0."""
@@ -102,7 +102,7 @@ class WorkerProcess:
         """The start hook that it calls now; None before the first one. After the last one, its `hook` is None."""
         self.eager_hooks_s: dict[str, float] = {}
         """How long each start hook has taken, except the lazy ones."""
-        self.hook_began = 0.0
+        self.hook_started_at = 0.0
         self.spawned = spawned
         self.board = spawned.board
         self.record_last_stacks: Callable[[Iterable[ScoreboardEntry]], Awaitable[None]] = _do_nothing
@@ -122,8 +122,8 @@ class WorkerProcess:
     def note_start_hook(self, hook: Starting) -> None:
         """Note that it has finished the previous start hook, and calls *hook*."""
         if (previous := self.start_hook) is not None and previous.hook is not None and not previous.lazy:
-            self.eager_hooks_s[previous.hook] = time.monotonic() - self.hook_began
-        self.start_hook, self.hook_began = hook, time.monotonic()
+            self.eager_hooks_s[previous.hook] = time.monotonic() - self.hook_started_at
+        self.start_hook, self.hook_started_at = hook, time.monotonic()
 
     @property
     def in_lazy_hook(self) -> bool:
@@ -131,9 +131,9 @@ class WorkerProcess:
         return not self.session and self.start_hook is not None and self.start_hook.lazy
 
     @property
-    def grown_mb(self) -> float:
+    def rss_growth_mb(self) -> float:
         """By how much its resident memory has grown since it became ready, as it last reported."""
-        return (self.board.read_header().rss - self.birth_rss) / 2**20
+        return (self.board.read_header().rss - self.initial_rss) / 2**20
 
     @property
     def alive(self) -> bool:
@@ -148,7 +148,7 @@ class WorkerProcess:
     @property
     def busy(self) -> bool:
         """Whether it runs jobs now."""
-        return bool(self.board.glance().started)
+        return bool(self.board.read_summary().started)
 
     @property
     def runs_protected(self) -> bool:
@@ -210,7 +210,7 @@ class WorkerProcess:
         """Read its scoreboard."""
         return self.board.read()
 
-    def runs(self, entry: ScoreboardEntry) -> bool:
+    def is_still_running(self, entry: ScoreboardEntry) -> bool:
         """Return whether the run of *entry*, which was read earlier, is still in progress."""
         started = self.board.started() if self.alive else ()
         return any((running.job_id, running.token) == (entry.job_id, entry.token) for running in started)
@@ -229,13 +229,13 @@ class WorkerProcess:
         if self.state is ProcessState.STARTING:
             self.spawned.signal(signal.SIGTERM)  # it reads no messages while it imports handlers
         self.apply_event(ProcessEvent.DRAIN)
-        self.caused = self.caused or reason
+        self.stop_reason = self.stop_reason or reason
         self.channel.send(Drain(deadline, reason))
 
     def stop_now(self, reason: str) -> None:
         """Ask it to interrupt its jobs and exit."""
         self.apply_event(ProcessEvent.DRAIN)
-        self.caused = self.caused or reason
+        self.stop_reason = self.stop_reason or reason
         self.channel.send(Stop(now=True, fenced=reason == "fence"))
 
     def fence(self) -> None:
@@ -248,16 +248,16 @@ class WorkerProcess:
     def kill(self, reason: str) -> None:
         """Kill it, whatever it is doing."""
         self.apply_event(ProcessEvent.KILL)
-        self.caused = self.caused or reason
+        self.stop_reason = self.stop_reason or reason
         self.spawned.signal(signal.SIGKILL)
 
     def abort(self, reason: str) -> None:
         """Send SIGABRT, so that its interpreter dumps the stacks of all threads. If it survives, use `kill`."""
         self.apply_event(ProcessEvent.KILL)
-        self.caused = self.caused or reason
+        self.stop_reason = self.stop_reason or reason
         self.spawned.signal(signal.SIGABRT)
 
-    def gone(self) -> None:
+    def note_exit(self) -> None:
         """Note that it has exited. Its scoreboard stays readable until `close`."""
         self.channel.finish()
         self.apply_event(ProcessEvent.GONE)

@@ -44,9 +44,16 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from supervisor.model.claims import Settlement
-from supervisor.model.outcome import CANCELLED_PREFIX, FROZEN, MAX_ERROR_BYTES, RECYCLED, TIMEOUT_PREFIX, Outcome
+from supervisor.model.outcome import (
+    CANCELLED_PREFIX,
+    MAX_ERROR_BYTES,
+    RECYCLED,
+    TIMEOUT_PREFIX,
+    WORKER_FROZEN_ERROR,
+    Outcome,
+)
 from supervisor.model.transitions import JobEvent
-from supervisor.parent.workers.processes.exit_reasons import OVER_LIMIT
+from supervisor.parent.workers.processes.exit_reasons import OVER_MEMORY_LIMIT
 from supervisor.runtime.tracebacks import shorten_traceback
 from supervisor.wire.scoreboard import Phase, ScoreboardEntry, ScoreboardSnapshot
 
@@ -60,7 +67,7 @@ class Death:
 
     Attributes:
         why: The cause as text, with the exit code or the signal.
-        caused: None for a crash. Otherwise why it was killed or exited: deadline, cancel, drain, fence,
+        stop_reason: None for a crash. Otherwise why it was killed or exited: deadline, cancel, drain, fence,
             recycle, max_memory, or fault (an error in the worker's own code, which a job may or may not have caused).
         trace: The stack traces of all threads, as the interpreter wrote them when it died.
         stacks: The stack traces of the runs that caused the kill, by job and token.
@@ -68,7 +75,7 @@ class Death:
     """
 
     why: str
-    caused: str | None = None
+    stop_reason: str | None = None
     trace: str = ""
     stacks: Mapping[tuple[int, int], str] = field(default_factory=dict)
     frozen: bool = False
@@ -95,34 +102,36 @@ def _outcome(entry: ScoreboardEntry, started: list[ScoreboardEntry], death: Deat
     stack = death.stacks.get((entry.job_id, entry.token), "")
     if entry.cancelled:
         error = f"{CANCELLED_PREFIX} did not stop in time; {death.why}"
-        return Outcome(JobEvent.INTERRUPTED, error, reason="cancel").at(stack)
+        return Outcome(JobEvent.INTERRUPTED, error, reason="cancel").with_stack(stack)
     if entry.killed:
         error = f"{TIMEOUT_PREFIX} did not stop in time; {death.why}"
-        return Outcome(JobEvent.FAILED, error, None, "timeout").at(stack)
-    if death.caused == OVER_LIMIT:
+        return Outcome(JobEvent.FAILED, error, None, "timeout").with_stack(stack)
+    if death.stop_reason == OVER_MEMORY_LIMIT:
         return _over_memory_limit(entry, len(started), death)
-    if death.caused == "fault" and not (entry.suspect and len(started) == 1):
+    if death.stop_reason == "fault" and not (entry.suspect and len(started) == 1):
         return Outcome(JobEvent.SUSPECT, f"its worker failed while running it: {death.why}", None, "suspect")
     later_starts = sum(other.started_ns > entry.started_ns for other in started)
-    if death.frozen and death.caused is not None:
+    if death.frozen and death.stop_reason is not None:
         # Jobs with a timeout go first, whatever their priority, because they cannot keep the others waiting for long.
         wait_s = later_starts * _SUSPECT_SPACING_S + (0.0 if entry.deadline_ns else _HEAD_START_S)
-        return Outcome(JobEvent.SUSPECT, f"{FROZEN}; {death.why}", wait_s, "killed")
-    if death.caused == "recycle":
+        return Outcome(JobEvent.SUSPECT, f"{WORKER_FROZEN_ERROR}; {death.why}", wait_s, "killed")
+    if death.stop_reason == "recycle":
         return Outcome(JobEvent.INTERRUPTED, f"{RECYCLED}\n{death.why}", reason="interrupted")
     if culprits := [f"job {running.job_id} ({running.kind})" for running in started if running.killed]:
-        error = f"interrupted ({death.caused}): {death.why}, because {culprits[0]} did not stop in time"
+        error = f"interrupted ({death.stop_reason}): {death.why}, because {culprits[0]} did not stop in time"
         return Outcome(JobEvent.INTERRUPTED, error, reason="killed")
-    if death.caused not in (None, "fault"):
-        reason = "killed" if death.caused in ("deadline", "cancel") else "interrupted"  # the cause has ended meanwhile
-        return Outcome(JobEvent.INTERRUPTED, f"interrupted ({death.caused}): {death.why}", reason=reason)
+    if death.stop_reason not in (None, "fault"):
+        reason = (
+            "killed" if death.stop_reason in ("deadline", "cancel") else "interrupted"
+        )  # the cause has ended meanwhile
+        return Outcome(JobEvent.INTERRUPTED, f"interrupted ({death.stop_reason}): {death.why}", reason=reason)
     if len(started) == 1:
         trace = f"\n{shorten_traceback(death.trace, MAX_ERROR_BYTES)}" if death.trace else ""
-        delay = 0.0 if entry.progressed else None
+        delay = 0.0 if entry.has_completed_step else None
         return Outcome(JobEvent.CRASHED, f"its worker died while running it: {death.why}{trace}", delay, "crash")
     other_ids = ", ".join(str(other.job_id) for other in started if other.job_id != entry.job_id)[:200]
     error = f"its worker died while running it and jobs {other_ids}: {death.why}"
-    if entry.progressed:
+    if entry.has_completed_step:
         return Outcome(JobEvent.INTERRUPTED, error, None, "progress")
     return Outcome(JobEvent.SUSPECT, error, later_starts * _SUSPECT_SPACING_S, "suspect")
 
@@ -136,7 +145,7 @@ def _over_memory_limit(entry: ScoreboardEntry, job_count: int, death: Death) -> 
     return Outcome(JobEvent.SUSPECT, error, 0.0, "killed")
 
 
-def uncounted(
+def runs_missing_from_metrics(
     board: ScoreboardSnapshot,
     settlements: Sequence[Settlement],
     new_statuses: Mapping[int, str],
@@ -184,7 +193,7 @@ def uncounted(
 def crashing_kind(board: ScoreboardSnapshot, death: Death) -> str | None:
     """Return the kind that has crashed or frozen the worker, if all running jobs had one. It is cut as on the board."""
     kinds = {entry.kind for entry in board.entries if entry.phase is Phase.STARTED}
-    return kinds.pop() if len(kinds) == 1 and (death.caused is None or death.frozen) else None
+    return kinds.pop() if len(kinds) == 1 and (death.stop_reason is None or death.frozen) else None
 
 
 def culprit(settlements: list[Settlement]) -> int | None:

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Final
 
 from supervisor.db.connections.link import DatabaseError, first_line, in_transaction
-from supervisor.db.connections.shared_links import Caller
+from supervisor.db.connections.shared_links import AnyLink
 from supervisor.db.queries import run_ends as run_ends_sql
 from supervisor.db.queries import sessions as sessions_sql
 from supervisor.db.queries.worker import Connection
@@ -33,9 +33,14 @@ from supervisor.model.claims import SettledJob, Settlement
 from supervisor.model.outcome import Outcome
 from supervisor.model.transitions import JobEvent
 from supervisor.parent.workers.processes.worker_process import WorkerProcess
-from supervisor.parent.workers.recovery.crash_policy import Death, culprit, settlements_after_crash, uncounted
+from supervisor.parent.workers.recovery.crash_policy import (
+    Death,
+    culprit,
+    runs_missing_from_metrics,
+    settlements_after_crash,
+)
 from supervisor.runtime.log import LogThrottle, get_logger
-from supervisor.runtime.pauses import Pauses
+from supervisor.runtime.pauses import RetryDelays
 from supervisor.settings import Settings
 from supervisor.wire.scoreboard import Phase, ScoreboardSnapshot
 from supervisor.wire.scoreboard_layout import MAX_LOGGED_IDS
@@ -52,21 +57,21 @@ class CrashRecovery:
         on_due: Called with the seconds until a recovered job is due again.
         on_suspects: Called with the seconds until a suspect is due again.
         on_culprit: Called with the worker, the kind and "crash", if a crash has made jobs dead and no other kind ran.
-        on_unproven: Called instead if several kinds ran, with the worker and the kinds of the dead jobs.
+        on_possible_culprits: Called instead if several kinds ran, with the worker and the kinds of the dead jobs.
         on_recovered: Called when a dead worker's session is closed. A claim that was in flight when it died has
             leased jobs that are on no scoreboard, and only a sweep finds them.
     """
 
     def __init__(
         self,
-        link: Caller,
+        link: AnyLink,
         settings: Settings,
         *,
         metrics_dir: Path,
         on_due: Callable[[float], None],
         on_suspects: Callable[[float], None],
         on_culprit: Callable[[WorkerProcess, str, str], None],
-        on_unproven: Callable[[WorkerProcess, frozenset[str]], None],
+        on_possible_culprits: Callable[[WorkerProcess, frozenset[str]], None],
         on_recovered: Callable[[], None],
     ) -> None:
         self._link = link
@@ -75,14 +80,14 @@ class CrashRecovery:
         self._on_due = on_due
         self._on_suspects = on_suspects
         self._on_culprit = on_culprit
-        self._on_unproven = on_unproven
+        self._on_unproven = on_possible_culprits
         self._on_recovered = on_recovered
         self._active_count = 0
         self._all_done = asyncio.Event()
         self._all_done.set()
         self._log_throttle = LogThrottle()
 
-    def counted_by(self, identity: int) -> float:
+    def runs_counted_by(self, identity: int) -> float:
         """Return how many runs the workers with this identity have counted in their metrics files."""
         return sum(totals(self._metrics_dir, "supervisor_jobs_total", "outcome", writer=f"w{identity}").values())
 
@@ -107,7 +112,9 @@ class CrashRecovery:
         started_at = time.monotonic()
         # Read this first: the replacement worker writes to the same metrics files, and may start before the database
         # replies.
-        already_counted = round(self.counted_by(worker.identity) - worker.counted_before - board.counted)
+        already_counted = round(
+            self.runs_counted_by(worker.identity) - worker.initial_run_count - board.runs_in_metrics
+        )
         settings = self._settings
         settlements = settlements_after_crash(board, death, base_s=settings.retry_base_s, cap_s=settings.retry_cap_s)
         try:
@@ -124,7 +131,7 @@ class CrashRecovery:
             self._count_runs(worker, board, settlements, moved, live=live, already_counted=already_counted)
             self._announce_due_times(board, settlements, moved)
             # With max_crashes=0 the crash counts at once, and the job never runs alone to show if it was the cause.
-            dead_ids = {job.id for job in moved if job.status == "dead"} if death.caused is None else ()
+            dead_ids = {job.id for job in moved if job.status == "dead"} if death.stop_reason is None else ()
             started_entries = [entry for entry in board.entries if entry.phase is Phase.STARTED]
             kinds = frozenset(entry.kind for entry in started_entries if entry.job_id in dead_ids)
             if kinds and len({entry.kind for entry in started_entries}) > 1:
@@ -185,10 +192,10 @@ class CrashRecovery:
             ]
             if not unmoved:
                 return moved, bool(live), set()
-            overtaken = await sessions_sql.overtaken(conn, settings.schema_, [(*run, True) for run in unmoved])
+            overtaken = await sessions_sql.find_unstored_runs(conn, settings.schema_, [(*run, True) for run in unmoved])
             return moved, bool(live), set(unmoved) - overtaken
 
-        pauses = Pauses(*_PAUSE_S)
+        pauses = RetryDelays(*_PAUSE_S)
         while True:
             try:
                 return await self._link.call(lambda conn: in_transaction(conn, apply))
@@ -209,7 +216,9 @@ class CrashRecovery:
         """Count the runs that are stored and that the dead worker has not counted itself."""
         counters = metrics()
         new_statuses = {job.id: job.status for job in moved}
-        ended, released = uncounted(board, settlements, new_statuses, live=live, already_counted=already_counted)
+        ended, released = runs_missing_from_metrics(
+            board, settlements, new_statuses, live=live, already_counted=already_counted
+        )
         for entry, outcome in ended:
             kind = bounded_label("kind", entry.kind)
             counters.jobs.labels(worker.queue_label(entry.queue), kind, outcome).inc()

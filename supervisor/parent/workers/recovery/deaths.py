@@ -37,14 +37,14 @@ class ExitAnalyzer:
         orderly = board.state is WorkerState.DRAINED or (
             code == exit_codes.CONFIG and board.state is WorkerState.STARTING
         )
-        caused = worker.caused if orderly or worker.state is ProcessState.KILLED else None
+        caused = worker.stop_reason if orderly or worker.state is ProcessState.KILLED else None
         if orderly and caused is None:
             # The worker got a signal from outside and drained, or its own code failed.
             caused = "drain" if code in (exit_codes.OK, exit_codes.CUT) else "fault"
         preempted_oom = caused == OUT_OF_MEMORY and not orderly
         if preempted_oom:
             caused = None  # treated like the kernel's kill that it prevented
-        worker.gone()  # reads its last messages
+        worker.note_exit()  # reads its last messages
         previous_oom_kills, self._oom_kills = self._oom_kills, oom_kills()
         description = describe_exit(
             worker.number,
@@ -62,7 +62,7 @@ class ExitAnalyzer:
             description += f": {worker.boot_failure.reason}"
         if caused in (None, "fault") and (worker.session or worker.role is Role.REGULAR):
             metrics().crashes.labels(crash_label(code)).inc()
-        return Death(description, caused, worker.board.fault(), worker.last_stacks, worker.is_frozen), orderly
+        return Death(description, caused, worker.board.fatal_traceback(), worker.last_stacks, worker.is_frozen), orderly
 
 
 def routine_level(worker: WorkerProcess) -> int:
@@ -74,5 +74,5 @@ def log_exit(
     level: int, worker: WorkerProcess, code: int | None, death: Death, trace: str, **extra_fields: object
 ) -> None:
     """Log that *worker* has exited, with the traceback *trace* if there is one."""
-    fields = {"slot": worker.number, "pid": worker.pid, "code": code, "why": death.why, "caused": death.caused}
+    fields = {"slot": worker.number, "pid": worker.pid, "code": code, "why": death.why, "caused": death.stop_reason}
     log.log(level, "worker.exited", **fields, **extra_fields, **({"traceback": trace} if trace else {}))

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final
 
 from supervisor.db.connections.link import DatabaseError
-from supervisor.db.connections.shared_links import Caller
+from supervisor.db.connections.shared_links import AnyLink
 from supervisor.db.queries import sessions as sessions_sql
 from supervisor.errors import DatabaseUnavailable
 from supervisor.settings import Settings
@@ -21,7 +21,7 @@ from supervisor.settings import Settings
 _DIRECT_AFTER: Final = 0.03  # fraction of a lease
 
 
-async def renew(main: Caller, direct: Caller | None, settings: Settings, sessions: Sequence[int]) -> set[int]:
+async def renew(main: AnyLink, direct: AnyLink | None, settings: Settings, sessions: Sequence[int]) -> set[int]:
     """Return those of *sessions* that were renewed. If neither URL works, raise the error of *main*."""
     work = partial(sessions_sql.renew, schema=settings.schema_, sessions=sessions, lease_s=settings.lease_s)
     if direct is None:

@@ -26,7 +26,7 @@ from collections.abc import Callable, Iterable
 from typing import Final, Protocol
 
 from supervisor.db.connections.link import DatabaseError, first_line
-from supervisor.db.connections.shared_links import Caller
+from supervisor.db.connections.shared_links import AnyLink
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import metrics
 from supervisor.parent.workers.recovery import lease_renewal
@@ -73,13 +73,13 @@ class Leases:
 
     def __init__(
         self,
-        link: Caller,
+        link: AnyLink,
         settings: Settings,
         *,
         holders: Callable[[], Iterable[LeaseHolder]],
         on_closed: Callable[[LeaseHolder, int], None],
         on_fenced: Callable[[bool], None],
-        direct: Caller | None = None,
+        direct: AnyLink | None = None,
     ) -> None:
         self._link = link
         self._direct = direct

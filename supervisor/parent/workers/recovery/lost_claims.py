@@ -16,7 +16,7 @@ import time
 from collections.abc import Mapping
 from typing import Final
 
-from supervisor.db.connections.shared_links import Caller
+from supervisor.db.connections.shared_links import AnyLink
 from supervisor.db.queries import parent as parent_sql
 from supervisor.model.claims import Lane, Mark
 from supervisor.parent.workers.processes.worker_process import WorkerProcess
@@ -35,7 +35,7 @@ log = get_logger("parent")
 class LostClaims:
     """The lost claims of one supervisor, whose id is *parent*."""
 
-    def __init__(self, link: Caller, settings: Settings, parent: int) -> None:
+    def __init__(self, link: AnyLink, settings: Settings, parent: int) -> None:
         self._link = link
         self._schema = settings.schema_
         self._parent_id = parent
@@ -60,10 +60,10 @@ class LostClaims:
             self._rotate_at = now + _ROTATE_MARKS_S
             self._older_marks, self._newer_marks = self._newer_marks or dict(lanes), dict(lanes)
 
-    def gone(self, worker: WorkerProcess, board: ScoreboardSnapshot) -> None:
+    def note_exit(self, worker: WorkerProcess, board: ScoreboardSnapshot) -> None:
         """Check whether an exited worker may have left leased jobs: it awaited a reply or had changed its session."""
         changed_session = bool(board.next_session) or board.session != worker.session
-        if board.owed_ns or changed_session:
+        if board.db_wait_since_ns or changed_session:
             self._unsure_until = time.monotonic() + _SWEPT_WITHIN_S
 
     async def release_jobs(self, lanes: Mapping[Lane, Mark], foreign: tuple[str, ...]) -> None:
@@ -75,7 +75,7 @@ class LostClaims:
         since, released = None, 0
         while self.unsure:
             result = await self._link.call(
-                lambda conn, since=since: parent_sql.sweep_ended(  # type: ignore[misc]
+                lambda conn, since=since: parent_sql.sweep_ended_sessions(  # type: ignore[misc]
                     conn,
                     self._schema,
                     marks,

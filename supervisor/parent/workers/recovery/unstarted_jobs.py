@@ -18,7 +18,7 @@ import asyncio
 from typing import Final
 
 from supervisor.db.connections.link import in_transaction
-from supervisor.db.connections.shared_links import Caller
+from supervisor.db.connections.shared_links import AnyLink
 from supervisor.db.queries import parent as parent_sql
 from supervisor.db.queries import run_ends as run_ends_sql
 from supervisor.metrics import metrics
@@ -43,14 +43,14 @@ log = get_logger("parent")
 class UnstartedJobs:
     """Releases the unstarted jobs of blocked workers."""
 
-    def __init__(self, link: Caller, settings: Settings, *, periodic: Periodic, kinds: Kinds) -> None:
+    def __init__(self, link: AnyLink, settings: Settings, *, periodic: Periodic, kinds: Kinds) -> None:
         self._link = link
         self._settings = settings
         self._periodic = periodic
         self._kinds = kinds
         self._blocked_workers: asyncio.Queue[WorkerProcess] = asyncio.Queue()
 
-    def blocked(self, worker: WorkerProcess) -> None:
+    def note_worker_blocked(self, worker: WorkerProcess) -> None:
         """Queue *worker*, whose event loop is blocked, for the release of its jobs."""
         self._blocked_workers.put_nowait(worker)
 
@@ -70,14 +70,14 @@ class UnstartedJobs:
     async def _release_jobs(self, worker: WorkerProcess) -> None:
         schema, sessions, board = self._settings.schema_, worker.sessions(), worker.board
         leased: list[tuple[int, int]] = []
-        if board.read_header().owed_ns:  # a statement is pending: it may be a claim with an unread reply
+        if board.read_header().db_wait_since_ns:  # a statement is pending: it may be a claim with an unread reply
             leased = await self._link.call(
                 lambda conn: in_transaction(
-                    conn, lambda conn: parent_sql.leased_of(conn, schema, sessions, foreign=self._kinds.foreign)
+                    conn, lambda conn: parent_sql.find_leased_runs(conn, schema, sessions, foreign=self._kinds.foreign)
                 )
             )
         # This must come after the query: the jobs that the database has named were claimed before this moment.
-        board.void_claims()
+        board.withdraw_claims()
         withdrawn = set()
         for entry in board.read().entries:
             if entry.phase is Phase.CLAIMED:

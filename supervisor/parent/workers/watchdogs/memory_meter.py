@@ -91,7 +91,7 @@ class MemoryMeter:
         """How much more the present run may use. 0 if it has no limit."""
         return 0 if self.limit_mb is None else max(0, self.limit_mb * 2**20 - self.used_bytes())
 
-    def is_outgrown(self) -> bool:
+    def has_leaked_past_limit(self) -> bool:
         """Whether all runs together have left more behind than one of them may use."""
         if self.limit_mb is None:
             return False

@@ -89,8 +89,8 @@ class MemoryWatch:
             size = sum(resident_bytes(pid) for pid in (worker.pid, *subprocesses))
             if worker.state is ProcessState.KILLED:
                 dying_bytes += size
-            elif worker.birth_rss:
-                candidates.append((size - worker.birth_rss, worker, subprocesses))
+            elif worker.initial_rss:
+                candidates.append((size - worker.initial_rss, worker, subprocesses))
         if not all(resident_bytes(pid) for pid in (*dying_pids, *(worker.pid for worker in workers))):
             return  # a process is exiting: the cgroup still counts its memory, but its size is no longer shown
         usage = memory(self._cgroup_dirs)  # again, because reading all processes has taken a while
@@ -109,7 +109,7 @@ class MemoryWatch:
             return
         grown_bytes, worker, self._killed_subprocesses = candidates[-1]
         job_fields = worker.snapshot().running_jobs_fields()
-        worker.caused = OUT_OF_MEMORY  # replaces any earlier reason to exit
+        worker.stop_reason = OUT_OF_MEMORY  # replaces any earlier reason to exit
         worker.kill(OUT_OF_MEMORY)
         for pid in self._killed_subprocesses:
             with suppress(ProcessLookupError):

@@ -85,7 +85,7 @@ class Recycling:
         """Note that a worker was started: its age counts from now on."""
         self._max_age_s[worker] = (self._settings.max_age_s or float("inf")) * random.uniform(*_AGE_JITTER)
 
-    def gone(self, worker: WorkerProcess) -> None:
+    def note_exit(self, worker: WorkerProcess) -> None:
         """Note that a worker has exited. The next one may take its turn."""
         for by_worker in (
             self._max_age_s,
@@ -105,7 +105,7 @@ class Recycling:
         self._still_busy.discard(worker)
         if limit == "max_jobs" and worker.role is Role.REGULAR:
             self._waiting_since.setdefault(worker, time.monotonic())
-            self.take_turns()
+            self.recycle_due_workers()
         else:
             self._recycle(worker, limit)
 
@@ -114,7 +114,7 @@ class Recycling:
         if limit == "max_jobs":
             self._still_busy.add(worker)
             self._waiting_since[worker] = time.monotonic()
-            self.take_turns()
+            self.recycle_due_workers()
         else:
             self._retire_or_stall(worker, limit)
 
@@ -133,10 +133,10 @@ class Recycling:
 
     @property
     def needs_poll(self) -> bool:
-        """Whether `jobs_wait` would begin a drain timeout."""
+        """Whether `note_jobs_waiting` would begin a drain timeout."""
         return bool(self._blocking_stalls())
 
-    def jobs_wait(self) -> None:
+    def note_jobs_waiting(self) -> None:
         """Begin the drain timeout of the stalled workers, because due jobs have no other worker."""
         for stall in self._blocking_stalls():
             stall.deadline = time.monotonic() + self._settings.drain_timeout_s
@@ -150,7 +150,7 @@ class Recycling:
             if stall.limit is not None and stall.deadline is None and (max_jobs is None or worker.load < max_jobs)
         ]
 
-    def take_turns(self) -> None:
+    def recycle_due_workers(self) -> None:
         """Recycle the workers at SUPERVISOR_MAX_JOBS whose turn has come."""
         for worker, since in list(self._waiting_since.items()):
             if not self._any_worker_is_leaving() or time.monotonic() - since > _MAX_TURN_WAIT_S:
@@ -167,16 +167,18 @@ class Recycling:
                 self._recycle(worker, stall.limit, is_due=True)
         for worker, oversize in self._oversized.items():
             self._check_growth(worker, oversize)
-        self.take_turns()
+        self.recycle_due_workers()
         if self._any_worker_is_leaving():
             return
         max_rss_mb = self._settings.max_rss_mb
         for worker in ready:
             if worker.role.runs_alone:
                 continue
-            if max_rss_mb is not None and worker.grown_mb > max_rss_mb and worker not in self._oversized:
+            if max_rss_mb is not None and worker.rss_growth_mb > max_rss_mb and worker not in self._oversized:
                 self._log(worker, "max_rss")
-                self._oversized[worker] = _Oversize(time.monotonic() + self._settings.drain_timeout_s, worker.grown_mb)
+                self._oversized[worker] = _Oversize(
+                    time.monotonic() + self._settings.drain_timeout_s, worker.rss_growth_mb
+                )
                 worker.send(Retire("max_rss"))
                 return
             if time.monotonic() - worker.started_at > self._max_age_s[worker]:
@@ -186,9 +188,9 @@ class Recycling:
     def _check_growth(self, worker: WorkerProcess, oversize: _Oversize) -> None:
         left_s = remaining(oversize.deadline)
         if left_s > self._settings.drain_timeout_s / 2:
-            oversize.grown_mb = max(oversize.grown_mb, worker.grown_mb)
+            oversize.grown_mb = max(oversize.grown_mb, worker.rss_growth_mb)
         elif not left_s:
-            grows = worker.grown_mb - oversize.grown_mb > _GROWTH_SHARE * (self._settings.max_rss_mb or 0)
+            grows = worker.rss_growth_mb - oversize.grown_mb > _GROWTH_SHARE * (self._settings.max_rss_mb or 0)
             is_silent = worker.blocked_since is not None  # so it does not report its size
             if grows or is_silent or worker in self._stalled or not self.has_memory():
                 self._recycle(worker, "max_rss", is_due=True)
@@ -214,7 +216,7 @@ class Recycling:
             pid=worker.pid,
             reason=reason,
             jobs=worker.board.read_header().ended,
-            grown_mb=round(worker.grown_mb, 1),
+            grown_mb=round(worker.rss_growth_mb, 1),
             age_s=round(time.monotonic() - worker.started_at, 1),
         )
 

@@ -14,14 +14,14 @@ _MIB: Final = 2**20
 _SHORTEST_AGE_S: Final = 10.0
 
 
-def limit_warnings(settings: Settings, *, birth_rss: int, memory: int) -> list[str]:
-    """Return one sentence for each limit that makes no sense. *birth_rss* and *memory* are in bytes."""
+def limit_warnings(settings: Settings, *, initial_rss: int, memory: int) -> list[str]:
+    """Return one sentence for each limit that makes no sense. *initial_rss* and *memory* are in bytes."""
     warnings = []
     if settings.max_rss_mb is not None:
-        peak_bytes = birth_rss + settings.processes * settings.max_rss_mb * _MIB
+        peak_bytes = initial_rss + settings.processes * settings.max_rss_mb * _MIB
         if peak_bytes > memory:
             warnings.append(
-                f"{settings.processes} workers that start with {birth_rss // _MIB} MiB and may each grow by "
+                f"{settings.processes} workers that start with {initial_rss // _MIB} MiB and may each grow by "
                 f"SUPERVISOR_MAX_RSS_MB={settings.max_rss_mb} MiB need {peak_bytes // _MIB} MiB, but there are only "
                 f"{memory // _MIB} MiB: the kernel would kill a worker before it reaches its limit"
             )

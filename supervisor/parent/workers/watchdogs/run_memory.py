@@ -10,7 +10,7 @@ import asyncio
 import time
 from typing import Final
 
-from supervisor.parent.workers.processes.exit_reasons import OVER_LIMIT
+from supervisor.parent.workers.processes.exit_reasons import OVER_MEMORY_LIMIT
 from supervisor.parent.workers.processes.fleet import Fleet
 from supervisor.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.parent.workers.processes.worker_states import ProcessState
@@ -44,7 +44,7 @@ class RunMemoryWatch:
         while True:
             await self._limited_run_began.wait()
             self._limited_run_began.clear()
-            while watched := [worker for worker in self._fleet.living() if worker.memory.limit_mb]:
+            while watched := [worker for worker in self._fleet.live_workers() if worker.memory.limit_mb]:
                 if time.monotonic() - self._surveyed_at > SURVEY_EVERY_S:
                     children = children_by_parent()
                     for worker in watched:
@@ -77,8 +77,8 @@ class RunMemoryWatch:
             worker.over_limit = (
                 f"it used {-(-used_bytes // _MIB)} MiB, more than its max_memory_mb={worker.memory.limit_mb}"
             )
-            worker.caused = OVER_LIMIT  # replaces any earlier reason to exit
-            worker.kill(OVER_LIMIT)
+            worker.stop_reason = OVER_MEMORY_LIMIT  # replaces any earlier reason to exit
+            worker.kill(OVER_MEMORY_LIMIT)
             log.error(
                 "job.killed",
                 job_id=started[0].job_id,

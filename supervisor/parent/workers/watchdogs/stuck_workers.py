@@ -137,7 +137,7 @@ class StuckWorkers:
                 timer.since = time.monotonic()
                 self._kill(
                     worker,
-                    worker.caused or "kill",
+                    worker.stop_reason or "kill",
                     elapsed_s,
                     KILL_TIMEOUT_S,
                     "it was killed, but its process still exists",
@@ -164,7 +164,7 @@ class StuckWorkers:
         else:
             worker.kill(cause)
 
-    def forking(self, since: float | None) -> None:
+    def warn_if_fork_is_slow(self, since: float | None) -> None:
         """Warn if the fork server is slow. *since* is the time of its pending request, or None."""
         now = time.monotonic()
         if since is not None and now - since > LOG_S and now - self._fork_logged_at > LOG_S:

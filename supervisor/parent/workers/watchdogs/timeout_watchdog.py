@@ -23,7 +23,7 @@ from supervisor.parent.workers.processes.worker_states import ProcessState
 from supervisor.parent.workers.recovery.deaths import routine_level
 from supervisor.runtime.clock import to_ns
 from supervisor.runtime.log import get_logger
-from supervisor.wire.scoreboard import Glance, ScoreboardEntry
+from supervisor.wire.scoreboard import ScoreboardEntry, ScoreboardSummary
 from supervisor.wire.worker_config import Role
 
 CHECK_EVERY_S: Final = 0.1
@@ -67,7 +67,7 @@ def _runs_only_celery(worker: WorkerProcess, kinds: Iterable[object]) -> bool:
     return bool(worker.celery_tasks) and worker.celery_tasks.issuperset(kinds)
 
 
-def _overdue_runs(worker: WorkerProcess, glance: Glance) -> list[ScoreboardEntry]:
+def _overdue_runs(worker: WorkerProcess, glance: ScoreboardSummary) -> list[ScoreboardEntry]:
     """The runs for which *worker* is to be killed now."""
     if worker.state is ProcessState.KILLED:
         return []
@@ -86,7 +86,9 @@ def _overdue_runs(worker: WorkerProcess, glance: Glance) -> list[ScoreboardEntry
 
 def _known_blockers(worker: WorkerProcess) -> list[ScoreboardEntry]:
     return [
-        entry for entry in worker.board.started() if entry.blamed or (entry.job_id, entry.token) in worker.gil_holders
+        entry
+        for entry in worker.board.started()
+        if entry.froze_worker or (entry.job_id, entry.token) in worker.gil_holders
     ]
 
 
@@ -125,7 +127,7 @@ class TimeoutWatchdog:
             any_jobs = False
             kills = []
             for worker in list(self._workers()):
-                glance = worker.board.glance()
+                glance = worker.board.read_summary()
                 any_jobs = any_jobs or glance.holds_jobs
                 if overdue := _overdue_runs(worker, glance):
                     kills.append(self._kill(worker, overdue))
@@ -138,7 +140,9 @@ class TimeoutWatchdog:
 
     async def _kill(self, worker: WorkerProcess, overdue: list[ScoreboardEntry]) -> None:
         await worker.record_last_stacks(overdue)
-        overdue = _overdue_runs(worker, worker.board.glance()) if worker.alive else []  # they may have ended meanwhile
+        overdue = (
+            _overdue_runs(worker, worker.board.read_summary()) if worker.alive else []
+        )  # they may have ended meanwhile
         if not overdue:
             return
         if worker.is_frozen and (culprits := _known_blockers(worker)):
@@ -198,17 +202,17 @@ class TimeoutWatchdog:
                 **_why_blocked(worker, job_fields["kinds"]),
             )
 
-    def _check_starved(self, worker: WorkerProcess, glance: Glance) -> None:
+    def _check_starved(self, worker: WorkerProcess, glance: ScoreboardSummary) -> None:
         """Warn if no slot has become free for long, and jobs have waited since the last one was filled."""
-        claimed, started, last_start_ns = glance.claimed, len(glance.started), glance.newest_ns
+        claimed, started, last_start_ns = glance.claimed, len(glance.started), glance.last_start_ns
         now = to_ns(time.monotonic())
         if worker.starved_ns and (started < self._slots.count or last_start_ns != worker.starved_ns):
             log.info("worker.fed", slot=worker.number, after_s=round((now - worker.starved_ns) / 1e9, 1))
             worker.starved_ns = 0
         if started < self._slots.count:
             return
-        worker.waited_ns = now if claimed else max(worker.waited_ns, worker.board.no_slot_ns)
-        if worker.starved_ns or worker.waited_ns < last_start_ns or now - last_start_ns < STARVED_AFTER_S * 1e9:
+        worker.last_slot_wait_ns = now if claimed else max(worker.last_slot_wait_ns, worker.board.no_slot_ns)
+        if worker.starved_ns or worker.last_slot_wait_ns < last_start_ns or now - last_start_ns < STARVED_AFTER_S * 1e9:
             return
         worker.starved_ns = last_start_ns
         job_fields = worker.snapshot().running_jobs_fields()
