@@ -80,20 +80,27 @@ def current_version() -> str:
     return str(project()["version"])
 
 
-def changes() -> str:
-    """What the changelog says of the coming release."""
-    return (ROOT / "CHANGELOG.md").read_text().partition(UNRELEASED)[2].partition("\n## ")[0].strip()
+def changelog(version: str) -> str:
+    """The changelog. If its first heading already names *version*, that heading is replaced by UNRELEASED."""
+    text = (ROOT / "CHANGELOG.md").read_text()
+    heading = re.search(r"^## (\S+).*\n", text, re.M)
+    return text.replace(heading[0], UNRELEASED, 1) if heading and heading[1] == version else text
+
+
+def changes(version: str = "") -> str:
+    """What the changelog says of the coming release, *version*."""
+    return changelog(version).partition(UNRELEASED)[2].partition("\n## ")[0].strip()
 
 
 def check(version: str, helm: str) -> None:
     """Refuse at once what would fail later."""
     if numbers(version) < numbers(current_version()):
         raise Refused(f"{version} is older than {current_version()} in pyproject.toml")
-    if run("git", "tag", "--list", f"v{version}") or f"\n## {version} " in (ROOT / "CHANGELOG.md").read_text():
+    if run("git", "tag", "--list", f"v{version}") or f"\n## {version} " in changelog(version):
         raise Refused(f"{version} has a tag or a section in CHANGELOG.md already: choose a later version")
     if (ROOT / "dist" / version).exists():
         raise Refused(f"dist/{version} exists: remove it")
-    if not changes():
+    if not changes(version):
         raise Refused(f"CHANGELOG.md has nothing under `{UNRELEASED.strip()}`: write what changes for users")
     if changed := run("git", "status", "--short"):
         raise Refused(f"commit or remove these changes first:\n{changed}")
@@ -111,8 +118,8 @@ def commit_version(clone: Path, version: str) -> str:
             if not count:
                 raise Refused(f"{file.relative_to(clone)} does not have the version of pyproject.toml, {old}")
             file.write_text(text)
-    log = clone / "CHANGELOG.md"
-    log.write_text(log.read_text().replace(UNRELEASED, f"{UNRELEASED}\n## {version} ({datetime.now(UTC):%F})\n", 1))
+    headings = f"{UNRELEASED}\n## {version} ({datetime.now(UTC):%F})\n"
+    (clone / "CHANGELOG.md").write_text(changelog(version).replace(UNRELEASED, headings, 1))
     name, _, rest = run("git", "var", "GIT_COMMITTER_IDENT").partition(" <")
     identity = ("-c", f"user.name={name}", "-c", f"user.email={rest.partition('>')[0]}")
     run("git", *identity, "commit", "--all", "--message", f"Release {version}", cwd=clone)
@@ -179,7 +186,7 @@ def write_sums(made: Path) -> None:
 def release(version: str, helm: str, work: Path) -> None:
     """Make the release, using the empty directory *work* for temporary files."""
     check(version, helm)
-    clone, made, notes = work / "clone", work / "made", changes()
+    clone, made, notes = work / "clone", work / "made", changes(version)
     run("git", "clone", ROOT, clone)
     commit = commit_version(clone, version)
     print("running `make test`", flush=True)

@@ -48,6 +48,20 @@ def test_a_refusal_names_its_cause_and_changes_nothing(clone: Path) -> None:
     assert "has nothing under" in refusal(clone, VERSION)
 
 
+def test_the_newest_heading_may_already_name_the_release(clone: Path) -> None:
+    (clone / "CHANGELOG.md").write_text(f"# Changes\n\n## {VERSION} (2020-01-01)\n\n* Faster.\n")
+    run("git", "commit", "-am", "Name the release", cwd=clone)
+    assert "has nothing under" in refusal(clone, "98.0.0")
+    assert "no-helm is not installed" in refusal(clone, VERSION, "--helm=no-helm")
+    script = runpy.run_path(str(clone / "scripts/release.py"))
+    assert script["changes"](VERSION) == "* Faster."
+
+    script["commit_version"](clone, VERSION)
+
+    assert (clone / "CHANGELOG.md").read_text().count(VERSION) == 1
+    assert "already" in refusal(clone, VERSION)
+
+
 def test_a_tree_that_fails_its_tests_is_refused(clone: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "docker").symlink_to("/bin/true")
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
