@@ -30,7 +30,7 @@ async def begin() -> None:
     door = socket.create_server(os.environ[SOCKET], family=socket.AF_UNIX)
     threading.Thread(target=_answer, args=(door,), daemon=True).start()
     # Counting slows jobs down. On a busy machine, pacing would take them for other jobs than these short ones.
-    vars(rule).update(HEAVY_S=math.inf, OVERLAP_S=math.inf, PAUSE_S=math.inf, MEASURABLE_S=3600.0, PERIOD_S=3600.0)
+    vars(rule).update(HEAVY_S=math.inf, OVERLAP_S=math.inf, BURST_GAP_S=math.inf, MEASURABLE_S=3600.0, PERIOD_S=3600.0)
     vars(connections).update(LONG_WAIT_S=math.inf)
     threading.setprofile(count)
     sys.setprofile(count)

@@ -128,7 +128,7 @@ async def test_a_supervisor_at_rest_goes_on_counting_while_there_are_jobs(depth,
 
     idle.wait = wait
     parts = {"periodic": Mock(run=run), "facts": Mock(), "tally": Mock(write=AsyncMock()), "idle": idle}
-    refresh = MetricsRefresh(AsyncMock(), Mock(watch_every_s=5), listed=False, **parts)
+    refresh = MetricsRefresh(AsyncMock(), Mock(watch_every_s=5), serves_metrics=False, **parts)
     refresh._figure = AsyncMock(return_value=(Depths((depth,)), 0.0))
     with pytest.raises(asyncio.CancelledError):
         await refresh.run()

@@ -103,7 +103,7 @@ def test_a_count_gives_up_before_the_timeout_of_its_session(db, own, hasty):
 @pytest.mark.parametrize(("listed", "resting"), [(False, False), (False, True), (True, True)])
 async def test_at_rest_only_a_supervisor_with_metrics_counts(listed, resting):
     periodic, idle = AsyncMock(), Mock(is_idle=resting, wait=AsyncMock(side_effect=asyncio.CancelledError))
-    parts = {"periodic": periodic, "facts": Mock(), "tally": Mock(), "listed": listed, "idle": idle}
+    parts = {"periodic": periodic, "facts": Mock(), "tally": Mock(), "serves_metrics": listed, "idle": idle}
     with pytest.raises(asyncio.CancelledError):
         await MetricsRefresh(Mock(), Mock(watch_every_s=5), **parts).run()
     assert any("watch" in call.args for call in periodic.run.call_args_list) == (listed or not resting)

@@ -128,7 +128,7 @@ class Lead:
         self.tokens, self.share, self.parked = {0: 1, 1: 1}, 64, []
         self.reply_s, self.reachable = 0.0, True
         self.unsent, self.given = set(), []
-        for name in ("lead_parts", "held_keys", "give_parts"):
+        for name in ("lead_parts", "held_keys", "release_parts"):
             monkeypatch.setattr(relay_sql, name, getattr(self, name))
         self.buffer = EventBuffer(hold=True)
         self.leadership = Leadership(
@@ -153,7 +153,7 @@ class Lead:
     async def held_keys(self, conn, schema, *, parts):
         return self.parked
 
-    async def give_parts(self, conn, schema, *, relay, parts):
+    async def release_parts(self, conn, schema, *, relay, parts):
         self.given += parts
 
 

@@ -172,7 +172,7 @@ def test_two_runs_of_one_job_are_one_culprit() -> None:
 
 def test_a_run_that_has_finished_a_step_goes_on_at_once() -> None:
     """The next run begins after that step. If it dies in the same place, it has made no progress, and is a suspect."""
-    several = after(BY_ITSELF, entry(1, Phase.STARTED, progressed=True), entry(2, Phase.STARTED))
+    several = after(BY_ITSELF, entry(1, Phase.STARTED, has_completed_step=True), entry(2, Phase.STARTED))
     assert events(several) == {1: "interrupted", 2: "suspect"}
-    [alone] = after(BY_ITSELF, entry(1, Phase.STARTED, progressed=True))
+    [alone] = after(BY_ITSELF, entry(1, Phase.STARTED, has_completed_step=True))
     assert (alone.outcome.event, alone.outcome.delay) == ("crashed", 0.0)

@@ -43,7 +43,7 @@ class World:
         return sum(self.lent.values())
 
     @property
-    def suspects(self):
+    def suspect_slots(self):
         return self.count(None)
 
     async def due(self, *, at_risk=False):
@@ -59,10 +59,10 @@ class World:
         await asyncio.wait_for(answered.wait(), 10)
         watch.cancel()
 
-    def suspects_of(self, number):
+    def suspect_slots_of(self, number):
         return self.lent[number]
 
-    lent_by = suspects_of
+    lent_by = suspect_slots_of
 
     def shortage(self, *, is_first):
         return self.lacks
