@@ -1,7 +1,7 @@
 """The base classes of adapters. An adapter runs operations and opens atomic blocks on one connection.
 
-    run(operation)   returns the result; on an async connection, a coroutine to await
-    block()          a savepoint, or a transaction if the caller has none; use it by `with` or `async with`
+    run(operation)  returns the result; on an async connection, a coroutine to await
+    atomic()        a savepoint, or a transaction if the caller has none; use it by `with` or `async with`
 
 Each adapter implements `fetch`, which sends one statement, and `atomic`.
 

@@ -1,6 +1,7 @@
 """Lets one of several processes run the service: some web servers start an application in each of their workers.
 
-    take --> this process runs the service --ready--> the others run none --leave, or death--> the next one takes it
+    try_acquire --> this process runs the service --ready--> the others run none
+                --release, or death--> the next one acquires the lock
 
 The processes of one server share a process group. They use one lock file whose name is made of that group and of
 what the service would run. The kernel releases the lock when its process ends.

@@ -3,7 +3,7 @@
 It imports the handlers in a separate process. They are the user's code: their import may take long, print, start
 threads or end the process.
 
-    kinds(modules) --python -m supervisor.cli.kinds--> import, print the kinds as one JSON line
+    load_declared_kinds(modules) --python -m supervisor.cli.kinds--> import, print the kinds as one JSON line
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
 """The base class of bulk job commands, which selects the jobs, processes them in batches, and collects the result.
 
-    JobCommand + ids or a Selection --carry_out--> batches --apply--> Answer
+    JobCommand + ids or a Selection --carry_out--> batches --apply--> JobCommandResult
 
 The command line, MCP, the dashboard and Django's admin build their commands from the classes in job_commands.py.
 
-Always true: an Answer counts what the database did, not what was requested. On an autocommit connection, each batch
+Always true: a result counts what the database did, not what was requested. On an autocommit connection, each batch
 commits separately. A command that also affects other jobs lists all matching jobs before it changes any. A command that
 cancels or deletes jobs handles waiting jobs before the jobs that they wait for, so that it does not unblock them.
 

@@ -411,7 +411,7 @@ def _run_command(
     dry_run: bool,
     make_result: Callable[[JobCommandResult], T],
 ) -> T | Coroutine[Any, Any, T]:
-    """Run *command* for the Python API. A dry run counts running jobs as `asked`, and the others as `done`."""
+    """Run *command* for the Python API. A dry run counts running jobs as `asked_to_stop`, and the others as `done`."""
     schema_name = queue_schema(schema)
     values = present_conditions(filters)
     if (jobs is None) != bool(values):

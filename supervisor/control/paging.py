@@ -1,13 +1,13 @@
 """Keyset pagination over the jobs that match a filter. A statement's cost does not depend on the number of jobs.
 
-    page         a page of a list, in either direction; latest has only the ids
+    page         a page of a list, in either direction; latest_ids has only the ids
     running      the jobs that are claimed now
-    next_batch   the next jobs for a command, and the Place (cursor) to resume from; batches and count loop over it
+    next_batch   the next jobs for a command, and the BatchCursor to resume from; batches and count loop over it
 
 A filter with few matches could scan the whole table. So each statement reads a bounded range of ids, and returns how
 far it got. Any process can resume from there.
 
-Always true: a command never reaches jobs that were enqueued after its first Place was made.
+Always true: a command never reaches jobs that were enqueued after its first BatchCursor was made.
 
 Elsewhere: the filter (selection.py); the statements (db/queries/finding.py).
 """

@@ -82,7 +82,8 @@ class ActionResult:
     Attributes:
         taken: Jobs that were found, but left alone.
         waiting: Jobs that have a new time, but may wait beyond it.
-        done, asked, missing, recorded, orphans: As in `Answer`.
+        done, missing, orphans: As in `JobCommandResult`.
+        asked, recorded: Its `asked_to_stop` and `cancellations_recorded`.
     """
 
     command: str

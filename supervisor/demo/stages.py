@@ -1,7 +1,7 @@
 """The five stages of the demo, with the figures that each expects.
 
     1 enqueue   adds 500 jobs of four kinds in one batch
-    2 clear     waits until every job has ended; checks that each attempt called a handler once
+    2 wait      waits until every job has ended; checks that each attempt called a handler once
     3 check     checks the retries, the dead jobs, and the job that takes longer than the lease
     4 crash     kills a worker that holds a batch; abandons a session
     5 stop      sends SIGTERM while slow jobs run

@@ -1,7 +1,7 @@
 """What a handler gets from a test instead of from a worker: where its steps are stored, and its transactions.
 
-    InMemoryStore  `run`: steps are kept until the run ends, and what a job waits for never comes
-    ConnectionStore   `drain`: steps are rows, written on the caller's connection by the service's functions
+    InMemoryStore    `run`: steps are kept until the run ends, and what a job waits for never comes
+    ConnectionStore  `drain`: steps are rows, written on the caller's connection by the service's functions
 
 Always true: durable/ decides what a run does with its steps, in both cases. On the caller's connection, a step
 stays stored if its run fails later, as in the service, where each step is committed.

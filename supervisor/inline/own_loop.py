@@ -1,8 +1,8 @@
 """Async code in sync tests.
 
-    run(work)              awaits *work* in an event loop of its own, and returns its result
-    await outside(call)    in such *work*: calls *call* in the same thread, while the loop stands still
-    SideLoop.run_blocking(work)  the same as `run`, but all such work shares one event loop, and any thread may call it
+    run(work)                      awaits *work* in an event loop of its own, and returns its result
+    await call_outside_loop(call)  in such *work*: calls *call* in the same thread, while the loop stands still
+    SideLoop.run_blocking(work)    the same as `run`, but all such work shares one event loop; any thread may call it
 
 In a program that uses Django, its own bridge does both (asgiref). Then the ORM in async code uses the connection of the
 calling thread too, as in Django's async tests, and sees the transaction of the test.

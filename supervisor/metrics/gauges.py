@@ -1,8 +1,8 @@
 """Gauges of the service, the queues and the database, which the parent keeps in memory.
 
-    put       a timer calls it with new values from the database, and how long these are valid
-    ask       called once at the start, with a function that computes values for each page, such as ages
-    collect   the thread that makes the page calls it
+    put            a timer calls it with new values from the database, and how long these are valid
+    add_collector  called once at the start, with a function that computes values for each page, such as ages
+    collect        the thread that makes the page calls it
 
 Values that are no longer valid are left off the page, because a gap is better than a wrong value. The age of the last
 refresh is always there.

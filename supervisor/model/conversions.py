@@ -1,7 +1,7 @@
 """Converts the values of everyday code to plain ones, where nothing is lost.
 
-    fetched   the lazy results of Django and SQLAlchemy become lists, dicts and strings
-    is_equal  whether a value has only changed its class, as from a tuple to a list, or from 0 to Decimal(0)
+    resolve_lazy_objects  the lazy results of Django and SQLAlchemy become lists, dicts and strings
+    has_same_data         whether a value has only changed its class, as from a tuple to a list, or from 0 to Decimal(0)
 
 Always true: neither library is imported here.
 

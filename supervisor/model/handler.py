@@ -313,7 +313,7 @@ def handler(
 
 
 def _expand_options(signature: inspect.Signature) -> inspect.Signature:
-    """Replace `**more` in *signature* with the options in DECLARED, so that `help()` and completion show them."""
+    """Replace `**more` in *signature* with DECLARABLE_OPTIONS, so that `help()` and completion show them."""
     *parameters, var_keyword = signature.parameters.values()
     options = [inspect.Parameter(name, var_keyword.KEYWORD_ONLY, default=None) for name in DECLARABLE_OPTIONS]
     return signature.replace(parameters=[*parameters, *options])

@@ -1,6 +1,7 @@
 """A fast path for encoding thousands of flat payloads: they are validated by column, and serialized lazily.
 
-    [{"n": 1, "note": "a"}, ...] --columns--> n: [1, ...], note: ["a", ...] --Columns--> '{"n":1,"note":"a"}', ...
+    [{"n": 1, "note": "a"}, ...] --as_columnar_payloads--> n: [1, ...], note: ["a", ...]
+                                 --Columns--> '{"n":1,"note":"a"}', ...
 
 Validating a column takes a few C calls for any number of rows, instead of a Python call per value. So the whole bulk
 can be validated quickly before the first statement. Later payloads are serialized while the server stores the earlier

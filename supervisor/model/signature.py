@@ -1,6 +1,6 @@
 """Models a handler's parameters with pydantic, to encode arguments as a JSON payload and decode them again.
 
-    enqueue:  (*args, **kwargs) --given--> {name: value} --encode--> JSON text
+    enqueue:  (*args, **kwargs) --arguments_by_name--> {name: value} --encode--> JSON text
     run:      JSON text --bind--> {name: value} --> fn(**values)
 
 The model is built when the handler is declared, and unsupported parameters are rejected then. Only the arguments that

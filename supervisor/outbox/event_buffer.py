@@ -1,9 +1,9 @@
 """The events that a relay has in memory, and which of them may be sent now.
 
-    read --add--> ready --take--> in flight --sent--> the next event of its key is ready; `remove` removes the event
-                    ^                 |
-                    |                 +--refused--> waits, until `release_due_retries` lets it be read again
-                    +--put_back-------+--parked---> its key is held, or the next event of its key is ready
+    read --add--> ready --take--> in flight --mark_confirmed--> the next event of its key is ready;
+                    ^                 |                         `remove` removes the event
+                    |                 +--retry_later--> waits, until `release_due_retries` lets it be read again
+                    +--put_back-------+--mark_parked--> its key is held, or the next event of its key is ready
 
 The key space has 64 parts, and each part is led by one relay at a time. "In hand" means in this relay's memory.
 

@@ -1,7 +1,7 @@
 """Reads pending events from the outbox: each row once, even if its transaction commits late.
 
-    look --rows--> buffer
-      '-- keeps the snapshot: the next look also asks for rows of the transactions that were open in it
+    read_new_events --rows--> buffer
+      '-- keeps the snapshot: the next read also asks for rows of the transactions that were open in it
 
 A *look* is one query for new events. It reads each part from above the highest id that was read before. Rows with lower
 ids can still appear, because their transactions were open. The look finds those by transaction. outbox/sql/relay.sql

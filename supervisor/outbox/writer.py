@@ -1,8 +1,8 @@
 """Stores the broker's answers: confirmed events leave the outbox; refused ones count an attempt and are parked at last.
 
-    confirmed --+--> waiting --one batch per round trip--> stored, and removed from the buffer
-    refused ----'      ^ |
-                       '-' database unreachable: tried again while this relay leads their parts
+    record_confirmation --+--> waiting --one batch per round trip--> stored, and removed from the buffer
+    record_refusal -------'      ^ |
+                                 '-' database unreachable: tried again while this relay leads their parts
 
 Always true: an answer is stored only while the lead lasts under which the event was sent. If the part was lost
 meanwhile, the answer is dropped, even if this relay leads the part again. The new leader sends the event again. While

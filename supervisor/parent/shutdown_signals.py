@@ -1,10 +1,10 @@
 """Handles signals and other requests to drain or exit.
 
-    SIGTERM, SIGINT      drain, then exit; a second signal moves the drain deadline to now
-    SIGUSR1              drain and stay, so that a preStop hook can wait for the drain
-    SIGHUP               exit if a terminal was closed; otherwise ignored
-    leave                as SIGTERM: the supervisor has nothing left to do, or the process that owns it is gone
-    no worker can run    exit with the code for this failure
+    SIGTERM, SIGINT    drain, then exit; a second signal moves the drain deadline to now
+    SIGUSR1            drain and stay, so that a preStop hook can wait for the drain
+    SIGHUP             exit if a terminal was closed; otherwise ignored
+    drain_and_exit     as SIGTERM: the supervisor has nothing left to do, or the process that owns it is gone
+    no worker can run  exit with the code for this failure
 
 Always true: a request cannot be withdrawn. If the supervisor is PID 1 of a container, a second signal within a few
 seconds is ignored, because `docker compose up` sends two when it removes a surplus replica while it replaces the

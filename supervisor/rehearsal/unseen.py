@@ -1,10 +1,12 @@
 """Signs of what this process does past the audit hooks that refuse connections and changes of files.
 
-    watch = Watch(is_refusal)    from now on, for the life of the process
-    watch.begin()                before a run
-    watch.refusals               errors that libraries have raised for the kernel's refusals, even if they were caught
-    watch.programs()             other processes: nobody sees what they are refused, and they can change a file's mode
-    watch.written()              files that were open before, and have been written
+    watch = SideEffectWatcher(is_refusal)  from now on, for the life of the process
+    watch.begin()                          before a run
+    watch.refusals                         errors that libraries have raised for the kernel's refusals, even if they
+                                           were caught
+    watch.subprocesses()                   other processes: nobody sees what they are refused, and they can change a
+                                           file's mode
+    watch.written_files()                  files that were open before, and have been written
 
 C code that neither raises an error nor starts a program leaves no sign.
 

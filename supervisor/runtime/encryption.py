@@ -1,6 +1,6 @@
 """Encrypts the payloads and results of jobs, and the values of steps and signals.
 
-    JSON text --seal--> {"key_id": "3f2a9c1e", "encrypted": "gAAAAA..."} --open_--> JSON text
+    JSON text --seal--> {"key_id": "3f2a9c1e", "encrypted": "gAAAAA..."} --unseal--> JSON text
 
 The keys come from SUPERVISOR_PAYLOAD_KEYS: the first encrypts, and all of them decrypt. A supervisor takes them from
 its settings. Other programs read the variable when they first use a queue. Without keys, values are stored in

@@ -7,10 +7,10 @@
 
 Three functions add fields to later lines:
 
-    bind_process  fields of every line of this process
-    bind          fields of the job that runs here; they live in a context variable, so each asyncio task and each
-                  handler's thread has its own
-    add_field_source    fields that are looked up anew for each line, such as the current span
+    bind_process      fields of every line of this process
+    bind              fields of the job that runs here; they live in a context variable, so each asyncio task and each
+                      handler's thread has its own
+    add_field_source  fields that are looked up anew for each line, such as the current span
 
 A line's own fields override bound ones. `copy_to` forwards the lines of jobs, so that they can be stored.
 

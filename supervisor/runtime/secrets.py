@@ -5,7 +5,7 @@ part of the password. So every connection string first goes through `parse`, who
 text that leaves the process goes through `mask`.
 
     setting --parse--> CheckedAddress.text --> the driver
-    file --follow--> Source.read --> the driver, for each new connection
+    file --add_source_file--> Source.read --> the driver, for each new connection
     any text --mask--> logs, health page, command line
 
 Always true: no error raised here contains a part of the address that may belong to a password. In doubt, `mask` hides

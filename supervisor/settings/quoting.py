@@ -3,10 +3,10 @@
 Shells, `docker run --env-file`, systemd, Windows and editors can leave quotes, spaces, a byte-order mark or line ends
 around a value.
 
-    plain           removes all of these
-    clean_password  removes only those that cannot be part of a password
-    parts           reads a list: a,b or ["a", "b"] or {"a": 4}
-    amount          reads 5s, 500ms, 2h, 7d or 64MB as a number in the unit that the setting's name ends with
+    strip_quotes_and_blanks  removes all of these
+    clean_password           removes only those that cannot be part of a password
+    split_list               reads a list: a,b or ["a", "b"] or {"a": 4}
+    parse_in_field_unit      reads 5s, 500ms, 2h, 7d or 64MB as a number in the unit that the setting's name ends with
 
 Always true: an ambiguous text is refused, with a ValueError that says why.
 

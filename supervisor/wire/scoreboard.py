@@ -7,7 +7,7 @@ another run.
 
     parent: Scoreboard.create --as a Process argument--> worker
     worker: claim -> start -> note_returned -> free  one entry per job
-            claim -------------------> free          released unstarted
+            claim ---------------------------> free  released unstarted
     parent: read() now and then; read() once more when the worker is dead
 
 Always true: an entry has one writer at a time, and a run has one entry. The memory cannot shrink or grow, so a read

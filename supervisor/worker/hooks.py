@@ -1,8 +1,8 @@
 """Runs the application's hooks: at a worker's start and stop, around each run, and after failed attempts.
 
     start --> values of the start hooks --> jobs --> stop, in reverse order
-    Layers      the middleware around one run: on the event loop, or in a synchronous handler's thread
-    report      the error hooks after a failed attempt, in the same place
+    MiddlewareStack   the middleware around one run: on the event loop, or in a synchronous handler's thread
+    call_error_hooks  the error hooks after a failed attempt, in the same place
 
 Always true: whatever the middleware does, a handler is called at most once, and a failure cannot become a success. An
 exception from a stop hook or an error hook is logged and has no other effect.
@@ -72,8 +72,8 @@ class RunningHooks:
 
     Attributes:
         start_values: The values that the start hooks returned or yielded.
-        around: The middleware.
-        errors: The error hooks.
+        middleware: The middleware.
+        error_hooks: The error hooks.
         in_handler_thread: Calls a function in the handler's thread, if there is only one. Synchronous lazy hooks then
             run there, because a browser or an SQLite connection works only in the thread that has opened it.
     """

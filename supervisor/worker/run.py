@@ -311,7 +311,7 @@ class Run:
             self.check_complete()
         handler = self.handler
         if (handler is not None and handler.returns is None and self.job.headers == "{}") or self.returns is None:
-            # The first condition is a fast path. `kept()` is used because only the worker knows `keep_payload`.
+            # The first condition is a fast path. Only the worker knows `keep_payload`, hence `done_with_result()`.
             return _SUCCESS if handler is None or handler.keep_payload is None else Outcome.done_with_result()
         if self.finished and not self.must_store_result:
             if value is not None and self.result is None:

@@ -1,9 +1,9 @@
 """The dashboard's connection pool, which runs synchronous query functions in threads.
 
-    page ----look(query)--> waits for a slot   --> a thread sends it over a connection --> answer
-                              |                        |
-                              no slot in time:         no answer in time: the connection is
-                              an error                 closed without asking the server
+    page --run_read_only(query)--> waits for a slot --> a thread sends it over a connection --> answer
+                                     |                      |
+                                     no slot in time:       no answer in time: the connection is
+                                     an error               closed without asking the server
 
 A query is an ordinary function of db/queries, so the command line and the dashboard share the same code. Each runs
 in a transaction with a timeout. Pages read through `run_read_only`, so that they cannot change anything by accident.

@@ -116,7 +116,7 @@ class Listener:
         queue_url: The queue's connection string, if *conninfo* is a separate one for LISTEN.
 
     Attributes:
-        elsewhere: A description of where *conninfo* points, if the last self-test found another database there.
+        wrong_database: A description of where *conninfo* points, if the last self-test found another database there.
     """
 
     def __init__(

@@ -1,6 +1,6 @@
 """Emulates commits for a handler whose transactions are savepoints, as in tests, and guards against real commits.
 
-    before = note()  -->  the handler's block  -->  emulate_commit(before)
+    before = capture_session_state()  -->  the handler's block  -->  emulate_commit(before)
 
 As at a commit, deferred constraints are checked. The block's settings, cursors, temporary objects and session-level
 advisory locks are removed, as a worker would do. Other locks remain, because PostgreSQL releases them only with the

@@ -1,7 +1,7 @@
 """The dashboard's queries, other than lists of jobs. Their cost does not depend on the number of jobs.
 
-    workers, named, holder      which worker runs which job
-    lines      how many jobs ended in which way, for each minute
+    workers, job_summaries, worker_of_job  which worker runs which job
+    counts_per_minute                      how many jobs ended in which way, for each minute
 
 Always true: each statement limits the rows that it reads, not only those that it returns. None counts all rows or skips
 rows by an offset.

@@ -1,10 +1,10 @@
 """Operations that insert validated jobs on a caller's connection (supervisor/db/sending.py).
 
-    one    select ... enqueue(...)              one round trip
-    many   select ... enqueue_many(jsonb)       one statement, also for jobs with keys. A large bulk needs one for
-                                                each part, and a batch one more for its last job
-    copied reserve ids, then COPY               thousands of plain jobs, if the role may insert rows itself. Other
-                                                roles (producers) use `insert_many`
+    insert_one        select ... enqueue(...)         one round trip
+    insert_many       select ... enqueue_many(jsonb)  one statement, also for jobs with keys. A large bulk needs one for
+                                                      each part, and a batch one more for its last job
+    insert_with_copy  reserve ids, then COPY          thousands of plain jobs, if the role may insert rows itself. Other
+                                                      roles (producers) use `insert_many`
 
 Prerequisite jobs (`after`) are checked first, in a separate statement. Only the database knows whether they exist, and
 an error in the enqueue itself would abort the caller's transaction.

@@ -1,7 +1,7 @@
 """Reports on jobs that wait at gates or in steps: how many there are, and what one job waits for.
 
-    waiting   how many jobs wait for what, and whether gates are checked in time   for metrics and the dashboard
-    of_job    which jobs go before one job, and which job holds its key            for the page of a job
+    count_waiting  how many jobs wait for what, and whether gates are checked in time   for metrics and the dashboard
+    of_job         which jobs go before one job, and which job holds its key            for the page of a job
 
 Always true: every count stops at a limit. It also has a timeout, because an old snapshot keeps dead rows in the
 indexes, and a count may have to read many of them. After a timeout the result is None, which means unknown rather than
@@ -42,7 +42,8 @@ class WaitingCounts(NamedTuple):
 
     Attributes:
         by_gate: Those at each gate.
-        by_step: Those in steps, by the kind of step (WAITS). `oldest_s` says for how long the first of them has waited.
+        by_step: Those in steps, by the kind of step (WAIT_STEP_KINDS). `oldest_s` says for how long the first of
+            them has waited.
         late_s: For how many seconds a check of a gate has been overdue. 0: none is.
     """
 

@@ -2,11 +2,11 @@
 --
 -- Params   limit: the most jobs read per gate, and the most steps read per kind.
 -- Returns  a row per gate (parents, order, concurrency, rate): its name, the count, and seconds since the first of
---          these jobs was due (0: none is due, null: none waits). A row per kind of step (WAITS in model/steps.py): its
---          name, how many jobs wait in such steps, and seconds since the first of them began (null: none waits). A step whose
---          time has come no longer waits. Then a row `notes`: 0, and the seconds for which the oldest note has been
---          overdue (null: none is). Last in each row: whether the limit was reached. A job that waits in a step does not
---          count at the gate of its concurrency key or rate key.
+--          these jobs was due (0: none is due, null: none waits). A row per kind of step (WAIT_STEP_KINDS in
+--          model/steps.py): its name, how many jobs wait in such steps, and seconds since the first of them began
+--          (null: none waits). A step whose time has come no longer waits. Then a row `notes`: 0, and the
+--          seconds for which the oldest note has been overdue (null: none is). Last in each row: whether the
+--          limit was reached. A job that waits in a step does not count at the gate of its concurrency key or rate key.
 -- Locks    none.
 -- Index    gated_order_waiting, gated_concurrency_waiting, gated_rate_waiting, step_waiting from their starts;
 --          job_after_child one entry per child, and gated_pkey; gate_note_pkey from its start. While an old snapshot

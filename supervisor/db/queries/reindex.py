@@ -1,7 +1,7 @@
 """The statements for rebuilding an index, with one typed function for each. A rebuild has a connection of its own.
 
-    opened --> lead --> rights --> obstacles --> reindex          on that connection
-                                                  note, waiter    on another one, during and after the rebuild
+    connect_with_rebuild_lock --> lead --> rights --> obstacles --> reindex   on that connection
+    record_rebuild, find_blocked_session                                      on another, during and after the rebuild
 
 Always true: a rebuild has a time limit for each lock and for the whole statement. If the caller stops waiting, it
 closes the connection, and the server ends the statement within about a second. Nothing is rebuilt through a transaction

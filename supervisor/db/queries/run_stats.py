@@ -1,6 +1,7 @@
 """Writes and reads the table `run_stats`: outcomes, run times and waiting times by queue and kind, for charts.
 
-    supervisors --add--> a row per minute, per quarter of an hour and per six hours --sums, lines--> the dashboard
+    supervisors --add--> a row per minute, per quarter of an hour and per six hours
+                --sums, outcome_series--> the dashboard
 
 The counts that alerts need go to the table `rare_event`, and all supervisors report the recent ones as gauges.
 Prometheus sees no increase in a counter that first appears at 1, or that rises just before its process exits.

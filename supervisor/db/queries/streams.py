@@ -1,7 +1,7 @@
 """Writes and reads the streams of jobs. Readers use the caller's connection, or share one per process.
 
-    fill        LISTEN --> query (registers the reader) --> nothing new: wait for a notification --> query again
-    StreamHub   the same for many readers at once
+    fetch_events  LISTEN --> query (registers the reader) --> nothing new: wait for a notification --> query again
+    StreamHub     the same for many readers at once
 
 Always true: a reader's only state is its offset, so it tolerates lost notifications and connections. It also polls,
 quickly after an event and slowing to once a second. The caller's connection is left unchanged.

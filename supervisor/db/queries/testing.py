@@ -1,7 +1,8 @@
 """Claim and settle one job at a time in the transaction of a test, on a connection of any library.
 
-    start --> bring_forward --> (let_in --> claim --> guard --> the handler --> unguard --> finish or settle)*
-          --> pass_time, and on --> lanes --> end
+    open_session --> bring_forward
+      --> (let_in --> claim --> set_handler_savepoint --> the handler --> end_handler_savepoint --> finish or settle)*
+      --> pass_time, and on --> lanes --> close_session
 
 Jobs are changed by the same SQL functions as in production, `work` and `settle`, with these differences:
 

@@ -5,10 +5,10 @@
 Citus ignores the queue's tables when it chooses a commit protocol. If a transaction on the coordinator writes to one
 node, that node commits first. A crash can then leave a row without its job, or a handler's rows with the job
 unfinished. Citus does use two-phase commit once a transaction writes to a table that it manages on the coordinator. So
-each table of the queue gets a trigger that deletes from such a table, `two_phase_commit_sql`, which is always empty.
+each table of the queue gets a trigger that deletes from such a table, `two_phase`, which is always empty.
 
 Always true: no object of the queue's schema is copied to another server, so each node can have a queue of its own.
-`two_phase_commit_sql` has a schema of its own, because Citus copies that schema to the nodes and drops it there too.
+`two_phase` has a schema of its own, because Citus copies that schema to the nodes and drops it there too.
 Only the migration that creates it needs the nodes.
 
 Elsewhere: the migration (migrate.py, script.py); the facts about a server (queries/citus.py); the page for users
@@ -131,7 +131,7 @@ _FACTS: Final = ("has_citus", "citus_place", "citus_managed", "citus_marker", "c
 
 
 def check_supported_sql(schema: str, tables: Iterable[str]) -> str:
-    """Return a statement that fails with REFUSED if a queue with these *tables* cannot work in *schema*."""
+    """Return a statement that fails with REFUSED_SQLSTATE if a queue with these *tables* cannot work in *schema*."""
     return _render(_REFUSE, schema, tables)
 
 

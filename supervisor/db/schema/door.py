@@ -1,7 +1,8 @@
 """The "door": a temporary advisory lock that holds back calls of the installed SQL functions during a migration.
 
-    fit(), commit --> each call takes a shared advisory lock first --> the migration takes it exclusively (locking.py)
-                  --> REMOVE_SQL, with the migration or after its failure --> a call that has waited starts again
+    install_sql(), commit
+      --> each call takes a shared advisory lock first --> the migration takes it exclusively (locking.py)
+      --> REMOVE_SQL, with the migration or after its failure --> a call that has waited starts again
 
 Callers lock tables in different orders, so a migration cannot acquire them one by one among overlapping transactions.
 Also, a call that waits for a table lock continues with its old code, which may not match the new tables.

@@ -8,7 +8,7 @@ A placeholder names a group and a form, as in `{more_record}`. `{x.more_names}` 
     rest       EXTRA_OPTIONS, unique_key and on_conflict
     optional   those of EXTRA_OPTIONS that are null if not given
     keys       those that may name arguments
-    declared   unique_key, and DECLARED
+    declared   unique_key, and DECLARABLE_OPTIONS
     kept       those that are columns of ADDED (job_columns.py)
     apart      those of rest that are not stored in the headers or in the due time
 

@@ -94,5 +94,5 @@ def transfer_objects() -> str:
 
 
 def check_owner_sql() -> str:
-    """PL/pgSQL that fails with REFUSED if this role cannot replace functions because they have another owner."""
+    """PL/pgSQL that fails with REFUSED_SQLSTATE if this role cannot replace functions that have another owner."""
     return _REFUSAL.format(foreign=wrong_owner_query(), refused=REFUSED_SQLSTATE)

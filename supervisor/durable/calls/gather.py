@@ -1,7 +1,7 @@
 """Validates the child jobs of `job.gather`, and encodes and decodes their results.
 
     check --> Store.gather --the jobs finish--> Store.gathered --> outcome --> the step's value
-    the step's value, in this run and in replays --> inline_results --> value --> the results, or JobsFailed
+    the step's value, in this run and in replays --> inline_results --> decode_results --> the results, or JobsFailed
 
 The step's value has one of these forms:
 

@@ -86,8 +86,9 @@ class ValueWriter:
 
     Attributes:
         message: The message of the exception whose values are being encoded.
-        quotes: Whether that message may include the text of objects. Only then are `str` and `repr` called on them.
-        stand_ins: The number of stand-ins written so far.
+        message_may_quote_objects: Whether that message may include the text of objects. Only then are `str` and
+            `repr` called on them.
+        stand_in_count: The number of stand-ins written so far.
     """
 
     def __init__(self, limit: int, index_of: Callable[[BaseException], int]) -> None:

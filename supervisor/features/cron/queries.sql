@@ -2,7 +2,7 @@
 --
 -- Params   prefix: only entries whose names begin with this; null: all. most: the most entries; null: all.
 -- Returns  the columns of Schedule (features/cron/queries.py). The last one is the database's clock. Points in time are
---          returned as texts; `moment` in db/sending.py explains why.
+--          returned as texts; `parse_timestamp` in db/sending.py explains why.
 select s.name, s.kind, coalesce(s.set_cron, s.cron), coalesce(s.set_tz, s.tz), coalesce(s.set_missed, s.missed),
        s.queue, s.cron, s.tz, s.missed, to_json(s.set_at) #>> '{}', s.set_by, to_json(s.paused_at) #>> '{}', s.paused_by,
        to_json(s.retired_at) #>> '{}', to_json(s.next_at) #>> '{}', s.problem, s.fired, s.skipped,
@@ -19,7 +19,7 @@ select s.name, s.kind, coalesce(s.set_cron, s.cron), coalesce(s.set_tz, s.tz), c
 -- Params   most: the most entries that are due or not planned yet, of each sort.
 -- Returns  name, kind, revision; cron, tz and missed as they apply now; next_at; problem; the database's clock; whether
 --          the entry fires: an application has added it, or a running supervisor defines it. If none does, the entry will
---          soon be retired, or all supervisors were down. A supervisor that starts declares its entries first. keyed:
+--          soon be retired, or all supervisors were down. A supervisor that starts declares its entries first. Then
 --          whether its jobs have a unique key, for which adding them may wait. Last, the time after which the first tick
 --          of an entry without a next_at comes.
 -- Index    schedule_next, which a volatile clock could not use; schedule_version_pkey once per entry of a handler.

@@ -1,10 +1,10 @@
 """The worker's part of the circuit breaker: it holds back jobs of closed needs, and reports failures and successes.
 
-    learn        the parent sends the states of the needs
+    update_states   the parent sends the states of the needs
     blocking_need   the executor asks before it starts a job, and returns the job to the database if its need is closed
-    as_outage    turns a failed run into one that lacks its need
-    ended        records the evidence of a run: the call site at which it lacked a need, or that it succeeded
-    tick         records the successful steps of running workflows, and sends all evidence in one statement
+    as_outage       turns a failed run into one that lacks its need
+    record_outcome  records the evidence of a run: the call site at which it lacked a need, or that it succeeded
+    tick            records the successful steps of running workflows, and sends all evidence in one statement
 
 Always true: evidence that the database has not accepted is sent again.
 """

@@ -2,7 +2,8 @@
 --
 -- Returns  name, paused_at, paused_by, max_running, limited_at, counted, running (null: no max_running), rate_limit,
 --          rate_period in seconds, for how many seconds it has been paused, how many jobs its rate allows to start now
---          (null: no rate), max_per_worker. Points in time are returned as texts; `moment` in db/sending.py explains why.
+--          (null: no rate), max_per_worker. Points in time are returned as texts; `parse_timestamp`
+--          in db/sending.py explains why.
 -- Locks    none.
 -- Index    place_pkey and job_pkey, once per permit in use; pace_pkey.
 select q.name, to_json(q.paused_at) #>> '{}', q.paused_by, q.max_running, to_json(q.limited_at) #>> '{}', q.counted,

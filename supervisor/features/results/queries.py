@@ -1,7 +1,7 @@
 """Waits for jobs to finish using LISTEN, on the caller's connection or on one that a whole process shares.
 
-    result   LISTEN --> query (registers the waiter and reads the job) --> wait for a notification --> query again
-    Hub      the same for many jobs at once; jobs that are added while a query runs go into the next query
+    result     LISTEN --> query (registers the waiter and reads the job) --> wait for a notification --> query again
+    ResultHub  the same for many jobs at once; jobs that are added while a query runs go into the next query
 
 Always true: a waiter first listens, then registers, then reads the job's state. If the job is finishing at that moment,
 it is queried again within milliseconds. sql/results.sql explains why no completion can be missed. A query follows each

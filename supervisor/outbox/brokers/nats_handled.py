@@ -38,7 +38,7 @@ class HandledEvents(NamedTuple):
 async def handled_by(
     connection: NatsConnection, stream: str, topic: str, other_consumers: Mapping[str, str]
 ) -> list[HandledEvents]:
-    """What *other_consumers* (names by pattern) have acknowledged of *topic*. Raises the errors of `ask`."""
+    """What *other_consumers* (names by pattern) have acknowledged of *topic*. Raises the errors of `api_request`."""
     handled = []
     for pattern in (pattern for pattern in other_consumers if _overlap(pattern, topic)):
         try:

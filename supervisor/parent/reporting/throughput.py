@@ -2,8 +2,8 @@
 
 This costs the workers nothing extra. If no run has started or finished, nothing is sent.
 
-    take    every few seconds: assign the counters' increase since the last call to the current minute
-    write   add these counts in one transaction; if that fails, keep them for the next write
+    sample_counters  every few seconds: assign the counters' increase since the last call to the current minute
+    write            add these counts in one transaction; if that fails, keep them for the next write
 
 Always true: nothing is counted twice. If the reply to a commit is lost, the transaction's status is queried before
 anything more is added. Memory is bounded during an outage: above MAX_BUFFERED_ROWS rows, the oldest are merged into one

@@ -1,12 +1,12 @@
 """Accumulates the metrics of a worker's runs, and writes them to the metrics files once per round trip.
 
-    started     A run starts: records its wait time and the wake-up latency.
-    stored      The database has stored a run: records its outcome and duration.
-    succeeded   The same for a batch of successes.
-    flush       Writes the sums, after each reply and before the runs leave the scoreboard.
-    settled     The runs have left the scoreboard.
-    tick        Writes the samples once a second, or sooner if there are many.
-    step_ended  The database has stored a step. It is counted immediately, with the others of its round trip.
+    started            A run starts: records its wait time and the wake-up latency.
+    stored             The database has stored a run: records its outcome and duration.
+    succeeded          The same for a batch of successes.
+    flush              Writes the sums, after each reply and before the runs leave the scoreboard.
+    publish_run_count  The runs have left the scoreboard.
+    tick               Writes the samples once a second, or sooner if there are many.
+    step_ended         The database has stored a step. It is counted immediately, with the others of its round trip.
 
 Every stored run must be counted exactly once, even if the worker is killed. So the scoreboard shows how many runs this
 process has counted. After its death, the parent compares that number with the files and counts the rest

@@ -1,7 +1,7 @@
 """Detects resources that an import has left open and that a fork would break.
 
-    before = PreImportSnapshot.take()    before the handlers are imported
-    found = hazards(before)         after the import
+    before = PreImportSnapshot.take()  before the handlers are imported
+    found = hazards(before)            after the import
 
 A fork copies only the memory of a process. Two processes that share a connection read each other's replies. A thread
 exists only in the process that started it. An event loop's descriptors, a file's position and a child process also
