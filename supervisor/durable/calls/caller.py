@@ -16,7 +16,7 @@ import threading
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, NoReturn, ParamSpec, TypeVar, cast
 
 from supervisor import compatibility
 from supervisor.adapters.operation import drive, drive_async
@@ -45,6 +45,7 @@ if TYPE_CHECKING:
 
 _COUNTER_LOCK: Final = threading.Lock()
 _JSON_TYPE: Final = re.compile(r"'(dict|list|str)'|not (dict|list|str)\b")
+P = ParamSpec("P")
 T = TypeVar("T")
 
 _CALLS_PER_YIELD: Final = 200
@@ -343,7 +344,7 @@ class StepCaller:
         """Return whether a transaction block inside *call* commits on exit. It never has in a strict handler."""
         return False
 
-    def _checked(self, name: str, check: Callable[..., Any], *args: Any, **options: Any) -> Any:
+    def _checked(self, name: str, check: Callable[P, Any], *args: P.args, **options: P.kwargs) -> Any:
         try:
             return check(*args, **options)
         except InvalidJob as error:

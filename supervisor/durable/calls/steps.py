@@ -107,7 +107,7 @@ class WorkerSteps(Branching, TimeAndRandom):
             call.bound_args_digest = self._digest((function.args, function.keywords), function, call.key)
         call.records_start = find is not None or (has_failure_handler and kind == "step")
         if find is not None:
-            call.find_after = self._checked(name, check_seconds, "find_after", find_after, MAX_DELAY_S, zero=True)
+            call.find_after = self._checked(name, check_seconds, "find_after", find_after, MAX_DELAY_S, allow_zero=True)
         if limit_s == 0:  # only a recorded or found result counts
             step_function = partial(_time_out, call)
             attempts = 1
