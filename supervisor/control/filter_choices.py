@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from supervisor.control.selection import WAIT_REASONS, status_choices
 from supervisor.db.queries import finding
 from supervisor.db.queries.run_stats import SIX_HOURS_S
-from supervisor.metrics.labels import OTHER
+from supervisor.metrics.labels import OTHER_LABEL
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
@@ -21,7 +21,7 @@ MAX_NAMES: Final = 1_000
 
 def choices(schema: str) -> Operation[dict[str, list[str]]]:
     """The values to offer, by the name of their condition."""
-    kinds, queues = yield from finding.names_in_use(schema, limit=MAX_NAMES, period_s=SIX_HOURS_S, other=OTHER)
+    kinds, queues = yield from finding.names_in_use(schema, limit=MAX_NAMES, period_s=SIX_HOURS_S, other=OTHER_LABEL)
     return {
         "status": list(status_choices()),
         "kind": kinds,

@@ -38,7 +38,7 @@ _WINDOW_GROWTH: Final = 4
 
 def _max_window(selection: Selection) -> int:
     """The most rows of a table that one statement may read."""
-    return _MAX_SLOW_WINDOW if selection.slow else _MAX_WINDOW
+    return _MAX_SLOW_WINDOW if selection.has_slow_condition else _MAX_WINDOW
 
 
 @dataclass(frozen=True, slots=True)

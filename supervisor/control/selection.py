@@ -230,7 +230,7 @@ class Selection:
         return bool(self.conditions) or {"queued", "dead", "done"}.isdisjoint(self.statuses)
 
     @property
-    def slow(self) -> bool:
+    def has_slow_condition(self) -> bool:
         """Whether testing a job takes long."""
         return any(condition.slow for name, condition in CONDITIONS.items() if name in self.conditions)
 

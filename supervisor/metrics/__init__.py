@@ -19,7 +19,7 @@ from supervisor.metrics.counters import Metrics, metrics
 from supervisor.metrics.gauges import Gauges
 from supervisor.metrics.labels import (
     MAX_LABELS,
-    OTHER,
+    OTHER_LABEL,
     bounded_dynamic_label,
     bounded_label,
     known_labels,
@@ -30,9 +30,9 @@ from supervisor.metrics.process_files import (
     FORK_SERVER,
     PARENT,
     clear_gauges,
-    forget,
     make_directory,
     remove_directory,
+    remove_process_files,
     setup,
 )
 
@@ -40,7 +40,7 @@ __all__ = [
     "CONTENT_TYPE",
     "FORK_SERVER",
     "MAX_LABELS",
-    "OTHER",
+    "OTHER_LABEL",
     "PARENT",
     "BatchedCounter",
     "BatchedHistogram",
@@ -49,12 +49,12 @@ __all__ = [
     "bounded_dynamic_label",
     "bounded_label",
     "clear_gauges",
-    "forget",
     "known_labels",
     "make_directory",
     "metrics",
     "register_labels",
     "remove_directory",
+    "remove_process_files",
     "render",
     "setup",
     "totals",

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from prometheus_client import Counter, Histogram
 
-from supervisor.metrics.labels import OTHER, bounded_label
+from supervisor.metrics.labels import OTHER_LABEL, bounded_label
 from supervisor.patches.prometheus import observe_all
 
 Key = tuple[str, ...]
@@ -39,7 +39,7 @@ class _Children:
                 for name, value in zip(self._names, key, strict=True)
             ]
             child = self._metric.labels(*values) if values else self._metric
-            if OTHER not in values:
+            if OTHER_LABEL not in values:
                 self._known[key] = child
         return child
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from typing import Final
 
 MAX_LABELS: Final = 100
-OTHER: Final = "other"
+OTHER_LABEL: Final = "other"
 
 MAX_LEARNED: Final = 20
 
@@ -33,14 +33,14 @@ class _Labels:
                 allowed_values[value] = None
 
     def bounded(self, name: str, value: str) -> str:
-        return value if value in self._known.get(name, ()) else OTHER
+        return value if value in self._known.get(name, ()) else OTHER_LABEL
 
     def learned(self, name: str, value: str) -> str:
         with self._lock:
             allowed_values = self._learned.setdefault(name, set())
             if len(allowed_values) < MAX_LEARNED:
                 allowed_values.add(value)
-            return value if value in allowed_values else OTHER
+            return value if value in allowed_values else OTHER_LABEL
 
     def known(self, name: str) -> tuple[str, ...]:
         return tuple(self._known.get(name, ()))

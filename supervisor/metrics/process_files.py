@@ -108,7 +108,7 @@ def clear_gauges(directory: str | os.PathLike[str], writer: str) -> None:
             os.remove(os.path.join(directory, f"gauge_{mode}_{writer}.db"))
 
 
-def forget(directory: str | os.PathLike[str], writer: str) -> None:
+def remove_process_files(directory: str | os.PathLike[str], writer: str) -> None:
     """Remove all values of *writer*, after a process that has ended and whose values must not count."""
     for file in Path(directory).glob(f"*_{writer}.db"):
         file.unlink(missing_ok=True)

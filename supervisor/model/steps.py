@@ -98,7 +98,7 @@ class WorkflowCode(Protocol):
         """The caller is about to run an agent whose calls are not recorded."""
         ...
 
-    def uses_database(self, statement: str, django_connection: Any = None) -> None:
+    def note_orm_statement(self, statement: str, django_connection: Any = None) -> None:
         """The caller is about to send a statement through an ORM."""
         ...
 

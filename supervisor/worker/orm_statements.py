@@ -65,12 +65,12 @@ def _wrap(connection: Any, **_: object) -> None:
 
 def _on_sqlalchemy_statement(_connection: object, _cursor: object, statement: str, *_: object) -> None:
     if (workflow := inside_workflow.get()) is not None:
-        workflow.uses_database(statement)
+        workflow.note_orm_statement(statement)
 
 
 def _on_django_statement(
     execute: Callable[..., Any], sql: str, params: Any, many: bool, context: dict[str, Any]
 ) -> Any:
     if (workflow := inside_workflow.get()) is not None:
-        workflow.uses_database(sql, context["connection"])
+        workflow.note_orm_statement(sql, context["connection"])
     return execute(sql, params, many, context)

@@ -23,7 +23,7 @@ from supervisor.db.queries import run_stats
 from supervisor.db.queries.backlog import ALL_QUEUES, BacklogSize
 from supervisor.db.queries.depths import MAX_COUNTED
 from supervisor.db.queries.run_stats import ENDS, MINUTE_S, DurationHistogram, Stats, StatsSelection
-from supervisor.metrics import MAX_LABELS, OTHER
+from supervisor.metrics import MAX_LABELS, OTHER_LABEL
 
 MAX_SHOWN: Final = 50
 _FAILURE_OUTCOMES: Final = ("failed", "crashed", "dead")
@@ -104,7 +104,7 @@ def _read(conn: Conn, schema: str, filters: Mapping[str, Any], due: Mapping[str,
         "stats_by_name": stats_by_name,
         "minutes": (now - start_s) / 60,
         "bar_minutes": span.seconds // span.bars // 60,
-        "other_label": OTHER,
+        "other_label": OTHER_LABEL,
         "max_names": MAX_LABELS,
         "period_labels": [f"{at:%H:%M}" if span.period_s == MINUTE_S else f"{at:%b %d %H:%M}" for at in starts],
         "first_s": start_s,

@@ -73,7 +73,7 @@ class Mistakes:
             "runs an agent whose calls each replay would repeat", remedy=f"Instead, {USE_RUN_AGENT}"
         )
 
-    def uses_database(self, statement: str, django_connection: Any = None) -> None:
+    def note_orm_statement(self, statement: str, django_connection: Any = None) -> None:
         """Report a statement of an ORM, if it is outside a step. Raises RuntimeError if it would escape from a test."""
         if django_connection is not None and self._host.bypasses_test(django_connection):
             remedy = "Pass a synchronous step as sync_to_async(function). Otherwise: " * (self._tree.loop is not None)

@@ -11,7 +11,7 @@ from supervisor.db.connections.shared_links import AnyLink
 from supervisor.db.fetch import rows
 from supervisor.db.schema.constants import PAUSED_PREFIX
 from supervisor.features.needs import queries as needs_sql
-from supervisor.metrics import OTHER
+from supervisor.metrics import OTHER_LABEL
 from supervisor.metrics.gauges import GaugeValues
 from supervisor.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.wire.messages import NeedStates
@@ -79,7 +79,7 @@ class KnownPauses:
         other_age_s = max((age_s for age_s, _ in ages[_MAX_KIND_LABELS:]), default=0.0)
         return {
             "kind_paused_seconds": {
-                (OTHER,): other_age_s,
+                (OTHER_LABEL,): other_age_s,
                 **{(kind,): age_s for age_s, kind in ages[:_MAX_KIND_LABELS]},
             }
         }

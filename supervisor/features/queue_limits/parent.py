@@ -19,7 +19,7 @@ from supervisor.db.connections.link import DatabaseError
 from supervisor.db.connections.shared_links import AnyLink
 from supervisor.db.queries.depths import Depths
 from supervisor.features.queue_limits.queries import Counting, QueueSettings, settings_async
-from supervisor.metrics import OTHER, bounded_label, known_labels
+from supervisor.metrics import OTHER_LABEL, bounded_label, known_labels
 from supervisor.metrics.gauges import GaugeValues
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.log import get_logger
@@ -213,9 +213,9 @@ def settings_gauges(settings: Iterable[QueueSettings], depths: Depths) -> GaugeV
         queue = bounded_label("queue", stored.name)
         paused[queue,] = max(paused.get((queue,), 0.0), float(stored.paused))
         paused_seconds[queue,] = max(paused_seconds.get((queue,), 0.0), stored.paused_s or 0.0)
-        if stored.max_running is not None and queue != OTHER:
+        if stored.max_running is not None and queue != OTHER_LABEL:
             limits[queue,] = stored.max_running
-        if stored.rate_limit is not None and stored.rate_period_s and queue != OTHER:
+        if stored.rate_limit is not None and stored.rate_period_s and queue != OTHER_LABEL:
             rates[queue,] = stored.rate_limit / stored.rate_period_s
         for reason, is_blocking in _blocking_settings(stored):
             held[queue, reason] = held.get((queue, reason), 0.0) + (due.get(stored.name, 0) if is_blocking else 0)

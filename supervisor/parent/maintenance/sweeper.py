@@ -45,7 +45,7 @@ from supervisor.db.queries import parent as parent_sql
 from supervisor.db.queries.worker import Connection
 from supervisor.db.schema.constants import PARKED_AT
 from supervisor.errors import DatabaseUnavailable
-from supervisor.metrics import OTHER, bounded_label, metrics
+from supervisor.metrics import OTHER_LABEL, bounded_label, metrics
 from supervisor.model.claims import Lane, Mark, epoch_us, mark_at
 from supervisor.runtime.log import get_logger
 from supervisor.settings import Settings
@@ -160,7 +160,7 @@ class Sweeper:
         if report.reaped or report.ended:
             metrics().reaped.inc(report.crashed)
             for queue, outcome in report.ended:
-                metrics().jobs.labels(bounded_label("queue", queue), OTHER, outcome).inc()
+                metrics().jobs.labels(bounded_label("queue", queue), OTHER_LABEL, outcome).inc()
             log.warning(
                 "lease.reaped",
                 workers=report.reaped[:20],

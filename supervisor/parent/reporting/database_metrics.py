@@ -19,7 +19,7 @@ from supervisor.db.queries.held import HeldCompensations
 from supervisor.db.queries.run_stats import RecentCount
 from supervisor.db.queries.set_aside import SetAsideItem
 from supervisor.db.queries.stuck import StuckJob
-from supervisor.metrics import OTHER, bounded_dynamic_label, bounded_label, known_labels
+from supervisor.metrics import OTHER_LABEL, bounded_dynamic_label, bounded_label, known_labels
 from supervisor.metrics.gauges import GAUGE_DESCRIPTIONS, GaugeValues
 
 _STATUSES: Final = ("due", "scheduled", "waiting", "running", "dead")
@@ -65,7 +65,7 @@ def queue_gauges(depths: Depths) -> GaugeValues:
 def recent_event_gauges(counts: Iterable[RecentCount]) -> GaugeValues:
     """Return the gauges of rare events. Each has a series "other", so it exists even if nothing has happened."""
     gauges = {
-        name: {(OTHER,) * len(gauge.labels): 0.0}
+        name: {(OTHER_LABEL,) * len(gauge.labels): 0.0}
         for name, gauge in GAUGE_DESCRIPTIONS.items()
         if name.startswith("recent_")
     }
@@ -76,7 +76,7 @@ def recent_event_gauges(counts: Iterable[RecentCount]) -> GaugeValues:
         if event == "dead_jobs":
             labels = (bounded_label("queue", source), bounded_label("kind", detail))
         elif len(series) > _MAX_RECENT_SERIES:
-            labels = (OTHER,) * len(labels)
+            labels = (OTHER_LABEL,) * len(labels)
         series[labels] = series.get(labels, 0.0) + times
     return gauges
 
@@ -96,7 +96,7 @@ def gate_gauges(gates: WaitingCounts | None) -> GaugeValues:
 
 def stuck_job_gauges(stuck: Iterable[StuckJob]) -> GaugeValues:
     """Return the gauge of stuck jobs."""
-    jobs: dict[tuple[str, ...], float] = {(kind,): 0.0 for kind in (*known_labels("kind"), OTHER)}
+    jobs: dict[tuple[str, ...], float] = {(kind,): 0.0 for kind in (*known_labels("kind"), OTHER_LABEL)}
     for job in stuck:
         jobs[bounded_label("kind", job.kind),] += 1
     return {"stuck_jobs": jobs}
@@ -109,7 +109,7 @@ def set_aside_gauges(items: Sequence[SetAsideItem]) -> GaugeValues:
 
 def held_compensation_gauges(held: Iterable[HeldCompensations]) -> GaugeValues:
     """Return the gauge of held compensations."""
-    jobs: dict[tuple[str, ...], float] = {(OTHER,): 0.0}
+    jobs: dict[tuple[str, ...], float] = {(OTHER_LABEL,): 0.0}
     for compensations in held:
         kind = (bounded_label("kind", compensations.kind),)
         jobs[kind] = jobs.get(kind, 0.0) + compensations.jobs
@@ -121,7 +121,7 @@ def failure_gauges(failures: Iterable[Failure], now: datetime) -> GaugeValues:
     jobs: dict[tuple[str, ...], float] = {}
     by_recency: dict[tuple[str, ...], float] = {("new",): 0.0, ("recent",): 0.0, ("past",): 0.0}
     for failure in failures:
-        error = bounded_dynamic_label("error", failure.type or OTHER)
+        error = bounded_dynamic_label("error", failure.type or OTHER_LABEL)
         for status, count in (("dead", failure.dead), ("retried", failure.retried)):
             jobs[error, status] = jobs.get((error, status), 0.0) + count
         if (now - failure.first_at).total_seconds() < _NEW_FAILURE_S:

@@ -59,7 +59,7 @@ def counted_runs(directory: Path) -> dict[Figure, float]:
     for event in ("reaped", "leases_lost", "unknown_kinds", "log_lines_dropped"):
         totals["", "", "rare", event] = sum(metrics.totals(directory, f"supervisor_{event}_total").values())
     for (queue,), count in read("released_total"):
-        totals[queue, metrics.OTHER, "end", "released"] += count
+        totals[queue, metrics.OTHER_LABEL, "end", "released"] += count
     for category in ("run", "wait"):
         for (queue, kind, bound), count in read(f"job_{category}_seconds_bucket", "kind", "le"):
             totals[queue, kind, category, bound] = count

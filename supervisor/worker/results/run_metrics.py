@@ -22,7 +22,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import Any, Final
 
-from supervisor.metrics import OTHER, BatchedCounter, BatchedHistogram, Metrics, known_labels
+from supervisor.metrics import OTHER_LABEL, BatchedCounter, BatchedHistogram, Metrics, known_labels
 from supervisor.metrics.counters import BATCH_SIZE_BUCKETS, ROUND_TRIP_BUCKETS, RUN_SECONDS, WAIT_SECONDS
 from supervisor.model.steps import STEP_KINDS
 from supervisor.model.transitions import JobEvent
@@ -66,7 +66,7 @@ class RunMetrics:
         Prometheus sees no increase in a series that begins at 1, so an alert would miss the first dead job of a kind.
         Jobs of lost workers have the kind "other" (parent/maintenance/sweeper.py), so each queue gets that series too.
         """
-        for key in (*known, *((queue, OTHER) for queue in (*known_labels("queue"), OTHER))):
+        for key in (*known, *((queue, OTHER_LABEL) for queue in (*known_labels("queue"), OTHER_LABEL))):
             for outcome in _ALERTED_OUTCOMES:
                 self._jobs.inc((*key, outcome), 0)
         self._jobs.flush()

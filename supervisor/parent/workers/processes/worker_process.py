@@ -9,7 +9,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
-from supervisor.metrics import OTHER
+from supervisor.metrics import OTHER_LABEL
 from supervisor.parent.workers.processes.spawning import SpawnedProcess
 from supervisor.parent.workers.processes.worker_states import NEXT, ProcessEvent, ProcessState
 from supervisor.parent.workers.watchdogs.memory_meter import MemoryMeter
@@ -196,7 +196,7 @@ class WorkerProcess:
 
     def queue_label(self, number: int) -> str:
         """Return the metric label of the queue with this number on its scoreboard."""
-        return self.queues[number - 1] if 0 < number <= len(self.queues) else OTHER
+        return self.queues[number - 1] if 0 < number <= len(self.queues) else OTHER_LABEL
 
     def wake(self, message: Wake) -> None:
         """Tell it to claim jobs."""

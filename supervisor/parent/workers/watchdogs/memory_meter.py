@@ -44,15 +44,15 @@ class MemoryMeter:
         self._surveyed_at = float("-inf")
         self._bytes_at_first_run: int | None = None
         self._bytes_before_run = 0
-        self._is_provisional = False
+        self._is_baseline_stale = False
 
     def begin_run(self, limit_mb: int | None) -> None:
         """Count from now on."""
         self.limit_mb = limit_mb
         if limit_mb is not None:
             # A survey for each of many short runs would cost more than the runs.
-            self._is_provisional = time.monotonic() - self._surveyed_at < SURVEY_EVERY_S
-            if not self._is_provisional:
+            self._is_baseline_stale = time.monotonic() - self._surveyed_at < SURVEY_EVERY_S
+            if not self._is_baseline_stale:
                 self.survey(list(self._subprocesses))
             self._earlier_segments = self._segments
             self._earlier_shared_bytes += self._run_shared_bytes
@@ -78,10 +78,10 @@ class MemoryMeter:
         self._earlier_shared_bytes = shared_bytes(self._pid, self._segments & self._earlier_segments)
         # An exiting process has no memory.
         self.copied_bytes = self._first_inherited_bytes - inherited if inherited else 0
-        if self._is_provisional:  # the previous run may have caused the difference
+        if self._is_baseline_stale:  # the previous run may have caused the difference
             self._bytes_before_run += self._run_shared_bytes - previous_shared
         self._subprocesses = {pid: -private_bytes(pid) + anonymous_bytes(pid) for pid in subprocesses}
-        self._surveyed_at, self._is_provisional = time.monotonic(), False
+        self._surveyed_at, self._is_baseline_stale = time.monotonic(), False
 
     def used_bytes(self) -> int:
         """By how much the memory has grown during the present run."""
