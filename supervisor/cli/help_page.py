@@ -74,9 +74,8 @@ def set_metavars_and_groups(ctx: Any, parameters: Sequence[Any]) -> None:
         elif option.metavar is None and option.multiple:
             option.metavar = "TEXT"
     for parameter in parameters:
-        if range_text := _describe_range(
-            parameter
-        ):  # in words, and not as [1<=x<=10]. The parser has its own copy of the limits
+        if range_text := _describe_range(parameter):
+            # In words, and not as [1<=x<=10]. The parser has its own copy of the limits.
             parameter.help, parameter.min, parameter.max = f"{parameter.help or ''} {range_text}".strip(), None, None
         if parameter.param_type_name == "argument":
             parameter.display_type_rich = lambda ctx: None  # its name and help say more than <list[int]>

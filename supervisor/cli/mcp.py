@@ -266,9 +266,8 @@ class ToolRunner:
         messages = [
             line.removeprefix(prefix) for line in err.decode(errors="replace").splitlines() if prefix in line[:12]
         ]
-        last_line = (
-            out.decode(errors="replace").strip().rpartition("\n")[2]
-        )  # handlers that are rehearsed may print lines before it
+        # Handlers that are rehearsed may print lines before it.
+        last_line = out.decode(errors="replace").strip().rpartition("\n")[2]
         return CommandOutput(json.loads(last_line) if last_line.startswith("{") else None, messages)
 
 

@@ -344,9 +344,8 @@ def _current_run_events(
         floor = max(earlier, default=began)
         began = min([began, *(step.began_at for step in steps if step.began_at and step.began_at > floor)])
     verb = "claimed" if row["status"] == "running" else "started"
-    if (
-        run_number > 1 and steps and all(step.run != run_number - 1 for step in past_events)
-    ):  # the run before has left no entry
+    if run_number > 1 and steps and all(step.run != run_number - 1 for step in past_events):
+        # The run before has left no entry.
         verb = "resumed"
     suspect = ", in isolation" if row["suspect"] else ""
     text = f"attempt {row['attempts']} of {row['max_attempts']} {verb}{by_worker}{suspect}"

@@ -86,9 +86,8 @@ def between_runs(
     if row["status"] not in ("running", "done"):
         starts[last_claim + 1] = until
     for run in runs:
-        if (
-            run.number == last_claim and row["status"] == "dead" and row["reason"] != "deadline"
-        ):  # no attempt was to follow
+        if run.number == last_claim and row["status"] == "dead" and row["reason"] != "deadline":
+            # No attempt was to follow.
             yield Period("failed", run.ended, until)
         elif next_start := starts.get(run.number + 1):
             yield Period("provider" if run.end == "unavailable" else "retry", run.ended, next_start)

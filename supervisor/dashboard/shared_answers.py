@@ -55,9 +55,8 @@ class SharedAnswers:
         if task is None or (task.done() and (time.monotonic() >= expires_at or task.exception() is not None)):
             self._drop_expired()
             task = asyncio.get_running_loop().create_task(_as_coroutine(query))
-            task.add_done_callback(
-                lambda done: done.cancelled() or done.exception()
-            )  # reads the error: every caller may have left
+            # Reads the error: every caller may have left.
+            task.add_done_callback(lambda done: done.cancelled() or done.exception())
             self._answers[name] = (time.monotonic() + ttl_s, task)
         answer: T = await asyncio.shield(task)
         return answer

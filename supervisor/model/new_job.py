@@ -308,9 +308,8 @@ def as_similar_jobs(jobs: Sequence[NewJob]) -> SimilarJobs | None:
     first_keys = {name: first.more[name] for name in keys if name in first.more}
     if (
         len(set(map(_shared_fields_of, jobs))) > 1
-        or any(
-            len(set(map(type, map(attrgetter(name), jobs)))) > 1 for name in OPTION_DEFAULTS
-        )  # only some set the option
+        # Only some set the option.
+        or any(len(set(map(type, map(attrgetter(name), jobs)))) > 1 for name in OPTION_DEFAULTS)
         or any(None in column for column in keys.values())
         or any(
             (job.unique_key is None) != (first.unique_key is None) or {**job.more, **first_keys} != first.more

@@ -27,9 +27,8 @@ class Twins:
 
     def __init__(self, conn: Any) -> None:
         conn_adapters = conn.adapters
-        self._adapters = (
-            adapters if _same_adapters(conn_adapters, adapters) else conn_adapters
-        )  # what is registered globally later counts too
+        # What is registered globally later counts too.
+        self._adapters = adapters if _same_adapters(conn_adapters, adapters) else conn_adapters
         self._notice = [*conn._notice_handlers]
         self._notify = [*conn._notify_handlers]
 

@@ -74,9 +74,8 @@ def complete(package: ModuleType) -> None:
     package.__path__ = list(dict.fromkeys([os.path.dirname(os.path.dirname(__file__)), *supervisord_dirs[:1]]))
     package.__class__ = _LazyPackage
     if not supervisord_dirs:
-        if not (
-            is_supervisor_command() and (starts_workers() or is_drain_command())
-        ):  # these have something to do first (cli/entry.py)
+        if not (is_supervisor_command() and (starts_workers() or is_drain_command())):
+            # These have something to do first (cli/entry.py).
             _import("supervisor.client")
         if "pytest" in sys.modules or "unittest" in sys.modules:  # a mock of `sys.modules` would drop a later import
             _load(package)

@@ -84,9 +84,8 @@ def _check(request: dict[str, Any], output: IO[str]) -> None:
         request["url"], schema, statement_timeout_s=request["statement_timeout_s"], connect_timeout_s=10.0
     ) as conn:
         compatibility.set_expected_release(expected_release.read(conn, schema))
-        threads = ThreadPoolExecutor(
-            10 * _CONCURRENT_REPLAYS
-        )  # before the import, in which gevent may replace its queue
+        # Before the import, in which gevent may replace its queue.
+        threads = ThreadPoolExecutor(10 * _CONCURRENT_REPLAYS)
         cannot_replay = None
         if request["network"]:
             uses_django = bool(os.environ.get("DJANGO_SETTINGS_MODULE"))

@@ -138,9 +138,8 @@ def unlock(before: SessionSnapshot) -> Operation[None]:
 def _reset(before: SessionSnapshot, *, local: bool) -> Operation[None]:
     if state_persists_in_run():
         return
-    cleanups = sorted(
-        (yield from _fetch_set(CLEANUPS_QUERY)) - before.leftovers
-    )  # a cursor is closed before its table goes
+    # A cursor is closed before its table goes.
+    cleanups = sorted((yield from _fetch_set(CLEANUPS_QUERY)) - before.leftovers)
     for text in (*cleanups, *session_state.restore(before.settings, local=local)):
         yield Statement(text)
 

@@ -179,9 +179,8 @@ def _with_kind(job: GatheredJob, kind: str) -> GatheredJob:
         handler = registry().get(kind)
         if handler is not None and returns_nothing(handler.fn, per_batch_item=handler.batch is not None):
             return job._replace(kind=kind, value="null")
-    if (
-        job.lossless_result_json is not None and kind in registry()
-    ):  # without the return type, the workflow gets the public JSON
+    if job.lossless_result_json is not None and kind in registry():
+        # Without the return type, the workflow gets the public JSON.
         return job._replace(kind=kind, value=job.lossless_result_json)
     return job._replace(kind=kind)
 

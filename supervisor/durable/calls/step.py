@@ -331,9 +331,8 @@ class StepFunction:
         self.steps.calls.ended(call.name, self.function, began, error)
         self.try_ended(returned=False)
         await self._stop_if_unsure(attempt, error)
-        if counts_as_failure and self.steps.run.lost_program(
-            error
-        ):  # the handler must not see this as the step's outcome
+        if counts_as_failure and self.steps.run.lost_program(error):
+            # The handler must not see this as the step's outcome.
             await self._at_conductor(conductor.give_up(call))
             raise asyncio.CancelledError from error
         call.step = call.stored._replace(failures=call.stored.failures + counts_as_failure)

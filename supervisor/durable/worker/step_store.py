@@ -165,9 +165,8 @@ class StepStore:
             if request.method == "store":
                 pause_s = max((part.pause_s or 0.0 for part in request.parts), default=0.0)
                 if pause_s:
-                    self._limits.extend(
-                        run, min(pause_s, MAX_BACKOFF_IN_WORKER_S)
-                    )  # in a longer pause, the job leaves the worker
+                    # In a longer pause, the job leaves the worker.
+                    self._limits.extend(run, min(pause_s, MAX_BACKOFF_IN_WORKER_S))
             with self._limits.paused(run):
                 return await request.rows
         except asyncio.CancelledError:

@@ -44,9 +44,8 @@ def declaration(handler: Handler[...]) -> dict[str, Any] | None:
         and (handler.compensations or not handler.when_dead._has_priority)
     ):
         row["pass_on_priority"] = True
-    if (
-        compatibility.is_kept(COMPAT_POINT) or compatibility.release_from_environment()
-    ):  # otherwise the database's default is right
+    if compatibility.is_kept(COMPAT_POINT) or compatibility.release_from_environment():
+        # Otherwise the database's default is right.
         row["as_0_3"] = keeps_follow_ups(handler)
     return row or None
 

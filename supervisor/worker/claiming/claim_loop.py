@@ -269,9 +269,8 @@ class ClaimLoop:
             self._board.note_answer()
         except SessionClosed:
             if self._recovery.handle_closed_session():
-                self._claimer.must_check_session = (
-                    self._claimer.is_on
-                )  # open a new session even if the executor needs a lease to claim
+                # Open a new session even if the executor needs a lease to claim.
+                self._claimer.must_check_session = self._claimer.is_on
             self.room_made()
         except DatabaseUnavailable as error:
             self._board.claim_fault = fault_of(error)

@@ -44,9 +44,8 @@ class QueueTurns:
         """Note that *count* jobs of *queue* have started before those of the *held* queues."""
         for held_queue in self._weighted(held):
             turns = self._owed.get((held_queue, queue), 0) + count * self.weight(held_queue) / self.weight(queue)
-            self._owed[held_queue, queue] = min(
-                turns, sum(self._weights.values())
-            )  # one round, so that no debt piles up
+            # One round, so that no debt piles up.
+            self._owed[held_queue, queue] = min(turns, sum(self._weights.values()))
 
     def note_claim(self, lanes: Sequence[Lane], answer: WorkAnswer) -> None:
         """Note an ordinary claim. If it read a queue first and found nothing there, that queue has had its turns."""

@@ -137,9 +137,8 @@ class CallEnds:
         """Whether *run* was stopped, and so keeps its slot until its subprocesses exit. Otherwise they are detached."""
         if all(member.stop_reason is not None for member in run.batch_runs or (run,)):
             run.programs = None
-            self._finish_after(
-                run, programs.terminate_and_wait(run)
-            )  # so that they cannot overlap with the job's next run
+            # So that they cannot overlap with the job's next run.
+            self._finish_after(run, programs.terminate_and_wait(run))
             return True
         rules = run.task_rules
         programs.detach(run.job.kind, every=rules is not None and rules.recycles_workers)

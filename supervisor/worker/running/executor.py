@@ -282,9 +282,8 @@ class Executor:
             if self.recorder is not None and (pending := self.recorder.pending):  # these have their slots already
                 self.jobs.backlog.extendleft(reversed(self.jobs.take_waiting(pending.__contains__)))
         self.jobs.backlog.extend(runs)
-        if (
-            "drain" in self.jobs.pause_reasons or "emptying" in self.jobs.pause_reasons
-        ):  # the claim was sent just before
+        if "drain" in self.jobs.pause_reasons or "emptying" in self.jobs.pause_reasons:
+            # The claim was sent just before.
             self.release(self.jobs.take_waiting(), "drain" if "drain" in self.jobs.pause_reasons else "isolation")
         self.fill_slots()
 
@@ -307,9 +306,8 @@ class Executor:
     def fill_slots(self) -> None:
         """Start jobs from the backlog while slots are free."""
         jobs, is_refused = self.jobs, False
-        if (
-            not jobs.backlog or "filling" in jobs.pause_reasons
-        ):  # admitted jobs must not be taken for held ones meanwhile
+        if not jobs.backlog or "filling" in jobs.pause_reasons:
+            # Admitted jobs must not be taken for held ones meanwhile.
             return
         lease_until = self._lease_until()
         while jobs.backlog and jobs.calls < jobs.concurrency and jobs.in_main_thread is None and not jobs.pause_reasons:
@@ -565,9 +563,8 @@ class Executor:
             self._board.note_no_slot()  # the parent may not have seen these jobs wait
             keep_count = 0
         kinds = [run.job.kind for run in backlog] if self.batch_kinds else []
-        if self.batch_kinds.intersection(
-            kinds[:keep_count], kinds[keep_count:]
-        ):  # the rest would start as a partial batch
+        if self.batch_kinds.intersection(kinds[:keep_count], kinds[keep_count:]):
+            # The rest would start as a partial batch.
             keep_count = 0
         self.release([backlog.pop() for _ in range(len(backlog) - keep_count)], "stuck")
 

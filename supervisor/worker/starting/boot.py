@@ -62,9 +62,8 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, sta
             config.number, config.database_url, settings.schema_, config.metrics_dir
         )
         metrics.setup(config.metrics_dir, COMPANION if config.is_companion else f"w{config.identity}")
-        if faulthandler.is_enabled() or not has_signal_handler(
-            signal.SIGSEGV
-        ):  # some runtimes use it in their normal work
+        if faulthandler.is_enabled() or not has_signal_handler(signal.SIGSEGV):
+            # Some runtimes use it in their normal work.
             faulthandler.enable(board.faulthandler_fd())
         board.set_header(pid=os.getpid(), rss=resident_bytes(), state=WorkerState.STARTING)
         forks.keep_from_forks([sock.fileno(), stack_socket.fileno(), *hold_lock(settings.run_dir, config.parent)])

@@ -96,9 +96,8 @@ class ForkServer(Spawner):
         self.end()
         if pid is not None:
             processes.wait_until_ended(pid)  # multiprocessing takes the exit status
-        metrics.remove_process_files(
-            self._metrics_dir, metrics.FORK_SERVER
-        )  # from now on each worker counts its own import
+        # From now on each worker counts its own import.
+        metrics.remove_process_files(self._metrics_dir, metrics.FORK_SERVER)
         Path(self._metrics_dir, IMPORT_AFTER_FORK_MARKER).touch()
 
     def _fork(self, config: WorkerConfig, entries: int) -> SpawnedProcess:

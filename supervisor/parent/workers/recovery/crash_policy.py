@@ -121,9 +121,8 @@ def _outcome(entry: ScoreboardEntry, started: list[ScoreboardEntry], death: Deat
         error = f"interrupted ({death.stop_reason}): {death.why}, because {culprits[0]} did not stop in time"
         return Outcome(JobEvent.INTERRUPTED, error, reason="killed")
     if death.stop_reason not in (None, "fault"):
-        reason = (
-            "killed" if death.stop_reason in ("deadline", "cancel") else "interrupted"
-        )  # the cause has ended meanwhile
+        # The cause has ended meanwhile.
+        reason = "killed" if death.stop_reason in ("deadline", "cancel") else "interrupted"
         return Outcome(JobEvent.INTERRUPTED, f"interrupted ({death.stop_reason}): {death.why}", reason=reason)
     if len(started) == 1:
         trace = f"\n{shorten_traceback(death.trace, MAX_ERROR_BYTES)}" if death.trace else ""

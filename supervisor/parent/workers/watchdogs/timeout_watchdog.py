@@ -140,9 +140,8 @@ class TimeoutWatchdog:
 
     async def _kill(self, worker: WorkerProcess, overdue: list[ScoreboardEntry]) -> None:
         await worker.record_last_stacks(overdue)
-        overdue = (
-            _overdue_runs(worker, worker.board.read_summary()) if worker.alive else []
-        )  # they may have ended meanwhile
+        # They may have ended meanwhile.
+        overdue = _overdue_runs(worker, worker.board.read_summary()) if worker.alive else []
         if not overdue:
             return
         if worker.is_frozen and (culprits := _known_blockers(worker)):
