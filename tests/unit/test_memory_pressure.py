@@ -37,8 +37,8 @@ class Worker:
         self.pid = self.process.pid
         self.role = Role.REGULAR
         self.state = ProcessState.READY
-        self.birth_rss = 10 * MIB
-        self.caused: str | None = "drain"
+        self.initial_rss = 10 * MIB
+        self.stop_reason: str | None = "drain"
 
     def snapshot(self) -> ScoreboardSnapshot:
         return ScoreboardSnapshot(self.pid, 1, 0, WorkerState.READY, 0, 0, 0, 0, 0, [])
@@ -123,7 +123,7 @@ def test_the_worker_that_has_grown_most_is_ended_before_the_limit(
     group(place, limit_mb=512, used_mb=500)
     assert one.check() < far
     assert (thin.state, fat.state) == (ProcessState.READY, ProcessState.KILLED)
-    assert fat.caused == OUT_OF_MEMORY
+    assert fat.stop_reason == OUT_OF_MEMORY
     one.check()
     assert thin.state is ProcessState.READY
 
