@@ -198,7 +198,7 @@ mixer:
 
 bench:
 	@sh scripts/venv.sh dev
-	@.venv/bin/python -m bench all --headlines --peers celery,dramatiq,procrastinate,pgqueuer,dbos,django-tasks-db --out build/benchmarks.md $(ARGS)
+	@.venv/bin/python -m bench all --headlines --peers celery,dramatiq,procrastinate,pgqueuer,graphile-worker,dbos,django-tasks-db --out build/benchmarks.md $(ARGS)
 
 .PHONY: bench-all
 bench-all:

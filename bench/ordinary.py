@@ -22,7 +22,8 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+import tomllib
+from collections.abc import Collection, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -83,7 +84,9 @@ LOADS: Final = {
     "compute": Load("Jobs that compute for 200 ms", {"compute": 10}, slots=1, has_urgent=True, target=0.92),
     "http": Load("Jobs that wait 100 ms for HTTP", {"http": 400}),
     "transaction": Load("Jobs with a transaction of 100 ms", {"transaction": 400}),
-    "mix": Load("A mix of these jobs", {"compute": 5, "http": 150, "transaction": 150}, has_urgent=True),
+    "mix": Load(
+        "A mix of computing and waiting jobs", {"compute": 5, "http": 150, "transaction": 150}, has_urgent=True
+    ),
     "orm": Load("Jobs that make 30 ORM queries", {"orm": 50}, target=0.92),
     "short-http": Load("Jobs that wait 5 ms for HTTP", {"http": 1000}, ms={"http": 5}, target=1),
     "short-transaction": Load("Jobs with one insert", {"transaction": 1000}, ms={"transaction": 0}, target=0.9),
@@ -289,7 +292,8 @@ def _report(
     cores: int,
     say: Say,
 ) -> Report:
-    rows, shown, comparisons, ratios = [], [], [], {}
+    rows, shown, comparisons = [], [], []
+    ratios, burst_ratios = {}, []
     for (name, delay_ms), by_queue in found.items():
         load, key = LOADS[name], f"ordinary-{name}-{delay_ms:g}"
         title = load.title + (f", {delay_ms:g} ms away" if delay_ms else "")
@@ -314,14 +318,36 @@ def _report(
                 shown.append(Shown.at_least(key, title, load.target, compared.other, compared.speed))
             comparisons += [] if delay_ms else [compared]
             ratios[title] = compared.speed.median
+            bursts = {who: [result.burst_rate for result in results] for who, results in by_queue.items()}
+            own_bursts = bursts.pop(OURS)
+            burst_ratios.append(Comparison.of_rates(title, own_bursts, bursts).speed.median)
     table = Table("ordinary", ("workload", "queue", "jobs/s", "spread", "in a burst", "urgent job, ms"), rows)
     say(table.markdown())
     line = "no other queue was run"
     if ratios:
-        line = f"{min(ratios.values()):.2f} to {max(ratios.values()):.2f} x the rate of the fastest other queue"
+        line = f"{_range(ratios.values())} the rate of the fastest other queue"
     figures = {
         f"{name}, {delay_ms:g} ms": {who: [one._asdict() for one in results] for who, results in by_queue.items()}
         for (name, delay_ms), by_queue in found.items()
     }
     facts = {**ground.facts(), "rounds": figures, "versions": versions}
-    return Report(f"ordinary: {line} ({ground.where()})", facts, [table], shown=shown, comparisons=comparisons)
+    headline = ranges(ratios, burst_ratios)
+    return Report(
+        f"ordinary: {line} ({ground.where()})", facts, [table], shown=shown, headline=headline, comparisons=comparisons
+    )
+
+
+def ranges(ratios: dict[str, float], burst_ratios: Collection[float]) -> str:
+    """A sentence on the relative speed of the workloads that have no row in the README, and of all bursts."""
+    readme_rows = tomllib.loads(Path(__file__).with_name("suite.toml").read_text())["readme_rows"]
+    other_ratios = [ratio for title, ratio in ratios.items() if title not in readme_rows]
+    if not other_ratios:
+        return "none was compared with another queue."
+    return (
+        f"the relative speed is {_range(other_ratios)} for the other ordinary workloads, and {_range(burst_ratios)} "
+        "for bursts of a few seconds."
+    )
+
+
+def _range(ratios: Collection[float]) -> str:
+    return f"{min(ratios):.2f} to {max(ratios):.2f} x"

@@ -153,9 +153,9 @@ def _overview(page: str, order: Sequence[str], reports: dict[str, Report], faile
     return "\n".join([*_OVERVIEW, *rows]) if rows else ""
 
 
-def _only(titles: Collection[str], overview: str) -> str:
-    """The table with those rows of *overview* that have one of these *titles*."""
-    rows = [row for row in overview.splitlines() if any(row.startswith(f"| [{title}]") for title in titles)]
+def _only(titles: Sequence[str], overview: str) -> str:
+    """The table with those rows of *overview* that have these *titles*, in their order."""
+    rows = [row for title in titles for row in overview.splitlines() if row.startswith(f"| [{title}]")]
     return "\n".join([*_OVERVIEW, *rows]) if rows else ""
 
 

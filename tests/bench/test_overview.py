@@ -6,7 +6,7 @@ import tomllib
 from pathlib import Path
 from types import SimpleNamespace
 
-from bench import suite
+from bench import ordinary, suite
 from bench.__main__ import BENCHES
 from bench.tools.machines_section import Machines
 from bench.tools.report import Comparison, Report
@@ -43,10 +43,15 @@ def rows_after(place, **results):
 
 
 def test_the_readme_repeats_its_chosen_rows_of_the_page(tmp_path):
-    chosen = Comparison.of_rates("A mix of these jobs", [1], {"fast": [2]})
+    chosen = Comparison.of_rates("A mix of computing and waiting jobs", [1], {"fast": [2]})
     (first, *others), in_readme = rows_after(tmp_path, latency=PICKUP, drain=BACKLOG, ordinary=chosen)
     assert others == [BACKLOG_ROW, PICKUP_ROW]
     assert in_readme == [first.replace("](#", "](docs/benchmarks.md#")]
+
+
+def test_the_range_of_other_workloads_leaves_out_the_rows_of_the_readme():
+    ratios = {"Jobs with one insert": 0.1, "Jobs that make 30 ORM queries": 1.2, "Jobs with one insert, 1 ms away": 0.5}
+    assert re.findall(r"\d\.\d+", ordinary.ranges(ratios, [2, 0.3])) == ["0.50", "1.20", "0.30", "2.00"]
 
 
 def test_each_machine_that_is_still_named_is_described_once():
