@@ -206,7 +206,7 @@ def job_command(command: str, fields: Mapping[str, str]) -> JobCommand:
     if command == "retry":
         return retry_command(fields)
     if command == "reschedule":
-        return job_commands.RescheduleJobs(**parse_due_time(fields))
+        return job_commands.RescheduleJobs(**when(fields))
     return job_commands.CancelJobs(FORCE_GRACE_S) if command == "force" else JOB_COMMANDS[command]()
 
 
@@ -466,7 +466,7 @@ def parse_ids(texts: Sequence[str], noun: str = "job") -> list[int]:
     return sorted({int(text) for text in texts})
 
 
-def parse_due_time(fields: Mapping[str, str]) -> dict[str, Any]:
+def when(fields: Mapping[str, str]) -> dict[str, Any]:
     """The time in a form: `at` (ISO, UTC by default), or `in` with `unit` (s, min, h, d). Without either, now."""
     at, delay = fields.get("at", "").strip(), fields.get("in", "").strip()
     if at and delay:

@@ -133,9 +133,9 @@ def test_the_result_of_a_command_is_passed_as_numbers_in_the_url() -> None:
 
 
 def test_times_of_a_form() -> None:
-    assert actions.parse_due_time({}) == {}
-    assert actions.parse_due_time({"at": "2030-01-31T12:00"}) == {"at": datetime(2030, 1, 31, 12, tzinfo=UTC)}
-    assert actions.parse_due_time({"in": " 1.5 ", "unit": "h"}) == {"delay_s": 5400.0}
+    assert actions.when({}) == {}
+    assert actions.when({"at": "2030-01-31T12:00"}) == {"at": datetime(2030, 1, 31, 12, tzinfo=UTC)}
+    assert actions.when({"in": " 1.5 ", "unit": "h"}) == {"delay_s": 5400.0}
 
 
 def test_error_pages_hide_passwords_and_internal_details() -> None:
