@@ -19,6 +19,7 @@ ADDED = {
     "[pg18-children": "`compensate` can name a gather",
     "6 upgrade/test_stored.py::test_a_custom_role_gets_the_functions_that_its_clients_call": "previews call one more",
     "67 doctor/test_command.py::test_the_page_names_every_check": "there are more checks",
+    "67 process/test_settings.py::test_at_each_end_of_its_range": "its table lacks the newer `dashboard_user_header`",
 }
 """These expect that something is missing or refused."""
 
