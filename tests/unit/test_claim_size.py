@@ -27,13 +27,3 @@ def test_jobs_with_recorded_starts_are_prefetched_only_if_many_share_a_claim(too
     assert capacity.room(0, 0, 0) > 1
     capacity.records_starts = True
     assert (capacity.room(0, 0, 0) > 1) is prefetches
-
-
-def test_jobs_with_recorded_starts_are_claimed_only_when_the_backlog_is_empty():
-    capacity = claim_size.Capacity(1, None)
-    for _ in range(100):
-        capacity.ended(0.002, 0.0)
-    assert capacity.room(used=1, waiting=1, running=1) > 0
-    capacity.records_starts = True
-    assert capacity.room(used=1, waiting=1, running=1) == 0
-    assert capacity.room(used=1, waiting=0, running=1) > 20

@@ -119,8 +119,6 @@ class Capacity:
 
     def _refill_threshold(self, prefetch: int) -> int:
         """The backlog size at which to claim again. A claim costs as much as several jobs, so it should be large."""
-        if self.records_starts:  # records wait for a claim on the same connection, so claiming early saves no time
-            return 0
         if prefetch <= self._prefetch:
             return prefetch // 2
         return min(prefetch // 2, max(self._prefetch // 2, self._start_within(_REFILL_FOR_S)))
