@@ -96,16 +96,17 @@ def _storable(text: str) -> str:
 
 def matches(pattern: str, topic: str) -> bool:
     """Whether *topic* matches *pattern*: `*` stands for one word, `>` (NATS) or `#` (AMQP) for all further words."""
-    pattern_words, topic_words = pattern.split("."), topic.split(".")
+    return _words_match(pattern.split("."), topic.split("."))
+
+
+def _words_match(pattern_words: list[str], topic_words: list[str]) -> bool:
     for index, word in enumerate(pattern_words):
         if word == ">":
             return len(topic_words) > index
         if word == "#":
             pattern_tail = pattern_words[index + 1 :]
-            if not pattern_tail:
-                return True
-            starts = range(index, len(topic_words))
-            return any(matches(".".join(pattern_tail), ".".join(topic_words[start:])) for start in starts)
+            starts = range(index, len(topic_words) + 1)
+            return any(_words_match(pattern_tail, topic_words[start:]) for start in starts)
         if index >= len(topic_words) or (word != "*" and word != topic_words[index]):
             return False
     return len(pattern_words) == len(topic_words)

@@ -283,6 +283,7 @@ async def test_while_the_database_is_down_nothing_is_acknowledged(
         ("a.b", "a.b", True), ("a.b", "a.c", False), ("a.*", "a.b", True), ("a.*", "a.b.c", False), ("a.*", "a", False),
         ("a.>", "a.b.c", True), ("a.>", "a", False), (">", "a", True), ("a.#", "a", True), ("a.#", "a.b.c", True),
         ("#.z", "a.b.z", True), ("#.z", "z", True), ("#.z", "z.a", False), ("*.b", "a.b", True),
+        ("a.#.#", "a", True), ("a.#.*", "a", False), ("a.#.b.#", "a.b", True), ("a.#.", "a", False),
     ],
 )  # fmt: skip
 def test_patterns_of_topics(pattern: str, topic: str, expected: bool) -> None:
