@@ -16,7 +16,7 @@ from typing import Final
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
-_MOST: Final = 3
+_MAX_ADDRESSES: Final = 3
 _NAT64: Final = ipaddress.IPv6Network("64:ff9b::/96")
 
 
@@ -45,15 +45,15 @@ async def resolve(host: str, port: int) -> list[Address]:
     allowed = allowed_networks()
     if not all(may_reach(address, allowed) for address in addresses):
         raise Refused(host)
-    return addresses[:_MOST]
+    return addresses[:_MAX_ADDRESSES]
 
 
 def may_reach(address: Address, allowed: list[Network]) -> bool:
     """Whether *address* is in an allowed network, or is public together with any IPv4 address that it embeds."""
-    judged = [one for one in (address, _carried(address)) if one is not None]
-    if any(one in network for one in judged for network in allowed):
+    targets = [target for target in (address, _embedded_ipv4(address)) if target is not None]
+    if any(target in network for target in targets for network in allowed):
         return True
-    return all(one.is_global and not one.is_multicast for one in judged)
+    return all(target.is_global and not target.is_multicast for target in targets)
 
 
 def allowed_networks() -> list[Network]:
@@ -65,7 +65,7 @@ def allowed_networks() -> list[Network]:
         raise RuntimeError(f"WEBHOOK_ALLOW_NETWORKS: {error}") from None
 
 
-def _carried(address: Address) -> ipaddress.IPv4Address | None:
+def _embedded_ipv4(address: Address) -> ipaddress.IPv4Address | None:
     """The IPv4 address inside an IPv6 one: mapped, 6to4, Teredo or NAT64."""
     if isinstance(address, ipaddress.IPv4Address):
         return None

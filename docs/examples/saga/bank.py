@@ -26,4 +26,4 @@ def book(payment: Payment, idempotency_key: str) -> Payment:
 
 def amounts(order_id: int) -> list[int]:
     """Return the amounts booked for an order: charges first, then refunds."""
-    return sorted((int(one.name.split()[1]) for one in _folder().glob(f"{order_id} *")), reverse=True)
+    return sorted((int(path.name.split()[1]) for path in _folder().glob(f"{order_id} *")), reverse=True)

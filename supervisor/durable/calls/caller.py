@@ -306,7 +306,7 @@ class StepCaller:
 
     def _stranger(self, name: str, key: object) -> Branch:
         """Handle a call from the task or thread *key*, which is not a known branch of the run."""
-        example = f"job.wait_all([job.spawn({name!r}, function, one) for one in items])"
+        example = f"job.wait_all([job.spawn({name!r}, function, item) for item in items])"
         is_async = self._tree.loop is not None
         self.refuse(
             name,
