@@ -51,7 +51,7 @@ def of(conn: object, error_class: Callable[[str, str], Exception] = InvalidJob) 
             The exception is created as `error_class("conn", reason)`.
     """
     if (workflow := inside_workflow.get()) is not None:
-        workflow.uses_queue()
+        workflow.note_queue_call()
     adapter: SyncAdapter | AsyncAdapter | None = psycopg.adapt(conn)
     if adapter is not None:
         return adapter

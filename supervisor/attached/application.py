@@ -81,10 +81,10 @@ class ApplicationService:
                 with translate_database_errors(settings.schema_):
                     migrate(self.database_url, settings.schema_, database_name=settings.database_name)
             if settings.application_service:
-                from supervisor.attached.keeper import Keeper
+                from supervisor.attached.keeper import ServiceKeeper
                 from supervisor.attached.service_process import ServiceSpec
 
-                keeper = Keeper(ServiceSpec(settings, self.database_url, os.getcwd()), self._start_timeout_s)
+                keeper = ServiceKeeper(ServiceSpec(settings, self.database_url, os.getcwd()), self._start_timeout_s)
                 stack.callback(keeper.stop)
                 keeper.start()
             self._stack = stack.pop_all()

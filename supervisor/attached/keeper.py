@@ -30,7 +30,7 @@ _RESET_BACKOFF_AFTER_S: Final = 60.0
 log = logging.getLogger("supervisor")
 
 
-class Keeper:
+class ServiceKeeper:
     """Keeps the service of *spec* running. A start that takes longer than *start_timeout_s* has failed."""
 
     def __init__(self, spec: ServiceSpec, start_timeout_s: float) -> None:

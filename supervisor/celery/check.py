@@ -207,7 +207,7 @@ def _check_serializers(app: Any) -> Iterator[FeatureUse]:
         "The job stores the message as this serializer writes it. Unless that is JSON, the dashboard cannot show the "
         "arguments, and `supervisor jobs correct` cannot edit them."
     )
-    for call in check_queues.known_calls(app):
+    for call in check_queues.static_call_options(app):
         serializer = call.options.get("serializer")
         if serializer == "pickle" or serializer not in _PLAIN_SERIALIZERS:
             yield FeatureUse(

@@ -42,7 +42,7 @@ class KnownCall(NamedTuple):
     options: dict[str, Any]
 
 
-def known_calls(app: Any) -> Iterator[KnownCall]:
+def static_call_options(app: Any) -> Iterator[KnownCall]:
     """Yield the options of each task, static route and entry of `beat_schedule`, after routing."""
     for task in internals.own_tasks(app):
         yield KnownCall(task.name, _apply_routing(app, task.name, internals.options_of(task)))
@@ -67,7 +67,7 @@ def _apply_routing(app: Any, name: str, options: dict[str, Any]) -> dict[str, An
 
 def uses(app: Any) -> Iterator[FeatureUse]:
     """Yield what the queues and routes of *app* use."""
-    calls = list(known_calls(app))
+    calls = list(static_call_options(app))
     routed_queues = [call.options["queue"] for call in calls if "queue" in call.options]
     queues = {queue.name: queue for queue in (*routed_queues, *app.amqp.queues.values())}
     moved_names = moved_queues(app.conf.broker_transport_options)

@@ -26,14 +26,14 @@ def chosen_application() -> Any:
     )
 
 
-def doubtful_application() -> Any:
+def ambiguous_application() -> Any:
     """An application that sends its tasks here, and could be the project's own as well as a client. Or None."""
     if any(app.set_as_current and _reads_django_settings(app) for app in internals.applications()):
         return None
     return next(filter(_is_known_to_use_our_transport, _formerly_current_apps()), None)
 
 
-def has_sender() -> bool:
+def has_sending_application() -> bool:
     """Whether any application sends its tasks here."""
     return any(map(_is_known_to_use_our_transport, internals.applications()))
 

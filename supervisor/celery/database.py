@@ -93,7 +93,7 @@ def caller_connection() -> Any:
     if pinned_connection.get() is not None:
         return None
     if (named_conn := commit_with_connection.get()) is not None:
-        return named_conn.conn if named_conn.takes_tasks() else None
+        return named_conn.conn if named_conn.accepts_tasks() else None
     django_conn = None if _is_async() else _of_django(for_task=True)
     return django_conn if django_conn is not None and _is_atomic(django_conn) and not has_failed(django_conn) else None
 

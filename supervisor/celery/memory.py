@@ -29,7 +29,7 @@ _TEST_WARNING: Final = (
 _releases: Final[dict[str | None, str]] = {}  # by the URL of the database
 
 
-def stays_in_memory(client: Any) -> bool:
+def uses_memory_transport(client: Any) -> bool:
     """Whether kombu's connection *client* must use kombu's in-memory transport."""
     if (client.hostname or "").rstrip("/") not in _MEMORY_URLS or this_worker.facts or this_worker.imports_handlers:
         return False

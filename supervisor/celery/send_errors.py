@@ -32,10 +32,12 @@ def as_kombu_errors(*, in_transaction: bool, may_retry: bool = False) -> Iterato
     except Exception as error:
         if in_transaction or isinstance(error, OperationalError) or not _is_database_error(error):
             raise
-        raise for_kombu(error, may_retry=may_retry) from error.__cause__ or error  # Django has the driver's error there
+        raise as_kombu_error(error, may_retry=may_retry) from (
+            error.__cause__ or error
+        )  # Django has the driver's error there
 
 
-def for_kombu(error: Exception, *, may_retry: bool) -> Exception:
+def as_kombu_error(error: Exception, *, may_retry: bool) -> Exception:
     """A copy of *error* that is also kombu's OperationalError."""
     original = getattr(error, "_original", error)
     return _combined(original, may_retry and not getattr(original, "unsure", True))

@@ -76,7 +76,7 @@ class CommitWithConnection:
         finally:
             event.remove(conn, name, on_commit)
 
-    def takes_tasks(self) -> bool:
+    def accepts_tasks(self) -> bool:
         """Whether a task that is sent now belongs to its transaction."""
         conn = self.conn
         is_session = _is_sqlalchemy(conn, "orm", "Session")

@@ -59,7 +59,7 @@ class JobChannel(virtual.Channel):
                     self._send(message, queue, {"exchange": exchange, "routing_key": routing_key})
                 except (DatabaseUnavailable, send_errors.NotSent) as error:
                     # kombu would publish to all queues again, also to those that have the task.
-                    raise send_errors.for_kombu(error, may_retry=number == 0) from error.__cause__ or error
+                    raise send_errors.as_kombu_error(error, may_retry=number == 0) from error.__cause__ or error
 
     def _bound_queues(self, exchange: str, routing_key: str) -> list[str]:
         """The queues that get such a message. With a broker, the workers would have declared them."""
@@ -190,7 +190,7 @@ class Transport(virtual.Transport):
 
     def __new__(cls, client: Any, **options: Any) -> Any:
         """With the URL `memory://` of test settings, this is kombu's in-memory transport."""
-        return in_memory.Transport(client, **options) if memory.stays_in_memory(client) else super().__new__(cls)
+        return in_memory.Transport(client, **options) if memory.uses_memory_transport(client) else super().__new__(cls)
 
     def __init__(self, client: Any, **options: Any) -> None:
         super().__init__(client, **options)

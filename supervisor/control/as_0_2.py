@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 _SWITCH_NAME: Final = "sleeping_jobs"
 
 
-def is_chosen() -> bool:
+def is_chosen_by_environment() -> bool:
     """Whether the environment selects the old behaviour."""
     return (release := compatibility.release_from_environment()) is not None and _SWITCH_NAME in compatibility.kept_by(
         release

@@ -108,7 +108,7 @@ class Preview(NamedTuple):
         return sum(consequence.jobs for consequence in self.found if consequence.effect == "undecided")
 
     @property
-    def has_choice(self) -> bool:
+    def has_dependent_work_choice(self) -> bool:
         """Whether the retry concerns dependent work, which an operator can keep or repeat."""
         return any(consequence.effect.endswith(("undecided", "kept")) for consequence in self.found)
 

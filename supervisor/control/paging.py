@@ -128,7 +128,7 @@ def latest_ids(schema: str, selection: Selection, limit: int) -> Operation[list[
         upto = scan.last_scanned_id - 1
 
 
-def window_start(schema: str, selection: Selection, upto: int, window: int) -> Operation[int]:
+def window_start_id(schema: str, selection: Selection, upto: int, window: int) -> Operation[int]:
     """The lowest id of a range up to *upto* in which no table of *selection* has more than *window* jobs, or 0."""
     scan = yield from finding.find(schema, selection.document(), after=None, upto=upto, window=window)
     return scan.last_scanned_id or 0

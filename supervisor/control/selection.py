@@ -245,7 +245,7 @@ class Selection:
         }
         if self.with_held and "queued" in self.statuses:
             flags |= {"status": (*self.statuses, "dead"), "with_held": True}
-        legacy_flags = {"as_0_2": True} if "scheduled" in self.statuses and as_0_2.is_chosen() else {}
+        legacy_flags = {"as_0_2": True} if "scheduled" in self.statuses and as_0_2.is_chosen_by_environment() else {}
         return {
             "status": self.statuses,
             **self.conditions,

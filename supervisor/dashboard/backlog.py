@@ -58,11 +58,11 @@ def describe_backlog(
         "per_minute": trend and 60 * trend.per_s,
         "empty_in_s": empty_in_s,
         "trend": ", ".join(phrases),
-        "line": [size.jobs if size else 0 for size in over_time(name, history, points)[:-1]] + [size.jobs],
+        "line": [size.jobs if size else 0 for size in backlog_over_time(name, history, points)[:-1]] + [size.jobs],
     }
 
 
-def over_time(name: str, history: Sequence[BacklogSample], points: int) -> list[BacklogSize | None]:
+def backlog_over_time(name: str, history: Sequence[BacklogSample], points: int) -> list[BacklogSize | None]:
     """The backlog in each period, the oldest first. None where nothing was recorded."""
     sizes = {sample.period: sample.size(name) for sample in history}
     return [sizes.get(period) for period in range(points)]

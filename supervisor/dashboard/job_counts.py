@@ -27,7 +27,7 @@ _COSTLY_ROWS: Final = 5_000
 _WAIT_S: Final = 1.0  # if a day of the history is locked, the list does not wait for its count
 
 
-def are_zero(counts: Mapping[str, str], statuses: Collection[str]) -> bool:
+def counts_are_zero(counts: Mapping[str, str], statuses: Collection[str]) -> bool:
     """Whether *counts* say that no job has one of *statuses*."""
     not_due = ("scheduled", "waiting") if "queued" in statuses else ()
     return all(counts.get(status) in ("0", "0 due") for status in (*statuses, *not_due))

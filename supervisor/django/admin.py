@@ -183,7 +183,7 @@ class JobListFilter(admin.ListFilter):
             # An action must reach the selected jobs, however many have been added since.
             if self.search.strip() or self.has_lookups or queryset.query.where or request.method == "POST":
                 return queryset
-            return queryset.filter(pk__gte=admin_search.window_start(MOST_COUNTED + 1))
+            return queryset.filter(pk__gte=admin_search.window_start_id(MOST_COUNTED + 1))
         try:
             selection = select(parse_filter_values(texts), any_name=True)
         except InvalidJob as error:
@@ -329,7 +329,7 @@ class JobAdmin(QueueAdminBase):
             "effect": kind.effect,
             "final": kind.final,
             "choices": DEPENDENT_WORK_CHOICES
-            if preview.has_choice and request.POST.get("_dependent") not in DEPENDENT_WORK_CHOICES
+            if preview.has_dependent_work_choice and request.POST.get("_dependent") not in DEPENDENT_WORK_CHOICES
             else {},
             "consequences": [clean(line) for line in preview.lines],
             "fields": [(name, value) for name in request.POST for value in request.POST.getlist(name)],

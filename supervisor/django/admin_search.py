@@ -23,12 +23,12 @@ WINDOW: Final = 10_000
 """How many jobs of each table one statement searches for a part of a kind."""
 
 
-def window_start(window: int, max_id: int = _HIGHEST_ID) -> int:
+def window_start_id(window: int, max_id: int = _HIGHEST_ID) -> int:
     """An id from which on there are the latest *window* jobs up to *max_id*, and at most three times as many.
 
     Without such a bound, ordering the view of all jobs by id reads the whole table of queued jobs.
     """
-    operation = paging.window_start(queue_schema(None), Selection(STATUSES), max_id, window)
+    operation = paging.window_start_id(queue_schema(None), Selection(STATUSES), max_id, window)
     start: Any = adapters.of(queue_connection()).run(operation)
     return int(start)
 
@@ -53,7 +53,7 @@ def candidates(jobs: QuerySet[Any], term: str, limit: int) -> list[int]:
     by_kind: list[int] = []
     max_id = _HIGHEST_ID
     while max_id > 0 and len(by_kind) < limit:
-        start = window_start(WINDOW, max_id)
+        start = window_start_id(WINDOW, max_id)
         by_kind += matching.filter(pk__range=(start, max_id))[: limit - len(by_kind)]
         if exact_ids and not (may_match or by_kind):
             break

@@ -131,10 +131,10 @@ def declare_celery_tasks() -> None:
         choosing = import_module("supervisor.celery.choosing")
         if choosing.chosen_application() is not None:
             import_handlers(["celery:"])
-        elif (app := choosing.doubtful_application()) is not None:
+        elif (app := choosing.ambiguous_application()) is not None:
             if not import_module("supervisor.celery.handlers").has_application():
                 _report_guess(_HIDDEN_APPLICATION.format(app.main))
-        elif _has_moved_celery() and not choosing.has_sender():
+        elif _has_moved_celery() and not choosing.has_sending_application():
             _report_guess(_NO_APPLICATION)
     elif _has_moved_celery():
         _report_guess(_NO_APPLICATION)

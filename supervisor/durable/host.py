@@ -60,7 +60,7 @@ class HostedRun(Protocol):
         """Return whether *error* may be due to a shutdown that killed a subprocess. If so, stop the run."""
         ...
 
-    def check_complete(self) -> None:
+    def raise_if_subprocesses_killed(self) -> None:
         """Raise CancelledError if the run's subprocesses were killed, because its work may be incomplete."""
         ...
 

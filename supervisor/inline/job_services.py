@@ -236,7 +236,7 @@ class ConnectionStore(InlineStore):
             with psycopg.as_sync_or_async(await self._driver(), is_async=True) as conn, _cancelled_once(conn):
                 async with nullcontext() if nested else self.savepoints.async_block(conn):
                     with (
-                        self.savepoints.for_handler(conn, is_async=True) as handler_conn,
+                        self.savepoints.connection_for_handler(conn, is_async=True) as handler_conn,
                         _cancelled_once(handler_conn),
                     ):
                         yield handler_conn
@@ -251,7 +251,7 @@ class ConnectionStore(InlineStore):
             with (
                 psycopg.as_sync_or_async(self.finish(self._driver()), is_async=False) as conn,
                 nullcontext() if nested else self.savepoints.block(conn),
-                self.savepoints.for_handler(conn, is_async=False) as handler_conn,
+                self.savepoints.connection_for_handler(conn, is_async=False) as handler_conn,
             ):
                 yield handler_conn
             self.finish(self._run_and_keep(_noop()))

@@ -51,7 +51,7 @@ def mistakes_in(handler: Handler[...]) -> list[str]:
 
 
 @cache
-def cautions_in(handler: Handler[...]) -> list[tuple[str, int, str]]:
+def warnings_in(handler: Handler[...]) -> list[tuple[str, int, str]]:
     """The file, line and advice of each mistake that only gets a warning, because earlier releases accepted it."""
     own_source = islice(sources_of(handler.written), 1) if handler.is_workflow else ()
     return [

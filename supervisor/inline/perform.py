@@ -22,7 +22,7 @@ from supervisor.client.inheriting import hidden_from_hooks, parent_headers
 from supervisor.errors import InvalidHandler, UnknownKind, WorkflowWarning
 from supervisor.inline import own_loop
 from supervisor.inline.hooks import hooks_needed_for, start_value_overrides
-from supervisor.inline.mistakes import cautions_in, mistakes_in
+from supervisor.inline.mistakes import mistakes_in, warnings_in
 from supervisor.model.batch import split_batch_result
 from supervisor.model.finders import find_handler
 from supervisor.model.handler import Handler, registry
@@ -126,7 +126,7 @@ class InlineRun:
             return
         if mistakes.refusal is not None:
             raise mistakes.refusal
-        for file, line, text in (*cautions_in(handler), *mistakes.found.values()):
+        for file, line, text in (*warnings_in(handler), *mistakes.found.values()):
             warnings.warn_explicit(text, WorkflowWarning, file, line, handler.module, _warning_registry)
 
     @contextmanager

@@ -93,7 +93,7 @@ class Savepoints:
                     )
 
     @contextmanager
-    def for_handler(self, conn: Any, *, is_async: bool) -> Iterator[Any]:
+    def connection_for_handler(self, conn: Any, *, is_async: bool) -> Iterator[Any]:
         """Yield a new connection object on the session of *conn*, with psycopg's defaults as in a worker.
 
         So the loaders and factories of the caller, such as Django's, and those of the handler do not meet. A program

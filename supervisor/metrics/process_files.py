@@ -98,7 +98,7 @@ def setup(directory: str | os.PathLike[str], writer: str) -> None:
     if not _WRITER_NAME.fullmatch(writer):
         raise ValueError(f"writer {writer!r}: a name is lower case letters and digits")
     clear_gauges(directory, writer)
-    prometheus.write_as(writer, os.fspath(directory))
+    prometheus.set_writer(writer, os.fspath(directory))
 
 
 def clear_gauges(directory: str | os.PathLike[str], writer: str) -> None:

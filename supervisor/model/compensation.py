@@ -62,14 +62,14 @@ class Compensation:
         used_fields = {field for parameter, field in arguments.items() if parameter in declared.fields}
         self._defaults = workflow.model.model_construct().model_dump(mode="json", by_alias=True, include=used_fields)
         result_type = self.result_name and declared.model.model_fields[declared.fields[self.result_name]].annotation
-        self.takes_none = NoneType in get_args(result_type)
+        self.accepts_missing_result = NoneType in get_args(result_type)
         """Whether the function is also called for a step that has no result."""
 
     def bind(self, job: Job | None, payload: Mapping[str, Any], value: object, item: object) -> dict[str, Any]:
         """Return the arguments for a step whose result is the plain JSON *value*. Raises InvalidStep."""
         available = {**self._defaults, **payload, **({} if item is None else {"item": item})}
         arguments = {name: available[name] for name in self.signature.fields if name in available}
-        if self.result_name is not None and value is None and self.takes_none:
+        if self.result_name is not None and value is None and self.accepts_missing_result:
             arguments[self.result_name] = None
         # In `release(order_id)`, the parameter could mean the step's result or the workflow's argument.
         if (
@@ -178,7 +178,11 @@ class _Rollback:
         if child.status != "done":
             return []
         compensation = self._compensations[gather.name]
-        if "result" in child.model_fields_set or compensation.takes_none or compensation.result_name is None:
+        if (
+            "result" in child.model_fields_set
+            or compensation.accepts_missing_result
+            or compensation.result_name is None
+        ):
             return [child.result]
         answer = yield self._ask_operator(f"{gather.label} (child job {job_id})")
         return [] if answer is False else [answer]
@@ -211,9 +215,9 @@ def _steps_to_compensate(by_name: Mapping[str, Compensation], ended: Ended) -> l
     gathers = [step for step in ended.gathers if step.members is not None]
     finished = sorted([*ended.steps, *gathers], key=lambda step: step.ended_s or math.inf)
     return [
-        *((step, False) for step in unfinished if by_name[step.name].takes_none),
+        *((step, False) for step in unfinished if by_name[step.name].accepts_missing_result),
         *((step, False) for step in reversed(finished) if step.name in by_name),
-        *((step, True) for step in unfinished if step.interrupted and not by_name[step.name].takes_none),
+        *((step, True) for step in unfinished if step.interrupted and not by_name[step.name].accepts_missing_result),
     ]
 
 

@@ -90,11 +90,11 @@ inside_step: Final[ContextVar[_Named | None]] = ContextVar("step", default=None)
 class WorkflowCode(Protocol):
     """The run of a workflow, which notices what its code does outside of steps (durable/calls/mistakes.py)."""
 
-    def uses_queue(self) -> None:
+    def note_queue_call(self) -> None:
         """The caller is about to send one of this package's statements on a connection of the application."""
         ...
 
-    def runs_agent(self) -> None:
+    def note_agent_run(self) -> None:
         """The caller is about to run an agent whose calls are not recorded."""
         ...
 
@@ -106,7 +106,7 @@ class WorkflowCode(Protocol):
 inside_workflow: Final[ContextVar[WorkflowCode | None]] = ContextVar("workflow", default=None)
 """Set in the code of a `@workflow`, including its steps, but not in its middleware."""
 inside_own_statement: Final[ContextVar[bool]] = ContextVar("library", default=False)
-"""Set while this package sends its own statements through an ORM. `uses_queue` has already reported the call."""
+"""Set while this package sends its own statements through an ORM. `note_queue_call` has already reported the call."""
 
 
 def current_step() -> str | None:

@@ -125,7 +125,7 @@ class EventBuffer:
         self._removed_since_read.clear()
         self._led_at_read = dict(self.parts)
 
-    def part_at_read(self, number: int) -> OutboxPart | None:
+    def part_held_since_read(self, number: int) -> OutboxPart | None:
         """The part with this number; None if it was lost after `begin_read`, even if this relay leads it again."""
         part = self.parts.get(number)
         return part if part is not None and self._led_at_read.get(number) is part else None
@@ -143,7 +143,7 @@ class EventBuffer:
         """
         floors = {}
         for number, pos in positions.items():
-            part = self.part_at_read(number)
+            part = self.part_held_since_read(number)
             if part is None:
                 continue
             if part.last_read_id != pos:
@@ -151,7 +151,7 @@ class EventBuffer:
             else:
                 part.last_read_id = max(pos, highest.get(number, pos))
         for event, wait_s in events:
-            if self.part_at_read(event.part) is not None and event.id <= floors.get(event.part, event.id):
+            if self.part_held_since_read(event.part) is not None and event.id <= floors.get(event.part, event.id):
                 self.add(event, wait_s)
 
     def add(self, event: Event, wait_s: float) -> None:

@@ -144,7 +144,7 @@ class Reader:
                 highest[row.part] = max(row.id, highest.get(row.part, -1))
         new_count = sum(counts.values())
         for number, pos in positions.items():
-            part = self._buffer.part_at_read(number)
+            part = self._buffer.part_held_since_read(number)
             if part is not None and part.last_read_id == pos:
                 # If the look reached its limit before this part, the part was not read: keep what was known.
                 part.may_have_unread = counts.get(number, 0) >= limit_per_part or (

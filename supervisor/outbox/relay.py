@@ -150,7 +150,7 @@ class Relay:
             "in_hand": self._buffer.event_count,
             "in_flight": self._sender.in_flight,
             "broker_error": self._sender.error or self._sender.stall_reason or self._sender.closed_topics.reason(),
-            "cut_off": self._sender.is_cut_off,
+            "cut_off": self._sender.cannot_connect,
         }
 
     def unready_reasons(self) -> Iterator[str]:
@@ -174,7 +174,7 @@ class Relay:
         return {name: self._writer.counts[name] for name in ("published", "refused", "parked")}
 
     def _has_unfinished_events(self, part: int) -> bool:
-        return self._sender.in_flight_of(part) + self._writer.unstored_count_of(part) > 0
+        return self._sender.in_flight_in_part(part) + self._writer.unstored_count_of(part) > 0
 
     # ---- start and stop
 

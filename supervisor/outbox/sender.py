@@ -101,7 +101,7 @@ class Sender:
         """Why the broker is not connected; None while it is."""
 
     @property
-    def is_cut_off(self) -> bool:
+    def cannot_connect(self) -> bool:
         """Whether connecting keeps failing."""
         return self._failed_connects >= _CUT_OFF_AFTER
 
@@ -115,7 +115,7 @@ class Sender:
         """How many events are in flight."""
         return len(self._in_flight)
 
-    def in_flight_of(self, part: int) -> int:
+    def in_flight_in_part(self, part: int) -> int:
         """How many events of one part are in flight."""
         return self._in_flight_by_part[part]
 

@@ -49,13 +49,15 @@ class ParentFeatures:
         fleet.on_ready.add(lambda _, message: self._cron.declare(message.kinds, message.entries))
 
         self._pauses = needs.KnownPauses(
-            on_paused=dispatch.release_unstarted, on_resumed=dispatch.poller.poll_now, skip=common.kinds.also_skip
+            on_paused=dispatch.release_unstarted,
+            on_resumed=dispatch.poller.poll_now,
+            skip=common.kinds.skip_unclaimable,
         )
         need_states = needs.NeedBroadcast(fleet.live_workers)
         maintenance.timers.on_checked.add(
             lambda result: need_states.update(self._pauses.extract_pauses(result.needs or {}))
         )
-        dispatch.before_first_claim.add(need_states.send_to_new)
+        dispatch.before_first_claim.add(need_states.send_to_new_worker)
 
         key_priority = keys.KeyPriority(links, settings)
         maintenance.timers.before_check.append(key_priority.tick)

@@ -63,10 +63,10 @@ class Kinds:
 
     @property
     def skipped(self) -> tuple[str, ...]:
-        """The kinds that the workers' claims and marks pass over: the foreign ones, and those of `also_skip`."""
+        """The kinds that the workers' claims and marks pass over: the foreign ones, and those of `skip_unclaimable`."""
         return self.foreign + self._also_skipped
 
-    def also_skip(self, kinds: tuple[str, ...]) -> None:
+    def skip_unclaimable(self, kinds: tuple[str, ...]) -> None:
         """Set the kinds whose jobs nobody can claim now, so that workers do not read those jobs again and again."""
         previous, self._also_skipped = self._also_skipped, kinds
         if kinds != previous and self.known:

@@ -71,7 +71,7 @@ class UntilIdle:
         """Poll once more, because a notification may have been lost or delayed."""
         worked_at, poll_requested_at = self._worked_at, time.monotonic()
         self._poller.poll_now()
-        while self._poller.polled_at < poll_requested_at or not self._waiting_line.is_known_since(poll_requested_at):
+        while self._poller.polled_at < poll_requested_at or not self._waiting_line.was_read_since(poll_requested_at):
             if self._is_busy():
                 return False
             await asyncio.sleep(_CHECK_EVERY_S / 10)

@@ -22,7 +22,7 @@ from supervisor.patches import Patch
 patch = Patch(__name__)
 
 
-class Twins:
+class ConnectionCloner:
     """Makes objects for *conn* that have the adapters and the handlers which it has now."""
 
     def __init__(self, conn: Any) -> None:
@@ -66,6 +66,6 @@ def _knows_the_attributes() -> bool:
     from psycopg import Connection, pq
 
     conn = Connection(pq.PGconn.connect_start(b"no address"))
-    twins = Twins(conn)
+    twins = ConnectionCloner(conn)
     conn.add_notice_handler(print)
     return conn.adapters is not twins.of(conn).adapters and not conn._notice_handlers and conn._num_transactions == 0

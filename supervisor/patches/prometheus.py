@@ -37,7 +37,7 @@ class _Writer(str):
 _writer = _Writer()
 
 
-def write_as(writer: str, directory: str) -> None:
+def set_writer(writer: str, directory: str) -> None:
     """Write all values of this process to the files of *writer*. Those of its forks are dropped."""
     global _writer
     if patch.on:
@@ -91,7 +91,7 @@ class _InMemoryValues:
 
 
 def _drop_values() -> None:
-    """Drop the values of a forked process until it calls `write_as`, as a worker does at once."""
+    """Drop the values of a forked process until it calls `set_writer`, as a worker does at once."""
     global _writer
     values.MmapedDict = _InMemoryValues  # type: ignore[attr-defined,assignment]
     _writer = _Writer(_writer)

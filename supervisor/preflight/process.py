@@ -29,7 +29,7 @@ from supervisor.db.queries import preflight as preflight_sql
 from supervisor.db.schema import expected_release
 from supervisor.durable.queries.steps import read_step
 from supervisor.errors import CannotDecrypt, HandlersFailed, PayloadInvalid, SupervisorError
-from supervisor.inline.mistakes import cautions_in, mistakes_in
+from supervisor.inline.mistakes import mistakes_in, warnings_in
 from supervisor.model.finders import find_handler, settings_checks
 from supervisor.model.handler import registry
 from supervisor.model.replay import use as use_replay
@@ -144,7 +144,7 @@ def _check_handlers(fork_obstacles: list[str]) -> Findings:
             )
         for mistake in mistakes_in(handler):
             findings.add("handlers", handler.kind, Incompatibility("workflow", mistake), [])
-        for file, line, advice in cautions_in(handler):
+        for file, line, advice in warnings_in(handler):
             findings.add("handlers", handler.kind, Incompatibility("clock", f"{file}:{line}: {advice}"), [])
     for adviser in settings_checks:
         for remark in adviser(fork_obstacles):

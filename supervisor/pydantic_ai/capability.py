@@ -217,7 +217,7 @@ class JobDurability(BaseDurabilityCapability[AgentDepsT]):
         """Run the agent. If it gives up on the stored answers of its model, no retry of the job can help."""
         if not self.in_durable_context:
             if (workflow := inside_workflow.get()) is not None:
-                workflow.runs_agent()
+                workflow.note_agent_run()
             if recorder.get() is not None:
                 _warn_of_nesting(self.name, current_step())
             return await super().wrap_run(ctx, handler=handler)

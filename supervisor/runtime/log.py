@@ -139,7 +139,7 @@ def is_short_format() -> bool:
 
 def reader_keeps_up() -> bool:
     """Whether the log's reader keeps up. If not, skip unimportant lines to leave room for warnings."""
-    return _lines is None or _lines.keeps_up
+    return _lines is None or _lines.has_spare_capacity
 
 
 def _bound_fields() -> dict[str, Any]:

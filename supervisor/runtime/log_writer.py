@@ -79,7 +79,7 @@ class LogWriter:
                     self._start()
 
     @property
-    def keeps_up(self) -> bool:
+    def has_spare_capacity(self) -> bool:
         """Whether most of the queue is free."""
         return self._queue.qsize() < self._limit // 4
 

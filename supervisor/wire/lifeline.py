@@ -98,7 +98,7 @@ class Lifeline:
         except (OSError, ValueError, KeyError, TypeError):
             is_genuine = False
         if is_genuine:
-            program_marks.kill(program_marks.of_service(parent))  # before their jobs run again
+            program_marks.kill(program_marks.service_marks(parent))  # before their jobs run again
             self._dead_supervisors[parent] = fd
         else:
             path.unlink(missing_ok=True)

@@ -17,7 +17,7 @@ import signal
 from pathlib import Path
 from typing import Final
 
-from supervisor.runtime.platform.marks import keep_notes_in, way
+from supervisor.runtime.platform.marks import set_notes_directory, way
 
 _RUN_BITS: Final = 22
 _WORKER_BITS: Final = 10
@@ -25,20 +25,20 @@ _SERVICE_BITS: Final = 30
 _KILL_ROUNDS: Final = 20
 
 
-def of_service(parent: int) -> range:
+def service_marks(parent: int) -> range:
     """The marks of the supervisor with the id *parent*."""
     first = 1 << 62 | parent % (1 << _SERVICE_BITS) << _WORKER_BITS + _RUN_BITS
     return range(first, first + (1 << _WORKER_BITS + _RUN_BITS))
 
 
-def of_worker(parent: int, number: int) -> range:
+def worker_marks(parent: int, number: int) -> range:
     """The marks of a worker. The first is its own, and the others are for its runs."""
-    return of_service(parent)[number << _RUN_BITS : number + 1 << _RUN_BITS]
+    return service_marks(parent)[number << _RUN_BITS : number + 1 << _RUN_BITS]
 
 
 def set_directory(service_dir: str) -> None:
     """Set a directory that is private to this supervisor. Some platforms need it to store marks."""
-    keep_notes_in(Path(service_dir, "programs"))
+    set_notes_directory(Path(service_dir, "programs"))
 
 
 def find_marked_pids(marks: range) -> list[int]:

@@ -197,7 +197,7 @@ def fault_from_word(word: int) -> str:
     return word.to_bytes(8, "little").rstrip(b"\0").decode("ascii", "replace")
 
 
-def kind_on_board(kind: str) -> str:
+def scoreboard_kind(kind: str) -> str:
     """*kind* as an entry shows it."""
     return encode_truncated(kind, KIND_BYTES).decode()
 

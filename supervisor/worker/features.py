@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 from supervisor.db.connections.link import Link
 from supervisor.features.follow_ups import model as follow_ups
 from supervisor.features.job_logs.worker import LogStore
-from supervisor.features.needs.worker import KnownNeeds, as_outage
+from supervisor.features.needs.worker import KnownNeeds, reclassify_as_outage
 from supervisor.features.stacks.worker import answer_requests
 from supervisor.model.handler import Handler, registry
 from supervisor.model.outcome import Outcome
@@ -81,4 +81,4 @@ def declarations(handler: Handler[...]) -> dict[str, Any]:
 
 def reclassify(run: Run, outcome: Outcome, error: BaseException) -> Outcome:
     """Called when a handler has raised *error*. Returns *outcome*, or a feature's replacement for it."""
-    return as_outage(run, outcome, error)
+    return reclassify_as_outage(run, outcome, error)

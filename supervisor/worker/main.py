@@ -421,7 +421,7 @@ class Worker:
                     if self._marks.serves(point.queue):
                         self._marks.set_back(Lane(point.queue, point.priority), mark_at(point.at_us))
                 if message.all_back_to_us is not None:
-                    self._marks.set_all_back(mark_at(message.all_back_to_us))
+                    self._marks.set_all_marks_back(mark_at(message.all_back_to_us))
                 # The parent is notified for all queues, so claim by id only from a queue that this worker serves.
                 job_id = message.job if message.queue is not None and self._marks.serves(message.queue) else None
                 if job_id is None or self._executor.jobs.calls:
@@ -437,7 +437,7 @@ class Worker:
                 self._marks.set_foreign_kinds(message.kinds)
             case Offer():
                 self._executor.jobs.hand_overs.update_offer(message)
-                self._claim_loop.offer_changed(message)
+                self._claim_loop.note_offer_changed(message)
             case Retire():
                 self._limits.mark_reached(message.limit)
                 self._limits.tick(len(self._executor.running))

@@ -303,12 +303,12 @@ class Run:
     def returned(self, value: object) -> Outcome:
         """Return the outcome for a handler that returned *value*, and keep the value if results are stored.
 
-        Raises InvalidResult, or CancelledError from `check_complete`.
+        Raises InvalidResult, or CancelledError from `raise_if_subprocesses_killed`.
         """
         if self.suspend_outcome is not None:
             return self.suspend_outcome
         if self.stop_reason is not None:
-            self.check_complete()
+            self.raise_if_subprocesses_killed()
         handler = self.handler
         if (handler is not None and handler.returns is None and self.job.headers == "{}") or self.returns is None:
             # The first condition is a fast path. Only the worker knows `keep_payload`, hence `done_with_result()`.
@@ -332,7 +332,7 @@ class Run:
                 return Outcome.done()
         return Outcome.done_with_result()
 
-    def check_complete(self) -> None:
+    def raise_if_subprocesses_killed(self) -> None:
         """Raise CancelledError if the run's subprocesses were terminated, because its work may be incomplete."""
         programs = (self if self.batch_runs is None else self.batch_runs[0]).programs
         if programs is not None and programs.terminated_pids and not self.finished:

@@ -144,7 +144,7 @@ class HandlerTransaction:
                 with self._timeouts_paused():
                     self._conn = await self._block.__aenter__()
         except PoolExhausted as error:
-            error.by_others = self._run.conn is None
+            error.held_only_by_others = self._run.conn is None
             raise
         self._run.use_connection(self._conn)
         return self._conn
@@ -195,7 +195,7 @@ class HandlerTransaction:
                 self._stack.enter_context(self._conn.transaction())
         except BaseException as error:
             if isinstance(error, PoolExhausted):
-                error.by_others = self._run.conn is None
+                error.held_only_by_others = self._run.conn is None
             if time.monotonic() >= self._run.deadline:
                 self._run.stop("timeout")  # the event loop's own timer is about to do the same
             self._stack.close()
@@ -228,7 +228,7 @@ class HandlerTransaction:
     def _checked_last_statement(self) -> LastStatement:
         if self._run.lost:
             raise LeaseLost(self._run.job.id)
-        self._run.check_complete()
+        self._run.raise_if_subprocesses_killed()
         return self._last_statement()
 
     def _last_statement(self) -> LastStatement:

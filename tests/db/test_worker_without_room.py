@@ -49,7 +49,7 @@ async def test_slots_that_were_kept_for_starting_processes_are_used_once_those_a
 
         def receive(offer: Offer) -> None:
             worker.executor.jobs.hand_overs.update_offer(offer)
-            worker.claim_loop.offer_changed(offer)
+            worker.claim_loop.note_offer_changed(offer)
 
         receive(Offer(room={endless.kind: 0}, coming={endless.kind: 4}))
         await wait_until_async(lambda: "paced" in reports)

@@ -21,7 +21,7 @@ def test_a_role_needs_what_its_entry_points_call_on_its_behalf() -> None:
             function("unused", ""),
         ]
     )
-    assert call_graph.needed_by(["entry"], functions) == {"entry", "helper", "definer"}
+    assert call_graph.functions_needed_by(["entry"], functions) == {"entry", "helper", "definer"}
 
 
 def test_no_entry_point_is_forgotten() -> None:

@@ -11,10 +11,10 @@ from supervisor.parent.workers.isolation import extra_failures
 from supervisor.parent.workers.isolation.extra_policy import (
     Activity,
     Budget,
+    CallRequirements,
     Decision,
     Headroom,
     PoolProcess,
-    RunNeed,
     max_quarantine_workers,
     shortage,
     suspects_allowed,
@@ -82,7 +82,7 @@ def test_isolation_ends_only_for_a_hook_that_keeps_failing_in_extra_workers_alon
         failures.failed("no", **{"in_application": True, "regular_are_ready": True, **facts})
         seen.append(failures.has_given_up)
         if regular_starts:
-            failures.regular_started()
+            failures.note_regular_worker_started()
 
     assert seen == [False] * 5 + [gives_up]
 
@@ -106,7 +106,7 @@ def test_a_quarantined_kind_spreads_before_it_shares(loads, may_start, processes
     budget = Budget(hosts, 0, math.inf, starts_left=1, headroom=Headroom(5 if may_start else 0, 100, math.inf))
 
     decision, index = budget.assign(
-        RunNeed("feed", role=Role.QUARANTINE, max_processes=max_quarantine_workers(processes))
+        CallRequirements("feed", role=Role.QUARANTINE, max_processes=max_quarantine_workers(processes))
     )
 
     assert {Decision.RUN: index, Decision.START: len(loads)}.get(decision) == chosen
@@ -122,12 +122,12 @@ def test_a_kind_is_released_after_its_period_and_a_run():
     quarantine.note_run_ended("feed")
     quarantine.note_kill("feed", "crash", now=100)
 
-    quarantine.release_due(10_000, observed=True)
+    quarantine.release_recovered_kinds(10_000, observed=True)
     assert quarantine.causes == {"feed": "crash"}, "no run has ended since the last kill"
     quarantine.note_run_ended("feed")
-    quarantine.release_due(699, observed=True)
+    quarantine.release_recovered_kinds(699, observed=True)
     assert quarantine.causes
-    quarantine.release_due(700, observed=True)
+    quarantine.release_recovered_kinds(700, observed=True)
     assert not quarantine.causes
 
 
@@ -135,9 +135,9 @@ def test_the_period_doubles_for_a_kind_that_returns_within_a_day():
     quarantine = Quarantine(600)
     for now, period_s in ((0, 600), (1000, 1200), (3000, 2400), (200_000, 600)):
         quarantine.note_kill("feed", "timeout", now)
-        quarantine.release_due(now + period_s - 1, observed=False)
+        quarantine.release_recovered_kinds(now + period_s - 1, observed=False)
         assert quarantine.causes
-        quarantine.release_due(now + period_s, observed=False)
+        quarantine.release_recovered_kinds(now + period_s, observed=False)
         assert not quarantine.causes
 
 
@@ -152,10 +152,10 @@ def test_a_run_in_any_supervisor_ends_a_shared_quarantine_unless_a_kill_has_foll
     assert quarantine.merge_row(stored(left_s=90), now=10), "the run has to be stored"
 
     assert not quarantine.merge_row(stored(left_s=600, kill=2), now=20)
-    quarantine.release_due(700, observed=True)
+    quarantine.release_recovered_kinds(700, observed=True)
     assert quarantine.causes
     quarantine.merge_row(stored(left_s=-80, kill=2, has_run=True), now=700)
-    quarantine.release_due(700, observed=True)
+    quarantine.release_recovered_kinds(700, observed=True)
     assert not quarantine.causes
 
 

@@ -11,10 +11,10 @@ from supervisor.model.claims import DueJobs
 from supervisor.parent.workers.isolation.extra_policy import (
     Activity,
     Budget,
+    CallRequirements,
     Decision,
     LazyHookState,
     PoolProcess,
-    RunNeed,
 )
 from supervisor.parent.workers.isolation.offers import divide, level
 from supervisor.wire.hand_over_messages import Offer
@@ -22,7 +22,7 @@ from supervisor.wire.worker_config import Role
 from supervisor.worker.isolation import offered_room
 from supervisor.worker.isolation.offered_room import OfferedRoom
 
-PDF = RunNeed("pdf", run_bytes=300, process_bytes=50)
+PDF = CallRequirements("pdf", run_bytes=300, process_bytes=50)
 
 
 @pytest.mark.parametrize(
@@ -59,7 +59,8 @@ def test_no_line_of_runs_exceeds_a_limit_or_waits_for_nothing():
     for seed in range(3000):
         rng = random.Random(seed)
         needs = [
-            RunNeed(pool, rng.randrange(400), rng.randint(1, 200), True, rng.choice([None, 1, 2])) for pool in "abc"
+            CallRequirements(pool, rng.randrange(400), rng.randint(1, 200), True, rng.choice([None, 1, 2]))
+            for pool in "abc"
         ]
         limit, free, cores = rng.randint(1, 6), rng.randrange(1000), rng.randint(1, 3)
         had = tuple(
@@ -91,12 +92,12 @@ IDLE_PARSER = PARSER._replace(activity=Activity.IDLE, for_s=0.0)
 @pytest.mark.parametrize(
     ("others", "need", "decision"),
     [
-        ([PARSER, PARSER], RunNeed("parser", priority=-5), (Decision.AWAIT_PLACE, 0)),
-        ([PARSER, IDLE_PARSER], RunNeed("pdf"), (Decision.EVICT, 2)),
-        ([PARSER, PARSER], RunNeed("pdf"), (Decision.AWAIT_PLACE, 0)),
-        ([PARSER._replace(for_s=60.0)] * 2, RunNeed("pdf"), (Decision.EVICT, 0)),
-        ([PARSER], RunNeed("pdf"), (Decision.EVICT, 0)),
-        ([PoolProcess("", Activity.IDLE)], RunNeed("pdf"), (Decision.EVICT, 1)),
+        ([PARSER, PARSER], CallRequirements("parser", priority=-5), (Decision.AWAIT_PLACE, 0)),
+        ([PARSER, IDLE_PARSER], CallRequirements("pdf"), (Decision.EVICT, 2)),
+        ([PARSER, PARSER], CallRequirements("pdf"), (Decision.AWAIT_PLACE, 0)),
+        ([PARSER._replace(for_s=60.0)] * 2, CallRequirements("pdf"), (Decision.EVICT, 0)),
+        ([PARSER], CallRequirements("pdf"), (Decision.EVICT, 0)),
+        ([PoolProcess("", Activity.IDLE)], CallRequirements("pdf"), (Decision.EVICT, 1)),
     ],
 )
 def test_a_last_warm_process_goes_only_to_a_handler_that_would_get_no_other(others, need, decision):
@@ -108,7 +109,7 @@ def test_a_last_warm_process_goes_only_to_a_handler_that_would_get_no_other(othe
 )
 def test_further_processes_go_to_the_most_urgent_jobs(priority, own, parsers, evicts):
     processes = (IDLE_PARSER, *[PARSER] * (parsers - 1), *[PoolProcess("pdf", Activity.BUSY)] * own)
-    decision, _ = Budget(processes, 7, math.inf, starts_left=1).assign(RunNeed("pdf", priority=priority))
+    decision, _ = Budget(processes, 7, math.inf, starts_left=1).assign(CallRequirements("pdf", priority=priority))
     assert (decision is Decision.EVICT) == evicts
 
 
@@ -129,10 +130,10 @@ def test_an_isolated_process_gives_up_its_memory_for_an_automatic_worker(process
 @pytest.mark.parametrize(
     ("loading", "need", "decision"),
     [
-        (LazyHookState.SLOW_COMPUTING, RunNeed("pdf"), Decision.START),
-        (LazyHookState.SLOW_WAITING, RunNeed("ocr", loads=True), Decision.START),
-        (LazyHookState.SLOW_COMPUTING, RunNeed("ocr", loads=True), Decision.AWAIT_HOOK),
-        (LazyHookState.SLOW_WAITING, RunNeed("model", loads=True), Decision.AWAIT_HOOK),
+        (LazyHookState.SLOW_COMPUTING, CallRequirements("pdf"), Decision.START),
+        (LazyHookState.SLOW_WAITING, CallRequirements("ocr", loads=True), Decision.START),
+        (LazyHookState.SLOW_COMPUTING, CallRequirements("ocr", loads=True), Decision.AWAIT_HOOK),
+        (LazyHookState.SLOW_WAITING, CallRequirements("model", loads=True), Decision.AWAIT_HOOK),
     ],
 )
 def test_a_slow_lazy_hook_delays_only_its_own_handler_and_hooks_that_need_its_core(loading, need, decision):
@@ -146,14 +147,19 @@ def test_a_slow_lazy_hook_delays_only_its_own_handler_and_hooks_that_need_its_co
 @pytest.mark.parametrize(
     ("processes", "need", "calls", "coming"),
     [
-        ([], RunNeed("parser"), 1, 3),
-        ([PoolProcess("parser", Activity.STARTING)], RunNeed("parser"), 0, 4),
-        ([PARSER, IDLE_PARSER], RunNeed("parser", max_processes=3), 1, 1),
-        ([PARSER], RunNeed("parser", max_processes=1), 0, 0),
-        ([PoolProcess("parser", Activity.EXITING)], RunNeed("parser", max_processes=1), 0, 1),
-        ([PoolProcess("parser", Activity.STARTING, loading=LazyHookState.SLOW_WAITING)], RunNeed("parser"), 0, 0),
-        ([], RunNeed("parser", is_paused=True), 0, 0),
-        ([PARSER], RunNeed("parser", 400, 50), 1, 1),
+        ([], CallRequirements("parser"), 1, 3),
+        ([PoolProcess("parser", Activity.STARTING)], CallRequirements("parser"), 0, 4),
+        ([PARSER, IDLE_PARSER], CallRequirements("parser", max_processes=3), 1, 1),
+        ([PARSER], CallRequirements("parser", max_processes=1), 0, 0),
+        ([PoolProcess("parser", Activity.EXITING)], CallRequirements("parser", max_processes=1), 0, 1),
+        (
+            [PoolProcess("parser", Activity.STARTING, loading=LazyHookState.SLOW_WAITING)],
+            CallRequirements("parser"),
+            0,
+            0,
+        ),
+        ([], CallRequirements("parser", is_paused=True), 0, 0),
+        ([PARSER], CallRequirements("parser", 400, 50), 1, 1),
     ],
 )
 def test_slots_are_kept_only_for_processes_that_can_come_soon(processes, need, calls, coming):

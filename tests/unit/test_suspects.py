@@ -62,7 +62,7 @@ class World:
     def suspect_slots_of(self, number):
         return self.lent[number]
 
-    lent_by = suspect_slots_of
+    slots_lent_by = suspect_slots_of
 
     def shortage(self, *, is_first):
         return self.lacks

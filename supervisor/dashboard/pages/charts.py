@@ -70,7 +70,7 @@ def _backlogs(
     """The backlog in each period. The last period includes the one of *current_size*."""
     span = RANGES[filters["range"]]
     history = backlog_sql.samples(conn, schema, span.period_s, span.points)
-    sizes = backlog.over_time(filters["queue"] or ALL_QUEUES, history, span.points)
+    sizes = backlog.backlog_over_time(filters["queue"] or ALL_QUEUES, history, span.points)
     # The history does not say which sizes were estimated, but those above the limit of a count may be.
     *earlier, last = (size._replace(margin=1) if size and size.jobs > MAX_COUNTED else size for size in sizes)
     return [*earlier, max(last, current_size) if last and span.period_s > MINUTE_S else current_size]

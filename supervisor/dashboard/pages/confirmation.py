@@ -22,14 +22,14 @@ MAX_PREVIEWED_JOBS: Final = 20_000
 async def preview(answers: SharedAnswers, command: JobCommand, matches: paging.MatchCount) -> consequences.Preview:
     """The consequences of *command* for the jobs that were *matches*."""
     has_more = matches.more or matches.total > len(matches.ids)
-    return await answers.read_long(partial(consequences.preview, command=command, ids=matches.ids, more=has_more))
+    return await answers.read_in_turns(partial(consequences.preview, command=command, ids=matches.ids, more=has_more))
 
 
 def choices(effects: consequences.Preview, fields: Mapping[str, str]) -> Mapping[str, str]:
     """The buttons for dependent work, if a retry has such work and its form has no choice yet."""
     return (
         DEPENDENT_WORK_CHOICES
-        if effects.has_choice and fields.get("order") == "retry" and not fields.get("dependent")
+        if effects.has_dependent_work_choice and fields.get("order") == "retry" and not fields.get("dependent")
         else {}
     )
 
@@ -54,7 +54,7 @@ async def page_for_failure(answers: SharedAnswers, fields: Mapping[str, str], qu
     if fields.get("order") not in ("retry", "canary"):
         return None
     selection = RetryJobs.select({"failure": actions.failure_of(fields)})
-    matches = await answers.read_long(
+    matches = await answers.read_in_turns(
         partial(paging.count, selection=selection, max_count=MAX_PREVIEWED_JOBS, kept=MAX_PREVIEWED_JOBS)
     )
     return await _confirmation_page(

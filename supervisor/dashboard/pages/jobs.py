@@ -168,7 +168,7 @@ async def _commands(
         order
         for order in set(bulk_commands).difference(*commands_by_job.values())
         if job_page.is_complete
-        or job_counts.are_zero(totals, bulk_commands[order].statuses)
+        or job_counts.counts_are_zero(totals, bulk_commands[order].statuses)
         or (
             order == "release" and not await job_counts.may_match(answers, query.selection(bulk_commands[order].select))
         )

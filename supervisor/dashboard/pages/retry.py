@@ -68,7 +68,7 @@ async def page(answers: SharedAnswers, job_id: int, params: Mapping[str, str]) -
     }
     command = RetryJobs(from_step, from_step is None, new_keys=new_keys)
     preview = await answers.read(lambda schema: consequences.preview(schema, command, [job_id]))
-    needs_confirmation = preview.has_choice or any(
+    needs_confirmation = preview.has_dependent_work_choice or any(
         consequence.first != job_id or consequence.effect in _UNLISTED_EFFECTS for consequence in preview.found
     )
     return Page("retry.html", f"Retry job {job_id}", data, {"needs_confirmation": needs_confirmation})

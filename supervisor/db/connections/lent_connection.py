@@ -84,7 +84,7 @@ class _LoanMixin:
         self._is_pooled = self.prepare_threshold is None
         self._factories = [getattr(self, name) for name in _FACTORIES]
         self._threshold = self.prepare_threshold
-        self._twins = connection_twin.Twins(self) if connection_twin.patch.on else None
+        self._twins = connection_twin.ConnectionCloner(self) if connection_twin.patch.on else None
         self._run_states: dict[Borrower, RunSessionState] = {}
         self._reads_sql = statement_hook.patch.on
         self._keeps_state = lasting.state_persists_in_run()
@@ -255,7 +255,7 @@ class _LoanMixin:
         begins_next = resets and bool(self.waiters)
         if resets:
             if schema not in self._resets:
-                self._resets[schema] = session_state.reset_by_function(
+                self._resets[schema] = session_state.reset_function_call(
                     self._initial_settings, self._custom, schema, deallocate=self._deallocates
                 )
             # The reset follows the commit, at which deferred triggers may still read and change the session.

@@ -31,7 +31,7 @@ _log = logging.getLogger("psycopg.pool")
 class PoolExhausted(PoolTimeout):
     """All connections of a pool were in use for as long as a handler waited."""
 
-    by_others = False
+    held_only_by_others = False
     """Whether the waiting job held none of them."""
 
 

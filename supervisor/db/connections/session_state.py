@@ -119,7 +119,7 @@ def reset(initial: Mapping[str, str], custom: Iterable[str]) -> list[str]:
     return ["reset session authorization", "reset role", "reset all", f"select {', '.join(calls)}"]
 
 
-def reset_by_function(initial: Mapping[str, str], custom: Iterable[str], schema: str, *, deallocate: bool) -> str:
+def reset_function_call(initial: Mapping[str, str], custom: Iterable[str], schema: str, *, deallocate: bool) -> str:
     """Return one statement that does the work of `release_locks`, `reset` and DISCARD.
 
     It has the result of HAD_TEMP_TABLES_QUERY.

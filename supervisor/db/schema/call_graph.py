@@ -39,7 +39,7 @@ def parse(files: Iterable[tuple[str, str]]) -> list[SqlFunction]:
     ]
 
 
-def needed_by(entry_points: Iterable[str], functions: Iterable[SqlFunction]) -> set[str]:
+def functions_needed_by(entry_points: Iterable[str], functions: Iterable[SqlFunction]) -> set[str]:
     """The functions that a role must be allowed to execute in order to call *entry_points*, including those.
 
     A SECURITY DEFINER function makes its calls as its owner, so the role needs no right to them.

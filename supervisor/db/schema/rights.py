@@ -132,7 +132,9 @@ class _FunctionRights(Mapping[str, tuple[str, ...]]):
     @cached_property
     def _roles(self) -> dict[str, tuple[str, ...]]:
         functions = call_graph.parse(function_files.in_order())
-        granted = {purpose: call_graph.needed_by(names, functions) for purpose, names in _entry_points().items()}
+        granted = {
+            purpose: call_graph.functions_needed_by(names, functions) for purpose, names in _entry_points().items()
+        }
         return {
             name: tuple(purpose for purpose in PURPOSES if name in granted[purpose])
             for name in sorted(function.name for function in functions)

@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from supervisor.durable.branches import kept_work, sequential
 from supervisor.durable.branches.cancellation import Unwinding
 from supervisor.durable.branches.pending import Pending
-from supervisor.durable.branches.progress import Closed, NewWork
+from supervisor.durable.branches.progress import Closed, NewWorkPhase
 from supervisor.durable.branches.replay import CatchUp
 from supervisor.durable.branches.rest import Rest
 from supervisor.durable.branches.waits import Waits
@@ -79,7 +79,7 @@ class Conductor:
     cancels_steps = False
     """Whether halting the run also cancels running steps."""
     task: asyncio.Task[None] | None = None
-    was_poked = False
+    has_pending_wakeup = False
     """Whether `poke` was called again after it had started that task."""
     _wakeup: asyncio.Future[None] | None = None
     last_delivered_step: StoredStep | None = None
@@ -125,7 +125,9 @@ class Conductor:
         journal = self.journal = self._journal_of(steps)
         journal.kind, journal.begun_by_0_2 = self.run.job.kind, self.keys.by_number
         if past and past[-1].state == "0.2":
-            if self.keys.were_taken and not self.keys.by_number:  # the job's next run knows it from the start
+            if (
+                self.keys.requested_before_step and not self.keys.by_number
+            ):  # the job's next run knows it from the start
                 self.halt(Waiting(), Outcome(JobEvent.SNOOZED, None, 0.0))
             journal.begun_by_0_2 = self.keys.by_number = bool(past.pop())
         if rows:
@@ -175,9 +177,9 @@ class Conductor:
         return Unwinding(self.run, self.tree)
 
     @cached_property
-    def progress(self) -> NewWork:
+    def progress(self) -> NewWorkPhase:
         """Starts new steps and waits."""
-        return NewWork(self)
+        return NewWorkPhase(self)
 
     @cached_property
     def replay(self) -> CatchUp:
@@ -329,7 +331,7 @@ class Conductor:
 
     def poke(self) -> None:
         """Wake the conductor's task, starting it if necessary."""
-        self.was_poked = self.task is not None
+        self.has_pending_wakeup = self.task is not None
         if self.task is None:
             self.task = asyncio.Task(self._conduct())  # bypass the task factory: this is not a branch
         elif self._wakeup is not None and not self._wakeup.done():
@@ -466,7 +468,7 @@ class Conductor:
         """Interrupt branches, or resume a branch that `_hold` paused. Return whether anything happened."""
         if self.pending.interruptions.deliver(self.cancel):
             return True
-        return (call := self.pending.take_held()) is not None and await self.hand(call)
+        return (call := self.pending.pop_resumable()) is not None and await self.hand(call)
 
     # ---- outcomes
 
@@ -508,7 +510,7 @@ class Conductor:
         ended = [call for call in ended if call.cancelled_at is None]
         for call in ended:
             if (step := call.step) is not None and step.seen == CANCELLED and step.state == "done" and not call.waits:
-                self.notes.opened_streams().restore(call)
+                self.notes.get_or_create_streams().restore(call)
             self.journal.see(call)
             self.notes.add(call)
         self.pending.fresh += ended

@@ -53,7 +53,7 @@ class Pending:
         )
         return any(calls) or bool(self.interruptions)
 
-    def take_held(self) -> Hold | None:
+    def pop_resumable(self) -> Hold | None:
         """Remove and return a paused call that may now continue."""
         if (call := next((call for call in self.held if call.ready_at < math.inf), None)) is not None:
             self.held.remove(call)

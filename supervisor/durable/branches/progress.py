@@ -28,7 +28,7 @@ class Closed(Waiting):
     """The handler has returned, and each of its other branches has finished or is waiting."""
 
 
-class NewWork:
+class NewWorkPhase:
     """Takes one run beyond what earlier runs have done."""
 
     def __init__(self, conductor: Conductor) -> None:
@@ -108,7 +108,7 @@ class NewWork:
         conductor = self._conductor
         waits = conductor.waits
         is_closing = conductor.closing and not conductor.waits.paused
-        if not (is_closing or conductor.pending.dropped or waits.are_long):
+        if not (is_closing or conductor.pending.dropped or waits.justify_suspension):
             return False
         if not conductor.rest.all_rest(sleeps=not is_closing, timers=not is_closing):
             return conductor.store.draining() and bool(waits.open) and conductor.leave(AT_ONCE)

@@ -124,7 +124,7 @@ async def handle_first_call(conductor: Conductor) -> bool:
         return False
     _admit(conductor, new_calls.pop())
     await conductor.order([], [call])
-    return call in conductor.running and not conductor.was_poked
+    return call in conductor.running and not conductor.has_pending_wakeup
 
 
 async def _wait(conductor: Conductor, call: Call) -> bool:
@@ -148,7 +148,7 @@ async def _wait(conductor: Conductor, call: Call) -> bool:
 def _is_undisturbed(conductor: Conductor, call: Call) -> bool:
     """Return whether the handler still waits for *call*, and nothing else has needed the conductor's task."""
     return (
-        not conductor.was_poked
+        not conductor.has_pending_wakeup
         and call.future is not None
         and not call.future.done()
         and is_sequential(conductor, call)

@@ -175,7 +175,7 @@ class Waits:
         return [(call, answer) for call, answer in answered if answer.ends is not None]
 
     @property
-    def are_long(self) -> bool:
+    def justify_suspension(self) -> bool:
         """Whether the waits are long enough to justify releasing the worker."""
         in_place_until = time.monotonic() + MAX_BACKOFF_IN_WORKER_S
         return (

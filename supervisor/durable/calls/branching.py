@@ -10,8 +10,8 @@ from typing import Any
 
 from supervisor.durable.branches.tree import Branch
 from supervisor.durable.calls.caller import StepCaller
-from supervisor.durable.calls.spawn import SpawnedBranch, Spawns, WaitAll, WaitAllWithErrors, WaitFirst
-from supervisor.durable.calls.timeout import LimitedBlock
+from supervisor.durable.calls.spawn import SpawnedBranch, SpawnedBranches, WaitAll, WaitAllWithErrors, WaitFirst
+from supervisor.durable.calls.timeout import TimeoutBlock
 from supervisor.durable.journal.call import TIMER, Call
 from supervisor.durable.journal.origin import hash_of
 from supervisor.model.items import Item
@@ -23,12 +23,12 @@ from supervisor.model.steps import MAX_STEP_NAME_BYTES, MAX_STEPS
 class Branching(StepCaller):
     """The part of the step API for branches and timeouts."""
 
-    _spawns: Spawns | None = None
+    _spawns: SpawnedBranches | None = None
 
     @property
-    def spawns(self) -> Spawns:
+    def spawns(self) -> SpawnedBranches:
         """The branches that `job.spawn` has started. Creating this on first use is thread-safe."""
-        return self._spawns or vars(self).setdefault("_spawns", Spawns(self))
+        return self._spawns or vars(self).setdefault("_spawns", SpawnedBranches(self))
 
     def spawn(
         self, name: str, function: Callable[..., Any], args: tuple[Any, ...], item: Item | None, limit: int | None
@@ -49,11 +49,11 @@ class Branching(StepCaller):
         """Wait until one of *branches* has finished, and return that branch."""
         return self.spawns.join("wait_first", branches, WaitFirst)
 
-    def timeout(self, duration: Seconds, item: Item | None) -> LimitedBlock:
+    def timeout(self, duration: Seconds, item: Item | None) -> TimeoutBlock:
         """A block that is interrupted after *duration*."""
         seconds = self._checked("timeout", check_timeout, "duration", duration, MAX_DELAY_S)
         checked_item = self._check_item("timeout", item)
-        return LimitedBlock(self.spawns, seconds, checked_item, self._count_use(TIMER, checked_item))
+        return TimeoutBlock(self.spawns, seconds, checked_item, self._count_use(TIMER, checked_item))
 
     def _stranger(self, name: str, key: object) -> Branch:
         if self._spawns is not None and any(spawned.name == name for spawned in self._spawns.all):

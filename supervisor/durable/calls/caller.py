@@ -23,7 +23,7 @@ from supervisor.adapters.operation import drive, drive_async
 from supervisor.durable.branches import sequential
 from supervisor.durable.branches.conductor import Conductor
 from supervisor.durable.branches.tree import Branch, here, running, upwards
-from supervisor.durable.calls.missing_await import Unawaited
+from supervisor.durable.calls.missing_await import UnawaitedCalls
 from supervisor.durable.journal.arguments import digest_of_data
 from supervisor.durable.journal.call import BRANCH_END, TIMER, Call, Procedure
 from supervisor.durable.journal.journal import item_text
@@ -78,7 +78,7 @@ class StepCaller:
         self.is_traced = host.is_traced
         self.calls = conductor.calls
         self._tree = conductor.tree
-        self.unawaited = Unawaited(self.conductor)
+        self.unawaited = UnawaitedCalls(self.conductor)
         self.restart_payload: str | None = None
         """The payload with which the job will restart."""
         self.skipped_block: str | None = None
@@ -231,7 +231,7 @@ class StepCaller:
         if branch.background or not branch.durable:
             branch.mark_durable()
         key = branch.keys.pop(f"{name}\0{item}", None) or branch.keys.pop(name, None) if branch.keys else None
-        if key is None and function is not None and self._keys.were_taken:
+        if key is None and function is not None and self._keys.requested_before_step:
             self._check_keys_above(branch, name, item)
         call = Call(branch, name, kind)
         if item is not None or self._keys.by_number or not self.conductor.loaded:  # otherwise only its turn matters

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from supervisor.durable.journal.call import Call
 
 
-class Unawaited:
+class UnawaitedCalls:
     """Tracks the coroutines of a run's calls until they start."""
 
     def __init__(self, conductor: Conductor) -> None:

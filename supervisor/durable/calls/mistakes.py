@@ -61,13 +61,13 @@ class Mistakes:
         self._run, self._tree, self._host = run, tree, host
         self.found: dict[str, Mistake] = {}
 
-    def uses_queue(self) -> None:
+    def note_queue_call(self) -> None:
         """Report a call such as `enqueue` or `signal`, if it is outside a step."""
         self._report_if_outside_step(
             "enqueues a job, sends a signal or reads the queue outside a step, so each replay does so again"
         )
 
-    def runs_agent(self) -> None:
+    def note_agent_run(self) -> None:
         """Report an agent whose calls are not recorded, if it is outside a step."""
         self._report_if_outside_step(
             "runs an agent whose calls each replay would repeat", remedy=f"Instead, {USE_RUN_AGENT}"

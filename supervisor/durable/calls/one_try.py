@@ -37,7 +37,7 @@ class StepAttempt(Writes):
 
     encode: Callable[[object], tuple[str, Any]]
     """Returns a value's JSON text, and the value decoded from that text. Raises Unstorable."""
-    is_find = False
+    is_find_function = False
     """Whether the function is the step's `find`."""
     value: Any = None
     """The committed result, after a round trip through JSON."""
@@ -75,7 +75,7 @@ class StepAttempt(Writes):
         return await awaiting(self._end(value)) if self.is_commit_deferred else value
 
     def _end(self, value: object) -> Procedure:
-        if self.is_find and value is None:
+        if self.is_find_function and value is None:
             yield self.roll_back(LookupError())
         else:
             yield from self.commit(partial(self._row_of, value))
@@ -96,7 +96,7 @@ class StepAttempt(Writes):
                 raise Unstorable(
                     "a synchronous function returned a coroutine. Pass the `async def` function itself as the step"
                 )
-            text, self.value = self.encode(value.value if self.is_find and isinstance(value, Found) else value)
+            text, self.value = self.encode(value.value if self.is_find_function and isinstance(value, Found) else value)
         except Unstorable as error:
             reason = f"its result cannot be stored, so its transaction was rolled back: {error}"
             raise InvalidStep(self.run.job.kind, self.call.label, reason) from error

@@ -26,7 +26,7 @@ from supervisor.durable.branches.interruptions import Interrupted, Interruption
 from supervisor.durable.branches.tree import Branch, follow, running
 from supervisor.durable.calls.caller import StepCaller
 from supervisor.durable.journal.call import BRANCH_END, Call, Hold, OrderedEvent, Procedure
-from supervisor.durable.journal.wordings import is_reworded
+from supervisor.durable.journal.wordings import message_varies_by_release
 from supervisor.errors import BranchCancelled
 from supervisor.runtime.causes import drop_tracebacks
 
@@ -59,7 +59,9 @@ class SpawnedBranch:
     _started = False
     _interruption: Interruption | None = None
 
-    def __init__(self, spawns: Spawns, branch: Branch, name: str, item: object, work: Callable[[], Any]) -> None:
+    def __init__(
+        self, spawns: SpawnedBranches, branch: Branch, name: str, item: object, work: Callable[[], Any]
+    ) -> None:
         self.spawns = spawns
         self.branch = branch
         self.name = name
@@ -189,8 +191,8 @@ class _Join(Hold):
     def _results(self) -> list[Any]:
         for member in self.members:
             member.branch.joins |= {self}
-            if member.is_cancelled and is_reworded(member.branch.error):
-                member.spawns.steps.conductor.journal.has_reworded_error = True
+            if member.is_cancelled and message_varies_by_release(member.branch.error):
+                member.spawns.steps.conductor.journal.has_release_dependent_error = True
         for member in sorted(self.members, key=lambda member: member.ended_at):
             if member.branch.error is not None and self._should_raise(member.branch.error):
                 member.branch.error_receivers += ((self.branch, self.branch.last_place),)
@@ -239,7 +241,7 @@ class _Pool:
     waiting: deque[SpawnedBranch] = field(default_factory=deque)
 
 
-class Spawns:
+class SpawnedBranches:
     """The spawned branches of one run."""
 
     def __init__(self, steps: StepCaller) -> None:

@@ -37,7 +37,7 @@ def hooks_needed_by(function: Callable[..., Any], positional_count: int) -> dict
     }
 
 
-def with_values(host: Host, function: Callable[..., Any], values: Mapping[str, Any]) -> Callable[..., Any]:
+def bind_hook_values(host: Host, function: Callable[..., Any], values: Mapping[str, Any]) -> Callable[..., Any]:
     """Bind *values* to *function*. A wrapper that runs it in a thread stays outermost, for `StepAttempt` to detect."""
     return host.wrap_threaded_function(
         function, lambda sync_function, *args: sync_function(*args, **values)

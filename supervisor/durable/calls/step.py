@@ -36,7 +36,7 @@ from supervisor.durable.calls.one_try import StepAttempt
 from supervisor.durable.calls.stream import current_step_attempt
 from supervisor.durable.journal.call import UNSTORABLE, Call, Unsure
 from supervisor.durable.values import stored_errors
-from supervisor.durable.values.forms import ANYTHING, misuse_of
+from supervisor.durable.values.forms import ANYTHING, describe_misuse
 from supervisor.errors import InvalidStep, StepTimeout
 from supervisor.model.annotations import inspect_signature
 from supervisor.model.backoff import Backoff, BackoffFunction, evaluate_backoff
@@ -169,14 +169,14 @@ class StepFunction:
     async def _try(self) -> Any:
         """Make one attempt. Return the result once the step is delivered, or None when it may be retried."""
         call, conductor = self.call, self.steps.conductor
-        if self.steps.in_workflow and (misuse := misuse_of(self.function, call.name, call.kind)) is not None:
+        if self.steps.in_workflow and (misuse := describe_misuse(self.function, call.name, call.kind)) is not None:
             conductor.running.discard(call)
             self.steps.refuse(call.label, misuse)
         if call.key is not None and call.key != (key := self.steps.key_of(call)):
             await self._change_key(key)
         attempt = call.this_try = StepAttempt(self.steps, call)
         attempt.encode = self._encode_result
-        attempt.is_find = self.find is not None and call.in_doubt
+        attempt.is_find_function = self.find is not None and call.in_doubt
         began = attempt.began
         current_step_attempt.set(attempt)
         try:
@@ -184,11 +184,11 @@ class StepFunction:
             if Provided.is_used:
                 self.function = await self._with_hooks(self.function, len(self.args) + (call.kind != "step"))
                 self.find = self.find and await self._with_hooks(self.find, len(self.args))
-            if self.find is not None and attempt.is_find:
+            if self.find is not None and attempt.is_find_function:
                 find_invocation = Invocation(self, _FIND, self.find, attempt)
                 value = await find_invocation.on_loop() if self.on_loop else find_invocation.in_thread()
             if value is None:
-                attempt.is_find, call.in_doubt = False, True
+                attempt.is_find_function, call.in_doubt = False, True
                 if conductor.must_stop():
                     raise Waiting
                 if self._can_await_directly():
@@ -197,7 +197,7 @@ class StepFunction:
                         value = await attempt.await_result(self.function(*self.args))
                     finally:
                         inside_step.reset(context_token)
-                        self.steps.run.check_complete()
+                        self.steps.run.raise_if_subprocesses_killed()
                 else:
                     invocation = Invocation(self, call.kind, self.function, attempt)
                     value = await invocation.on_loop() if self.on_loop else invocation.in_thread()
@@ -237,7 +237,7 @@ class StepFunction:
             return function
         loading = self.steps.host.hook_values(self.steps.run, hooks)
         values = await loading if self.on_loop else self.steps.conductor.finish(loading)
-        return start_hooks.with_values(self.steps.host, function, values)
+        return start_hooks.bind_hook_values(self.steps.host, function, values)
 
     def _can_await_directly(self) -> bool:
         """Whether the function is an `async def` that needs no `Invocation`: no thread, span, guard or time limit."""
@@ -324,7 +324,7 @@ class StepFunction:
         return finding
 
     async def _handle_failure(self, error: BaseException, attempt: StepAttempt) -> None:
-        call, conductor, began, finding = self.call, self.steps.conductor, attempt.began, attempt.is_find
+        call, conductor, began, finding = self.call, self.steps.conductor, attempt.began, attempt.is_find_function
         ran_s = time.monotonic() - began
         text = Outcome.failed(error).error
         counts_as_failure = is_failure(error)
@@ -378,7 +378,7 @@ class Invocation:
                 return value
         finally:
             inside_step.reset(context_token)
-            self.owner.steps.run.check_complete()
+            self.owner.steps.run.raise_if_subprocesses_killed()
 
     async def on_loop(self) -> Any:
         """Call the function in the task of its branch. A synchronous function runs in a thread."""
@@ -397,7 +397,7 @@ class Invocation:
                         )
         finally:
             inside_step.reset(context_token)
-            self.owner.steps.run.check_complete()
+            self.owner.steps.run.raise_if_subprocesses_killed()
 
     def _coroutine(self) -> Any:
         return self.attempt.call_async(self.function, *self.owner.args)
@@ -473,7 +473,7 @@ class Invocation:
         if self.owner.call.cancelled_at is not None or self.owner.steps.run.stop_reason is not None:
             raise Waiting
         value = self.attempt.call_sync(self.function, *self.owner.args)
-        self.owner.steps.run.check_complete()
+        self.owner.steps.run.raise_if_subprocesses_killed()
         return value
 
     def _track_outliving(self, work: asyncio.Future[Any]) -> None:

@@ -29,9 +29,9 @@ from supervisor.durable.calls.stream import StreamPart
 from supervisor.durable.journal.call import Call, Procedure, label_of
 from supervisor.durable.journal.child_jobs import set_job_digests
 from supervisor.durable.journal.origin import positions_in
-from supervisor.durable.journal.wordings import is_reworded
+from supervisor.durable.journal.wordings import message_varies_by_release
 from supervisor.durable.values.forms import ANYTHING, advice_for_uncallable, form_of
-from supervisor.durable.values.mocks import unmocked
+from supervisor.durable.values.mocks import wrap_mock
 from supervisor.errors import InvalidStep, JobsFailed, MessageTimeout, SignalTimeout, StepTimeout, SupervisorError
 from supervisor.model.backoff import Backoff, BackoffFunction
 from supervisor.model.items import Item
@@ -91,7 +91,7 @@ class WorkerSteps(Branching, TimeAndRandom):
         if type(attempts) is not int or attempts != 1:
             self._checked(name, check_int, "attempts", attempts, 1, MAX_ATTEMPTS_LIMIT)
         try:
-            mocked = self.host.steps.in_test and unmocked(function, name, in_workflow=self.in_workflow)
+            mocked = self.host.steps.in_test and wrap_mock(function, name, in_workflow=self.in_workflow)
             step_function, codec = mocked or (function, form_of(function))
         except Unstorable as error:
             self.reject(name, f"{error}. {PLAIN_DATA_HINT}")
@@ -219,7 +219,7 @@ class WorkerSteps(Branching, TimeAndRandom):
             )
             self.refuse(f"stream {str(name)[:100]}", remedy)
         self._checked(call.label, check_key, "the name of a stream", name, MAX_STEP_NAME_BYTES)
-        return self.conductor.notes.opened_streams().writer(call, name, self.refuse)
+        return self.conductor.notes.get_or_create_streams().writer(call, name, self.refuse)
 
     def series(self, *, for_parent: bool) -> Series:
         """Reject a series: a strict replay cannot know what a library's tasks are waiting for."""
@@ -237,7 +237,7 @@ class WorkerSteps(Branching, TimeAndRandom):
 
     async def retract_stream_output(self, step: StepName) -> None:
         """Retract the stream output of a recorded step. Idempotent."""
-        streams = self.conductor.notes.opened_streams()
+        streams = self.conductor.notes.get_or_create_streams()
         streams.retract_output(step.name, step.number)
         try:
             await streams.flush()
@@ -377,8 +377,8 @@ class WorkerSteps(Branching, TimeAndRandom):
                 error.results = {
                     index: error.results[place] for index, place in enumerate(places) if place in error.results
                 }
-            if is_reworded(error):
-                self.conductor.journal.has_reworded_error = True
+            if message_varies_by_release(error):
+                self.conductor.journal.has_release_dependent_error = True
             raise
 
 

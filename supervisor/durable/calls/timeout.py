@@ -13,7 +13,7 @@ from functools import partial
 
 from supervisor.durable.branches.interruptions import Interrupted, Interruption, Interruptions
 from supervisor.durable.branches.tree import Branch
-from supervisor.durable.calls.spawn import Spawns
+from supervisor.durable.calls.spawn import SpawnedBranches
 from supervisor.durable.journal.call import Timer
 from supervisor.durable.journal.wordings import timeout_text
 
@@ -41,12 +41,12 @@ class _BlockTimer(Timer):
         )
 
 
-class LimitedBlock:
+class TimeoutBlock:
     """See `Job.timeout`. *use* numbers the timeouts for *item*."""
 
     _limit: _BlockTimer | None = None
 
-    def __init__(self, spawns: Spawns, seconds: float, item: int | str | None, use: int) -> None:
+    def __init__(self, spawns: SpawnedBranches, seconds: float, item: int | str | None, use: int) -> None:
         self._item = item, use
         self._spawns = spawns
         self._steps = spawns.steps
@@ -84,6 +84,6 @@ class LimitedBlock:
         self._spawns.cancel_children(limit.branch, self._spawned_before)
         if not isinstance(error, asyncio.CancelledError | Interrupted):
             return None
-        conductor.journal.has_reworded_error = True
+        conductor.journal.has_release_dependent_error = True
         timeout_error = limit.error = TimeoutError(timeout_text(self._seconds, limit.step))
         return timeout_error

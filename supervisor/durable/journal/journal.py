@@ -36,7 +36,7 @@ from supervisor.durable.journal.origin import (
 )
 from supervisor.durable.journal.outdated import has_other_arguments, is_shared, may_depend_on
 from supervisor.durable.journal.versions import is_version
-from supervisor.durable.journal.wordings import wording_may_explain
+from supervisor.durable.journal.wordings import may_differ_by_error_message
 from supervisor.durable.queries.steps import Identity, StoredStep
 from supervisor.durable.values.stored_errors import ONLY_ERROR_TEXT_RECORDED
 from supervisor.model.items import item_prefixes
@@ -104,7 +104,7 @@ class Journal:
     """The job's kind."""
     past: Sequence[StoredStep] = ()
     """The steps that a compensation or an operator removed from the journal so that they run again."""
-    has_reworded_error = False
+    has_release_dependent_error = False
     """Whether the handler has received an error whose message differs between releases (wordings.py)."""
     _without_entry: tuple[str | None, ...] = (FORGOTTEN,)
 
@@ -305,7 +305,10 @@ class Journal:
 
     def _accepts_wording(self, call: Call, step: StoredStep) -> bool:
         """Return whether *call* may have other arguments than *step*, because of the message of an error."""
-        if not (self.has_reworded_error and wording_may_explain(call, step, (entry.step for entry in self._entries))):
+        if not (
+            self.has_release_dependent_error
+            and may_differ_by_error_message(call, step, (entry.step for entry in self._entries))
+        ):
             return False
         log.warning(
             "step.other_arguments",
@@ -402,7 +405,7 @@ class Journal:
                 identity["bound_fields"] = call.bound_args_digest.fields
         if type(call.digest) is DigestWithFields:
             identity["fields"] = call.digest.fields
-        if self.has_reworded_error:
+        if self.has_release_dependent_error:
             identity["worded"] = True
         if call.job_digests:
             identity["jobs"] = list(call.job_digests)

@@ -72,7 +72,7 @@ class Keys:
         """The earlier names of renamed steps."""
         self.by_number = BEGUN_BY_RELEASE_HEADER in job.headers
         """Whether keys are derived as in release 0.2.0."""
-        self.were_taken = False
+        self.requested_before_step = False
         """Whether the handler has requested a key before calling its step."""
         self._used: set[str] = set()
 
@@ -102,7 +102,7 @@ class Keys:
 
     def upcoming_key(self, use: Use) -> str:
         """Return the key of an upcoming step: the recorded key, or the key that the step would get."""
-        self.were_taken = True
+        self.requested_before_step = True
         for name in self.names_of(use.name) if self._steps else ():
             if (step := self._stored.get((name, use.discriminator))) is not None:
                 return self.of(step, use.name)

@@ -43,7 +43,7 @@ class Notes:
         """Whether all updates have been stored."""
         return not self._calls
 
-    def opened_streams(self) -> Streams:
+    def get_or_create_streams(self) -> Streams:
         """Return the run's streams, creating them on first use. This is thread-safe."""
         with _STREAMS_LOCK:
             streams = self.streams = self.streams or Streams(self._run, self._store)
@@ -63,7 +63,7 @@ class Notes:
         if step.state not in ("done", "failed"):
             replaced.step = replaced.step._replace(state="woken", seen=CANCELLED)
         if step.kind == "step":
-            self.opened_streams().retract_output(step.name, step.number)
+            self.get_or_create_streams().retract_output(step.name, step.number)
         self.add(replaced)
 
     def of(self, call: Call) -> StepNote:

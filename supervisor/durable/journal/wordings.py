@@ -27,14 +27,14 @@ def timeout_text(seconds: float, timer: StoredStep | None) -> str:
     return f"job.timeout({seconds:g}) expired"
 
 
-def is_reworded(error: BaseException | None) -> bool:
+def message_varies_by_release(error: BaseException | None) -> bool:
     """Return whether releases differ in the message of *error*, which comes from a branch or a gather."""
     if isinstance(error, JobsFailed):
         return any(child.status == "gone" for child in error.failed)
     return isinstance(error, BranchCancelled)
 
 
-def wording_may_explain(call: Call, step: StoredStep, steps: Iterable[StoredStep]) -> bool:
+def may_differ_by_error_message(call: Call, step: StoredStep, steps: Iterable[StoredStep]) -> bool:
     """Return whether a wording may be why *call* differs from *step*. It is not if *call* fits another of *steps*."""
     if "worded" in (step.identity or {}):
         return False

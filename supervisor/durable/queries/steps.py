@@ -262,17 +262,17 @@ def await_steps(
     rows = yield from ask(
         schema, "await_steps", **decode_raw_literals(_await_parameters(session, {(job_id, token): waits}))
     )
-    return read_answers([row[1:] for row in rows]) if rows else None
+    return read_wait_answers([row[1:] for row in rows]) if rows else None
 
 
 async def await_all(
     conn: ServiceConnection, schema: str, session: int, runs: Mapping[tuple[int, int], Sequence[Wait]]
 ) -> dict[int, list[FetchedRow]]:
-    """`await_steps` for several *runs*, keyed by (id, token). Pass the rows of each held job to `read_answers`."""
+    """`await_steps` for several *runs*, keyed by (id, token). Pass the rows of each held job to `read_wait_answers`."""
     return _by_job(await conn.fetch(prepared_statement("await_steps", schema), _await_parameters(session, runs)))
 
 
-def read_answers(rows: Sequence[Sequence[Any]]) -> list[WaitAnswer]:
+def read_wait_answers(rows: Sequence[Sequence[Any]]) -> list[WaitAnswer]:
     """The answers in one job's *rows* of `await_steps`, decrypted. Raises CannotDecrypt."""
     return [with_decrypted_value(WaitAnswer(*row)) for row in rows[1:]]
 

@@ -60,7 +60,7 @@ def advice_for_uncallable(value: object, name: str) -> str:
     return "pass the function and its arguments, without calling it: step(name, function, *args)"
 
 
-def misuse_of(function: Callable[..., Any], name: str, kind: str) -> str | None:
+def describe_misuse(function: Callable[..., Any], name: str, kind: str) -> str | None:
     """Return why *function* cannot be a workflow step and what to write instead, or None if it can be."""
     if getattr(function, "__name__", None) == "<lambda>":
         return (

@@ -24,7 +24,7 @@ _results: Final[dict[tuple[str, str], Any]] = {}
 """The results without a declared type, by step name and JSON text. A replay may run under another mock."""
 
 
-def unmocked(function: Callable[..., Any], step: str, *, in_workflow: bool) -> tuple[Any, ReturnCodec] | None:
+def wrap_mock(function: Callable[..., Any], step: str, *, in_workflow: bool) -> tuple[Any, ReturnCodec] | None:
     """If *function* calls a mock, return an ordinary function for it, and the codec for its results."""
     inner: Any = function
     while isinstance(inner, partial):

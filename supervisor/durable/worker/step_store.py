@@ -152,7 +152,7 @@ class StepStore:
 
     async def wait(self, run: HostedRun, waits: Sequence[Wait]) -> list[WaitAnswer]:
         """Record that *run* waits in exactly these steps, and return their states. Raises like `load`."""
-        return steps_sql.read_answers(await self._submit(_Request("wait", run, waits, self.loop.create_future())))
+        return steps_sql.read_wait_answers(await self._submit(_Request("wait", run, waits, self.loop.create_future())))
 
     async def _submit(self, request: _Request) -> Sequence[Any]:
         self._waiting.append(request)

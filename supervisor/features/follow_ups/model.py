@@ -34,7 +34,7 @@ def declaration(handler: Handler[...]) -> dict[str, Any] | None:
         row["compensates"] = sorted(handler.compensations)
         row["steps_only"] = sorted(fixed_step_names(handler.written).intersection(handler.compensations))
         row["needs_result"] = sorted(
-            name for name, compensation in handler.compensations.items() if not compensation.takes_none
+            name for name, compensation in handler.compensations.items() if not compensation.accepts_missing_result
         )
     if handler.is_workflow and handler.when_dead is not None:
         row["asks"] = True

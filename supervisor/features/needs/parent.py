@@ -38,7 +38,7 @@ class NeedBroadcast:
             for worker in self._workers():
                 worker.send(NeedStates(self._states))
 
-    def send_to_new(self, worker: WorkerProcess) -> None:
+    def send_to_new_worker(self, worker: WorkerProcess) -> None:
         """Send the current states to a worker that has just become ready."""
         if self._states:
             worker.send(NeedStates(self._states))

@@ -1,10 +1,10 @@
 """The worker's part of the circuit breaker: it holds back jobs of closed needs, and reports failures and successes.
 
-    update_states   the parent sends the states of the needs
-    blocking_need   the executor asks before it starts a job, and returns the job to the database if its need is closed
-    as_outage       turns a failed run into one that lacks its need
-    record_outcome  records the evidence of a run: the call site at which it lacked a need, or that it succeeded
-    tick            records the successful steps of running workflows, and sends all evidence in one statement
+    update_states         the parent sends the states of the needs
+    blocking_need         the executor asks before it starts a job, and returns it to the database if its need is closed
+    reclassify_as_outage  turns a failed run into one that lacks its need
+    record_outcome        records the evidence of a run: the call site at which it lacked a need, or that it succeeded
+    tick                  records the successful steps of running workflows, and sends all evidence in one statement
 
 Always true: evidence that the database has not accepted is sent again.
 """
@@ -137,7 +137,7 @@ class KnownNeeds:
                 self._add_evidence(observation, began)
 
 
-def as_outage(run: Run, outcome: Outcome, error: BaseException) -> Outcome:
+def reclassify_as_outage(run: Run, outcome: Outcome, error: BaseException) -> Outcome:
     """Turn a failed *outcome* into "unavailable" if *error* indicates an outage of the handler's only need."""
     if outcome.event != JobEvent.FAILED or outcome.reason == "retry" or run.handler is None:
         return outcome

@@ -83,7 +83,7 @@ class Dispatch:
             on_notifications_enabled=self.poller.poll_now,
             slots=workers.slots,
             quarantine=workers.extras.quarantine,
-            waits=workers.waits_report,
+            waits=workers.bottleneck_report,
         )
         on_throttle_change.add(self.heartbeat.beat_now)
         common.kinds.on_stored.add(self.heartbeat.set_handlers_digest)

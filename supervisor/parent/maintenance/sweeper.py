@@ -142,7 +142,7 @@ class Sweeper:
         self._must_discover = False
         self._next_full = 0.0  # when the next full sweep is due (monotonic)
 
-    def discover_soon(self) -> None:
+    def discover_lanes_soon(self) -> None:
         """Look for new lanes in the next tick, even if the last search was slow."""
         self._must_discover = True
 

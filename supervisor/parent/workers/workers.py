@@ -169,7 +169,7 @@ class Workers:
 
     # ---- callbacks
 
-    def waits_report(self) -> dict[str, object]:
+    def bottleneck_report(self) -> dict[str, object]:
         """What the heartbeat says about why jobs wait."""
         failures, waits, obstacle = self.room.failures, self.extras.bottlenecks_by_kind(), self.suspects.wait_reason
         fallback = Bottleneck.SUSPECTS if obstacle else next(iter(waits.values()), Bottleneck.NONE)

@@ -132,7 +132,7 @@ class NotedMarks:
 _directory: Path | None = None
 
 
-def keep_notes_in(directory: Path) -> None:
+def set_notes_directory(directory: Path) -> None:
     """Set the directory for this supervisor's notes. The parent and each worker call this at startup."""
     global _directory
     if not _has_limit():

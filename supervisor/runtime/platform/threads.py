@@ -29,7 +29,7 @@ def processor_s(thread: int) -> float | None:
         return None
 
 
-def others_processor_s(others: Iterable[int]) -> float:
+def other_threads_cpu_s(others: Iterable[int]) -> float:
     """The processor time of *others*, which are all threads but the caller's."""
     if not has_clocks():
         return time.process_time() - time.thread_time()

@@ -120,14 +120,14 @@ class ClaimLoop:
         elif self.taken_calls is not None:
             self.taken_calls.publish()
         elif self._claimer.requests != self._claimer.served_requests:
-            self._claimer.follow_pacing()
+            self._claimer.schedule_pacer_check()
 
     def record_wanted(self) -> None:
         """Record the pending starts in the next round."""
         self._wants_record = True
         self._wakeup.set()
 
-    def offer_changed(self, offer: Offer) -> None:
+    def note_offer_changed(self, offer: Offer) -> None:
         """Request a claim if *offer* may let jobs start that the last claim had to leave."""
         has_room = any(
             offer.room.get(kind, 1) or offer.coming.get(kind) for kind in self._claimer.read_ahead.kinds_without_room
@@ -221,7 +221,7 @@ class ClaimLoop:
                         self.taken_calls.report_ended(self._recovery.leased_runs())
                 self._board.note_answer()  # also after a failure: the request may no longer be needed
                 if self._claimer.requests != self._claimer.served_requests:
-                    self._claimer.follow_pacing()
+                    self._claimer.schedule_pacer_check()
                 if self.taken_calls is not None:
                     self.taken_calls.report_ended(self._recovery.leased_runs())
             except asyncio.CancelledError:
@@ -290,8 +290,8 @@ class ClaimLoop:
         task = asyncio.current_task()
         if task is not None:
             task.uncancel()
-        self._recovery.must_move = bool(self._session.id)
-        self._results.mark_unsure(self._results.all())
+        self._recovery.must_move_jobs = bool(self._session.id)
+        self._results.mark_in_doubt(self._results.all())
         self.room_made()
 
     def _has_work(self) -> bool:
@@ -300,7 +300,7 @@ class ClaimLoop:
     def _has_urgent_work(self) -> bool:
         # A claim whose reply was lost may have leased jobs to this worker. Only changing the session frees them.
         return (
-            self._recovery.must_move
+            self._recovery.must_move_jobs
             or self._claimer.must_check_session
             or self._wants_record
             or self._results.has_results_in_doubt
@@ -312,7 +312,7 @@ class ClaimLoop:
         self._results.count_committed()
         if not self._session.id:
             await self._session.open()
-        elif self._recovery.must_move or (
+        elif self._recovery.must_move_jobs or (
             time.monotonic() >= self._session.lease_until() and self._recovery.at_most_once_runs()
         ):
             await self._recovery.move_to_new_session()
@@ -342,7 +342,7 @@ class ClaimLoop:
             try:
                 runs = await recorder.record(done[0].ack(), self._keep_level)
             except DatabaseUnavailable as error:
-                self._results.mark_unsure(done if error.unsure else [])
+                self._results.mark_in_doubt(done if error.unsure else [])
                 raise
             except DatabaseError as error:  # separate statements show which part the database refuses
                 log.debug("database.refused", reason=first_line(error))
@@ -364,7 +364,7 @@ class ClaimLoop:
             await self._results.store_costs()
         if self._results.has_unsettled:
             await self._results.settle()
-        if self._results.has_with_result:
+        if self._results.has_success_with_result:
             self._claimer.note_freed_permits(await self._results.store_with_results())
 
     async def _take_over(self, taken: TakenCalls, request: TakeOver) -> None:
@@ -378,7 +378,7 @@ class ClaimLoop:
                 )
             )
         except DatabaseUnavailable as error:
-            self._recovery.must_move |= error.unsure
+            self._recovery.must_move_jobs |= error.unsure
             raise
         finally:
             taken.report_taken(request.call, jobs)

@@ -134,7 +134,7 @@ class LaneMarks:
         self._set_back_since_plan[lane] = min(mark, self._set_back_since_plan.get(lane, mark))
         self._marks[lane] = min(mark, self._marks[lane])
 
-    def set_all_back(self, at: str) -> None:
+    def set_all_marks_back(self, at: str) -> None:
         """Make the next claim read every lane from *at*."""
         for lane in list(self._published):
             self.set_back(lane, at)

@@ -121,7 +121,7 @@ class Claimer:
             return False
         return self.read_ahead.stalled is None or self.read_ahead.is_due(plan)
 
-    def follow_pacing(self) -> None:
+    def schedule_pacer_check(self) -> None:
         """Have the pacer observe again soon, if a claim waits for that."""
         if self.is_on and (room := self._loop.executor.room()) is not None:
             self._loop.executor.pacer.follow(room.pacing)
@@ -144,7 +144,9 @@ class Claimer:
         may_unblock = len(done) > 1 or (done and done[0].job.id != self._last_named_job_id)
         if not (may_unblock or self.must_check_session or self.requests != self.served_requests):
             return False
-        if self._loop.executor.paced_at > self.sent_at or (plan := self.plan()) is None:  # releases are stored first
+        if (
+            self._loop.executor.backlog_released_at > self.sent_at or (plan := self.plan()) is None
+        ):  # releases are stored first
             return False
         pacer, pacing = self._loop.executor.pacer, plan.pacing
         if pacing is not None and (pacing.may_grow or pacer.was_holding):
@@ -155,7 +157,9 @@ class Claimer:
 
     async def claim_suspect(self, done: list[Run]) -> bool:
         """Acknowledge *done* and claim one suspect. Return whether there was one."""
-        plan = ClaimPlan(1, startable_now=int(self._loop.executor.lending.keeps_suspect), max_from_limited_queues=1)
+        plan = ClaimPlan(
+            1, startable_now=int(self._loop.executor.lending.may_start_suspect_here), max_from_limited_queues=1
+        )
         lanes, marks, lookback_s = self._marks.plan_suspects()
         skipped = self._loop.executor.jobs.hand_overs.room.offer.suspects_wait
         answer, sent_at = await self.work(done, plan if lanes else NO_CLAIM, lanes, marks, lookback_s, skipped)
@@ -213,8 +217,8 @@ class Claimer:
         except DatabaseUnavailable as error:
             self.must_check_session |= checked_session
             if error.unsure:
-                self._recovery.must_move |= limit > 0
-                self._results.mark_unsure(done)
+                self._recovery.must_move_jobs |= limit > 0
+                self._results.mark_in_doubt(done)
             raise
         except DatabaseError as error:
             if error.sqlstate not in RETRYABLE_SQLSTATES:
@@ -235,7 +239,7 @@ class Claimer:
                 lambda conn: worker_sql.claim_one(conn, self._schema, session=self._session.id, job_id=job_id)
             )
         except DatabaseUnavailable as error:
-            self._recovery.must_move |= error.unsure
+            self._recovery.must_move_jobs |= error.unsure
             raise
         if answer is None:
             return False
@@ -372,7 +376,9 @@ class Claimer:
         self._loop.executor.pacer.claimed(len(answer.jobs), took_all=took_all)
         if not self.is_on:
             self._release_claimed(answer.jobs, "drain")
-        elif self._loop.executor.paced_at > self.sent_at:  # they would overtake the jobs that were released meanwhile
+        elif (
+            self._loop.executor.backlog_released_at > self.sent_at
+        ):  # they would overtake the jobs that were released meanwhile
             self._release_claimed(answer.jobs, "paced")
         elif answer.jobs:
             self._loop.executor.take(

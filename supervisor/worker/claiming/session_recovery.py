@@ -26,7 +26,7 @@ class SessionRecovery:
         self._session = session
         self._results = results
         self._executor = executor
-        self.must_move = False
+        self.must_move_jobs = False
         """Whether the session may hold jobs that the worker does not know. It must not claim until it has moved."""
 
     def leased_runs(self) -> list[Run]:
@@ -40,13 +40,13 @@ class SessionRecovery:
     async def move_to_new_session(self) -> None:
         """Move the known jobs to a new session, and stop the runs whose leases are lost."""
         held = self.leased_runs()
-        self.must_move = True  # until the move is complete
+        self.must_move_jobs = True  # until the move is complete
         moved = await self._session.move([run.key for run in held])
         if expired := [run.key for run in self.at_most_once_runs() if run.key not in moved]:
             for job_id, token in await self._session.reclaim(expired):
                 log.warning("lease.reclaimed", job_id=job_id, reason="its lease expired, but its task kept running")
                 moved.add((job_id, token))
-        self.must_move = False
+        self.must_move_jobs = False
         still_held = set(self.leased_runs())  # an extra worker may have confirmed a hand-over meanwhile
         lost_runs = [run for run in held if run.key not in moved and run in still_held]
         log.info("session.moved", held=len(held), gone=len(lost_runs))
@@ -58,8 +58,8 @@ class SessionRecovery:
         Stop all runs, and return True: the caller opens a new session. If the worker holds at-most-once tasks, it has
         to `move_to_new_session` instead, which reclaims their jobs and stops the other runs.
         """
-        self.must_move = bool(self.at_most_once_runs())
-        if self.must_move:
+        self.must_move_jobs = bool(self.at_most_once_runs())
+        if self.must_move_jobs:
             return False
         held = self.leased_runs()
         self._session.lost()

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from supervisor.model.handler import Handler
 from supervisor.wire.hand_over_messages import CallKey, HandlerCall, HandOver, Offer, ProcessNeeds
-from supervisor.wire.scoreboard_layout import kind_on_board
+from supervisor.wire.scoreboard_layout import scoreboard_kind
 from supervisor.wire.worker_config import Role
 from supervisor.worker.isolation.offered_room import OfferedRoom
 from supervisor.worker.run import Run
@@ -27,7 +27,7 @@ class LentSlot(NamedTuple):
     since: float
 
 
-def call_of(runs: list[Run], *, main_thread: bool) -> HandlerCall:
+def handler_call_of(runs: list[Run], *, main_thread: bool) -> HandlerCall:
     """Describe the call that consists of *runs*."""
     return HandlerCall(tuple(run.key for run in runs), tuple(run.job.queue for run in runs), main_thread)
 
@@ -84,7 +84,7 @@ class HandOvers:
         if run.job.suspect:
             return Role.SUSPECT
         kind = run.job.kind
-        return Role.QUARANTINE if kind in self.quarantined or kind_on_board(kind) in self.quarantined else None
+        return Role.QUARANTINE if kind in self.quarantined or scoreboard_kind(kind) in self.quarantined else None
 
     def begin(self, call: HandlerCall, runs: list[Run], handler: Handler[...], role: Role) -> None:
         """Ask the parent for an extra worker for *call*, which consists of *runs*."""

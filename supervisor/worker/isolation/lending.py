@@ -10,7 +10,7 @@ from supervisor.model.handler import Handler
 from supervisor.wire.hand_over_messages import CallKey, HandlerCall
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.claiming.claim_size import Capacity
-from supervisor.worker.isolation.hand_overs import call_of
+from supervisor.worker.isolation.hand_overs import handler_call_of
 from supervisor.worker.run import Run
 from supervisor.worker.running.worker_jobs import WorkerJobs
 
@@ -33,21 +33,21 @@ class SlotLending:
         self._capacity = capacity
         self._release = release
         self._slot_freed = slot_freed
-        self.keeps_suspect = False
+        self.may_start_suspect_here = False
         """Whether the suspect for which a slot is reserved may start here. Otherwise it waits for an extra worker."""
 
     def hand_over(self, run: Run, handler: Handler[...], *, in_main_thread: bool) -> bool:
         """Ask for an extra worker if *run* needs one, and lend it a slot. Return whether it does."""
         jobs = self._jobs
         excludes_others = "emptying" in jobs.pause_reasons or jobs.concurrency == 1 or in_main_thread
-        alone = not jobs.running and excludes_others and (self.keeps_suspect or not run.job.suspect)
+        alone = not jobs.running and excludes_others and (self.may_start_suspect_here or not run.job.suspect)
         role = self._hand_overs.role_for(run, handler, alone=alone)
         if role is None:
             return False
         runs = [run]
         if handler.batch is not None and not run.job.suspect:
             runs += [waiting for waiting in jobs.backlog if waiting.fits_batch_of(run, handler)][: handler.batch - 1]
-        call = call_of(runs, main_thread=in_main_thread and not handler.isolated)
+        call = handler_call_of(runs, main_thread=in_main_thread and not handler.isolated)
         self._hand_overs.begin(call, runs, handler, role)
         for member in runs[1:]:
             jobs.backlog.remove(member)
@@ -82,4 +82,4 @@ class SlotLending:
     def running_calls(self) -> tuple[HandlerCall, ...]:
         """The calls that run in this process."""
         first_runs = (run for run in self._jobs.running.values() if run.batch_runs is None or run.batch_runs[0] is run)
-        return tuple(call_of(run.batch_runs or [run], main_thread=False) for run in first_runs)
+        return tuple(handler_call_of(run.batch_runs or [run], main_thread=False) for run in first_runs)

@@ -9,7 +9,7 @@ import decimal
 from collections.abc import Callable
 
 
-def for_jobs() -> Callable[[], contextvars.Context]:
+def job_context_factory() -> Callable[[], contextvars.Context]:
     """Return a function that makes the context of a job: a copy of the caller's, with its own decimal context."""
     shared = contextvars.Context()
     decimal_context: decimal.Context | None = None

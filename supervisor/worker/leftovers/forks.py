@@ -44,7 +44,7 @@ def descriptors() -> set[int]:
     return {fd for fd in this_process.descriptors() if fd > 2}
 
 
-def keep_from_forks(fds: Iterable[int]) -> None:
+def hide_fds_from_forks(fds: Iterable[int]) -> None:
     """Keep forks and subprocesses from inheriting *fds*."""
     for fd, status in _stat_open_fds(fds):
         _worker_fds[fd] = status

@@ -59,7 +59,7 @@ class InterpreterMeter:
         self._loop_s = time.thread_time()
         self._job_threads_s = 0.0  # of jobs in threads, during this period
 
-    def read_thread(self, run: Run) -> float:
+    def read_thread_cpu(self, run: Run) -> float:
         """Add to `run.used_s` what the thread of *run* has used since the last reading, and return that amount."""
         if (clock_s := threads.processor_s(run.thread)) is None:
             return 0.0
@@ -86,7 +86,7 @@ class InterpreterMeter:
         # On a busy machine, an event loop that never sleeps gets less than a core.
         self.is_saturated = with_lock_s >= _BUSY_SHARE * elapsed_s or 0 < sleeps == self._sleeps
         self._sleeps = sleeps
-        used = {run: used_s for run in runs if run.thread and (used_s := self.read_thread(run))}
+        used = {run: used_s for run in runs if run.thread and (used_s := self.read_thread_cpu(run))}
         unattributed_s = loop_s if self._is_parallel else total_s - self._job_threads_s
         if unattributed_s > noise_s and (sharing_runs := [run for run in runs if _shares_clock(run)]):
             weights = {kind: weight(kind) for kind in {run.job.kind for run in sharing_runs}}
@@ -136,9 +136,9 @@ def _others_run_in_parallel() -> bool:
         for thread in threading.enumerate()
         if thread is not threading.current_thread() and thread.native_id
     ]
-    before_s = threads.others_processor_s(ids)
+    before_s = threads.other_threads_cpu_s(ids)
     started_at, own_s = time.perf_counter(), time.thread_time()
     while (elapsed_s := time.perf_counter() - started_at) < _PROBE_S:
         pass
     kept_running = time.thread_time() - own_s > _BUSY_SHARE * elapsed_s and elapsed_s < 5 * _PROBE_S
-    return kept_running and threads.others_processor_s(ids) - before_s > _BUSY_SHARE * elapsed_s
+    return kept_running and threads.other_threads_cpu_s(ids) - before_s > _BUSY_SHARE * elapsed_s

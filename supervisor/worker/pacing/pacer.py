@@ -160,7 +160,7 @@ class Pacer:
         if now - self.meter.measured_at >= max(rule.PERIOD_S, min(took_s, rule.LONGEST_PERIOD_S)):
             self._measure(now)
         elif run.thread:
-            self.meter.read_thread(run)
+            self.meter.read_thread_cpu(run)
         self._learn(run, has_ended=True)
         if run.job.kind in self.interpreter.heavy:
             self.interpreter.ended(run.key, run.started)

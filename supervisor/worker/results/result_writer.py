@@ -303,7 +303,7 @@ class ResultWriter:
     # ---- successes with a result
 
     @property
-    def has_with_result(self) -> bool:
+    def has_success_with_result(self) -> bool:
         """Whether any pending success needs a separate statement, usually to store its result."""
         return bool(self._with_result)
 
@@ -355,7 +355,7 @@ class ResultWriter:
             )
         except DatabaseUnavailable as error:
             if error.unsure:
-                self.mark_unsure(batch)
+                self.mark_in_doubt(batch)
             raise
         except DatabaseError as error:
             if is_transient_sqlstate(error.sqlstate):
@@ -411,7 +411,7 @@ class ResultWriter:
             )
         except DatabaseUnavailable as error:
             if error.unsure:
-                self.mark_unsure(batch)
+                self.mark_in_doubt(batch)
             raise
         except DatabaseError as error:
             if is_transient_sqlstate(error.sqlstate):
@@ -457,7 +457,7 @@ class ResultWriter:
 
     # ---- lost leases, and results in doubt
 
-    def mark_unsure(self, runs: Iterable[Run]) -> None:
+    def mark_in_doubt(self, runs: Iterable[Run]) -> None:
         """Mark *runs* as in doubt: the reply was lost, so their results may have been stored."""
         for run in runs:
             run.unsure = True

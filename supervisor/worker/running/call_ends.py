@@ -113,11 +113,11 @@ class CallEnds:
                 member.outcome = member.outcome or _UNKNOWN_END
                 self.note_end(member, member.outcome)
             elif member.outcome is None:  # its task was cancelled before it started
-                self._invoker.never_called(member)
+                self._invoker.set_unstarted_outcome(member)
         if was_called or not self._invoker.hooks.error_hooks:
             self.ended.append(run)
         else:
-            self._finish_after(run, self._invoker.report_never_called(run.batch_runs or (run,)))
+            self._finish_after(run, self._invoker.report_unstarted_failures(run.batch_runs or (run,)))
 
     def note_end(self, run: Run, outcome: Outcome) -> None:
         """Write the outcome of *run* to the scoreboard. A MemoryError is only logged."""

@@ -145,7 +145,7 @@ class Executor:
         self._lease_timer: asyncio.TimerHandle | None = None
         self._loop = asyncio.get_running_loop()
         self._log_throttle = LogThrottle(5.0)
-        self.paced_at = 0.0
+        self.backlog_released_at = 0.0
         """When pacing last released the backlog."""
         self.jobs = jobs = WorkerJobs(slots, hand_overs or HandOvers(), main_thread_mode=main_thread is not None)
         self.running = jobs.running
@@ -280,11 +280,11 @@ class Executor:
             self.jobs.backlog.extendleft(reversed([run for run in runs if run.job.queue in limited]))
             runs = [run for run in runs if run.job.queue not in limited]
             if self.recorder is not None and (pending := self.recorder.pending):  # these have their slots already
-                self.jobs.backlog.extendleft(reversed(self.jobs.take_waiting(pending.__contains__)))
+                self.jobs.backlog.extendleft(reversed(self.jobs.pop_waiting(pending.__contains__)))
         self.jobs.backlog.extend(runs)
         if "drain" in self.jobs.pause_reasons or "emptying" in self.jobs.pause_reasons:
             # The claim was sent just before.
-            self.release(self.jobs.take_waiting(), "drain" if "drain" in self.jobs.pause_reasons else "isolation")
+            self.release(self.jobs.pop_waiting(), "drain" if "drain" in self.jobs.pause_reasons else "isolation")
         self.fill_slots()
 
     def take_suspect(self, job: ClaimedJob, claim_sent: float = math.inf) -> None:
@@ -360,10 +360,10 @@ class Executor:
         """Start those of *runs* whose records the database has confirmed, and release the others."""
         confirmed = [run for run in runs if run.start_recorded]
         if refused := [run for run in runs if not run.start_recorded]:
-            self.release(self.jobs.take_waiting(refused.__contains__), "withdrawn")
+            self.release(self.jobs.pop_waiting(refused.__contains__), "withdrawn")
         self.fill_slots()
         if confirmed and not confirmed[-1].started:  # they must not wait, because they count as started now
-            self.release(self.jobs.take_waiting(confirmed.__contains__), "stuck")
+            self.release(self.jobs.pop_waiting(confirmed.__contains__), "stuck")
 
     def _check_lease(self) -> None:
         self._lease_timer = None
@@ -464,7 +464,7 @@ class Executor:
         if "starved" not in self.jobs.pause_reasons:
             self._loop.call_later(_STARVED_FOR_S, self._resume_starting)
             self.jobs.pause_reasons.add("starved")
-        self.release([*self._undo_start(run), *self.jobs.take_waiting()], "starved")
+        self.release([*self._undo_start(run), *self.jobs.pop_waiting()], "starved")
         metrics().errors.labels("start").inc()
         self._log_throttle.emit(
             log.error,
@@ -548,8 +548,8 @@ class Executor:
         if is_refused:
             kinds |= {run.job.kind for run in self.jobs.backlog if run.start_recorded}
         if kinds and any(run.job.kind in kinds for run in self.jobs.backlog):
-            self.paced_at, self.pacer.has_released = time.monotonic(), True
-            self.release(self.jobs.take_waiting(), "paced")
+            self.backlog_released_at, self.pacer.has_released = time.monotonic(), True
+            self.release(self.jobs.pop_waiting(), "paced")
         else:
             self.pacer.schedule_observation()
 
@@ -573,7 +573,7 @@ class Executor:
         self.release(self._withdraw(lambda run: run.job.queue == queue), "paused")
 
     def _withdraw(self, predicate: Callable[[Run], bool]) -> list[Run]:
-        return [*self.jobs.hand_overs.withdraw(predicate), *self.jobs.take_waiting(predicate)]
+        return [*self.jobs.hand_overs.withdraw(predicate), *self.jobs.pop_waiting(predicate)]
 
     def cancel(self, job_id: int, token: int) -> Run | None:
         """Ask a run to stop, or release it if it has not started.
@@ -583,7 +583,7 @@ class Executor:
         run = self.running.get((job_id, token))
         if run is not None:
             return run if run.stop("cancel") else None
-        self.release(waiting := self.jobs.take_waiting(lambda run: run.key == (job_id, token)), "cancel")
+        self.release(waiting := self.jobs.pop_waiting(lambda run: run.key == (job_id, token)), "cancel")
         return waiting[0] if waiting else None
 
     def stop_starting(self) -> None:

@@ -91,7 +91,7 @@ class HandlerCalls:
         """Make the caller's context variables and working directory the initial state of all later jobs."""
         self.directory.save_current()
         self.ends.context = contextvars.copy_context()
-        self._context_of_job = context.for_jobs()
+        self._context_of_job = context.job_context_factory()
 
     def begin(self, run: Run, handler: Handler[...], timeout: float | None, first: Run) -> None:
         """Record the start of *run* and arm its timeout. *first* is the first run of its batch, or *run* itself."""

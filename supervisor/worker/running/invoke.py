@@ -194,12 +194,12 @@ class Invoker:
         self._loop.call_soon_threadsafe(begin)  # in a copy of this thread's context, with its log fields and span
         return result.result()
 
-    def never_called(self, run: Run) -> None:
+    def set_unstarted_outcome(self, run: Run) -> None:
         """Set the outcome of a run whose task was cancelled before `call_async` started."""
         self.ended(run, outcome_of_error(run, asyncio.CancelledError()))
 
-    async def report_never_called(self, runs: Iterable[Run]) -> None:
-        """Call the error hooks for those *runs* that `never_called` has made failed attempts."""
+    async def report_unstarted_failures(self, runs: Iterable[Run]) -> None:
+        """Call the error hooks for those *runs* that `set_unstarted_outcome` has made failed attempts."""
         for run in runs:
             if run.outcome and (failure := failure_of(run, run.outcome, asyncio.CancelledError())) is not None:
                 bind(run.log_fields, run)
@@ -313,7 +313,7 @@ def outcome_of_error(run: Run, error: BaseException) -> Outcome:
         # The run's transaction was rolled back. If the session has only moved, this worker still holds the job and
         # releases it. A LeaseLost for some other job, whose `Job` the handler kept, is an ordinary failure.
         return Outcome(JobEvent.INTERRUPTED, reason="lease_lost")
-    if isinstance(error, PoolExhausted) and error.by_others and run.job.attempt < run.job.max_attempts:
+    if isinstance(error, PoolExhausted) and error.held_only_by_others and run.job.attempt < run.job.max_attempts:
         return Outcome(JobEvent.SNOOZED, None, 0.0)  # the job would be repeated anyway, and is not at fault
     if run.calls is None:
         outcome = reclassify(run, _apply_handler_rules(run, Outcome.from_exception(error), error), error)

@@ -57,7 +57,7 @@ class WorkerJobs:
             held.update(loan.call.queues)
         return held
 
-    def take_waiting(self, predicate: Callable[[Run], bool] = bool) -> list[Run]:
+    def pop_waiting(self, predicate: Callable[[Run], bool] = bool) -> list[Run]:
         """Remove the runs that *predicate* selects from the backlog, and return them."""
         taken = dict.fromkeys(filter(predicate, self.backlog))
         self.backlog = deque(run for run in self.backlog if run not in taken)

@@ -66,10 +66,12 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, sta
             # Some runtimes use it in their normal work.
             faulthandler.enable(board.faulthandler_fd())
         board.set_header(pid=os.getpid(), rss=resident_bytes(), state=WorkerState.STARTING)
-        forks.keep_from_forks([sock.fileno(), stack_socket.fileno(), *hold_lock(settings.run_dir, config.parent)])
+        forks.hide_fds_from_forks([sock.fileno(), stack_socket.fileno(), *hold_lock(settings.run_dir, config.parent)])
         forks.prepare(board)
         program_marks.set_directory(config.metrics_dir)
-        if marks := program_marks.of_worker(config.parent, config.identity):  # only the first 1024 workers have marks
+        if marks := program_marks.worker_marks(
+            config.parent, config.identity
+        ):  # only the first 1024 workers have marks
             subprocesses.use_marks(marks)
         preload = sys.modules.get("supervisor.worker.starting.preload")
         if preload is None:
@@ -119,7 +121,7 @@ def _run_loop(
     earlier_fds = forks.descriptors()
     loop = uvloop.new_event_loop()
     # Some open only once the loop runs.
-    loop.call_soon(lambda: forks.keep_from_forks(forks.descriptors() - earlier_fds))
+    loop.call_soon(lambda: forks.hide_fds_from_forks(forks.descriptors() - earlier_fds))
     subprocesses.use_loop(loop)
     needs_main = any(needs_main_thread(config.settings, handler) for handler in handlers.values())
     main_thread = MainThread(loop) if needs_main else None

@@ -148,7 +148,7 @@ def _import_and_check() -> None:
     sharing = ForkSafetyCheck(before)
     with seeds.recording_unseeded_generators(), exit_functions.recording_exit_functions():
         _import_here(sharing.imported)
-        if failure is None and this_worker.integration is not None and sharing.decide_early():
+        if failure is None and this_worker.integration is not None and sharing.decide_before_signals():
             _prepare_integration()
     took_s = time.monotonic() - started_at
     grown_mb = (resident_bytes() - rss_before) / 2**20

@@ -56,7 +56,7 @@ class ForkSafetyCheck:
             with contextlib.suppress(Exception):  # `decide` makes the same check, and raises
                 self._celery_hazards = self._find_hazards(0.0)
 
-    def decide_early(self) -> bool:
+    def decide_before_signals(self) -> bool:
         """Decide before Celery's first signals are sent. They must not be sent in a fork server that is replaced."""
         try:
             self._early_decision = self._allows(self._find_hazards(CLOSE_GRACE_S))

@@ -15,12 +15,12 @@ from typing import Final
 from supervisor.parent.workers.isolation.extra_policy import (
     Activity,
     Budget,
+    CallRequirements,
     LazyHookState,
     PoolProcess,
-    RunNeed,
     max_quarantine_workers,
 )
-from supervisor.parent.workers.isolation.extra_processes import SMALL_BOARD_ENTRIES, Extra, ExtraProcesses, pool_of
+from supervisor.parent.workers.isolation.extra_processes import SMALL_BOARD_ENTRIES, Extra, ExtraProcesses, pool_kind_of
 from supervisor.parent.workers.isolation.extra_room import ExtraRoom
 from supervisor.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.settings import Settings
@@ -69,14 +69,14 @@ class Budgets:
             budget.headroom = room.headroom()
         return budget
 
-    def need(self, role: Role, needs: ProcessNeeds, priority: int = 0, jobs: int = 1) -> RunNeed:
+    def need(self, role: Role, needs: ProcessNeeds, priority: int = 0, jobs: int = 1) -> CallRequirements:
         """What a call needs in a worker with *role*."""
-        pool, room = pool_of(role, needs), self._room
+        pool, room = pool_kind_of(role, needs), self._room
         limits = {
             Role.ISOLATED: needs.max_processes,
             Role.QUARANTINE: max_quarantine_workers(self._settings.processes),
         }
-        need = RunNeed(
+        need = CallRequirements(
             pool,
             max_processes=limits.get(role),
             role=role,

@@ -142,7 +142,7 @@ class SuspectTurns:
         if not candidates:
             self._obstacle = "other suspects use their share of SUPERVISOR_CONCURRENCY"
             return
-        worker = min(candidates, key=lambda worker: worker.load + extras.loans.lent_by(worker.number))
+        worker = min(candidates, key=lambda worker: worker.load + extras.loans.slots_lent_by(worker.number))
         if in_regular_worker and slots > 1:
             self._log_throttle.emit(
                 log.warning,

@@ -63,7 +63,7 @@ class ExtraFailures:
         self._pauses.reset()
         self._long_pauses.reset()
 
-    def regular_started(self) -> None:
+    def note_regular_worker_started(self) -> None:
         """Note that the start hooks have worked in a regular worker."""
         self._hooks_have_worked &= not self.paused
 
@@ -125,7 +125,7 @@ class HookFailures:
         """Note that *hook* has timed out while a job of *handler* was waiting for it."""
         self._timeouts[handler] = hook
 
-    def take_timeout(self, handler: str) -> str:
+    def pop_timed_out_hook(self, handler: str) -> str:
         """The hook whose timeout the next worker of *handler* has to report, or an empty string."""
         return self._timeouts.pop(handler, "")
 

@@ -88,7 +88,7 @@ class Headroom(NamedTuple):
     reserved: float = 0.0
 
 
-class RunNeed(NamedTuple):
+class CallRequirements(NamedTuple):
     """What a call of so many *jobs* needs.
 
     Attributes:
@@ -135,7 +135,7 @@ class PoolProcess(NamedTuple):
     entries: int = 0
     is_closed: bool = False
 
-    def room_for(self, need: RunNeed) -> int:
+    def room_for(self, need: CallRequirements) -> int:
         """How many calls like *need* can join the calls that it has."""
         fits = need.jobs <= self.entries and all(map(need.joins, self.kinds))
         return max(0, self.takes - len(self.kinds)) if fits else 0
@@ -190,7 +190,7 @@ class Budget:
     yields_memory: bool = False
     assigned_indexes: frozenset[int] = frozenset()
 
-    def assign(self, need: RunNeed) -> tuple[Decision, int]:
+    def assign(self, need: CallRequirements) -> tuple[Decision, int]:
         """Decide for the next call in line. For RUN and EVICT, the number is the index of the process."""
         pool = self._pool(need)
         # The process that was used last goes first, so that the surplus ones become idle for long enough to exit.
@@ -214,7 +214,7 @@ class Budget:
             return self._replace(need, pool, own_index, obstacle)
         return decision, 0
 
-    def started_ahead(self, needs: Iterable[RunNeed]) -> None:
+    def count_prestarted(self, needs: Iterable[CallRequirements]) -> None:
         """Count new processes that no call has been promised yet."""
         promised = self.assigned_indexes
         for need in needs:
@@ -222,14 +222,14 @@ class Budget:
             self._add_starting_process(need._replace(run_bytes=0))
         self.assigned_indexes = promised
 
-    def process_to_share(self, need: RunNeed) -> int | None:
+    def process_to_share(self, need: CallRequirements) -> int | None:
         """The busy process that a call may join: the one with the fewest calls, and then the least work to lose."""
         candidates = [index for index in self._pool(need) if self.processes[index].room_for(need)]
         return min(
             candidates, key=lambda index: (len(self.processes[index].kinds), self.processes[index].for_s), default=None
         )
 
-    def offer(self, need: RunNeed, slots: int) -> KindRoom:
+    def offer(self, need: CallRequirements, slots: int) -> KindRoom:
         """The room for calls like *need*, in a supervisor with so many *slots*.
 
         One call may be claimed to wait for a new process. The others stay in the queue meanwhile, so that rates space
@@ -274,7 +274,7 @@ class Budget:
         chosen = min(still_open, key=cost, default=None)  # the oldest among equals
         return None if chosen is None or (len(still_open) < len(indexes) and cost(chosen)[0]) else chosen
 
-    def _obstacle(self, need: RunNeed, pool: list[int], own_index: int | None) -> Decision | None:
+    def _obstacle(self, need: CallRequirements, pool: list[int], own_index: int | None) -> Decision | None:
         """What keeps a call from using the process at *own_index*, or a new one."""
         if own_index is None and need.is_paused:
             return Decision.AWAIT_RETRY
@@ -291,7 +291,7 @@ class Budget:
         cost = need.run_bytes + (need.process_bytes if own_index is None else 0)
         return Decision.AWAIT_MEMORY if cost > self.free_bytes and (others or self.yields_memory) else None
 
-    def _turn_to_start(self, need: RunNeed, pool: list[int]) -> Decision:
+    def _turn_to_start(self, need: CallRequirements, pool: list[int]) -> Decision:
         """START, unless too many processes are starting. The start of suspects is limited before they are claimed."""
         if need.role is Role.SUSPECT:
             return Decision.START
@@ -310,7 +310,7 @@ class Budget:
         return Decision.START if self.starts_left > 0 else Decision.AWAIT_PROCESS
 
     def _replace(
-        self, need: RunNeed, pool: list[int], own_index: int | None, obstacle: Decision
+        self, need: CallRequirements, pool: list[int], own_index: int | None, obstacle: Decision
     ) -> tuple[Decision, int]:
         """Give an isolated run the room of a process that is exiting, or can be evicted."""
         at_own_limit = obstacle is Decision.AWAIT_OWN_PLACE
@@ -330,7 +330,7 @@ class Budget:
         self.processes = (*self.processes[:victim], leaving, *self.processes[victim + 1 :])
         return Decision.AWAIT_EXIT if exiting else Decision.EVICT, victim
 
-    def _victim(self, need: RunNeed, pool: list[int], others: list[int]) -> int | None:
+    def _victim(self, need: CallRequirements, pool: list[int], others: list[int]) -> int | None:
         is_served = any(
             self.processes[index].activity is Activity.BUSY or index in self.assigned_indexes for index in pool
         )
@@ -349,7 +349,7 @@ class Budget:
         )
         return None if expects_free_process else idle[0]
 
-    def _further_runs(self, need: RunNeed) -> int:
+    def _further_runs(self, need: CallRequirements) -> int:
         """For how many more runs processes can be found at most, without waiting for the end of a run."""
         pool = self._pool(need)
         taken = {
@@ -363,13 +363,13 @@ class Budget:
             runs = min(runs, int(self.free_bytes // max(1, need.run_bytes + need.process_bytes)))
         return max(0, runs)
 
-    def _add_starting_process(self, need: RunNeed) -> None:
+    def _add_starting_process(self, need: CallRequirements) -> None:
         self.free_bytes -= need.run_bytes + need.process_bytes
         self.assigned_indexes |= {len(self.processes)}
         loading = LazyHookState.EXPECTED if need.loads else LazyHookState.NOTHING
         self.processes += (PoolProcess(need.pool, Activity.STARTING, role=need.role, loading=loading),)
 
-    def _pool(self, need: RunNeed) -> list[int]:
+    def _pool(self, need: CallRequirements) -> list[int]:
         """The processes of its pool. A quarantined kind does not wait for those that are closed."""
         return [
             index

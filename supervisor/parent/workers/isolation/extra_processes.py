@@ -23,7 +23,7 @@ from supervisor.runtime.log import get_logger
 from supervisor.runtime.platform.processes import is_computing
 from supervisor.settings import Settings
 from supervisor.wire.hand_over_messages import CallKey, HandOver, ProcessNeeds, TakeOver
-from supervisor.wire.scoreboard_layout import kind_on_board
+from supervisor.wire.scoreboard_layout import scoreboard_kind
 from supervisor.wire.worker_config import Role
 
 SMALL_BOARD_ENTRIES: Final = 50
@@ -79,7 +79,7 @@ class Extra:
         return not self.closed and not self.is_exiting
 
 
-def pool_of(role: Role, needs: ProcessNeeds) -> str:
+def pool_kind_of(role: Role, needs: ProcessNeeds) -> str:
     """The kind whose processes a call needs. It is empty if any process with that *role* will do."""
     if role is not Role.ISOLATED:
         return needs.kind if role is Role.QUARANTINE else ""
@@ -114,12 +114,12 @@ class ExtraProcesses:
     def quarantine_workers_for(self, kind: str) -> list[Extra]:
         """The open quarantine workers of *kind*, which may be cut as on a scoreboard."""
         hosts = self.with_role(Role.QUARANTINE)
-        return [extra for extra in hosts if extra.accepts_calls and kind in (extra.pool, kind_on_board(extra.pool))]
+        return [extra for extra in hosts if extra.accepts_calls and kind in (extra.pool, scoreboard_kind(extra.pool))]
 
     def start(self, role: Role, needs: ProcessNeeds) -> Extra:
         """Start a worker for calls with these *needs*."""
         loading = LazyHookState.EXPECTED if needs.has_lazy_hooks else LazyHookState.NOTHING
-        extra = Extra(role, pool_of(role, needs), needs.handler, needs.reuses and role is Role.ISOLATED, loading)
+        extra = Extra(role, pool_kind_of(role, needs), needs.handler, needs.reuses and role is Role.ISOLATED, loading)
         self.all.append(extra)
 
         def started(worker: WorkerProcess | None) -> None:
@@ -129,7 +129,7 @@ class ExtraProcesses:
 
         entries = max(needs.batch, SMALL_BOARD_ENTRIES) if role.runs_alone else self._fleet.board_entries
         kind = needs.handler if role is Role.ISOLATED else needs.kind
-        self._fleet.start_extra(role, kind, entries, started, self.hook_failures.take_timeout(needs.handler))
+        self._fleet.start_extra(role, kind, entries, started, self.hook_failures.pop_timed_out_hook(needs.handler))
         return extra
 
     def assign_call(self, extra: Extra, request: Request) -> None:

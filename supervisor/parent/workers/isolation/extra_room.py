@@ -38,7 +38,7 @@ class ExtraRoom:
         self.cores = usable_cpus()
         self._free_bytes = math.inf
         self._measured_at = 0.0
-        fleet.on_ready.add(lambda *_: self.failures.regular_started())
+        fleet.on_ready.add(lambda *_: self.failures.note_regular_worker_started())
         fleet.on_extra_ready.add(lambda _: self.failures.started(regular_are_ready=self._regular_are_ready()))
         fleet.on_extra_failed.add(
             lambda reason, in_application: self.failures.failed(

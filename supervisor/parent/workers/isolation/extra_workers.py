@@ -125,7 +125,7 @@ class ExtraWorkers:
 
     def check(self) -> None:
         """Do what depends on time, or on memory and connections. Call it twice a second."""
-        self.quarantine.release_due(time.monotonic(), observed=bool(self._quarantined_kinds))
+        self.quarantine.release_recovered_kinds(time.monotonic(), observed=bool(self._quarantined_kinds))
         self.processes.close_idle()
         self.processes.watch_hooks()
         self._update()
@@ -192,7 +192,7 @@ class ExtraWorkers:
 
     def _place(self) -> dict[Request, bool]:
         slots = self._regular_count * self._slots.count
-        busy = sum(worker.load + self.loans.lent_by(worker.number) for worker in self._fleet.ready())
+        busy = sum(worker.load + self.loans.slots_lent_by(worker.number) for worker in self._fleet.ready())
         return self.placement.place(
             self._waiting_requests,
             self._waiting_line.kinds,
@@ -313,5 +313,5 @@ class ExtraWorkers:
             self.quarantine.note_kill(kind, cause, time.monotonic())
 
     def _narrow_down(self, worker: WorkerProcess, kinds: frozenset[str]) -> None:
-        if (kind := self.quarantine.narrow_down(kinds, time.monotonic())) is not None:
+        if (kind := self.quarantine.narrow_down_crashing_kind(kinds, time.monotonic())) is not None:
             self._quarantine_culprit(worker, kind, "crash")

@@ -61,7 +61,7 @@ class Loans:
         """How many slots of the worker with *number* are lent to suspects."""
         return sum(loan.suspect and loan.number == number for loan in self._loans.values())
 
-    def lent_by(self, number: int) -> int:
+    def slots_lent_by(self, number: int) -> int:
         """How many slots of the worker with *number* are lent."""
         return sum(loan.number == number for loan in self._loans.values())
 

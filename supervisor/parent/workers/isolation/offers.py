@@ -46,7 +46,7 @@ class Offers:
         now, room = time.monotonic(), total.room
         self._unused_since = {kind: self._unused_since.get(kind, now) for kind, calls in room.items() if calls}
         workers = [worker for worker in self._fleet.ready() if not worker.retiring]
-        loads = {worker: worker.load + self._loans.lent_by(worker.number) for worker in workers}
+        loads = {worker: worker.load + self._loans.slots_lent_by(worker.number) for worker in workers}
         workers.sort(key=loads.__getitem__)
         coming = {kind: level(calls, [loads[worker] for worker in workers]) for kind, calls in total.coming.items()}
         shares: dict[str, list[int]] = {}

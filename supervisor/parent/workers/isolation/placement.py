@@ -17,8 +17,8 @@ from typing import Final
 from supervisor.db.queries.isolation import WaitingKind
 from supervisor.model.bottleneck import Bottleneck
 from supervisor.parent.workers.isolation.budgets import Budgets
-from supervisor.parent.workers.isolation.extra_policy import LACKS_MEMORY, Budget, Decision, KindRoom, RunNeed
-from supervisor.parent.workers.isolation.extra_processes import Extra, ExtraProcesses, Request, pool_of
+from supervisor.parent.workers.isolation.extra_policy import LACKS_MEMORY, Budget, CallRequirements, Decision, KindRoom
+from supervisor.parent.workers.isolation.extra_processes import Extra, ExtraProcesses, Request, pool_kind_of
 from supervisor.parent.workers.isolation.extra_room import ExtraRoom
 from supervisor.runtime.log import get_logger
 from supervisor.wire.hand_over_messages import ProcessNeeds
@@ -78,7 +78,9 @@ class CallPlacement:
         if not (quarantine_only or self.isolated):
             return unplaced
         line = [waiting for waiting in line if waiting.kind in self.isolated]
-        priorities = {pool_of(Role.ISOLATED, self.isolated[waiting.kind]): waiting.priority for waiting in line[::-1]}
+        priorities = {
+            pool_kind_of(Role.ISOLATED, self.isolated[waiting.kind]): waiting.priority for waiting in line[::-1]
+        }
         budget = self._budgets.current(priorities, automatic=bool(quarantine_only))
         for kind in quarantine_only:
             room = budget.offer(self._budgets.need(Role.QUARANTINE, ProcessNeeds(kind, kind)), slots)
@@ -100,7 +102,10 @@ class CallPlacement:
 
     def suspects_may_share(self) -> bool:
         """Whether all suspects have run for so long that the next one may join them."""
-        return self._budgets.current({}, automatic=False).process_to_share(RunNeed("", role=Role.SUSPECT)) is not None
+        return (
+            self._budgets.current({}, automatic=False).process_to_share(CallRequirements("", role=Role.SUSPECT))
+            is not None
+        )
 
     def make_room(self, purpose: str) -> bool:
         """Evict a worker, because an automatic *purpose* has none. Return False if there is none to wait for."""
@@ -144,7 +149,7 @@ class CallPlacement:
                 return True
         return False
 
-    def _alternatives(self, request: Request, quarantined: Collection[str]) -> list[RunNeed]:
+    def _alternatives(self, request: Request, quarantined: Collection[str]) -> list[CallRequirements]:
         """A suspect of a quarantined kind may well kill its worker, so it never shares one with a healthy kind."""
         hand_over = request.hand_over
         with_its_kind = self._budgets.need(Role.QUARANTINE, hand_over.needs, jobs=len(hand_over.call.runs))
@@ -180,7 +185,7 @@ class CallPlacement:
         if not self._room.failures.has_given_up:
             self._offer(budget, line, slots, is_blocked=is_blocked)
             if started := self._start_ahead(replace(budget), line, free_slots):
-                budget.started_ahead(started)
+                budget.count_prestarted(started)
                 self._offer(budget, line, slots, is_blocked=is_blocked)
         return unplaced
 
@@ -203,9 +208,9 @@ class CallPlacement:
             if is_due and not room.calls and room.decision in (Decision.AWAIT_MEMORY, Decision.AWAIT_EXIT):
                 is_blocked |= need.run_bytes + need.process_bytes > budget.free_bytes
 
-    def _start_ahead(self, budget: Budget, line: Sequence[WaitingKind], free_slots: int) -> list[RunNeed]:
+    def _start_ahead(self, budget: Budget, line: Sequence[WaitingKind], free_slots: int) -> list[CallRequirements]:
         """Start processes for jobs that have not been claimed yet, and return what each is for."""
-        started: list[RunNeed] = []
+        started: list[CallRequirements] = []
         for waiting in line:
             needs, room = self.isolated[waiting.kind], self.offers[waiting.kind]
             if room.calls or room.decision in _SHORTAGES or waiting.is_limited:
@@ -220,7 +225,7 @@ class CallPlacement:
                     break
                 free_slots -= 1
         wants_standby, self._wants_standby_process = self._wants_standby_process, False
-        if wants_standby and not any(pool_of(Role.ISOLATED, self.isolated[waiting.kind]) for waiting in line):
+        if wants_standby and not any(pool_kind_of(Role.ISOLATED, self.isolated[waiting.kind]) for waiting in line):
             generic_needs = ProcessNeeds("", "")
             need = self._budgets.need(Role.ISOLATED, generic_needs)
             if need.process_bytes <= budget.free_bytes and budget.assign(need)[0] is Decision.START:

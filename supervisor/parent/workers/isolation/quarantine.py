@@ -21,7 +21,7 @@ from supervisor.db.queries.isolation import StoredQuarantine
 from supervisor.metrics import bounded_label, metrics, register_labels
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.log import get_logger
-from supervisor.wire.scoreboard_layout import kind_on_board
+from supervisor.wire.scoreboard_layout import scoreboard_kind
 
 _MAX_PERIOD_S: Final = 86400.0
 
@@ -70,7 +70,7 @@ class Quarantine:
         """Begin or extend the quarantine of the kind that a scoreboard shows as *board_kind*."""
         if cause == "crash":
             self._suspected_kinds = frozenset()  # this kind explains the earlier crashes
-        full_names = [declared for declared in self._declared_kinds if kind_on_board(declared) == board_kind]
+        full_names = [declared for declared in self._declared_kinds if scoreboard_kind(declared) == board_kind]
         for kind in full_names or [board_kind]:
             if (term := self.terms.get(kind)) is None:
                 last_term = self._ended_terms.pop(kind, None)
@@ -121,7 +121,7 @@ class Quarantine:
                 remedy=remedy,
             )
 
-    def narrow_down(self, kinds: frozenset[str], now: float) -> str | None:
+    def narrow_down_crashing_kind(self, kinds: frozenset[str], now: float) -> str | None:
         """Note a crash in which *kinds* died next to others. Return the only kind that died in the crashes before too.
 
         Jobs that must not be repeated cannot be run alone to find the cause, and most of them are innocent.
@@ -135,11 +135,11 @@ class Quarantine:
 
     def note_run_ended(self, kind: str) -> None:
         """Note that a run of *kind* has ended, and its worker has survived."""
-        if (term := self.terms.get(kind) or self.terms.get(kind_on_board(kind))) is not None and not term.has_run:
+        if (term := self.terms.get(kind) or self.terms.get(scoreboard_kind(kind))) is not None and not term.has_run:
             term.has_run = True
             self.on_local_change()
 
-    def release_due(self, now: float, *, observed: bool) -> None:
+    def release_recovered_kinds(self, now: float, *, observed: bool) -> None:
         """Release the kinds that have behaved. Unless their runs are *observed*, in extra workers, time is enough."""
         for kind, term in list(self.terms.items()):
             if now >= term.until and (term.has_run or not observed):

@@ -42,7 +42,7 @@ class WaitingLine:
             self._changed.set()
         self._watched_kinds = kinds
 
-    def is_known_since(self, moment: float) -> bool:
+    def was_read_since(self, moment: float) -> bool:
         """Whether `kinds` has been read after this monotonic *moment*, or need not be read."""
         return not self._watched_kinds or self._read_at >= moment
 

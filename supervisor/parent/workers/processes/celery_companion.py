@@ -135,7 +135,7 @@ class CompanionProcess:
         finally:
             reader_task.cancel()
             await asyncio.gather(reader_task, return_exceptions=True)
-            program_marks.kill(program_marks.of_worker(config.parent, config.number))
+            program_marks.kill(program_marks.worker_marks(config.parent, config.number))
             clear_gauges(config.metrics_dir, COMPANION)
             spawned.sock.close()
             spawned.close()

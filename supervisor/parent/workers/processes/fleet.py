@@ -41,7 +41,7 @@ from supervisor.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.parent.workers.processes.worker_states import ProcessEvent, ProcessState, Restart, restart
 from supervisor.parent.workers.recovery.crash_policy import Death, crashing_kind
 from supervisor.parent.workers.recovery.crash_recovery import CrashRecovery
-from supervisor.parent.workers.recovery.deaths import ExitAnalyzer, log_exit, routine_level
+from supervisor.parent.workers.recovery.deaths import ExitAnalyzer, log_exit, routine_log_level
 from supervisor.parent.workers.watchdogs.recycling import Recycling
 from supervisor.parent.workers.watchdogs.recycling_warnings import limit_warnings, usable_memory_bytes
 from supervisor.parent.workers.watchdogs.stuck_workers import StuckWorkers
@@ -65,7 +65,7 @@ from supervisor.wire.messages import (
     Slots,
     Starting,
 )
-from supervisor.wire.scoreboard_layout import kind_on_board
+from supervisor.wire.scoreboard_layout import scoreboard_kind
 from supervisor.wire.worker_config import Role, WorkerConfig
 
 _SPAWN_RETRY_S: Final = 1.0
@@ -270,7 +270,7 @@ class Fleet(FleetEvents):
         else:
             self._extras.append(worker)
             log.log(
-                routine_level(worker),
+                routine_log_level(worker),
                 "extra_worker.started",
                 slot=worker.number,
                 pid=worker.pid,
@@ -302,7 +302,7 @@ class Fleet(FleetEvents):
             return False
         self._extras.remove(predecessor)
         self._workers[number], predecessor.role = predecessor, Role.REGULAR
-        self.recycling.not_replaced(predecessor)
+        self.recycling.cancel_retirement(predecessor)
         self.on_extra_failed(reason, True)
         return True
 
@@ -344,7 +344,7 @@ class Fleet(FleetEvents):
                 worker.session = message.session
                 worker.initial_rss = message.rss
                 worker.queues = message.queues
-                worker.async_kinds = frozenset(map(kind_on_board, message.async_kinds))
+                worker.async_kinds = frozenset(map(scoreboard_kind, message.async_kinds))
                 if worker.role is not Role.REGULAR:
                     self.on_extra_ready(worker)
                     return
@@ -365,7 +365,7 @@ class Fleet(FleetEvents):
             case Isolated():
                 self.on_isolated(worker, message)
             case LimitReached():
-                self.recycling.at_limit(worker, message.limit)
+                self.recycling.recycle_at_limit(worker, message.limit)
             case Retiring():
                 worker.retiring, worker.hungry = True, False
                 self.on_hand_over(worker, message)
@@ -376,7 +376,7 @@ class Fleet(FleetEvents):
             case Drained():
                 worker.has_closed_session, worker.leftover_threads = message.closed, message.threads
                 log.log(
-                    routine_level(worker),
+                    routine_log_level(worker),
                     "worker.drained",
                     slot=worker.number,
                     finished=message.finished,
@@ -398,7 +398,7 @@ class Fleet(FleetEvents):
 
     def _handle_exit(self, worker: WorkerProcess, code: int | None) -> None:
         # Kill its subprocesses first: a job must not run again while those of its previous run are still alive.
-        if pids := program_marks.kill(program_marks.of_worker(self._config(worker.number).parent, worker.identity)):
+        if pids := program_marks.kill(program_marks.worker_marks(self._config(worker.number).parent, worker.identity)):
             log.info("programs.ended", slot=worker.number, pids=pids[:20], reason="their worker has died")
         board = worker.snapshot()
         death, orderly = self._exit_analyzer.examine(worker, board, code)
@@ -438,7 +438,7 @@ class Fleet(FleetEvents):
             return
         is_routine = death.stop_reason not in (None, "fault") and code == exit_codes.OK
         if is_routine:
-            level = routine_level(worker)
+            level = routine_log_level(worker)
         else:
             level = logging.WARNING if death.stop_reason in (None, "fault") else logging.INFO
         log_exit(level, worker, code, death, death.trace, role=worker.role)

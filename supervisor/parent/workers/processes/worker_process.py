@@ -151,7 +151,7 @@ class WorkerProcess:
         return bool(self.board.read_summary().started)
 
     @property
-    def runs_protected(self) -> bool:
+    def has_protected_run(self) -> bool:
         """Whether it has a protected run (worker/run.py). Only a shutdown then cuts its drain short."""
         return bool(self._protected_entries())
 

@@ -65,7 +65,7 @@ class ExitAnalyzer:
         return Death(description, caused, worker.board.fatal_traceback(), worker.last_stacks, worker.is_frozen), orderly
 
 
-def routine_level(worker: WorkerProcess) -> int:
+def routine_log_level(worker: WorkerProcess) -> int:
     """The log level for the routine events of *worker*. Each isolated run has a worker, so those are not shown."""
     return logging.DEBUG if worker.role is Role.ISOLATED else logging.INFO
 

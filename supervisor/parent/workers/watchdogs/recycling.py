@@ -99,7 +99,7 @@ class Recycling:
             by_worker.pop(worker, None)
         self._still_busy.discard(worker)
 
-    def at_limit(self, worker: WorkerProcess, limit: str) -> None:
+    def recycle_at_limit(self, worker: WorkerProcess, limit: str) -> None:
         """Recycle a worker that has reported a limit."""
         self._stalled.pop(worker, None)
         self._still_busy.discard(worker)
@@ -127,7 +127,7 @@ class Recycling:
         if limit is not None:
             self._log(worker, limit)
 
-    def not_replaced(self, worker: WorkerProcess) -> None:
+    def cancel_retirement(self, worker: WorkerProcess) -> None:
         """Note that a retired worker is a regular one again, because its replacement cannot start next to it."""
         self._stalled[worker] = _Stall(self._logged_limits.get(worker) if worker.state is ProcessState.READY else None)
 
@@ -198,7 +198,7 @@ class Recycling:
     def _any_worker_is_leaving(self) -> bool:
         has_just_retired = any(time.monotonic() - at < _MAX_TURN_WAIT_S for at in self._retired_at.values())
         in_time = [worker for worker, oversize in self._oversized.items() if remaining(oversize.deadline)]
-        return has_just_retired or any(not worker.runs_protected for worker in (*self._drain_deadlines, *in_time))
+        return has_just_retired or any(not worker.has_protected_run for worker in (*self._drain_deadlines, *in_time))
 
     def _recycle(self, worker: WorkerProcess, reason: str, *, is_due: bool = False) -> None:
         if worker.state is ProcessState.READY:
@@ -225,7 +225,7 @@ class Recycling:
 
         Otherwise it would keep its jobs for ever, and no other worker could be replaced.
         """
-        if worker.runs_protected:
+        if worker.has_protected_run:
             self._drain_deadlines[worker] = time.monotonic() + self._settings.drain_timeout_s
         if worker.state is ProcessState.KILLED or remaining(self._drain_deadlines[worker] + KILL_AFTER_DRAIN_S) > 0:
             return

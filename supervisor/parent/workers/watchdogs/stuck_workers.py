@@ -122,7 +122,7 @@ class StuckWorkers:
                         "CPU time",
                         "see what sends it signals (SIGSTOP), and whether the machine has CPU time left",
                     )
-            case ProcessState.DRAINING if worker.runs_protected:
+            case ProcessState.DRAINING if worker.has_protected_run:
                 timer.since = time.monotonic()
             case ProcessState.DRAINING if elapsed_s > self._drain_limit_s and not stopping:
                 self._kill(

@@ -20,7 +20,7 @@ from supervisor.metrics import metrics
 from supervisor.parent.workers.processes.concurrency import WorkerSlots
 from supervisor.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.parent.workers.processes.worker_states import ProcessState
-from supervisor.parent.workers.recovery.deaths import routine_level
+from supervisor.parent.workers.recovery.deaths import routine_log_level
 from supervisor.runtime.clock import to_ns
 from supervisor.runtime.log import get_logger
 from supervisor.wire.scoreboard import ScoreboardEntry, ScoreboardSummary
@@ -178,7 +178,7 @@ class TimeoutWatchdog:
         if silent_s < BLOCKED_AFTER_S:
             if worker.blocked_since is not None:
                 log.log(
-                    routine_level(worker),
+                    routine_log_level(worker),
                     "worker.unblocked",
                     slot=worker.number,
                     after_s=round(time.monotonic() - worker.blocked_since, 1),
