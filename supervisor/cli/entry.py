@@ -44,6 +44,7 @@ def _run_with_head_start() -> None:
 
     try:
         head_start.begin()
+        # Keep the garbage collector from scanning what these imports create.
         with lasting_imports():
             import supervisor.parent.service  # noqa: F401
             from supervisor.cli import root, service

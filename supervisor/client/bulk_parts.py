@@ -77,6 +77,7 @@ def plan(schema: str, keys: Sequence[str], *, relinks: bool) -> Operation[Plan]:
 
 def unique_keys(jobs: Sequence[NewJob], handler_options: Mapping[str, Any]) -> list[str]:
     """The key that the database will store for each job, or an empty text. *handler_options* is by kind."""
+    # `as_given` means that a handler built the job, so its key templates are already filled.
     if isinstance(jobs, SimilarJobs) and jobs.first.as_given:
         return list(jobs.keys.get("unique_key") or [jobs.first.unique_key or ""] * len(jobs))
     keys: list[str] = []

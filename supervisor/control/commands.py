@@ -154,6 +154,7 @@ class JobCommand(ABC):
             parts = [(yield from self.dependents_first(schema, jobs))]
             if self.cascade_status and len(jobs) > paging.BATCH:
                 eligible = self.restrict_to_ids(Selection(self.statuses), jobs)
+                # With `kept=None`, the count also returns all matching ids.
                 unprocessed.update((yield from paging.count(schema, eligible, kept=None)).ids)
 
         def apply_batch(batch: list[int]) -> Operation[None]:

@@ -29,6 +29,7 @@ _RANDOM: Final = (uuid.uuid1, uuid.uuid4, random.random, random.randint, random.
 @cache
 def mistakes_in(handler: Handler[...]) -> list[str]:
     """The mistakes of *handler*, if it is a workflow, each with its remedy."""
+    # `written` is the user's own function, without a framework's wrapper.
     sources = [_Source(*source) for source in sources_of(handler.written)] if handler.is_workflow else []
     if not sources:
         return []

@@ -125,14 +125,14 @@ class WorkAnswer(NamedTuple):
     jobs: list[ClaimedJob]
     marks: dict[int, Mark]  # the new lane marks, by the lane's index in the call
     acked: int
-    lost: list[int]
-    short: bool
-    next_s: float | None
+    lost: list[int]  # the ids whose lease was lost
+    short: bool  # every lane was read to its end, except those in *unread*
+    next_s: float | None  # seconds until the next job is due, or a rate limit allows it
     now: float
     unread: frozenset[int] = frozenset()  # indexes of the lanes that were not read to their end
     limited: frozenset[str] = frozenset()  # the queues in the call that have a limit
     blocked: bool = False  # due jobs are waiting for a permit of their queue: claim again soon
-    left: bool = False  # permits were free for more due jobs than *hands* allowed
+    left: bool = False  # permits were free for more due jobs than the claim could take from limited queues
     bytes: int = 0  # the size of the large payloads of *jobs*
     jobs_over_byte_limit: tuple[ClaimedJob, ...] = ()  # claimed beyond CLAIM_BYTES; the caller must release them
     starts_recorded: bool = False  # *jobs* need no further record before they start (worker/running/start_recorder.py)

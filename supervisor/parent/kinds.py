@@ -42,6 +42,7 @@ class Kinds:
         self._link = link
         self._schema = settings.schema_
         self._renew_s = settings.renew_every_s
+        # A supervisor that has not reported for this long counts as gone.
         self._ttl_s = settings.heard_for_s
         self._periodic = periodic
         self.on_foreign: Callbacks[[]] = Callbacks()

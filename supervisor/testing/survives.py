@@ -267,6 +267,7 @@ class _Trials:
         return (yield from self._any_due())  # a wait may have ended by itself meanwhile
 
     def _any_due(self) -> Actions[bool]:
+        # Admit the jobs that may pass their gates now.
         yield testing_sql.let_in(self.schema)
         return bool((yield testing_sql.lanes(self.schema, None)))
 

@@ -1,4 +1,7 @@
-"""The statements other than `work()` that store the outcomes of runs: results, failures, progress and costs."""
+"""The statements other than `work()` that store the outcomes of runs: results, failures, progress and costs.
+
+`keep` says what the history keeps of a job: 0 nothing, 1 its row without the payload, 2 everything.
+"""
 
 import json
 from collections.abc import Sequence

@@ -44,6 +44,7 @@ class NewWorkPhase:
         pending.ready += [*pending.retry_candidates, *waits.pop_elapsed_backoffs()]
         pending.retry_candidates = []
         expired = waits.expired()
+        # A `loose` call matches no recorded step, so it is new.
         deferred = [
             call for call in pending.loose if not new or (expired and _starts_under_expired_timeout(call, expired))
         ]
@@ -62,6 +63,7 @@ class NewWorkPhase:
         ended, pending.ended = pending.ended, []
         if await conductor.order([*ended, *finished_waits], starting) or can_admit:
             return True
+        # `notes` buffers the step updates that are not stored yet.
         if conductor.notes:
             await conductor.notes.flush()
             return True
@@ -108,8 +110,10 @@ class NewWorkPhase:
         conductor = self._conductor
         waits = conductor.waits
         is_closing = conductor.closing and not conductor.waits.paused
+        # A `dropped` call is one that the handler cancelled in an earlier run.
         if not (is_closing or conductor.pending.dropped or waits.justify_suspension):
             return False
+        # `all_rest` means that all branches are idle.
         if not conductor.rest.all_rest(sleeps=not is_closing, timers=not is_closing):
             return conductor.store.draining() and bool(waits.open) and conductor.leave(AT_ONCE)
         if is_closing:

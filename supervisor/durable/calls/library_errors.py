@@ -32,6 +32,7 @@ def translate_library_error(error: BaseException, verdicts: ErrorTranslations, c
 
 def failed_in_a_row(conductor: Conductor, last_calls: list[Call]) -> list[Call]:
     """Return each unbroken run of failed `only_asks` calls that ends in one of *last_calls*. A retry repeats them."""
+    # `only_asks` marks a function that has no side effect when it fails.
     failed = {
         (call.lineage, call.number_in_lineage): call
         for call in conductor.failed

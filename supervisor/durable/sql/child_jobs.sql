@@ -12,6 +12,9 @@
 -- Index            A link is looked up by its parent. `child + 0` keeps the planner from reading all links of the
 --                  child.
 -- Rights           those of the caller, unless a function says otherwise.
+--
+-- A link is `withdrawn` if the workflow stopped waiting before the member finished, and `joined` if the member already
+-- held the unique key.
 
 -- any_left: whether any of these jobs is queued or running. Internal. It starts with the last, which usually ends last.
 create or replace function {schema}.any_left(p_ids bigint[]) returns boolean

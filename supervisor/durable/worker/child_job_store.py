@@ -104,6 +104,7 @@ def _enqueue(
 
 def _with_priority_of(run: HostedRun, schema: str, jobs: Sequence[NewJob]) -> Operation[list[NewJob]]:
     """Give the priority of *run* to those *jobs* for which neither the caller nor their handler has chosen one."""
+    # SUSPECTS is the offset that is added to the priority of a suspect.
     priority = run.job.priority - (SUSPECTS if run.job.priority > SUSPECTS // 2 else 0)
     handlers = registry()
     by_name = {job.kind for job in jobs if not job.as_given}

@@ -1,5 +1,7 @@
 -- Wake-ups: the notifications that tell idle supervisors about new jobs. A lane is the jobs of one queue and priority,
 -- and its low-water mark is the position from which claims read it (050_work.sql).
+--
+-- The table `waiting` has a row for each supervisor that has idle workers and wants notifications.
 
 -- wake_text: the payload of a wake-up. Internal; inlined.
 --

@@ -17,6 +17,16 @@
 -- What must hold   No other core file calls a feature, except as listed in tests/unit/test_sql_calls.py.
 --                  A job that uses no feature pays at most for a condition or one index probe per feature.
 --                  The order within a seam is also the order in which locks are taken.
+--
+-- Some functions that are used below:
+--
+--   take_turns                  moves jobs with a fair_key to their fair positions
+--   limit_start, limit_finish   set the deadlines of start_within and finish_within
+--   order_links                 serializes the transactions that give existing jobs new prerequisites
+--   go_back                     returns a requeued job to its gates
+--   tell_awaited                notifies the callers that wait for jobs to finish
+--   must_hold                   whether the compensation of a job waits for an operator
+--   keeps_follow_ups            whether a kind keeps the failure handling of release 0.3.0
 
 
 -- kinds_declared(when_dead): the handlers' declarations were stored. when_dead: the failure handlers of each kind.

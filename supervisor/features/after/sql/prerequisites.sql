@@ -1,5 +1,8 @@
 -- The gate for prerequisite jobs (after). A link in job_after connects a prerequisite (the parent) to the job that
 -- waits for it (the child). features/keys/sql/gates.sql explains the other terms and the rules of all gates.
+--
+-- job_after.failed is what the child does if the parent fails: hold, cancel or run. The value `gather` instead marks a
+-- link to a workflow that waits in job.gather.
 
 -- cancel_child: cancel a job because of a parent that is dead or cancelled. Internal; the caller has locked its row.
 create or replace function {schema}.cancel_child(p_child bigint, p_why text) returns void

@@ -1,5 +1,7 @@
 -- Releasing the keys of a job that has succeeded, failed or been deleted, so that the next jobs can run. gates.sql
 -- explains the terms and the rules of all gates.
+--
+-- The function `freed` adds timers for released keys, so that their blocked jobs are checked.
 
 -- free_keys: release the keys of gated jobs that have succeeded. Internal; the caller has deleted the jobs.
 --

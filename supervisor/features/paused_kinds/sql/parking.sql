@@ -8,6 +8,8 @@
 --
 -- What must hold   A kind has a row in kind_parking while it is paused or has parked jobs. That row causes its checks.
 --                  Parking and releasing need the lock on that row, and skip the jobs that others have locked.
+--
+-- kind_parking.behind means that the last check left work for the next one. go_back returns a job to its gates.
 
 -- release_rank: a parked job's need_job.tries, by which jobs are released. An ordinary job has 0. Internal.
 --

@@ -47,7 +47,7 @@ class MemoryWatch:
 
     Args:
         workers: Returns the workers whose processes exist.
-        places: Directories with the control group's files. None means those of this process.
+        cgroup_dirs: Directories with the control group's files. None means those of this process.
     """
 
     def __init__(
