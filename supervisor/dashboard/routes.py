@@ -70,7 +70,7 @@ _COMMANDS_WITH_INPUT = ("correct", "answer", "signal", "send")  # a refusal show
 
 
 class DashboardProtocol(Protocol):
-    """What the routes need of the application (app.py)."""
+    """What the routes need of the application (app.py). `answer` renders a page, and `refused` logs a refusal."""
 
     guard: AccessGuard
 
