@@ -119,6 +119,7 @@ class Replay(InlineRun):
         """Note a call that is about to begin as a new step, although its branch has not caught up."""
         conductor = self._conductor
         assert conductor is not None
+        # `loose` calls have matched no recorded step.
         new_calls = [call for call in conductor.pending.loose if call.is_action and call.step is None]
         for call in new_calls if self._order_misfit is None else ():
             if (
@@ -161,6 +162,7 @@ class Replay(InlineRun):
                     "order", f"{left_out[0].name!r} was interrupted by a timeout, and is not called again"
                 )
             return self.failure(error)
+        # `wanted` is the first recorded step that this run has not called yet.
         if conductor is not None and conductor.loaded and conductor.pending.ready and conductor.journal.wanted:
             return None  # a step that has failed runs first, and may lead to the others
         return Incompatibility("skipped", repr(left_out[0].name))
@@ -199,6 +201,7 @@ def _must_be_replayed(step: StoredStep) -> bool:
         return False
     if Origin.of(step).code.endswith(OUT_OF_TURN):  # the compensated steps before it run again first
         return False
+    # `again` says when a step is repeated: in the "next" run, or after a "retry" by an operator.
     if step.kind == "step":  # however its function has ended, unless an operator has said that it had no effect
         return not (step.state == "failed" and step.value is None and step.again == "next")
     if step.seen == CANCELLED:

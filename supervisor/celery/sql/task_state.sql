@@ -2,6 +2,7 @@
 
 -- celery_put: store a value, unless the key already has a different, final value.
 --
+-- The column part names a member of a chord, and is empty in all other rows.
 -- Params   p_keep_s: for how many seconds; null: for ever.
 -- Returns  whether the key has this value now.
 -- Rights   those of its owner, as for all functions of this file: producers use them too.

@@ -42,6 +42,7 @@ select j.id, j.kind, j.queue, j.attempts, j.max_attempts, j.crashes
 -- Params   id.
 -- Returns  the worker's name, the end of its lease, when the job started there, and the job's part of `doing` (null:
 --          not reported yet). No row if the job does not run.
+--          session.doing is the latest report of what the worker runs.
 -- Index    job_pkey, session_pkey.
 select s.name, s.expires_at, j.started_at,
        (select entry.job from jsonb_array_elements(

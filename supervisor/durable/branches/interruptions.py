@@ -104,6 +104,7 @@ def _can_interrupt(call: Call, interruption: Interruption) -> bool:
         return False
     if isinstance(call, Hold):
         return call.ready_at > interruption.at
+    # An action is a call that the handler requested. Other calls only fix the order of events.
     if not call.is_action:
         return False
     if call.waits or call.step is None:

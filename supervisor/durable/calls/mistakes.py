@@ -117,5 +117,6 @@ class Mistakes:
 
     def _workflow_location(self) -> tuple[str, int]:
         assert self._run.handler is not None
+        # `written` is the function that the user wrote.
         code = getattr(inspect.unwrap(self._run.handler.written), "__code__", None)
         return (self._run.job.kind, 0) if code is None else (code.co_filename, code.co_firstlineno)

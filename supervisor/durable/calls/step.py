@@ -79,6 +79,7 @@ class StepFunction:
         """Execute the step if called in a thread. On the event loop, return a coroutine that executes it."""
         steps, call = self.steps, self.call
         # `new_call` has just found the branch. While the root has a task, only that task is found to be the root.
+        # `in_series` means that a library made the call on behalf of the branch.
         by_async_handler = call.branch.parent is None and call.branch.task is not None and not call.in_series
         if by_async_handler or steps.is_on_loop():
             return steps.unawaited.add(call, name_coroutine(call, self.run()))
@@ -141,6 +142,7 @@ class StepFunction:
             )
             if self.steps.may_catch():
                 raise invalid_step from error
+            # again="answer" marks a step whose value an operator has to supply.
             call.step = call.stored._replace(again="answer")
             await self._at_conductor(self.steps.conductor.stop_at(call, invalid_step, note=True))
 
@@ -332,6 +334,7 @@ class StepFunction:
         self.try_ended(returned=False)
         await self._stop_if_unsure(attempt, error)
         if counts_as_failure and self.steps.run.lost_program(error):
+            # A shutdown may have killed a subprocess of the function.
             # The handler must not see this as the step's outcome.
             await self._at_conductor(conductor.give_up(call))
             raise asyncio.CancelledError from error
@@ -387,6 +390,7 @@ class Invocation:
         try:
             with self.owner.steps.host.span(self.span_kind, call.name, call.stored.number):
                 async with self._write_guard(()):
+                    # `only_asks` marks a function that has no side effect when it fails.
                     if call.in_series and not call.only_asks and _is_async(function):
                         return await self._in_task()
                     if self.owner.timeout_s is None:

@@ -4,6 +4,7 @@
 -- open_session: open a worker's session. The id is a random 63-bit number that the worker chooses, so no id is reused
 -- even if a failover loses the last commits.
 --
+-- spared marks a lease that has had its one extension since the last renewal (see look).
 -- Repeating the call after a lost response renews the session. A closed session stays closed.
 create or replace function {schema}.open_session(p_id bigint, p_parent bigint, p_name text, p_lease_s float8) returns void
 language sql as $fn$

@@ -5,6 +5,7 @@
 --
 -- What must hold   Nothing in the failed job's data can make this enqueue fail, or that job could never finish.
 --                  A job that has begun steps does not run again until its follow-up has succeeded or is deleted.
+-- Old rules        keeps_follow_ups is true for a kind that keeps the failure handling of release 0.3.0.
 -- Headers          The failed job and its follow-up each have the other's id in a header (model/steps.py).
 
 -- declare_follow_ups: store the failure handlers of each kind. Internal; called by declare_kinds.

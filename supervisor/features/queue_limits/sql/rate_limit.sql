@@ -6,6 +6,7 @@
 --          stored in at most about a hundred groups of up to n / 50 starts, each dated by its newest start. Under full
 --          load a queue thus reaches 98% of n, less the latency of one start per period. For n up to 50, each start is
 --          stored separately.
+-- Storage  The table pace has the time and size of each group in ats and counts. turn is the version of the row.
 -- Order    A claim reads the clock and then locks the queue's row (lock_permits) before it decides, so the last
 --          decision in any period has counted all the other starts. Starts are kept one second longer than a period, so
 --          a claim that is delayed by up to a second still counts correctly.
