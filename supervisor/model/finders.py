@@ -15,7 +15,7 @@ from supervisor.model.handler import Handler, registry
 finders: Final[set[Callable[[str], None]]] = set()
 """Each finder is called with a kind, and declares its handler if it can. A finder must not raise."""
 settings_checks: Final[list[Callable[[list[str]], Iterable[tuple[str, str]]]]] = []
-"""Each adviser returns (rule, message) pairs about a framework's settings, for `supervisor check`.
+"""Each check returns (rule, message) pairs about a framework's settings, for `supervisor check`.
 
 Its argument describes what the import has left open, if each worker must therefore import the handlers itself.
 """

@@ -51,7 +51,7 @@ class ReturnCodec:
     """The JSON form of what one function returns.
 
     Args:
-        each: The function returns a list. The form applies to each entry that is not an exception.
+        per_batch_item: The function returns a list. The form applies to each entry that is not an exception.
 
     Raises:
         Unstorable: The return annotation cannot be read, or has no JSON form.

@@ -42,7 +42,7 @@ _SETTLE_S: Final = 10.0
 
 @dataclass(frozen=True, slots=True)
 class SettledPositions:
-    """Positions below which no event can appear once all transactions in `open_transactions` have ended."""
+    """Positions below which no event can appear once all transactions in `open` have ended."""
 
     positions: dict[int, int]
     open: frozenset[int]

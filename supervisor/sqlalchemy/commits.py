@@ -83,7 +83,7 @@ class Commits(AbstractContextManager["Commits"]):
     def final_commit(
         self, *commit_actions: Callable[[], object], defer: Callable[[Callable[[], None]], None] | None
     ) -> None:
-        """Commit the session, and in that the job's transaction, by calling each of *commit*.
+        """Commit the session, and in that the job's transaction, by calling each of *commit_actions*.
 
         Args:
             defer: In a step, which commits only when its function returns: takes what is to be called then.

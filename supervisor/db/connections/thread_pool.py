@@ -7,6 +7,8 @@ psycopg's pool lends its connections in turn and closes one idle connection a mi
 Always true: no loan depends on the event loop, which a handler may have blocked. A separate thread opens connections,
 so a handler waits no longer than it has asked to.
 
+A returned connection is `begun_ahead` if it has already opened the transaction for its next loan.
+
 Elsewhere: what a loan is (handler_pools.py); the same for async handlers (async_pool.py).
 """
 

@@ -102,7 +102,7 @@ def failures(
 ) -> list[Failure]:
     """The failures with *text* that happened within *within_s* seconds, the latest first; at most *limit*."""
     with conn.transaction():
-        conn.execute(PLANS)
+        conn.execute(PLANS)  # makes the planner use index scans
         return [Failure(*row) for row in rows_sync(conn, schema, "failures", **_parameters(limit, text, within_s))]
 
 

@@ -52,7 +52,7 @@ class StuckJob(NamedTuple):
 def stuck_jobs(conn: Connection, schema: str) -> list[StuckJob]:
     """The stuck jobs. The one that has been silent for longest comes first."""
     with conn.transaction():
-        conn.execute(PLANS)
+        conn.execute(PLANS)  # makes the planner use index scans
         return from_rows(rows_sync(conn, schema, "silent_jobs", **PARAMETERS))
 
 

@@ -9,6 +9,9 @@
 
 Always true: no other new step starts here.
 
+`wanted` is that next recorded step, and *loose* calls have not been matched to any step. `conductor.hand` delivers an
+outcome to the handler. In a step, `place` and `seen` are sequence numbers: of its start, and of that delivery.
+
 Elsewhere: a run that has caught up (progress.py).
 """
 

@@ -9,6 +9,10 @@ Always true: a shortcut stores what the conductor's loop would store, and starts
 After each query, `handle_first_call` checks that the handler is still alone. If it is not, the call stays in the
 conductor's queues, and the loop continues from there.
 
+`journal.wanted` is the next recorded step that the replay must reach. In a step, `place` and `seen` are sequence
+numbers: of its start, and of the delivery of its outcome. `conductor.ask` leaves a call to the loop, `number` adds it
+to the journal, and `order` sequences and stores outcomes.
+
 Elsewhere: the loop, and the end of a step (conductor.py); the general form of these decisions (progress.py).
 """
 

@@ -139,6 +139,7 @@ class Bridge:
 
         async def work() -> tuple[StepName, Any]:
             call = steps.new_call(name, "step", (), function, item)
+            # `only_asks` means that the function has no side effect when it fails.
             call.max_bytes, call.only_asks, call.is_agent_call = MAX_SERIES_STEP_BYTES, only_asks, True
             call.records_start = handler.when_dead is not None
             value = await StepFunction(steps, call, ANYTHING, function, (), None, 1, None).execute()

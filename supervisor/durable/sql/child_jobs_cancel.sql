@@ -7,6 +7,9 @@
 --                  Nothing here waits for a member's row lock, because acknowledgements call it. A member that is
 --                  locked, or is not reached in time, gets a timer (046_timers.sql) whose key has the cancel prefix.
 -- Rights           those of the caller, unless a function says otherwise.
+--
+-- A member is a child job, and a link is its row of job_after. There, `parent` is the member, `child` is the waiting
+-- workflow, and `failed` only marks the row as that of a gather.
 
 -- awaited_members: the queued or running members that these workflows wait for. Internal.
 create or replace function {schema}.awaited_members(p_ids bigint[]) returns table (id bigint, workflow bigint, own boolean)

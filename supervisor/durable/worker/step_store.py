@@ -160,6 +160,7 @@ class StepStore:
             self._send_task = asyncio.Task(self._send())  # bypass the task factory: this is not a branch of the run
         try:
             run = request.run
+            # Only a run with a `progress_timeout` has a `renewal`.
             if not isinstance(run, Run) or run.renewal is None:
                 return await request.rows
             if request.method == "store":

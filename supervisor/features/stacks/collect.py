@@ -27,9 +27,11 @@ class InspectedRun(Protocol):
     """What this module needs of a run."""
 
     job: Any
+    # Identifies the handler's call in stack traces.
     mark: int
     started: float
     task: Any
+    # The task that a synchronous handler's thread is waiting for.
     inner: Any
     batch_runs: Any
     root: Any

@@ -8,6 +8,9 @@ A claim that ends in the middle of a batch is followed by one for the rest of th
 
 Always true: a request for a claim is served only by a claim that began after it, and took all jobs that could start.
 
+A reply is `short` if the claim has read its lanes to their ends. `left` means that a limited queue has more due jobs,
+and free permits for them.
+
 Elsewhere: when a round trip is made (claim_loop.py); how many jobs to claim (claim_plan.py), from which lanes
 (claim_order.py), and past which jobs (read_ahead.py).
 """
@@ -46,6 +49,7 @@ class ClaimOwner(Protocol):
 
     def returned(self, *runs: Run) -> None: ...
 
+    # Requests another claim.
     def room_made(self) -> None: ...
 
     def wake(self) -> None: ...

@@ -82,6 +82,7 @@ class HandlerCalls:
         self.threads = Threads(self._loop, release_connections, IDLE_S)
         self._main_thread = main_thread or self.threads
         self.threads.after_ends = self._main_thread.after_ends = finish
+        # A mark is a number that identifies a handler's call in stack traces (patches/stacks.py).
         self._free_marks = list(reversed(range(board.entries)))
         self._marked_async = MarkedCopies(HandlerCalls._run_async)
         self._marked_sync = MarkedCopies(_run_plain)

@@ -1,4 +1,7 @@
 -- The argument of a when_dead or on_failure handler (`Ended` in model/ended.py), and the headers that it inherits.
+--
+-- In the rows of job_after for a gather, `parent` is the child job, `child` is the waiting workflow, and `failed` only
+-- marks the row as that of a gather.
 
 -- as_stored: wrap a JSON text for a follow-up's payload. Internal.
 --
