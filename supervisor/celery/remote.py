@@ -60,6 +60,7 @@ def handle_command(transport: Any, message: dict[str, Any], exchange: str) -> No
     """Carry out the command in *message*. While only some queues have moved, the old workers get it too."""
     content_type = message["content-type"]
     command = serialization.loads(message["body"], content_type, message["content-encoding"], accept=[content_type])
+    # `transport.moved` is None unless some queues are still at the old broker.
     if read_only := inspection.is_read_only(command["method"]):
         own_replies = inspection.replies(command, transport.moved)
     else:

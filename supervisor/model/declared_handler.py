@@ -284,6 +284,7 @@ class Handler(BoundHandler[P]):
         if isinstance(needs, str) and "," in needs:
             warn(f"handler {self.kind!r}: needs={needs!r} is one name. For several, give a list")
         for entry, schedule in zip(self.entries, self.cron, strict=True):
+            # `_typed` is the expression as it was given, and `_year` the warning about a year field, if any.
             warn_of_schedule(entry.name, schedule._typed, schedule.expression, schedule.tz)
             if schedule._year:
                 warn(f"schedule {entry.name!r}: cron {schedule._typed!r} {schedule._year}")

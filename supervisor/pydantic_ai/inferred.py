@@ -70,6 +70,7 @@ class _AgentRun(AgentRun):
         try:
             return await self.step(operation.name, operation.body, *position, only_asks=asks_model, exact=exact)
         except ModelAPIError as error:
+            # FROM_TEXT marks an error that was rebuilt from its stored text alone.
             if FROM_TEXT in vars(type(error)):
                 raise _with_fields(error) from error
             raise

@@ -58,6 +58,7 @@ _loaded = False
 
 def is_needed(handlers: Mapping[str, Handler[...]]) -> bool:
     """Whether a worker with these *handlers*, and with the hooks declared so far, may create a `Job`."""
+    # `around` holds the middleware, and `life` the start and stop hooks.
     return bool(
         any(
             handler.signature.job_parameter or handler.batch is not None or handler.expects_steps

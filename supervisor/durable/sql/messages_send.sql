@@ -4,6 +4,8 @@
 --   the job finishes, or a message commits later --timer--> pass_unreceived --> logged; hand_on_messages can move it
 --                                                              '--from send_or_start, and the job is done--> a new job
 --
+-- For a message of send_or_start, message.starts is the job to enqueue if its workflow succeeds without receiving it.
+--
 -- What must hold   A job with a message has job.gated set (pass_steps), so that finishing it finds the message.
 --                  A message starts at most one job, so a handler that never receives it cannot loop forever.
 -- Rights           The public functions run with their owner's rights, as enqueue does.

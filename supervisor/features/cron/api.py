@@ -400,7 +400,7 @@ def _timing_params(schema: str, name: str, raw_cron: str | None, cron: str | Non
 def _run_command(
     conn: UserConn | AsyncUserConn, schema: str | None, parse_row: Callable[[Row], T], name: str, /, **arguments: object
 ) -> T | Coroutine[Any, Any, T]:
-    """Send the command *name*, and return *read* applied to the resulting row."""
+    """Send the command *name*, and return *parse_row* applied to the resulting row."""
     schema_name = queue_schema(schema)
 
     def operation() -> Operation[T]:

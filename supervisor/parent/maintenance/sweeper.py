@@ -109,7 +109,7 @@ class Sweeper:
     """Runs the sweeps of the supervisor whose id is *parent*.
 
     Args:
-        resting: Whether there has been no work for a while.
+        is_idle: Whether there has been no work for a while.
         foreign: Returns the kinds that its workers leave to other supervisors.
         living: Returns the sessions of its workers whose processes exist.
         gone: Returns supervisors that certainly have no process any more.
@@ -248,6 +248,7 @@ class Sweeper:
                     report.suspects += not charged
                     report.ended.append((job.lane.queue, job.action if job.status == "queued" else job.status))
             ranges = [lane_range for lane_range in ranges if repairs_by_lane.get(lane_range.lane, 0) >= limit]
+            # Only a range below a mark has a `front`: the time to which its unclaimed jobs are moved.
             crowded_lanes = {lane_range.lane: lane_range.lo for lane_range in ranges if lane_range.front is not None}
             if crowded_lanes:
                 # So many jobs appeared behind the mark that moving each of them would take longer than to run them.

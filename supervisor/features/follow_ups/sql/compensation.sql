@@ -3,6 +3,8 @@
 --
 --   a failure handler compensates a step --step_undone--> it and its dependents move to past_step --retry--> they rerun
 --
+-- The place of a step is its position in the order in which the job began its steps.
+--
 -- What must hold   No step is deleted. Only the compensated step gets a new idempotency key, because a provider would
 --                  answer the old key with the result that was compensated.
 

@@ -1,6 +1,9 @@
 -- What an operator's command would do to the steps of workflows. Each function returns a row per job, step and effect,
 -- and control/consequences.py has the words for each effect.
 --
+-- The place of a step is its position in the order in which the job began its steps. A step of kind `jobs` is a gather.
+-- In job_after, `child` waits for `parent`, so a workflow is the `child` of the jobs that it gathers.
+--
 -- What must hold   A command reverses, repeats or brings forward a recorded step only if a row names it or its child
 --                  jobs. tests/durable/ledger checks that on random programs.
 --                  Nothing here changes anything. The decisions come from the functions and blocks that the commands use.

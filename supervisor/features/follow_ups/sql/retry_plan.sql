@@ -1,6 +1,9 @@
 -- What a retry does with a workflow's journal. The command (prepare_retries in durable/sql/repair.sql) carries out these
 -- plans, and the preview (previews.sql) describes them.
 --
+-- The place of a step is its position in the order in which the job began its steps. A step of kind `jobs` is a gather.
+-- In past_step, left_at is when the step was moved there, and `renewed` means that its repeat gets a new key.
+--
 -- What must hold   Nothing here changes anything.
 
 -- retry_plan: decide how one dead or cancelled job is retried. Internal.

@@ -38,6 +38,7 @@ if v_configured is not null then
       into v_queues, v_limited
       from unnest(p_queues) with ordinality as l (queue, ord);
     v_unread := array(select i from generate_subscripts(v_queues, 1) i where v_queues[i] is null);
+    -- p_hands is the most jobs to claim from limited queues. v_left: due jobs were left because this worker was full.
     v_can_start := p_hands;
     v_blocked := false;
     v_left := false;
