@@ -124,6 +124,7 @@ def check_with_handler(kind: str, kept: Mapping[str, Any], new: Mapping[str, Any
         values = handler.bind(payload)
     except PayloadInvalid as error:
         raise InvalidJob("arguments", f"are not valid for {kind}: {error.reason}") from None
+    # `written` is the function as the user wrote it, which `fn` may wrap.
     if handler.written is not handler.fn and {"args", "kwargs"} <= values.keys():  # a task
         task = inspect.signature(handler.written)
         task_parameters = [

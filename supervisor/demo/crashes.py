@@ -107,8 +107,8 @@ class CrashStage:
         self._setup.wait_until_finished(ids, "the lost worker's jobs are done")
         report = self._report
         report.expect_equal(4, "abandoned_held", "jobs that the lost worker held", BATCH, len(ids))
-        # The lease runs from a moment between `began` and `claimed`. So the jobs must stay for a whole lease after
-        # `began`.
+        # The lease runs from a moment between `started_at` and `claimed_at`. So the jobs must stay for a whole lease
+        # after `started_at`.
         report.add_duration(
             4,
             "abandoned_kept_s",

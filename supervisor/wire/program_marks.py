@@ -43,6 +43,7 @@ def set_directory(service_dir: str) -> None:
 
 def find_marked_pids(marks: range) -> list[int]:
     """The pids of the other living processes that have one of *marks*."""
+    # `way` returns the implementation of marks for this platform.
     return [pid for pid in way().pids_with(marks) if pid != os.getpid()]
 
 

@@ -27,6 +27,7 @@ def keeps_follow_ups(handler: Handler[...]) -> bool:
 
 def declaration(handler: Handler[...]) -> dict[str, Any] | None:
     """The row of the table `follow_up` for *handler*, or None if it needs none."""
+    # `follow_up` describes the job for `when_dead`, and `alert` the job for `on_failure`.
     row = dict(handler.follow_up or {}) | ({} if handler.alert is None else {"on_failure": handler.alert})
     if handler.compensations:
         from supervisor.model.sources import fixed_step_names

@@ -122,6 +122,7 @@ class Cancellations:
             (entry.job_id, entry.token): worker
             for worker in self._workers()
             for entry in worker.snapshot().entries
+            # A torn entry was read while the worker was writing it.
             if entry.phase in (Phase.CLAIMED, Phase.STARTED) and not entry.torn
         }
         run_keys = list(runs)

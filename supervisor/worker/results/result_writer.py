@@ -354,6 +354,7 @@ class ResultWriter:
                 )
             )
         except DatabaseUnavailable as error:
+            # `unsure` means that the statement may have committed.
             if error.unsure:
                 self.mark_in_doubt(batch)
             raise

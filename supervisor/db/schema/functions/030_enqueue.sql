@@ -63,6 +63,7 @@ begin
           into enqueue.queue, enqueue.priority, enqueue.max_attempts, enqueue.max_crashes, v_declared
           from (select) as single_row left join {schema}.handler h on h.kind = enqueue.kind and enqueue.as_given is not true;
         if v_declared <> '{}' or enqueue.as_given is not true and strpos(concat({enqueue.keys_names}, array_to_string(enqueue.tags, '')), '{') > 0 then
+            -- The function completed applies the declared options and fills in the templates.
             select {x.declared_completed} into {enqueue.declared_names}
               from jsonb_to_record({schema}.completed(
                        jsonb_strip_nulls(jsonb_build_object({enqueue.declared_pairs})) || jsonb_build_object('payload', enqueue.payload),

@@ -94,6 +94,7 @@ begin
         end if;
         cost_ms := extract(epoch from clock_timestamp() - v_now) * 1000;
         if due and p_queues[i] = any (v_configured) then
+            -- free_places is how many jobs the limits of the queue allow to start, or null without limits.
             due := {schema}.free_places(p_queues[i]) is distinct from 0;
         end if;
         next_s := null;

@@ -3,6 +3,7 @@
 --
 --   a retry without a choice --retry_plan--> ask_operator: the workflow stays dead --the next retry--> keep, or repeat
 --
+-- Order            `place` and `seen` are sequence numbers: when a step was called, and when its outcome was received.
 -- What must hold   Asking runs no step, and cancels or compensates nothing.
 -- Header           The job's header of dependent work has: `step` and `cause`, the first such step and the compensated
 --                  one; `chosen`, whether the work is kept; `upto`, the latest follow-up that the choice covers; `from`

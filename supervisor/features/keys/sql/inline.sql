@@ -20,7 +20,7 @@ end if;
 
 -- place_many(): compute the fair positions of a bulk enqueue before its insert.
 --
--- Uses     the variables of enqueue_many. Sets v_places.
+-- Uses     the variables of enqueue_many. Sets v_places. v_has.turns says whether any job has a fair_key.
 if v_has.turns and v_has.keyed = 0 then  -- with unique keys, some jobs may yet be skipped
     select {schema}.turn_places(array_agg(n.queue), array_agg(n.priority), array_agg(n.key), array_agg(n.fair_weight), '{}')
       into v_places

@@ -169,6 +169,7 @@ begin
         end if;
         insert into {schema}.need (name, state, since, stage_at) values (p_name, 'watched', v_now, v_now) returning * into v_need;
     end if;
+    -- stage counts the probes or groups that were admitted in this state, and stage_at is when that stage began.
     if v_need.stage_at > v_now then  -- the clock was set back
         v_need.stage_at := v_now;
         v_need.ok_at := least(v_need.ok_at, v_now);

@@ -73,6 +73,7 @@ def restart(code: int | None, caused: str | None, *, orderly: bool = True) -> Re
         return Restart.WITHIN_BUDGET
     if code == exit_codes.CONFIG and orderly:
         return Restart.STOP_SERVICE
+    # CUT means that the worker exited with jobs still running.
     if caused in ("deadline", "cancel", "recycle", "drain", "fence") or code in (exit_codes.OK, exit_codes.CUT):
         return Restart.AT_ONCE
     return Restart.WITHIN_BUDGET
