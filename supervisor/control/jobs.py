@@ -430,6 +430,7 @@ def _run_command(
             yield from command.check(schema_name, target)
             other_statuses = tuple(status for status in target.statuses if status != "running")
             affected = replace((yield from command.narrow_selection(schema_name, target)), statuses=other_statuses)
+            # `with_held` also selects the workflows that are dead until other code is deployed.
             answer.done = (yield from paging.count(schema_name, replace(affected, with_held=False))).total
             if target.with_held:
                 answer.asked_to_stop = max(0, (yield from paging.count(schema_name, affected)).total - answer.done)

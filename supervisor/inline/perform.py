@@ -213,6 +213,7 @@ class InlineRun:
 
     def _needs_hooks(self, handler: Handler[...]) -> bool:
         needed = self.hooks_for(handler)
+        # `life` has the start and stop hooks, and `around` the middleware.
         return bool(needed.life or needed.around or needed.errors)
 
     @asynccontextmanager

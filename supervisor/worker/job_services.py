@@ -66,6 +66,7 @@ class WorkerRunServices:
 
     def progress(self, share: float, note: str | None) -> None:
         """Report progress; it is stored within about a second."""
+        # A run has a `renewal` if progress extends its deadline (`progress_timeout`).
         if self._run.renewal is not None:
             self._shared.time_limits.renew(self._run)
         self._shared.report(self._run, share, note)

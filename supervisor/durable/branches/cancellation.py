@@ -59,6 +59,7 @@ class Unwinding:
             for branch in branches
             if is_first and stopped and branch.task and branch.task.cancelling() and not branch.call
         }
+        # A branch `belongs` to the run if it is terminated when the run ends.
         self.release_ordering_waits(branch for branch in branches if not branch.belongs)
         self.free_threads()  # first, so that none of them sees the end of another one
         for branch in dict.fromkeys(branches):

@@ -344,6 +344,7 @@ class Conductor:
             if await self._halt_on_error(sequential.handle_first_call(self), on_error=False):
                 return
             while self.has_work():
+                # `wanted` is the first recorded step that this run has not called, or None once it has caught up.
                 await self.rest.settle(replays=self.loaded and self.journal.wanted is not None)
                 if await self._halt_on_error(self._act(), on_error=True):
                     self.rest.moved()
@@ -366,6 +367,7 @@ class Conductor:
         """Whether the task is needed."""
         pending, unwinding = self.pending, self.unwinding
         if self.halted is not None:
+            # `fresh` calls have finished in this run and await delivery.
             return bool(pending.ended or pending.fresh or self.notes or unwinding.is_needed or unwinding.has_threads)
         if pending or self.notes or self.closing or self.tree.timers:
             return True
@@ -456,6 +458,7 @@ class Conductor:
             elif isinstance(call, Timer):
                 self.waits.add(call)
             else:
+                # `loose` calls have matched no recorded step.
                 (pending.loose if call.is_action else pending.ended).append(call)
         return has_resumed
 
@@ -480,6 +483,7 @@ class Conductor:
             self._clock = step.seen or self._clock
             if step.state == "failed":
                 self.failed.append(call)
+                # `upsets` counts delivered errors and cancelled tasks.
                 self.tree.upsets += 1
             elif not call.taken_up and step.identity and "result" in step.identity:
                 self.run.result = step.identity["result"]

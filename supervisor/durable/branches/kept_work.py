@@ -28,6 +28,7 @@ def check(run: HostedRun, journal: Journal) -> None:
     """Report kept work in the first run after a compensation. Raises InvalidStep if an operator has to choose."""
     job, handler = run.job, run.handler
     work = json.loads(job.headers).get(DEPENDENT_WORK_HEADER, {}) if journal.past else {}
+    # A recorded step is out of turn if an earlier one was compensated or skipped.
     if "step" not in work or not (entries := list(journal.to_come())) or not entries[-1].is_out_of_turn:
         return
     step, cause = work["step"], work["cause"]

@@ -424,6 +424,7 @@ class StepCaller:
             receiver.latest_call = call
         if receiver.is_stranger:
             self._tree.others[receiver] = None
+        # Dormant timers are the timeouts that libraries have set. A strict run has none.
         if self._tree.dormant:
             self._wake_timers(call)
         return receiver

@@ -1,4 +1,5 @@
 -- Operator commands for repairing a workflow: retrying from a step, and supplying a step's result ("answering" it).
+-- One sequence orders the events of a job: step.place is the number of the call, and step.seen that of its delivery.
 
 -- acted_on: whether the job began another step after its handler saw this step's outcome. Internal.
 --

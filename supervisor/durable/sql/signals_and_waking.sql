@@ -131,6 +131,7 @@ begin
         returning j.id, j.fair_key)
     select array_agg(m.id) into v_fair from moved m where m.fair_key is not null;
     if v_fair is not null then
+        -- Move these jobs to their places in the fair order.
         perform {schema}.take_turns(v_fair);
     end if;
 end

@@ -39,6 +39,7 @@ begin
         raise exception '%', v_problem using errcode = '22023';
     end if;
     if v_callback.unique_key is not null and v_callback.on_conflict = 'replace' then
+        -- Serialize the transactions that give existing jobs new prerequisites.
         perform {schema}.order_links();
     end if;
 

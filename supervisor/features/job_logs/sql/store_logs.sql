@@ -9,6 +9,7 @@
 -- Params   p_worker: its name. p_for_s: how many seconds logs are kept. p_most: how many runs are kept per job. The
 --          next six arrays are parallel, with each run once. p_calls: the id of the batch handler's call, or null.
 --          p_members, p_member_calls: all jobs of these calls, and the call of each.
+--          p_logged: how many lines each run has logged, including omitted ones.
 -- Locks    rows of run_log, those of other workers with SKIP LOCKED. It waits for transactions that delete jobs.
 -- Index    run_log_pkey.
 create or replace function {schema}.store_logs(

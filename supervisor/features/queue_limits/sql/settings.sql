@@ -178,6 +178,7 @@ begin
     if not found then
         return false;
     end if;
+    -- The table place has the permits in use, and pace has the latest starts under a rate limit.
     delete from {schema}.place p where v_unset_running and p.queue = unset_queue.queue;
     delete from {schema}.pace p where v_unset_rate and p.queue = unset_queue.queue;
     perform {schema}.forget_queue(unset_queue.queue);
