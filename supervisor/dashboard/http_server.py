@@ -86,6 +86,7 @@ async def serve(
     Raises:
         SettingsInvalid: The address cannot be bound, or the dashboard would be open to everybody.
     """
+    # This opens nothing: it checks whether other machines could get in without a token or a password.
     if problem := settings.open_dashboard():
         raise SettingsInvalid([problem])
     sock = bind(settings)

@@ -46,6 +46,7 @@ def provide(hook: StartHook[T], value: T) -> Iterator[T]:
 
 def hooks_needed_for(handler: Handler[...]) -> Hooks:
     """Return the hooks that a run of *handler* needs."""
+    # `life` has the start and stop hooks, and `around` the middleware. A hook `takes` the values of start hooks.
     all_hooks = hooks()
     wanted = _with_dependencies(
         [

@@ -195,6 +195,7 @@ class BoundHandler(Generic[P]):
 
     def _build_template_job(self) -> NewJob:
         """Validate the options, and cache a template job that has everything except the payload."""
+        # `settled` has the handler's values for the options in OPTION_DEFAULTS, and `more` its keys and limits.
         owner = self._owner
         # The handler's timeout is not stored, so the worker applies the one that is declared when the job runs.
         options = merge_handler_and_job_options(

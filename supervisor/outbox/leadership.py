@@ -52,8 +52,8 @@ class Leadership:
 
     Args:
         on_change: Called when parts were gained or lost.
-        unsent: Returns whether an event of a part is in flight, or its answer is not stored yet. Until then, this relay
-            can neither give the part to another relay nor lead it again.
+        has_unfinished_events: Returns whether an event of a part is in flight, or its answer is not stored yet.
+            Until then, this relay can neither give the part to another relay nor lead it again.
         detail: Returns figures about this relay, which the database shows to operators.
     """
 

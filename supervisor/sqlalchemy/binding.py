@@ -213,6 +213,7 @@ class SessionBinding(AbstractContextManager["SessionBinding"]):
 
     def _target_of(self, engine: Engine) -> _Target | None:
         """The target of *engine*; None if it is on another database than the job."""
+        # `stands_in`: in a test or a dry run, the caller's connection replaces the application's own.
         if self._job.services is not None and self._job.services.stands_in:
             is_main = self._main_bind is not None and engine.dialect is self._main_bind.dialect
             is_named = engine.url.database == self._driver.info.dbname

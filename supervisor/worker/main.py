@@ -246,6 +246,7 @@ class Worker:
             drain_reason = await self._start_hooks.call(self._channel.send, handler_hooks if self._is_extra else None)
         if drain_reason is not None:
             self._drain(drain_reason)
+        # `life` lists the start and stop hooks.
         if hooks().life:
             self._executor.calls.adopt_context()
             legacy_overrides.adopt_logging(settings, after_start_hooks=True)

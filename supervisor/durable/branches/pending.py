@@ -62,6 +62,7 @@ class Pending:
     def add_by_state(self, call: Call, journal: Journal) -> None:
         """Put *call* into the queue that matches the state of its recorded step."""
         step = call.stored
+        # `again` marks a step for a retry. `seen` is the sequence number at which the handler received its outcome.
         if step.again == "next":
             if step.seen:
                 self.retry_candidates.append(call)

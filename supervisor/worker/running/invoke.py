@@ -126,6 +126,7 @@ class Invoker:
         self.ended(run, outcome)
         if span is not NO_SPAN:
             span.end(outcome)
+        # `root` is the workflow engine's state for this run. `let_go` breaks its reference cycles.
         if run.root is not None and run.root.let_go():
             run.context = run.root = None
 

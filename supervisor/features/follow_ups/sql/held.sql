@@ -13,6 +13,7 @@
 create or replace function {schema}.hold_compensation(p_id bigint, p_follow_up bigint) returns boolean
 language plpgsql {pinned_scans} as $fn$
 begin
+    -- In job_after, child waits for parent, and failed says what happens if the parent is dead or cancelled.
     insert into {schema}.job_after (parent, child, failed) values (p_id, p_follow_up, 'hold');
     update {schema}.dead_letter d set headers = jsonb_set(d.headers, array[{follow_up_header}, 'held'], 'true')
      where d.id = p_id;
@@ -117,6 +118,7 @@ begin
         with recursive descendants (id) as (
             select i.id from unnest(p_ids) as i (id) where {schema}.held_compensation(i.id) is not null
              union
+            -- A workflow waits for its child jobs, so in job_after it is the child and they are the parents.
             select l.parent from descendants o
              cross join lateral (select x.parent from {schema}.job_after x
                                   where x.child = o.id and x.failed = 'gather' offset 0) l

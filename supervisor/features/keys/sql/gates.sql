@@ -252,6 +252,7 @@ $fn$;
 create or replace function {schema}.announce_admitted(p_ids bigint[]) returns void
 language plpgsql {pinned_scans} as $fn$
 begin
+    -- The table waiting lists the supervisors that want notifications.
     if p_ids <> '{}' and exists (select from {schema}.waiting) then
         perform {schema}.wake(j.queue, array_agg(distinct j.priority), min(j.run_at),
                               case when min(j.kind) = max(j.kind) then min(j.kind) end)
