@@ -60,9 +60,9 @@ def add_header_provider(headers: Callable[[], Mapping[str, str]]) -> None:
 class EnqueueSpan:
     """The span around one enqueue. This base class traces nothing.
 
-    >>> with sending(jobs) as span:
-    ...     answers = send(span.carried(jobs))
-    ...     span.stored(answers)
+    >>> with trace_enqueue(jobs) as span:
+    ...     answers = send(span.with_trace_headers(jobs))
+    ...     span.record_enqueued(answers)
     """
 
     def __enter__(self) -> EnqueueSpan:

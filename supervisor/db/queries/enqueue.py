@@ -111,7 +111,7 @@ class Reservation:
 
 def insert_one(schema: str, template: NewJob, payload: JsonText, on_conflict: str) -> Operation[EnqueueAnswer]:
     """Insert one job with the options of *template* and with *payload*. Return (id, created)."""
-    if "after" in template.more:
+    if "after" in template.more:  # `more` has the EXTRA_OPTIONS that the job sets
         raise_first_problem(
             (yield from send(schema, CHECK_PREREQUISITES, prerequisites_document([template], on_conflict))), ("",)
         )

@@ -1,6 +1,8 @@
 -- The journal of a workflow: the steps that it has begun, their outcomes, and the order in which its handler saw them.
 -- A step is identified by its name and number (which use of the name it is), and `place` is its position in the
 -- journal.
+-- In the table step, `origin` says which branch asked for the step, `seen` is the position at which the handler got
+-- its outcome, and `again` is what a later run does about it (migration 0030).
 --
 --   a run begins or finishes a step --store_steps--> a replay reads it (read_journals)
 --   a run waits --await_steps--> waiting --settle, event 'waiting'--> queued (signals_and_waking.sql)

@@ -1,6 +1,8 @@
 -- Workflow compatibility with releases 0.2.0 and 0.3.0: the functions that their workers call, and support for their
 -- jobs.
 --
+-- In the table step, `origin` says which branch asked for the step, `seen` is the position at which the handler got
+-- its outcome, and `again` is what a later run does about it (migration 0030).
 
 -- leave_to_later: take a job away from a worker of p_release, which could not replay its steps correctly. Internal.
 --

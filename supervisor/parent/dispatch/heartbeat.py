@@ -41,7 +41,7 @@ class Heartbeat:
 
     Args:
         throttle: Reports whether notifications are throttled.
-        on_wanted: Called when notifications are turned on. Jobs enqueued earlier may have sent none.
+        on_notifications_enabled: Called when notifications are turned on. Jobs enqueued earlier may have sent none.
         slots: Receives the worker concurrency that an operator has set.
         waits: Returns the fields that say why jobs wait.
     """

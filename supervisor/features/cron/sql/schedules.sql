@@ -4,6 +4,7 @@
 -- What must hold   One statement fires a tick: it locks the schedule's row, enqueues the job and advances next_at. A
 --                  tick therefore fires at most once, even if a process dies, and a second supervisor sees the new
 --                  next_at.
+-- Columns          added_at is null if a handler declares the schedule. The set_ columns are overrides by an operator.
 -- Clock            Only the database's clock counts. Supervisors compute ticks from it.
 -- Ticks            Supervisors compute them, and SQL only validates the timing (timing.sql). A command that changes
 --                  the timing stores its time in plan_from, so the first tick after it counts even if no supervisor is

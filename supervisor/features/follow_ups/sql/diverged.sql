@@ -1,5 +1,8 @@
 -- Which dead workflows wait for other code. Only an order's own fate starts its compensation, and a refusal by the engine
 -- says nothing about the order. held.sql acts on these answers.
+--
+-- In job_after, `child` waits for `parent`. So in a link of a gather, `child` is the workflow, and `parent` is one of
+-- its child jobs.
 
 -- has_diverged: whether a job is dead because the deployed code cannot continue it. Internal.
 --

@@ -1,6 +1,9 @@
 -- What has become of the workflow of a child job. A retry of the child must not book something for an
 -- order that was refunded, or that has been booked again.
 --
+-- In job_after, `child` waits for `parent`. So in a link of a gather, `child` is the workflow, and `parent` is one of
+-- its child jobs.
+--
 -- What must hold   Nothing here changes anything.
 
 -- workflow_fate: why nobody may want the work of the job p_id. Internal.

@@ -1,6 +1,9 @@
 -- Keeping a failed job's keys until its cleanup is over. A dead or cancelled job can leave child jobs that are still
 -- stopping, and a follow-up (when_dead.sql). The next job with its ordering_key or unique_key waits for them.
 --
+-- In job_after, `child` waits for `parent`. So in a link of a gather, `child` is the workflow, and `parent` is one of
+-- its child jobs. In key_hold, job_id holds the key on behalf of the failed job `ended`.
+--
 --   bury_jobs --reserve_keys--> key_hold --the holder finishes: parents_ended --release_keys--> the key's next job
 --
 -- What must hold   A row of key_hold counts only while its job is queued or running. That job is a parent in job_after,

@@ -57,6 +57,7 @@ $fn$;
 --
 -- Rates    The first waiting job's limit and period apply to earlier starts too. All jobs in a group have the same
 --          ones.
+-- Columns  From in_line: `most` is the rate limit, and `n` is the position of the key in p_keys.
 -- Timers   one for each key that still has due jobs. Its time is derived from the key's starts or aligned to a tick, so
 --          that several timers for one key coincide in one check.
 create or replace function {schema}.pass_rate(p_keys text[]) returns bigint[]
