@@ -186,11 +186,11 @@ class Driver(Protocol):
         """A subscriber to *topics*; all that have the same *consumer* name share the events. Raises BrokerRefused."""
 
 
-def split_headers(headers: Mapping[str, object]) -> tuple[dict[str, str], dict[str, str]]:
-    """Split the headers of a delivery into the attributes of CloudEvents, without their prefix, and all others."""
+def split_headers(given: Mapping[str, object]) -> tuple[dict[str, str], dict[str, str]]:
+    """Split the *given* headers into the attributes of CloudEvents, without their prefix, and all others."""
     attributes: dict[str, str] = {}
     other_headers: dict[str, str] = {}
-    for name, text in as_texts(headers):
+    for name, text in as_texts(given):
         lowered = name.lower()
         prefix = next((prefix for prefix in _PREFIXES if lowered.startswith(prefix)), None)
         if prefix is not None:
@@ -202,9 +202,9 @@ def split_headers(headers: Mapping[str, object]) -> tuple[dict[str, str], dict[s
     return attributes, other_headers
 
 
-def as_texts(headers: Mapping[str, object]) -> Iterator[tuple[str, str]]:
-    """Names and values in the text form of CloudEvents. An attribute whose value is None is left out."""
-    for name, value in headers.items():
+def as_texts(given: Mapping[str, object]) -> Iterator[tuple[str, str]]:
+    """The *given* headers in the text form of CloudEvents. One whose value is None is left out."""
+    for name, value in given.items():
         match value:
             case None:
                 continue
