@@ -240,7 +240,7 @@ def is_kept(name: str) -> bool:
     return _is_kept_by(expected(), POINTS[name])
 
 
-def kept_by(release: str) -> list[str]:
+def legacy_behaviours_of(release: str) -> list[str]:
     """The names of the points that have their old behaviour for programs of *release*."""
     return [name for name, point in POINTS.items() if _is_kept_by(release, point)]
 
@@ -257,7 +257,7 @@ def changed_meaning(release: str | None, stored_release: str) -> str | None:
         stored_release == "0.4" or stored_release.endswith(VIA_0_4)
     ):
         return None
-    points = ", ".join(name for name in kept_by(release) if POINTS[name].forced_by_0_4)
+    points = ", ".join(name for name in legacy_behaviours_of(release) if POINTS[name].forced_by_0_4)
     return (
         f"release 0.4.0 has migrated this database, and the value {release} now restores more old behaviour than it "
         f"did in 0.4.0: {points}, and a job is no longer retried if it fails after a transaction in a step"

@@ -76,7 +76,7 @@ class _Sink:
     def pace_changed(self) -> None:
         """Do nothing, because no job is paced."""
 
-    def record_wanted(self) -> None:
+    def request_start_recording(self) -> None:
         """Do nothing, because no start is recorded."""
 
     def room_made(self) -> None:

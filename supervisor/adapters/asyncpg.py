@@ -109,7 +109,7 @@ class AsyncpgAdapter(AsyncAdapter):
         finally:
             self._conn.remove_query_logger(logged_queries.put_nowait)
         address = (await logged_queries.get()).conn_addr
-        return direct_hosts.has(*address) if isinstance(address, tuple) else direct_hosts.has(address, 0)
+        return direct_hosts.is_listed(*address) if isinstance(address, tuple) else direct_hosts.is_listed(address, 0)
 
     def _on_notification(self, *_: object) -> None:
         self._notified.set()

@@ -17,7 +17,7 @@ from celery.beat import Scheduler
 
 from supervisor.celery import store
 from supervisor.celery.beat_loop import BeatLoop
-from supervisor.celery.transport import Transport, moved_queues
+from supervisor.celery.transport import Transport, queues_on_our_transport
 from supervisor.wire.companion import READY_TIMEOUT_S
 
 if TYPE_CHECKING:
@@ -94,7 +94,7 @@ def _expires_results(app: Any) -> bool:
 def runs_in_supervisors(app: Any) -> bool:
     """Whether supervisors fire the schedules, and not `celery beat`."""
     options = app.conf.broker_transport_options
-    return bool(options.get("beat", moved_queues(options) is None and uses_our_transport(app)))
+    return bool(options.get("beat", queues_on_our_transport(options) is None and uses_our_transport(app)))
 
 
 @contextmanager

@@ -21,7 +21,7 @@ from supervisor.celery.allow_list.entry import (
     unsupported,
 )
 from supervisor.celery.allow_list.queues import EXCHANGE_TYPES, OTHER_QUEUE_ARGUMENT, QUEUE_ARGUMENTS, QUEUE_OPTIONS
-from supervisor.celery.transport import larger_priority_runs_first, moved_queues
+from supervisor.celery.transport import larger_priority_runs_first, queues_on_our_transport
 from supervisor.model.handler import registry
 
 _BROADCAST: Final = unsupported(
@@ -70,7 +70,7 @@ def uses(app: Any) -> Iterator[FeatureUse]:
     calls = list(static_call_options(app))
     routed_queues = [call.options["queue"] for call in calls if "queue" in call.options]
     queues = {queue.name: queue for queue in (*routed_queues, *app.amqp.queues.values())}
-    moved_names = moved_queues(app.conf.broker_transport_options)
+    moved_names = queues_on_our_transport(app.conf.broker_transport_options)
     scheme = str(app.conf.broker_url or "").partition("://")[0]
     maybe_rabbitmq = scheme in ("", "supervisor") or larger_priority_runs_first(scheme, has_max_priority=False)
     for queue in queues.values():

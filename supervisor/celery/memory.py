@@ -40,7 +40,7 @@ def uses_memory_transport(client: Any) -> bool:
     chosen_release = compatibility.release_from_environment()
     if (
         chosen_release
-        and COMPATIBILITY_POINT in compatibility.kept_by(chosen_release)
+        and COMPATIBILITY_POINT in compatibility.legacy_behaviours_of(chosen_release)
         and not (test_settings and _is_in_test_runner())
     ):
         _warn(f"tasks become jobs, as in release 0.4, while {compatibility.VARIABLE} is {chosen_release}")
@@ -49,7 +49,7 @@ def uses_memory_transport(client: Any) -> bool:
         if not chosen_release and not any(conf.task_always_eager for conf in test_settings):
             warn(_TEST_WARNING)
         return True
-    if not chosen_release and COMPATIBILITY_POINT in compatibility.kept_by(_expected_release()):
+    if not chosen_release and COMPATIBILITY_POINT in compatibility.legacy_behaviours_of(_expected_release()):
         _warn("tasks become jobs, as in release 0.4, until you run `supervisor migrate --as-release`")
         return False
     _warn("tasks stay in the memory of this process, and no supervisor runs them")

@@ -27,7 +27,7 @@ from supervisor.runtime.version import VERSION
 _CONTROL_SUFFIX: Final = ".pidbox"
 
 
-def moved_queues(options: dict[str, Any]) -> list[str] | None:
+def queues_on_our_transport(options: dict[str, Any]) -> list[str] | None:
     """The queues that have moved, by the options of the transport. None: all."""
     names = options.get("queues")
     if names is None:
@@ -196,7 +196,7 @@ class Transport(virtual.Transport):
         super().__init__(client, **options)
         client.hostname = client.hostname or "supervisor://"  # kombu warns if there is none
         client.cycle = None  # after an error, kombu would switch to the next URL, and to the transport of its scheme
-        self.moved = moved_queues(client.transport_options)
+        self.moved = queues_on_our_transport(client.transport_options)
         self.queues: dict[str, dict[str, Any]] = {}
 
     def driver_version(self) -> str:

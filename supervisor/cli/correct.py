@@ -62,7 +62,7 @@ def correct(
     with db.connect(dry_run=dry_run) as conn:
         is_new_queue = queue is not None and queue not in queue_names_sync(conn, db.schema)
         result = adapters.of(conn).run(
-            correction.carry_out(db.schema, partial(kinds.check_arguments, db.load_settings().modules))
+            correction.apply(db.schema, partial(kinds.check_arguments, db.load_settings().modules))
         )
     assert isinstance(result, Corrected)
     if as_json:

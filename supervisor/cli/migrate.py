@@ -157,7 +157,7 @@ def _document(report: MigrationReport) -> dict[str, Any]:
 
 def _show(report: MigrationReport) -> None:
     from supervisor.cli import output
-    from supervisor.compatibility import kept_by
+    from supervisor.compatibility import legacy_behaviours_of
     from supervisor.db.schema.migrate import known_version
     from supervisor.db.schema.naming import EARLIER_IDS_MESSAGE, EARLIER_IDS_REMEDY
     from supervisor.runtime.id_ranges import id_range_of
@@ -182,7 +182,7 @@ def _show(report: MigrationReport) -> None:
         out.print(f"schema {report.schema} went from version {report.before} to {report.after}")
     if report.as_release is not None:
         out.print(f"behaviour as in release {report.as_release}, for supervisors that start from now on")
-        if kept_by(report.as_release):
+        if legacy_behaviours_of(report.as_release):
             out.print("note      `supervisor doctor` lists what later releases do differently")
     for role in report.roles:
         out.print(f"granted   {role}")

@@ -225,7 +225,7 @@ def _count_running_jobs(conn: SyncConn, schema: str, queue: str) -> None:
                         "the running jobs are not counted yet: claims begin when a supervisor has counted them"
                     )
                     return
-                time.sleep(0 if counting.reading else _COUNT_RETRY_S)
+                time.sleep(0 if counting.has_awaited_claims else _COUNT_RETRY_S)
 
 
 def _queue_row(name: str, settings: QueueSettings | None) -> QueueRow:

@@ -27,7 +27,7 @@ from supervisor.db.queries.streams import StreamReader
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob, JobUnknown, StreamGone
 from supervisor.features.results.api import PoolWait, Results, id_of, seconds_of
-from supervisor.features.results.queries import is_pool
+from supervisor.features.results.queries import pool_is_async
 from supervisor.model.job_options import Enqueued, check_int
 from supervisor.model.payload import check_key
 from supervisor.model.steps import MAX_STEP_NAME_BYTES
@@ -234,7 +234,7 @@ def read(
     is_url = isinstance(source, str)
     if is_url or isinstance(source, Results):
         fill, is_async = Results._fill, is_url or source._is_awaited
-    elif (is_async_pool := is_pool(source)) is not None:
+    elif (is_async_pool := pool_is_async(source)) is not None:
         fill, is_async = _fill_over_pool_async if is_async_pool else _fill_over_pool, is_async_pool
     else:
         fill = _fill

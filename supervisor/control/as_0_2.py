@@ -18,9 +18,9 @@ _SWITCH_NAME: Final = "sleeping_jobs"
 
 def is_chosen_by_environment() -> bool:
     """Whether the environment selects the old behaviour."""
-    return (release := compatibility.release_from_environment()) is not None and _SWITCH_NAME in compatibility.kept_by(
-        release
-    )
+    return (
+        release := compatibility.release_from_environment()
+    ) is not None and _SWITCH_NAME in compatibility.legacy_behaviours_of(release)
 
 
 def is_expected(schema: str) -> Operation[bool]:
@@ -28,4 +28,6 @@ def is_expected(schema: str) -> Operation[bool]:
     from supervisor.db.schema import expected_release  # it imports psycopg, which filters do not need
 
     [(stored_release,)] = yield from send(schema, expected_release.QUERY)
-    return _SWITCH_NAME in compatibility.kept_by(compatibility.release_from_environment() or stored_release)
+    return _SWITCH_NAME in compatibility.legacy_behaviours_of(
+        compatibility.release_from_environment() or stored_release
+    )

@@ -104,7 +104,7 @@ def correct_job(
     correction = Correction(
         job, arguments, remove=remove, queue=queue, priority=priority, retry=retry, from_step=from_step, by=by
     )
-    return adapters.of(conn).run(correction.carry_out(queue_schema(schema)))
+    return adapters.of(conn).run(correction.apply(queue_schema(schema)))
 
 
 def check_with_handler(kind: str, kept: Mapping[str, Any], new: Mapping[str, Any]) -> dict[str, Any] | None:
@@ -198,7 +198,7 @@ class Correction:
             "by": None if by is None else check_text("by", by, max_bytes=MAX_BY_BYTES),
         }
 
-    def carry_out(self, schema: str, check: HandlerCheck = check_with_handler) -> Operation[Corrected]:
+    def apply(self, schema: str, check: HandlerCheck = check_with_handler) -> Operation[Corrected]:
         """Edit the job atomically. *check* can replace `check_with_handler`."""
         result: Corrected = yield RunAtomically(self._apply(schema, check))
         return result

@@ -58,7 +58,7 @@ async def correct(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[st
             from_step=fields.get("from_step") or None,
             by=by or "the dashboard",
         )
-        return await answers.run_and_commit(correction.carry_out)
+        return await answers.run_and_commit(correction.apply)
     except InvalidJob as error:
         status = 409 if error.field == "job" else 400
         raise RequestRefused(status, f"Nothing was changed. {error.field}: {error.reason}.") from None

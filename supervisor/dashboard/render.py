@@ -1,6 +1,6 @@
 """Renders a page as HTML or as JSON, both from the same data.
 
-Always true: templates escape all text (autoescape is on), and only sparkline.py creates markup. Control characters, and
+Always true: templates escape all text (autoescape is on), and only the charts create markup. Control characters, and
 characters that change the direction of text, are shown as escapes such as \\u202e. JSON is sent as application/json,
 with < > & as escapes, so that no browser reads it as HTML.
 """

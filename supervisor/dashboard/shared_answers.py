@@ -99,7 +99,7 @@ class SharedAnswers:
         """Run the operation that *make_operation* returns for the schema. It cannot change anything."""
         return await self.pool.run_read_only(lambda conn, schema: PsycopgAdapter(conn).run(make_operation(schema)))
 
-    async def read_in_turns(self, make_operation: Callable[[str], Operation[T]]) -> T:
+    async def read_long_operation(self, make_operation: Callable[[str], Operation[T]]) -> T:
         """Like `read`, for an operation of any length. Each statement has its own turn and its own time limit."""
 
         def single_statement(statement: Any, schema: str) -> Operation[Any]:

@@ -98,7 +98,7 @@ class Trials:
     async def _ids(self, failure: str) -> list[int]:
         selection = RetryJobs.select({"failure": failure})
         dead_ids = [job_id async for ids, _ in self._answers.batches(selection) for job_id in ids]
-        orphans = await self._answers.read_in_turns(lambda schema: RetryJobs().orphans_among(schema, dead_ids))
+        orphans = await self._answers.read_long_operation(lambda schema: RetryJobs().orphans_among(schema, dead_ids))
         return [job_id for job_id in dead_ids if job_id not in orphans]
 
     async def _rehearse(self, failure: str, trial: Trial) -> None:

@@ -15,7 +15,7 @@ Only these placeholders are replaced:
     {schema_literal}, {channel}      the name of the schema, and of its notification channel, as strings
     {parked_at}, {rate_gate}, ...    named values (schema/constants.py)
     {g.buried_columns}, ...          columns of a job (schema/job_columns.py)
-    {more_record}, {x.more_names}... options of a job (schema/option_lists.py)
+    {x.extra_names}, ...             options of a job (schema/option_lists.py)
 
 Inline blocks, such as {seam.done(...)}, are pasted in earlier, when the files of functions are read.
 

@@ -60,7 +60,7 @@ def job_atomic(job: Job, *, read_committed: bool = False) -> Iterator[None]:
         )
         stack.enter_context(block)
         if isinstance(block, TransactionInStep):
-            transaction.on_commit(block.has_committed, using=alias)  # before those of the block, which may raise
+            transaction.on_commit(block.mark_committed, using=alias)  # before those of the block, which may raise
             if was_open:  # by an earlier block of the step
                 stack.enter_context(transaction.atomic(using=alias))
         stack.enter_context(connections[alias].execute_wrapper(partial(_refuse_transaction_end, job)))

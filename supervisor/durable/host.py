@@ -46,17 +46,17 @@ class HostedRun(Protocol):
 
     # It sets these:
     suspend_outcome: Outcome | None
-    handled: str | None
+    handled_failed_step: str | None
     diverged: bool
     ended_in_step: bool
     result: str | None
-    calls: StepCalls | None
+    step_calls: StepCalls | None
 
     def stop(self, reason: str) -> bool:
         """Ask the handler to stop."""
         ...
 
-    def lost_program(self, error: BaseException) -> bool:
+    def stop_if_hit_by_sigterm(self, error: BaseException) -> bool:
         """Return whether *error* may be due to a shutdown that killed a subprocess. If so, stop the run."""
         ...
 
@@ -68,7 +68,7 @@ class HostedRun(Protocol):
 class Store(Protocol):
     """The storage for steps. Its methods raise LeaseLost if the run has lost the lease on its job."""
 
-    streams_live: bool
+    stores_chunks_at_once: bool
     """Whether stream chunks are stored as they are written, on `loop`, rather than with the next step."""
     in_test: bool
     """Whether the handler is running outside a worker."""

@@ -77,7 +77,7 @@ def _ignore_progress(run: HostedRun, share: float, note: str | None) -> None:
 class InlineStore:
     """What the stores of tests share. They never drain, and have no lease to lose."""
 
-    streams_live = False
+    stores_chunks_at_once = False
     in_test = skips_time = True
 
     def __init__(self, loop: asyncio.AbstractEventLoop | None = None) -> None:

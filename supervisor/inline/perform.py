@@ -223,7 +223,7 @@ class InlineRun:
         hooks.call = call
         try:
             await hooks.start(self.hooks_for(handler), one_run=True)
-            await hooks.load_for_one_run(hooks.missing(handler.signature.provided.values()))
+            await hooks.load_for_one_run(hooks.pending_lazy_hooks(handler.signature.provided.values()))
             yield hooks
         finally:
             await self._shared.late_hooks.stop()

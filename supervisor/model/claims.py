@@ -44,7 +44,7 @@ class Lane(NamedTuple):
     priority: int
 
     @property
-    def suspects(self) -> bool:
+    def is_suspect_lane(self) -> bool:
         """Whether this is a lane of suspects, whose jobs run alone."""
         return self.priority > SUSPECTS // 2
 

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 Seconds: TypeAlias = "timedelta | float"
 
 MAX_DELAY_S: Final = 3_660 * 86_400.0
-MAX_PARENTS: Final = 1_000
+MAX_PREREQUISITES: Final = 1_000
 _MAX_ID: Final = 2**63 - 1
 
 
@@ -71,7 +71,7 @@ class EnqueuedBatch(NamedTuple):
     then: Enqueued
 
 
-def check_prerequisite_ids(value: object, maximum: int | None = MAX_PARENTS) -> list[int]:
+def check_prerequisite_ids(value: object, maximum: int | None = MAX_PREREQUISITES) -> list[int]:
     """Return the distinct ids of the prerequisite jobs in *value*. Raises InvalidJob for more than *maximum*."""
     if isinstance(value, str | Enqueued) or not isinstance(value, Iterable):
         raise InvalidJob("after", f"must be several jobs, as in after=[job], not {type(value).__name__}")

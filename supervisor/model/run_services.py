@@ -63,7 +63,7 @@ class TransactionInStep(ABC):
         """Call *call* once the writes of the block are committed."""
 
     @abstractmethod
-    def has_committed(self) -> None:
+    def mark_committed(self) -> None:
         """Record that the library that lent the connection has committed."""
 
 

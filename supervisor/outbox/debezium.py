@@ -19,7 +19,7 @@ from supervisor.outbox.queries import debezium as debezium_sql
 
 NAME_PATTERN: Final = re.compile(r"(?!pg_)[a-z_][a-z0-9_]{0,62}")
 """What a role, a publication and a replication slot can all be called."""
-PACKED: Final = "supervisor-headers"
+PACKED_HEADER: Final = "supervisor-headers"
 """The header that holds all other headers than HEADERS, as a JSON object."""
 HEADERS: Final = (
     "content-type", "ce_specversion", "ce_id", "ce_type", "ce_source", "ce_time", "ce_partitionkey", "ce_subject",
@@ -68,14 +68,14 @@ def configuration(server: debezium_sql.Server, schema: str, name: str, headers: 
         "predicates": "event",
         "predicates.event.type": f"{_CONNECT}.transforms.predicates.HasHeaderKey",
         "predicates.event.name": ROUTER_HEADER,
-        **_transforms([*HEADERS, PACKED, *map(_kafka_header_name, headers)]),
+        **_transforms([*HEADERS, PACKED_HEADER, *map(_kafka_header_name, headers)]),
     }
 
 
 def unpack_headers(headers: Mapping[str, bytes | None]) -> Mapping[str, object]:
-    """The headers of a record, with PACKED replaced by what it holds. If that is no JSON object, it stays as it is."""
+    """The headers of a record, with PACKED_HEADER replaced by its content if that is a JSON object."""
     try:
-        packed = json.loads(headers.get(PACKED) or "null")
+        packed = json.loads(headers.get(PACKED_HEADER) or "null")
     except (ValueError, RecursionError):
         return headers
     if not isinstance(packed, dict):
@@ -83,7 +83,7 @@ def unpack_headers(headers: Mapping[str, bytes | None]) -> Mapping[str, object]:
     texts = {
         name.encode(errors="replace").decode(): str(value).encode(errors="replace") for name, value in packed.items()
     }
-    return texts | {name: value for name, value in headers.items() if name != PACKED}
+    return texts | {name: value for name, value in headers.items() if name != PACKED_HEADER}
 
 
 def _transforms(headers: Iterable[str]) -> dict[str, str]:

@@ -47,7 +47,7 @@ class OutboxPart:
         retiring: Whether the part is about to be given to another relay.
         events: The events in hand, by id.
         waiting: The ids of events that wait for another try, each with its key.
-        lines: For each key, the events in hand, in order. The first one is ready or in flight.
+        events_by_key: For each key, the events in hand, in order. The first one is ready or in flight.
         blocked: Keys whose first event waits for another try; their other events are skipped.
         skipped: For each key, the lowest id that was read but not kept.
         held: Keys that a parked event holds back.
@@ -60,7 +60,7 @@ class OutboxPart:
     retiring: bool = False
     events: dict[int, Event] = field(default_factory=dict)
     waiting: dict[int, str | None] = field(default_factory=dict)
-    lines: dict[str, list[Event]] = field(default_factory=dict)
+    events_by_key: dict[str, list[Event]] = field(default_factory=dict)
     blocked: set[str] = field(default_factory=set)
     skipped: dict[str, int] = field(default_factory=dict)
     held: set[str] = field(default_factory=set)
@@ -166,7 +166,7 @@ class EventBuffer:
                 return
             if event.id >= part.skipped.get(key, event.id + 1):
                 return  # a lower id of this key was skipped, and must be sent first
-            key_queue = part.lines.get(key)
+            key_queue = part.events_by_key.get(key)
             if key_queue is not None and len(key_queue) >= MAX_EVENTS_PER_KEY and event.id > key_queue[-1].id:
                 part.skipped[key] = event.id
                 return
@@ -178,7 +178,7 @@ class EventBuffer:
         if key is None:
             self._ready.append((part, event))
             return
-        key_queue = part.lines.setdefault(key, [])
+        key_queue = part.events_by_key.setdefault(key, [])
         insort(key_queue, event, key=lambda buffered: buffered.id)
         if len(key_queue) == 1:
             self._ready.append((part, event))
@@ -213,7 +213,7 @@ class EventBuffer:
         """Make *event* the next one again: it was not sent, but not because of its own content."""
         part = self._part(event)
         if part is not None:
-            key_queue = part.lines.get(event.key) if event.key is not None else None
+            key_queue = part.events_by_key.get(event.key) if event.key is not None else None
             self._ready.appendleft((part, key_queue[0] if key_queue else event))
 
     def retry_later(self, event: Event, wait_s: float) -> None:
@@ -288,10 +288,10 @@ class EventBuffer:
             for key in held_in_database - part.held:
                 # An event of this key is parked, but not by this relay. One in flight may finish; no other is sent.
                 part.held.add(key)
-                for other in part.lines.get(key, ())[1:]:
+                for other in part.events_by_key.get(key, ())[1:]:
                     _record_skipped(part.skipped, key, other.id)
                     self._drop(part, other)
-                del part.lines.get(key, [])[1:]
+                del part.events_by_key.get(key, [])[1:]
         return freed
 
     @property
@@ -312,13 +312,13 @@ class EventBuffer:
 
     def _advance(self, part: OutboxPart, event: Event) -> None:
         assert event.key is not None
-        key_queue = part.lines.get(event.key)
+        key_queue = part.events_by_key.get(event.key)
         if key_queue and event in key_queue:
             key_queue.remove(event)
             if key_queue:
                 self._ready.append((part, key_queue[0]))
                 return
-            del part.lines[event.key]
+            del part.events_by_key[event.key]
         self._reread(part, event.key)
 
     def _wait(self, part: OutboxPart, event: Event, wait_s: float) -> None:
@@ -333,7 +333,7 @@ class EventBuffer:
     def _skip_rest_of_key(self, part: OutboxPart, event: Event) -> None:
         """Skip all other events of the key of *event*."""
         assert event.key is not None
-        for other in part.lines.pop(event.key, ()):
+        for other in part.events_by_key.pop(event.key, ()):
             if other is not event:
                 _record_skipped(part.skipped, event.key, other.id)
                 self._drop(part, other)

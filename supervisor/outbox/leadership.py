@@ -75,7 +75,7 @@ class Leadership:
         self._buffer = buffer
         self._broker = broker
         self._on_change = on_change
-        self._unsent = has_unfinished_events
+        self._has_unfinished_events = has_unfinished_events
         self._detail = detail
         self._lease_until = 0.0
         self._next_expiry = math.inf
@@ -154,7 +154,7 @@ class Leadership:
         # Events that this relay sent under a former lead may still arrive, or be refused or parked. The part is read
         # again only after that: otherwise a later event of the same key could be sent first. The sender's time limit
         # bounds this wait.
-        gained = [lead for lead in new_leads if not self._unsent(lead.part)]
+        gained = [lead for lead in new_leads if not self._has_unfinished_events(lead.part)]
         self._waits_for_answers = len(gained) < len(new_leads)
         if gained:
             held_keys = await self._link.call(
@@ -176,7 +176,7 @@ class Leadership:
         excess = len(parts) - sum(part.retiring for part in parts.values()) - share
         for part in sorted(parts.values(), key=lambda part: len(part.events))[: max(0, excess)]:
             part.retiring = True
-        idle = [number for number, part in parts.items() if part.retiring and not self._unsent(number)]
+        idle = [number for number, part in parts.items() if part.retiring and not self._has_unfinished_events(number)]
         if idle:
             for number in idle:
                 self._buffer.remove_part(number)

@@ -90,7 +90,7 @@ class ParentFeatures:
 
     def begin_drain(self) -> None:
         """Called when the supervisor begins to drain."""
-        self._cron.forget()
+        self._cron.stop_declaring()
 
     async def stop(self) -> None:
         """Stop the background tasks."""

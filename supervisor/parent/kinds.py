@@ -45,7 +45,7 @@ class Kinds:
         # A supervisor that has not reported for this long counts as gone.
         self._ttl_s = settings.heard_for_s
         self._periodic = periodic
-        self.on_foreign: Callbacks[[]] = Callbacks()
+        self.on_skipped_changed: Callbacks[[]] = Callbacks()
         """Called when the foreign kinds are first known, and each time `skipped` changes."""
         self.on_stored: Callbacks[[str]] = Callbacks()
         """Called with the digest of the kinds each time they are stored."""
@@ -56,7 +56,7 @@ class Kinds:
         self._follow_ups_missed_since: float | None = time.monotonic()  # jobs may have died before when_dead was stored
         self.stored = asyncio.Event()
         """Set once the kinds are stored in the database."""
-        self.known = False
+        self.are_foreign_kinds_known = False
         """Whether the database was asked for the foreign kinds. If that failed, no kind counts as foreign."""
         self.foreign: tuple[str, ...] = ()
         """Kinds that only other running supervisors have handlers for."""
@@ -70,8 +70,8 @@ class Kinds:
     def skip_unclaimable(self, kinds: tuple[str, ...]) -> None:
         """Set the kinds whose jobs nobody can claim now, so that workers do not read those jobs again and again."""
         previous, self._also_skipped = self._also_skipped, kinds
-        if kinds != previous and self.known:
-            self.on_foreign()
+        if kinds != previous and self.are_foreign_kinds_known:
+            self.on_skipped_changed()
 
     def declare(self, kinds: Mapping[str, str]) -> None:
         """Set the kinds that the workers handle, each with its options as JSON text."""
@@ -87,7 +87,7 @@ class Kinds:
 
     def call_when_known(self, callback: Callable[[], object]) -> None:
         """Call *callback* after the first attempt to store the kinds, which is when workers start claiming."""
-        if self.known:
+        if self.are_foreign_kinds_known:
             callback()
         else:
             self._pending_callbacks.append(callback)
@@ -110,7 +110,7 @@ class Kinds:
         while True:
             self._wakeup.clear()
             succeeded = self._kinds is None or await self._periodic.run(self._store, "kinds")
-            if not succeeded and not self.known:
+            if not succeeded and not self.are_foreign_kinds_known:
                 self._set_foreign(())
             if self._has_new_kind:
                 await asyncio.sleep(_ANNOUNCEMENT_DELAY_S)
@@ -136,8 +136,8 @@ class Kinds:
             self._follow_ups_missed_since = None
 
     def _set_foreign(self, foreign: tuple[str, ...]) -> None:
-        changed, is_first = foreign != self.foreign, not self.known
-        self.foreign, self.known = foreign, True
+        changed, is_first = foreign != self.foreign, not self.are_foreign_kinds_known
+        self.foreign, self.are_foreign_kinds_known = foreign, True
         self.run_pending_callbacks()
         if changed:
             log.info(
@@ -147,7 +147,7 @@ class Kinds:
                 did="leaving these jobs to the supervisors that have handlers for them",
             )
         if changed or is_first:
-            self.on_foreign()
+            self.on_skipped_changed()
 
     async def _call_back_jobs(self) -> None:
         own_kinds = self._kinds or {}

@@ -195,7 +195,7 @@ class Parent:
                 lambda: workers.lost_claims.release_jobs(self._dispatch.lanes.known, common.kinds.foreign),
             ),
         )
-        if self._dispatch.heartbeat.written:
+        if self._dispatch.heartbeat.is_registered:
             await asyncio.gather(
                 cleanup.send("parent.row_left", self._deregister, "left it to expire"),
                 cleanup.send(

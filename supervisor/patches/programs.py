@@ -61,15 +61,15 @@ class Marks:
         self.turn = threading.RLock()
         """Held while this process has the mark of a program. No hook of a fork may wait for it."""
 
-    def for_program(self) -> int:
+    def mark_for_subprocess(self) -> int:
         """The mark of a program that the caller starts."""
         raise NotImplementedError
 
-    def was_ended(self, pid: int) -> bool:
+    def was_stopped_with_run(self, pid: int) -> bool:
         """Whether the program *pid* was ended because the caller's run must stop."""
         raise NotImplementedError
 
-    def terminated(self, pid: int) -> None:
+    def note_killed_by_sigterm(self, pid: int) -> None:
         """Learn that the caller has waited for the program *pid*, and that SIGTERM has ended it."""
         raise NotImplementedError
 
@@ -135,7 +135,7 @@ def _start(
     """Call *start*, which returns a pid. *start_in_new_session* calls it in a new session, if that is possible."""
     if _marks is None:
         return start(*arguments, **options)
-    mark = _marks.for_program()
+    mark = _marks.mark_for_subprocess()
     if not _marks.backend.inherited and mark != _marks.no_mark:
         pid = start_in_new_session(start, *arguments, **options)
         _marks.note(pid, mark)
@@ -163,7 +163,7 @@ def _spawn_in_new_session(start: Callable[..., int], /, *arguments: Any, **optio
 
 
 async def _start_on_loop(start: Callable[..., Awaitable[Any]], /, *arguments: Any, **options: Any) -> Any:
-    if _marks is None or (mark := _marks.for_program()) == _marks.no_mark:
+    if _marks is None or (mark := _marks.mark_for_subprocess()) == _marks.no_mark:
         return await start(*arguments, **options)
     if options.get("preexec_fn") is None:
         options["start_new_session"] = True
@@ -174,12 +174,14 @@ async def _start_on_loop(start: Callable[..., Awaitable[Any]], /, *arguments: An
 
 def _wait(wait: Callable[..., int], /, self: Popen[Any], *arguments: Any, **options: Any) -> int:
     """Raise if the program is ended during the wait, so that no handler goes on with half of the work."""
-    if _marks is None or (_marks.was_ended(self.pid) and not _is_in_communicate()):  # the handler is cleaning up
+    if _marks is None or (
+        _marks.was_stopped_with_run(self.pid) and not _is_in_communicate()
+    ):  # the handler is cleaning up
         return wait(self, *arguments, **options)
     code = wait(self, *arguments, **options)
     if code in (-signal.SIGTERM, 128 + signal.SIGTERM):  # the latter from a shell
-        _marks.terminated(self.pid)
-    if _marks.was_ended(self.pid):
+        _marks.note_killed_by_sigterm(self.pid)
+    if _marks.was_stopped_with_run(self.pid):
         raise asyncio.CancelledError(f"the job must stop, and its subprocess {self.pid} was terminated")
     return code
 
@@ -202,7 +204,7 @@ def _system(system: Callable[[Any], int], /, command: Any) -> int:
 
 def _before_fork() -> None:
     if _marks is not None:
-        _forking.mark = _marks.for_program()
+        _forking.mark = _marks.mark_for_subprocess()
 
 
 def _in_fork() -> None:

@@ -56,12 +56,12 @@ class _StepFinder:
     def _names_defined_by(self, node: ast.AST) -> list[str]:
         """The function with steps that *node* defines, or the variable in which it keeps one that has not run."""
         match node:
-            case ast.FunctionDef() | ast.AsyncFunctionDef() if self.are_in(node.body):
+            case ast.FunctionDef() | ast.AsyncFunctionDef() if self.has_steps_in(node.body):
                 return [node.name]
             case ast.Assign([target], value) | ast.Call(ast.Attribute(target, "append"), [value]):
                 has_run = any(isinstance(child, ast.Await) for child in ast.walk(value))
                 is_value = isinstance(node, ast.Assign) and isinstance(value, ast.Call)
-                return [name_of(target)] if self.are_in([value]) and not has_run and not is_value else []
+                return [name_of(target)] if self.has_steps_in([value]) and not has_run and not is_value else []
         return []
 
     def is_job_attribute(self, node: ast.AST) -> bool:
@@ -71,7 +71,7 @@ class _StepFinder:
         has_function = len(call.args) > 1 or any(keyword.arg == "function" for keyword in call.keywords)
         return name_of(call.func) == "step_transaction" and not has_function
 
-    def are_in(self, trees: Iterable[ast.AST]) -> bool:
+    def has_steps_in(self, trees: Iterable[ast.AST]) -> bool:
         nodes = (node for tree in trees for node in ast.walk(tree))
         return any(name_of(node) in (_JOB_METHODS if self.is_job_attribute(node) else self._names) for node in nodes)
 
@@ -102,7 +102,7 @@ def _findings(
             yield call.lineno, f"an agent runs steps in its own tasks: {remedy}"
         elif steps.is_job_attribute(call.func) or (name == "map" and isinstance(call.func, ast.Name)):
             continue
-        elif name in _BRANCHING_FUNCTIONS and steps.are_in([*call.args, *call.keywords]):
+        elif name in _BRANCHING_FUNCTIONS and steps.has_steps_in([*call.args, *call.keywords]):
             yield call.lineno, f"{name} runs steps in another task or thread: write job.spawn and job.wait_all"
-        elif name in _TIMEOUT_FUNCTIONS and steps.are_in([*call.args, *bodies.get(call, ())]):
+        elif name in _TIMEOUT_FUNCTIONS and steps.has_steps_in([*call.args, *bodies.get(call, ())]):
             yield call.lineno, f"{name} puts a timeout on steps or waits: write job.timeout"

@@ -61,7 +61,7 @@ class DbClock:
         return self._error < math.inf
 
     @property
-    def error_s(self) -> float:
+    def uncertainty_s(self) -> float:
         """How far off the estimate may be now, in seconds; infinite before the first observation."""
         return self._error + DRIFT * (self._now() - self._observed_at)
 
@@ -80,7 +80,7 @@ class DbClock:
         if not (math.isfinite(database_s) and 0 <= error < math.inf):
             return False
         offset = database_s - (sent + received) / 2
-        current_error = self.error_s
+        current_error = self.uncertainty_s
         contradicts = abs(offset - self._offset) > error + current_error
         if error > current_error and not contradicts:
             return False

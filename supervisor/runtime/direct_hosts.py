@@ -14,12 +14,12 @@ from collections.abc import Iterable
 _named: set[str] = set(re.findall(r"""[^\s,'"\[\]]+""", os.environ.get("SUPERVISOR_DIRECT_HOSTS", "").lower()))
 
 
-def use(hosts: Iterable[str]) -> None:
+def set_hosts(hosts: Iterable[str]) -> None:
     """Let *hosts* count as direct in this process. Each is a name, or a name with `:port`."""
     _named.clear()
     _named.update(host.lower() for host in hosts)
 
 
-def has(host: str, port: int) -> bool:
+def is_listed(host: str, port: int) -> bool:
     """Whether this host is listed as direct."""
     return not _named.isdisjoint((host.lower(), f"{host.lower()}:{port}"))

@@ -325,7 +325,7 @@ class Settings(Fields):
 
     def _remember(self) -> None:
         """Apply the process-wide settings, and register the secrets that logs must mask."""
-        direct_hosts.use(self.direct_hosts)
+        direct_hosts.set_hosts(self.direct_hosts)
         patches.switch_off(self.patches_off)
         for url_field, list_field in zip(DATABASE_URL_FIELDS, DATABASE_LIST_FIELDS, strict=True):
             addresses: dict[str | None, str] = dict(_addresses(getattr(self, list_field)).items())

@@ -117,9 +117,9 @@ class Scoreboard:
     """The scoreboard of one worker, with the layout of scoreboard_layout.py.
 
     The worker calls `claim`, `claim_all`, `protect`, `start`, `set_deadline`, `note_step_completed`, `note_returned`,
-    `free`, `tick`, `note_request`, `note_answer`, `set_header` and `faulthandler_fd`, and reads `lease_until_ns`,
-    `claims_withdrawn_before` and `flags`. The parent calls `create`, `read`, `mark`, `overdue`, `mark_killed`,
-    `withdraw`, `withdraw_claims`, `set_lease_until`, `set_flags` and `fatal_traceback`.
+    `free`, `tick`, `begin_database_wait`, `end_database_wait`, `set_header` and `faulthandler_fd`, and reads
+    `lease_until_ns`, `claims_withdrawn_before` and `flags`. The parent calls `create`, `read`, `mark`, `overdue`,
+    `mark_killed`, `withdraw`, `withdraw_claims`, `set_lease_until`, `set_flags` and `fatal_traceback`.
     """
 
     def __init__(self, fd: int, entries: int) -> None:
@@ -285,12 +285,12 @@ class Scoreboard:
         """Record a heartbeat of the worker's event loop."""
         self._words[TICK] = monotonic_ns()
 
-    def note_request(self) -> None:
-        """Note that the worker waits for the database. The time of the first such call stays until `note_answer`."""
+    def begin_database_wait(self) -> None:
+        """Note that the worker waits for the database. The time of the first call stays until `end_database_wait`."""
         if not self._words[WAITING_SINCE]:
             self._words[WAITING_SINCE] = monotonic_ns()
 
-    def note_answer(self) -> None:
+    def end_database_wait(self) -> None:
         """Note that the worker no longer waits for the database."""
         self._words[WAITING_SINCE] = self._words[CLAIM_FAULT] = 0
 
@@ -435,7 +435,7 @@ class Scoreboard:
         self._words[BOTTLENECK] = bottleneck
 
     @property
-    def no_slot_ns(self) -> int:
+    def last_no_slot_release_ns(self) -> int:
         """When the worker last released jobs because all its slots were taken (monotonic); 0 if it never has."""
         return self._words[NO_SLOT]
 

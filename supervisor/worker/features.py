@@ -76,7 +76,7 @@ def declarations(handler: Handler[...]) -> dict[str, Any]:
     """Called when the worker becomes ready. Returns the features' data about *handler*, to be stored in the
     database.
     """
-    return follow_ups.for_service(handler)
+    return follow_ups.supervisor_declaration(handler)
 
 
 def reclassify(run: Run, outcome: Outcome, error: BaseException) -> Outcome:

@@ -134,7 +134,7 @@ class RunningHooks:
         self.middleware = (*(() if one_run else flask_middleware()), *hooks.around)
         self.error_hooks = tuple(hooks.errors)
 
-    def missing(self, handler_hooks: Iterable[StartHook[Any]]) -> list[StartHook[Any]]:
+    def pending_lazy_hooks(self, handler_hooks: Iterable[StartHook[Any]]) -> list[StartHook[Any]]:
         """The lazy hooks that have yet to run for a job whose handler takes the values of *handler_hooks*."""
         needed_by_every_job = [start for hook in (*self.middleware, *self.error_hooks) for start in hook.takes.values()]
         return [hook for hook in (*needed_by_every_job, *handler_hooks) if hook in self.lazy.pending]
@@ -163,7 +163,7 @@ class RunningHooks:
         self.start_values[hook] = await self._begin(hook, call, call)
 
     async def _begin(self, hook: StartHook[Any], call: SyncCaller, at_stop: SyncCaller) -> Any:
-        result = await call(lambda: hook.fn(**self.given(hook)))
+        result = await call(lambda: hook.fn(**self.start_values_for(hook)))
         if inspect.iscoroutine(result):
             return await result
         if not hook.yields:
@@ -203,11 +203,11 @@ class RunningHooks:
             and all(start.lazy and not start.is_async for start in handler_hooks)
         ):
             call = in_one_context(self.in_handler_thread)
-        result = await call(lambda: hook.fn(*arguments, **self.given(hook)))
+        result = await call(lambda: hook.fn(*arguments, **self.start_values_for(hook)))
         if inspect.iscoroutine(result):
             await result
 
-    def given(self, hook: Hook) -> dict[str, Any]:
+    def start_values_for(self, hook: Hook) -> dict[str, Any]:
         """The values from start hooks that *hook* takes, by parameter name."""
         return {name: self.start_values[start] for name, start in hook.takes.items()}
 
@@ -237,7 +237,7 @@ class RunningHooks:
         """Call the error hooks for a failed attempt. Synchronous hooks run in a thread, so they may block."""
         for hook in self.error_hooks:
             try:
-                hook_values = self.given(hook)
+                hook_values = self.start_values_for(hook)
                 if thread is None:
                     async with asyncio.timeout(_ERROR_HOOK_TIMEOUT_S):
                         await (
@@ -301,7 +301,7 @@ class MiddlewareStack:
         """Run each middleware up to its `yield`. If one raises, return the exception: the handler must not run."""
         try:
             for hook in self._hooks.middleware:
-                generator = hook.fn(self._job, **self._hooks.given(hook))
+                generator = hook.fn(self._job, **self._hooks.start_values_for(hook))
                 if not hook.is_async:
                     await self._hooks.call(partial(_enter_sync, hook, generator))
                 elif self._thread is None:

@@ -67,7 +67,7 @@ class WorkerRunServices:
     def progress(self, share: float, note: str | None) -> None:
         """Report progress; it is stored within about a second."""
         # A run has a `renewal` if progress extends its deadline (`progress_timeout`).
-        if self._run.renewal is not None:
+        if self._run.progress_extension is not None:
             self._shared.time_limits.renew(self._run)
         self._shared.report(self._run, share, note)
 
@@ -79,7 +79,7 @@ class WorkerRunServices:
 
     def spent(self, cost: int) -> None:
         """Record the run's cost, which is stored before its outcome."""
-        self._run.spent = cost
+        self._run.rate_cost = cost
 
     @property
     def steps(self) -> WorkerSteps:

@@ -32,7 +32,7 @@ class LazyHooks:
         """The hooks that have no value yet, each with the context that the hooks before it have left."""
         self.on_timeout: Callable[[str], object] = lambda _: None
         """Called with the reason if a hook has timed out. Its thread may still be running."""
-        self.timed_out = ""
+        self.timed_out_hook = ""
         """The name of a hook that is not called, because it has just timed out in another process."""
         self.retries = True
         """Whether a hook that has failed is called again. Otherwise later jobs get the same error."""
@@ -55,7 +55,7 @@ class LazyHooks:
 
     async def _attempt(self, hook: StartHook[Any]) -> BaseException | None:
         timeout_message = f"the start hook {hook.name} has exceeded its timeout of {hook.timeout:g} s"
-        if hook.name == self.timed_out:
+        if hook.name == self.timed_out_hook:
             return TimeoutError(timeout_message)
         timeout = asyncio.timeout(hook.timeout)
         try:

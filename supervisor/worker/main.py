@@ -132,7 +132,7 @@ class Worker:
         self._hooks = RunningHooks(
             call_lifecycle_hook=None if main_thread is None else in_one_context(main_thread.call_hook)
         )
-        self._hooks.lazy.timed_out = config.timed_out_hook
+        self._hooks.lazy.timed_out_hook = config.timed_out_hook
         self._hooks.lazy.on_timeout = self._replace_worker
         self._start_hooks = StartHooks(self._hooks, self._install_sigterm_handler if main_thread is None else None)
 
@@ -275,7 +275,7 @@ class Worker:
         if config.role is Role.QUARANTINE:
             taken_calls.publish = QuarantineCapacityReporter(self._executor, config.kind, self._send).report
         elif self._settings.max_rss_mb:
-            taken_calls.publish = self._vitals.show_progress
+            taken_calls.publish = self._vitals.publish_counts_and_rss
         if config.role is Role.ISOLATED:
             self._leftovers = RunLeftovers(Path(config.metrics_dir))
             self._fitness = self._executor.calls.invoker.reuse_check = ProcessReuseCheck()
@@ -290,7 +290,7 @@ class Worker:
             self._hooks.in_handler_thread = partial(in_handler_thread, main_thread or self._executor.calls.threads)
 
     def _ready(self) -> Ready:
-        rss = self._limits.birth_rss = resident_bytes()
+        rss = self._limits.initial_rss = resident_bytes()
         queues = metrics.known_labels("queue")
         async_kinds = tuple(kind for kind, handler in self._handlers.items() if handler.is_async)
         if self._is_extra:  # the regular workers have described the handlers
@@ -381,7 +381,7 @@ class Worker:
         return any(run.task_rules is None for run in self._executor.running.values())
 
     def _ask_for_recycling(self, limit: str) -> None:
-        self._vitals.show_progress()  # the parent logs these figures
+        self._vitals.publish_counts_and_rss()  # the parent logs these figures
         self._channel.send(LimitReached(limit))
 
     async def _open_session(self) -> bool:

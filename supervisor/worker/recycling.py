@@ -41,7 +41,7 @@ class WorkerLimits:
         rules = [handler.task_rules for handler in handlers.values() if handler.task_rules is not None]
         self.has_any = bool(rules or settings.max_jobs)
         """Whether there is anything to check."""
-        self.birth_rss = 0
+        self.initial_rss = 0
         self._max_growth = settings.max_rss_mb and settings.max_rss_mb * 2**20
         self._jobs_left = settings.max_jobs or _UNLIMITED
         self._tasks_left = min((task_rules.max_per_worker or _UNLIMITED for task_rules in rules), default=_UNLIMITED)
@@ -90,7 +90,7 @@ class WorkerLimits:
 
     def _growth(self) -> int:
         try:
-            return resident_bytes() - self.birth_rss
+            return resident_bytes() - self.initial_rss
         except OSError:  # no file descriptor is left; the worker's next tick replaces it for that
             return 0
 

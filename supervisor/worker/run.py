@@ -59,7 +59,7 @@ _SUCCESS: Final = Outcome.done()
 log = get_logger("worker")
 
 
-class Renewal(NamedTuple):
+class ProgressExtension(NamedTuple):
     """A progress report moves the deadline to *seconds* from now, but not past *max_deadline* (the timeout, monotonic).
 
     While *paused*, the deadline is provisional and may move earlier again (timeouts.py).
@@ -75,9 +75,8 @@ class Run:
 
     __slots__ = (
         "_batch_key",
-        "admitted",
+        "awaited_task",
         "batch_runs",
-        "calls",
         "conn",
         "context",
         "deadline",
@@ -90,10 +89,14 @@ class Run:
         "finished_in_cleanup",
         "finishing",
         "finishing_conn",
-        "handled",
+        "handled_failed_step",
         "handler",
-        "has_step_timeout",
-        "inner",
+        "has_done_callback",
+        "has_step_timed_out",
+        "interpreter_time_s",
+        "is_admitted_by_pacing",
+        "is_result_in_doubt",
+        "is_result_too_late",
         "is_timeout_paused",
         "job",
         "key",
@@ -102,25 +105,22 @@ class Run:
         "must_store_result",
         "outcome",
         "programs",
-        "recording_s",
-        "renewal",
+        "progress_extension",
+        "rate_cost",
         "result",
         "root",
-        "spent",
         "stack",
+        "start_record_wait_s",
         "start_recorded",
         "started",
+        "step_calls",
         "stop_reason",
         "suspend_outcome",
         "task",
         "thread",
-        "thread_s",
+        "thread_cpu_s",
         "timeout_extension_s",
         "timer",
-        "too_late",
-        "unsure",
-        "used_s",
-        "watched",
     )
 
     def __init__(self, job: ClaimedJob, entry: int) -> None:
@@ -134,9 +134,9 @@ class Run:
         self.context: Job | None = None
         self.task: asyncio.Task[None] | None = None
         """The task of an `async def` handler, while it runs."""
-        self.watched = False
+        self.has_done_callback = False
         """Whether the executor has added its done callback to `task`."""
-        self.inner: asyncio.Task[Any] | None = None
+        self.awaited_task: asyncio.Task[Any] | None = None
         """The task on the event loop that a synchronous handler's thread is waiting for."""
         self.timer: asyncio.TimerHandle | None = None
         self.batch_runs: list[Run] | None = None
@@ -150,7 +150,7 @@ class Run:
         """The subprocesses that the handler has started. In a batch, the first run holds them all."""
         self.deadline = math.inf
         """When its timeout or its progress_timeout passes, whichever is first (monotonic)."""
-        self.renewal: Renewal | None = None
+        self.progress_extension: ProgressExtension | None = None
         """How progress reports extend the deadline, or None if they do not."""
         self.timeout_extension_s = 0.0
         """How far waits for connections have extended its timeout."""
@@ -160,34 +160,34 @@ class Run:
         self.ended = 0.0
         self.thread = 0
         """The native id of a synchronous handler's thread, once it runs there (pacing/meter.py)."""
-        self.thread_s = 0.0
+        self.thread_cpu_s = 0.0
         """The last reading of that thread's processor time."""
-        self.admitted = False
+        self.is_admitted_by_pacing = False
         """Whether pacing allowed its start when it was claimed."""
         self.start_recorded = False
         """Whether the database knows that it may have started (running/start_recorder.py)."""
-        self.recording_s = 0.0
+        self.start_record_wait_s = 0.0
         """For how long its slot has waited for that record."""
-        self.used_s = 0.0
+        self.interpreter_time_s = 0.0
         """For how long it has used the interpreter, as far as that was measured."""
         self.outcome: Outcome | None = None
         self.result: str | None = None
         """The result that the handler returned or set, as JSON. It is stored when the job finishes."""
         self.exact_result: str | None = None
         """The same for the workflow that gathers the job, if `result` may lose something."""
-        self.spent: int | None = None
+        self.rate_cost: int | None = None
         """How much of its key's rate limit it has used, if its handler has reported that."""
         self.suspend_outcome: Outcome | None = None
         """Set when the job starts waiting in a step. This outcome overrides whatever the handler does."""
         self.root: Root | None = None
         """The root of the workflow's branches, which calls the handler. None if the handler cannot use steps."""
-        self.handled: str | None = None
+        self.handled_failed_step: str | None = None
         """The failed step whose error the handler acted on and then raised. A retry would end the same way."""
         self.diverged = False
         """Whether it has failed because its replay does not match the recorded steps."""
         self.ended_in_step = False
         """Whether its last step has committed a transaction that, in release 0.3.0, would have finished the job."""
-        self.calls: StepCalls | None = None
+        self.step_calls: StepCalls | None = None
         """Which steps were executed rather than replayed. None until the handler requests a step.
 
         The code that runs steps creates it at the first step, and sets `replayed` if the job has recorded steps. It
@@ -195,7 +195,7 @@ class Run:
         """
         self.stop_reason: str | None = None
         """Why it was asked to stop: timeout, drain, recycle, cancel or lease; None if it was not."""
-        self.has_step_timeout = False
+        self.has_step_timed_out = False
         """Whether one of its steps has outlasted its own timeout."""
         self.stack = ""
         """The handler's stack at the moment when a timeout or a cancellation stopped it."""
@@ -207,9 +207,9 @@ class Run:
         """Whether that transaction began after the handler had been interrupted, as in a `finally` block."""
         self.finishing = False
         """Whether the handler's own transaction is about to acknowledge it."""
-        self.unsure = False
+        self.is_result_in_doubt = False
         """Whether its result is in doubt, because the reply to the statement that stored it was lost."""
-        self.too_late = False
+        self.is_result_too_late = False
         """Whether the handler returned a result after its own transaction had finished the job without one."""
         self.must_store_result = False
         """Whether its own transaction finishes a gathered job, whose result must be stored afterwards."""
@@ -256,7 +256,7 @@ class Run:
     def ack(self) -> Ack:
         """The acknowledgement of this run, for the database."""
         job = self.job
-        tid = job.tid if self.calls is None else ""  # the first step updates the row, which changes its tid
+        tid = job.tid if self.step_calls is None else ""  # the first step updates the row, which changes its tid
         # Three times as fast as the named tuple's constructor.
         return tuple.__new__(Ack, (job.id, job.token, (self.ended or time.monotonic()) - self.started, tid))
 
@@ -315,7 +315,7 @@ class Run:
             return _SUCCESS if handler is None or handler.keep_payload is None else Outcome.done_with_result()
         if self.finished and not self.must_store_result:
             if value is not None and self.result is None:
-                self.too_late = True
+                self.is_result_too_late = True
             return Outcome.done()
         if value is not None or self.result is None:
             try:
@@ -338,7 +338,7 @@ class Run:
         if programs is not None and programs.terminated_pids and not self.finished:
             raise asyncio.CancelledError(f"job {self.job.id} must stop, and its subprocesses were terminated")
 
-    def lost_program(self, error: BaseException | None) -> bool:
+    def stop_if_hit_by_sigterm(self, error: BaseException | None) -> bool:
         """Whether a SIGTERM to all processes may have caused *error*. If so, mark the run as stopped by a drain."""
         if self.finished or not hit_by_sigterm(self, error):
             return False
@@ -392,13 +392,13 @@ class Run:
         """Set the deadline, counted from the start of the run."""
         self.deadline = math.inf if timeout is None else self.started + timeout
         if progress_timeout is not None:
-            self.renewal = Renewal(progress_timeout, self.deadline)
+            self.progress_extension = ProgressExtension(progress_timeout, self.deadline)
             self.deadline = min(self.deadline, self.started + progress_timeout)
 
     def call_at_deadline(self, loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *args: object) -> None:
         """Set the timer to call *callback* at the deadline, following the deadline if progress moves it."""
         wake_at = self.deadline
-        if self.is_timeout_paused or (self.renewal is not None and self.renewal.paused):
+        if self.is_timeout_paused or (self.progress_extension is not None and self.progress_extension.paused):
             wake_at = min(wake_at, time.monotonic() + _PAUSED_CHECK_S)
 
         def on_timer() -> None:
@@ -431,8 +431,8 @@ class Run:
             return True
         if first_run.task is not None:
             first_run.task.cancel()
-        elif first_run.inner is not None:
-            first_run.inner.cancel()
+        elif first_run.awaited_task is not None:
+            first_run.awaited_task.cancel()
         if first_run.programs is not None:
             first_run.programs.terminate(self)
         return True
@@ -446,7 +446,7 @@ class Run:
 
     def set_awaited_task(self, task: asyncio.Task[Any] | None) -> None:
         """Record the task that a synchronous handler's thread is waiting for. Called on the event loop."""
-        self.inner = task
+        self.awaited_task = task
 
     def call(self, handler: Handler[...], arguments: dict[str, Any]) -> Any:
         """Call *handler* and return its value, which is an awaitable for an async handler."""

@@ -86,7 +86,7 @@ class SharedServices:
         assert isinstance(run, Run)
         if self.steps.in_test:
             await self.late_hooks.load(wanted.values(), self.hooks.start_values)
-        elif missing := self.hooks.missing(wanted.values()):
+        elif missing := self.hooks.pending_lazy_hooks(wanted.values()):
             with self.time_limits.waiting_for_connection(run):
                 await self.hooks.lazy.wait_for_values(missing)
         return {name: self.hooks.start_values[hook] for name, hook in wanted.items()}

@@ -319,7 +319,7 @@ class FinishingTransaction(HandlerTransaction):
         return ack_statement(transactions.session(), ends, transactions.keep)
 
     def _costs(self) -> list[Cost]:
-        return [(*run.key, run.spent) for run in self._runs if run.spent is not None]
+        return [(*run.key, run.rate_cost) for run in self._runs if run.rate_cost is not None]
 
     def _on_block_exit(self, succeeded: bool) -> None:
         self._run.finishing_conn = None
@@ -334,4 +334,4 @@ class FinishingTransaction(HandlerTransaction):
     def _on_end(self, accepted: bool) -> None:
         for run in self._runs:
             run.finishing = False
-            run.unsure = accepted and not run.finished
+            run.is_result_in_doubt = accepted and not run.finished

@@ -41,7 +41,7 @@ class WorkerStatusPublisher:
         self._board.tick()
         self._board.bottleneck = self._bottlenecks.tick()
         self._board.pool_fault = self._pools.fault
-        self.show_progress()
+        self.publish_counts_and_rss()
         pool_stats = self._pools.stats()
         self._board.set_header(connections=pool_stats["open"] + sum([link.open for link in self._links]))
         slots = (self._executor.jobs.slots, self._executor.jobs.slots_used) if self.has_slots else (0, 0)
@@ -49,7 +49,7 @@ class WorkerStatusPublisher:
             _set_gauges(*gauges)
             self._published_gauges = gauges
 
-    def show_progress(self) -> None:
+    def publish_counts_and_rss(self) -> None:
         """Write the number of running and ended jobs and the memory to the scoreboard."""
         self._board.set_header(running=len(self._executor.running), ended=self._claim_loop.jobs_done)
         try:

@@ -194,7 +194,7 @@ async def test_jobs_of_lost_claims_are_found_behind_a_foreign_backlog(db: Databa
     close_session(worker.conn, worker.session)
     found = await link.call(
         lambda conn: sweep_ended_sessions(
-            conn, db.schema, [(DEFAULT, Mark())], parent=1, reach=5000, since=None, foreign=THEIRS
+            conn, db.schema, [(DEFAULT, Mark())], parent=1, scan_limit=5000, since=None, foreign=THEIRS
         )
     )
     assert (found.held, found.released) == (2, 2)

@@ -79,7 +79,7 @@ async def test_on_a_slow_event_loop_the_wait_for_a_free_connection_is_still_a_mo
     await few.call(lambda conn: sleep(conn, 0))
     busy = asyncio.ensure_future(few.call(lambda _: asyncio.Event().wait()))
     await wait_until_async(lambda: few.free() is None, 10)
-    waiting, turns = asyncio.ensure_future(few.soon_free()), 0
+    waiting, turns = asyncio.ensure_future(few.wait_for_free_link()), 0
     while not waiting.done():
         time.sleep(0.1)
         turns += 1

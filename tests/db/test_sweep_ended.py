@@ -16,7 +16,7 @@ async def swept(db: Database, parent: int = PARENT) -> SweptSessions:
     link = Link(db.conninfo, name="test", statement_timeout_s=30, connect_timeout_s=5)
     try:
         return await link.call(
-            lambda conn: sweep_ended_sessions(conn, db.schema, LANES, parent=parent, reach=REACH, since=None)
+            lambda conn: sweep_ended_sessions(conn, db.schema, LANES, parent=parent, scan_limit=REACH, since=None)
         )
     finally:
         await link.close()

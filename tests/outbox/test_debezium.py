@@ -10,7 +10,7 @@ from psycopg.types.json import Jsonb
 
 from supervisor import NewEvent, publish, publish_many
 from supervisor.doctor import Level, Thresholds
-from supervisor.outbox.debezium import HEADERS, NAME_PATTERN, PACKED, default_name, unpack_headers
+from supervisor.outbox.debezium import HEADERS, NAME_PATTERN, PACKED_HEADER, default_name, unpack_headers
 from supervisor.outbox.driver import split_headers
 from supervisor.outbox.event import Event
 from supervisor.outbox.queries import debezium as debezium_sql
@@ -139,13 +139,13 @@ def test_a_consumer_gets_the_headers_that_a_relay_would_send(db: Database, slot:
     event_id = db.value("select event::text from supervisor.publish('t', headers => %s)", [Jsonb(given)])
     publish(db.connect(), "t")
     event, plain = slot.read()
-    sent = {name: event[f"h_{name}"].encode() for name in (*HEADERS, PACKED)}
+    sent = {name: event[f"h_{name}"].encode() for name in (*HEADERS, PACKED_HEADER)}
     relayed = Event(1, 0, "t", None, event_id, b"", json.dumps(given), 0.0, 0)
     assert split_headers(unpack_headers(sent)) == (relayed.attributes("/"), relayed.extras())
-    assert not set(json.loads(sent[PACKED])) & set(HEADERS)
+    assert not set(json.loads(sent[PACKED_HEADER])) & set(HEADERS)
     assert plain["h_ce_source"] == "/it's ü"
     for foreign in (None, b"[1]", b"\xff", b"[" * 100_000):
-        assert unpack_headers({PACKED: foreign}) == {PACKED: foreign}
+        assert unpack_headers({PACKED_HEADER: foreign}) == {PACKED_HEADER: foreign}
 
 
 def test_an_event_that_would_stop_the_connector_never_reaches_the_log(db: Database, slot: Slot) -> None:

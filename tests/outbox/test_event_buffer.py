@@ -325,4 +325,4 @@ def test_any_history_keeps_the_order_per_key_and_sends_every_event() -> None:
             raise AssertionError((seed, world.rows, parked, world.part))
         assert len(sent) == len(set(sent)) == 200, seed
         assert world.buffer.event_count == 0
-        assert (world.part.lines, world.part.skipped) == ({}, {}), seed
+        assert (world.part.events_by_key, world.part.skipped) == ({}, {}), seed

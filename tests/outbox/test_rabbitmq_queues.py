@@ -96,7 +96,7 @@ async def test_a_deleted_queue_that_is_not_made_again_is_made_by_its_consumer(
     rabbit: Rabbit, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with owner(rabbit) as channel:
-        monkeypatch.setattr(rabbitmq_queue, "MADE_AGAIN_S", 0.5)
+        monkeypatch.setattr(rabbitmq_queue, "RECREATE_DELAY_S", 0.5)
         subscriber = RabbitSubscriber(Address.parse(rabbit.url, "URL"), [name], "c")
         await subscriber.connect()
         await subscriber.check()
@@ -197,7 +197,7 @@ async def test_a_redelivered_message_without_an_id_gets_the_same_id(rabbit: Rabb
 def test_only_a_redelivered_message_can_be_a_duplicate() -> None:
     def named(*redelivered: bool) -> list[str]:
         batch = [Delivery("t", b"{}", {}, {"x-delivery-count": str(n)}, None) for n in range(len(redelivered))]
-        unnamed.name(list(zip(batch, redelivered, strict=True)))
+        unnamed.assign_missing_ids(list(zip(batch, redelivered, strict=True)))
         return [one.event_id for one in batch]
 
     unnamed = MessageIds()

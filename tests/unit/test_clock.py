@@ -21,7 +21,7 @@ def make(*, wall: float = 1_000_000.0) -> tuple[DbClock, Time]:
 def test_before_any_reply_the_wall_clock_is_taken_and_said_to_be_a_guess() -> None:
     clock, _ = make()
     assert not clock.known
-    assert clock.error_s == math.inf
+    assert clock.uncertainty_s == math.inf
     assert clock.to_monotonic(1_000_007.0) == 107.0
 
 
@@ -30,7 +30,7 @@ def test_a_reply_bounds_the_offset_by_half_its_round_trip() -> None:
     assert clock.observe(2_000_000.0, sent=100.0, received=100.2)
     now.at = 100.2
     assert clock.known
-    assert math.isclose(clock.error_s, 0.1)
+    assert math.isclose(clock.uncertainty_s, 0.1)
     assert math.isclose(clock.now(), 2_000_000.1)
     assert math.isclose(clock.to_monotonic(clock.to_database(123.4)), 123.4, abs_tol=1e-6)
 
@@ -47,7 +47,7 @@ def test_an_estimate_grows_old_and_is_replaced() -> None:
     clock, now = make()
     clock.observe(2_000_000.0, sent=100.0, received=100.002)
     now.at = 100.0 + 0.01 / DRIFT
-    assert clock.error_s > 0.01
+    assert clock.uncertainty_s > 0.01
     assert clock.observe(2_000_000.0 + now.at - 100.0, sent=now.at - 0.005, received=now.at + 0.005)
 
 

@@ -80,7 +80,7 @@ def test_isolation_ends_only_for_a_hook_that_keeps_failing_in_extra_workers_alon
     for _ in range(6):
         clock.now += 30
         failures.failed("no", **{"in_application": True, "regular_are_ready": True, **facts})
-        seen.append(failures.has_given_up)
+        seen.append(failures.is_isolation_suspended)
         if regular_starts:
             failures.note_regular_worker_started()
 

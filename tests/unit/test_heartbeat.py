@@ -47,7 +47,7 @@ async def test_a_beat_that_failed_is_soon_made_again() -> None:
     link = Cut(3)
     heartbeat = heartbeat_on(link)
     running = asyncio.create_task(heartbeat.run())
-    await wait_until_async(lambda: heartbeat.written, 10, "the row is written")
+    await wait_until_async(lambda: heartbeat.is_registered, 10, "the row is written")
     await wait_until_async(lambda: len(link.calls) == 5, 10, "and the clock was asked for")
     running.cancel()
 

@@ -28,7 +28,7 @@ class Heard:
             suspects=cast("Any", SimpleNamespace(note_due=self._note("suspects"))),
             cancellations=cast("Any", SimpleNamespace(handle_notification=self._note("cancel"))),
             throttle=cast("Any", SimpleNamespace(handle_notification=lambda: self.counted.append(self.now))),
-            clock=cast("Any", SimpleNamespace(now=lambda: self.now, error_s=0.0)),
+            clock=cast("Any", SimpleNamespace(now=lambda: self.now, uncertainty_s=0.0)),
             idle=cast("Any", SimpleNamespace(record_activity=quiet)),
             heartbeat=cast("Any", SimpleNamespace(beat_now=self._note("slots"))),
         )

@@ -147,12 +147,12 @@ def test_header_fields_round_trip(board: Scoreboard) -> None:
 def test_the_pending_time_is_that_of_the_first_unanswered_request(board: Scoreboard) -> None:
     assert board.read().db_wait_since_ns == 0
     before = time.monotonic_ns()
-    board.note_request()
+    board.begin_database_wait()
     since = board.read().db_wait_since_ns
     assert before <= since <= time.monotonic_ns()
-    board.note_request()
+    board.begin_database_wait()
     assert board.read_header().db_wait_since_ns == since
-    board.note_answer()
+    board.end_database_wait()
     assert board.read().db_wait_since_ns == 0
 
 

@@ -28,7 +28,7 @@ class World:
         self.workers = [Worker(number, load) for number, load in enumerate(loads)]
         self.on_suspects, self.on_isolated, self.on_gone, self.on_room = (Callbacks() for _ in range(4))
         self.on_extra_ready = Callbacks()
-        self.starting, self.awaits_suspect, self.suspects_are_long = 0, False, False
+        self.starting, self.has_worker_for_suspect, self.suspects_are_long = 0, False, False
         self.loans = self
         self.lent = dict.fromkeys(range(len(loads)), 0)
         self.lacks = None

@@ -74,7 +74,7 @@ def test_the_changelog_asks_for_five_things_at_most_before_an_upgrade():
 
 
 def test_a_new_database_keeps_nothing(stage):
-    assert compatibility.kept_by(expected_release.read(stage.conn, "supervisor")) == []
+    assert compatibility.legacy_behaviours_of(expected_release.read(stage.conn, "supervisor")) == []
 
 
 def test_the_variable_overrides_the_database_and_must_name_a_release(monkeypatch):

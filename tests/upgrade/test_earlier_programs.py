@@ -72,7 +72,7 @@ def test_a_database_that_0_4_has_migrated_keeps_its_behaviour_until_the_owner_ch
 
     def kept():
         [(in_sql,)] = blank_db.rows("select supervisor.keeps_follow_ups('any')")
-        points = compatibility.kept_by(expected_release.read(blank_db.connect(), "supervisor"))
+        points = compatibility.legacy_behaviours_of(expected_release.read(blank_db.connect(), "supervisor"))
         return in_sql, "follow_ups" in points, "transaction_in_step" in points
 
     assert migrate(blank_db.conninfo).as_release == "0.3", "an upgrade reports it"

@@ -16,7 +16,7 @@ from supervisor.celery.allow_list.entry import (
 )
 from supervisor.celery.allow_list.tasks import CALL_OPTIONS, TASK_OPTIONS
 from supervisor.celery.message import PICKLE
-from supervisor.celery.transport import moved_queues
+from supervisor.celery.transport import queues_on_our_transport
 
 
 def backend_of(app: Any) -> str:
@@ -31,7 +31,7 @@ def has_our_backend(app: Any) -> bool:
 
 def has_moved_all_queues(app: Any) -> bool:
     """Whether all queues of *app* have moved. Until then, settings for the old broker are still in use."""
-    return moved_queues(app.conf.broker_transport_options) is None
+    return queues_on_our_transport(app.conf.broker_transport_options) is None
 
 
 def has_pickle(serializers: list[str]) -> bool:

@@ -77,7 +77,7 @@ async def run_next_part(answers: SharedAnswers, params: Mapping[str, str]) -> Pa
     try:
         parts: list[Selection] = []
         if not (after or round_) or job_command.changes_matches(selection):
-            parts = await answers.read_in_turns(partial(job_command.parts, selection=selection, start=place))
+            parts = await answers.read_long_operation(partial(job_command.parts, selection=selection, start=place))
         if parts:  # after an error the place is the same, so the next request lists the jobs that are left
             unprocessed = {job_id for part in parts for job_id in part.only_ids or ()}
             for part in parts:
@@ -87,7 +87,9 @@ async def run_next_part(answers: SharedAnswers, params: Mapping[str, str]) -> Pa
                         unprocessed.difference_update(ids)
             result += ActionResult(
                 command,
-                len(await answers.read_in_turns(partial(job_command.changed_by_cascade, unprocessed=unprocessed))),
+                len(
+                    await answers.read_long_operation(partial(job_command.changed_by_cascade, unprocessed=unprocessed))
+                ),
             )
             return _page(params, selection, result, None, {})
         async for ids, next_place in answers.batches(selection, place, paging.BATCH):

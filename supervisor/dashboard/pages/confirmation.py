@@ -22,7 +22,9 @@ MAX_PREVIEWED_JOBS: Final = 20_000
 async def preview(answers: SharedAnswers, command: JobCommand, matches: paging.MatchCount) -> consequences.Preview:
     """The consequences of *command* for the jobs that were *matches*."""
     has_more = matches.more or matches.total > len(matches.ids)
-    return await answers.read_in_turns(partial(consequences.preview, command=command, ids=matches.ids, more=has_more))
+    return await answers.read_long_operation(
+        partial(consequences.preview, command=command, ids=matches.ids, more=has_more)
+    )
 
 
 def choices(effects: consequences.Preview, fields: Mapping[str, str]) -> Mapping[str, str]:
@@ -54,7 +56,7 @@ async def page_for_failure(answers: SharedAnswers, fields: Mapping[str, str], qu
     if fields.get("order") not in ("retry", "canary"):
         return None
     selection = RetryJobs.select({"failure": actions.failure_of(fields)})
-    matches = await answers.read_in_turns(
+    matches = await answers.read_long_operation(
         partial(paging.count, selection=selection, max_count=MAX_PREVIEWED_JOBS, kept=MAX_PREVIEWED_JOBS)
     )
     return await _confirmation_page(

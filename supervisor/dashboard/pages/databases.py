@@ -67,7 +67,7 @@ class DatabaseLine:
             )
         except SupervisorError:
             return True
-        return identity is None or identity.name is None or job_id <= identity.earlier_ids
+        return identity is None or identity.name is None or job_id <= identity.last_id_before_naming
 
     async def _refresh(self) -> None:
         try:

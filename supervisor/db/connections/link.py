@@ -263,7 +263,7 @@ def _setup_parameters(
     }
     formats = _REQUIRED_FORMATS if for_service else {}
     return {
-        "direct": direct_hosts.has(conn.info.host, conn.info.port),
+        "direct": direct_hosts.is_listed(conn.info.host, conn.info.port),
         "pid": conn.info.backend_pid,
         "names": list(settings),
         "values": list(settings.values()),
@@ -285,7 +285,7 @@ def is_pooled(conn: AsyncConnection | Connection) -> bool:
 def refuse_writes(conn: Connection) -> None:
     """Make the transactions that the driver begins on *conn* read-only, and all others too unless it is pooled."""
     conn.read_only = True
-    parameters = {"direct": direct_hosts.has(conn.info.host, conn.info.port), "pid": conn.info.backend_pid}
+    parameters = {"direct": direct_hosts.is_listed(conn.info.host, conn.info.port), "pid": conn.info.backend_pid}
     conn.execute(_READ_ONLY, parameters, prepare=False)
 
 

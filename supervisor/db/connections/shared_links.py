@@ -63,7 +63,7 @@ class SharedLinks:
         """The open link with the fewest callers."""
         return min((link for link in self._links if link.open), key=lambda link: link.caller_count, default=None)
 
-    async def soon_free(self) -> Link | None:
+    async def wait_for_free_link(self) -> Link | None:
         """Return an open link that is free or becomes free within a moment, or None.
 
         Short statements often overlap briefly. Waiting avoids opening an extra connection each time, which would then
@@ -79,7 +79,7 @@ class SharedLinks:
     async def call(self, work: Callable[[ServiceConnection], Awaitable[T]]) -> T:
         """Run *work* with one of the connections, as Link.call does."""
         link = (
-            await self.soon_free()
+            await self.wait_for_free_link()
             or next((link for link in self._links if not link.busy), None)
             or self._new_or_least_busy()
         )
@@ -125,7 +125,7 @@ class PriorityLink:
 
     async def call(self, work: Callable[[ServiceConnection], Awaitable[T]]) -> T:
         """Run *work* with a connection, as Link.call does."""
-        shared = await self._shared.soon_free()
+        shared = await self._shared.wait_for_free_link()
         if shared is None:
             return await self._call_own(work)
         try:

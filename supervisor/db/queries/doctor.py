@@ -183,7 +183,7 @@ class DoctorQueries:
         """Whether the connection leads through a pooler. Then the session's pid differs from the reported one."""
         [[pid]] = await self._rows("doctor_pid")
         info = self._conn.info
-        return bool(pid != info.backend_pid) and not direct_hosts.has(info.host, info.port)
+        return bool(pid != info.backend_pid) and not direct_hosts.is_listed(info.host, info.port)
 
     @property
     def host(self) -> str:

@@ -237,7 +237,7 @@ async def sweep_ended_sessions(
     marks: Sequence[tuple[Lane, Mark]],
     *,
     parent: int,
-    reach: int,
+    scan_limit: int,
     since: str | None,
     foreign: Iterable[str] = (),
 ) -> SweptSessions:
@@ -253,7 +253,7 @@ async def sweep_ended_sessions(
         "sweep_ended",
         parent=parent,
         **_lane_parameters(marks),
-        reach=reach,
+        reach=scan_limit,
         since=since,
         foreign=quoted(foreign),
     )

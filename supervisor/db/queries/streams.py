@@ -129,7 +129,7 @@ class StreamReader:
         self._verifies, self._checksum = True, last_checksum
 
     @property
-    def asks_after(self) -> int:
+    def query_offset(self) -> int:
         """The offset after which the next query begins."""
         return self.after if self._checksum is None else max(0, self.after - 1)
 
@@ -144,7 +144,7 @@ class StreamReader:
         min_s, max_s = _PAUSE_S
         return min(max_s, max(min_s, (time.monotonic() - self._last_event_at) / 2))
 
-    def learn(self, event_rows: Rows) -> bool:
+    def process_rows(self, event_rows: Rows) -> bool:
         """Process this reader's rows from read_streams. Return whether `take` has events.
 
         Raises:
@@ -187,7 +187,7 @@ def _parameters(waiter: str | None, readers: Sequence[StreamReader]) -> dict[str
         "waiter": waiter,
         "ids": numbers(reader.job_id for reader in readers),
         "streams": array(reader.stream for reader in readers),
-        "afters": numbers(reader.asks_after for reader in readers),
+        "afters": numbers(reader.query_offset for reader in readers),
         "most": _MAX_EVENTS,
     }
 
@@ -196,13 +196,15 @@ def _read(reader: StreamReader, waiter: str | None) -> Operation[bool]:
     """Fetch until there are events to take or no more rows. Return whether there are events."""
     while True:
         previous_offset = reader.after
-        has_events = reader.learn((yield from ask(reader.schema, "read_streams", **_parameters(waiter, [reader]))))
+        has_events = reader.process_rows(
+            (yield from ask(reader.schema, "read_streams", **_parameters(waiter, [reader])))
+        )
         if has_events or reader.after == previous_offset:
             return has_events
 
 
 def fetch_events(adapter: Adapter, reader: StreamReader, seconds: float) -> Operation[None]:
-    """Fetch the next events of *reader*, and wait up to *seconds* for them. Raises as `learn` does, and CannotWait."""
+    """Fetch the next events of *reader*, waiting up to *seconds*. Raises as `process_rows` does, and CannotWait."""
     cannot_listen = "this connection cannot listen" if adapter.listener is None else adapter.cannot_listen_reason
     if cannot_listen is not None or not seconds:
         if not (yield from _read(reader, None)) and seconds:
@@ -277,7 +279,7 @@ class StreamHub(JobListener):
                 continue  # it has stopped waiting, and another thread may be using it
             previous_offset = reader.after
             try:
-                if reader.learn(list(reader_rows)):
+                if reader.process_rows(list(reader_rows)):
                     future.set_result(None)
             except SupervisorError as error:
                 future.set_exception(error)

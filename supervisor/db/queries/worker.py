@@ -103,7 +103,7 @@ async def work(
     claimed: list[ClaimedJob] = []
     for position, lane_rows in groupby(result, _LANE):
         lane = lanes[position - 1]
-        queue, priority = lane.queue, lane.priority - SUSPECTS * lane.suspects
+        queue, priority = lane.queue, lane.priority - SUSPECTS * lane.is_suspect_lane
         claimed += [
             ClaimedJob(
                 id_, token, kind, queue, priority, payload, headers, attempt, max_attempts, crashes, suspect, timeout,

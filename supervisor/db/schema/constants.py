@@ -11,7 +11,7 @@ from supervisor.features.follow_ups.model import COMPAT_POINT as FOLLOW_UPS
 from supervisor.model import options
 from supervisor.model.backoff import JITTER
 from supervisor.model.claims import CLAIM_BYTES, SUSPECTS
-from supervisor.model.job_options import MAX_DELAY_S, MAX_PARENTS
+from supervisor.model.job_options import MAX_DELAY_S, MAX_PREREQUISITES
 from supervisor.model.outcome import DIVERGED_PREFIX, MAX_NEED_BYTES, RECYCLED_PREFIX
 from supervisor.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_KEY_BYTES, MAX_NAME_BYTES, MAX_PAYLOAD_BYTES
 from supervisor.model.progress_timeout import PROGRESS_HEADER
@@ -170,9 +170,11 @@ PLACEHOLDERS: Final = {
     **{name: f"${position}" for position, name in enumerate(READ_JOBS_VALUES, 1)},
     "jitter": f"({1 - JITTER:g} + {2 * JITTER:g} * random())",
     "keep_sql_limits": "array"
-    + str([release for release in compatibility.RELEASES if "sql_limits" in compatibility.kept_by(release)]),
+    + str(
+        [release for release in compatibility.RELEASES if "sql_limits" in compatibility.legacy_behaviours_of(release)]
+    ),
     "keep_follow_ups": "array"
-    + str([release for release in compatibility.RELEASES if FOLLOW_UPS in compatibility.kept_by(release)]),
+    + str([release for release in compatibility.RELEASES if FOLLOW_UPS in compatibility.legacy_behaviours_of(release)]),
     "exact_release": f"'{EXACT_RELEASE}'",
     "default_queue": f"'{options.DEFAULT_QUEUE}'",
     "default_priority": str(options.DEFAULT_PRIORITY),
@@ -185,7 +187,7 @@ PLACEHOLDERS: Final = {
     "max_rate": str(options.MAX_RATE),
     "max_starts_per_s": str(options.MAX_STARTS_PER_S),
     "max_tags": str(options.MAX_TAGS),
-    "max_parents": str(MAX_PARENTS),
+    "max_parents": str(MAX_PREREQUISITES),
     "max_name_bytes": str(MAX_NAME_BYTES),
     "max_key_bytes": str(MAX_KEY_BYTES),
     "max_need_bytes": str(MAX_NEED_BYTES),

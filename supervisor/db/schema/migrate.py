@@ -28,7 +28,7 @@ import psycopg
 from psycopg import sql
 from psycopg.rows import tuple_row
 
-from supervisor.compatibility import VIA_0_4, changed_meaning, kept_by
+from supervisor.compatibility import VIA_0_4, changed_meaning, legacy_behaviours_of
 from supervisor.db import statements
 from supervisor.db.connections.link import connect_sync, first_line, service_conninfo
 from supervisor.db.schema import (
@@ -219,7 +219,7 @@ def migrate(
             say(f"changing the behaviour of your handlers: {reason}. {remedy}")
         if missing_indexes:
             _build_indexes(conn, full_conninfo, schema, lock_timeout_s)
-    if as_release or (report.applied and kept_by(release)):
+    if as_release or (report.applied and legacy_behaviours_of(release)):
         return replace(report, as_release=release if as_release else release.removesuffix(VIA_0_4))
     return report
 
@@ -347,7 +347,7 @@ def _migrate(
     new_name, earlier_ids = None, 0
     if database_name is not None and naming.identity(conn, schema).name != database_name:
         cur.execute(f"do $name$ begin {naming.set_name_sql(schema, database_name)} end $name$".encode())
-        new_name, earlier_ids = database_name, naming.identity(conn, schema).earlier_ids
+        new_name, earlier_ids = database_name, naming.identity(conn, schema).last_id_before_naming
     return MigrationReport(
         schema,
         installed_version,

@@ -80,12 +80,12 @@ class DatabaseIdentity(NamedTuple):
     Attributes:
         name: The name that `migrate` gave it. None if it has none, or no queue.
         physical_database_id: Equal for all addresses of one database, until its server restarts.
-        earlier_ids: The last id outside of its range that it gave out before it had the name. 0 if there is none.
+        last_id_before_naming: The last id outside of its range that it gave out before it had the name, or 0.
     """
 
     name: str | None
     physical_database_id: tuple[str, str]
-    earlier_ids: int
+    last_id_before_naming: int
 
     def mismatch(self, name: str | None, schema: str) -> tuple[str, str] | None:
         """The problem and its remedy if the database is expected to be *name*, and has another name."""

@@ -1,16 +1,16 @@
 """Generates the lists of job options in the SQL for enqueueing, from the table in model/options.py.
 
-A placeholder names a group and a form, as in `{more_record}`. `{x.more_names}` reads the options from the row `x`.
+A placeholder names a group and a form, as in `{extra_record}`. `{x.extra_names}` reads the options from the row `x`.
 
-    all        every option
-    plain      those of a plain job
-    more       EXTRA_OPTIONS
-    rest       EXTRA_OPTIONS, unique_key and on_conflict
-    optional   those of EXTRA_OPTIONS that are null if not given
-    keys       those that may name arguments
-    declared   unique_key, and DECLARABLE_OPTIONS
-    kept       those that are columns of ADDED (job_columns.py)
-    apart      those of rest that are not stored in the headers or in the due time
+    all                every option
+    plain              those of a plain job
+    extra              EXTRA_OPTIONS
+    unique_and_extra   unique_key, on_conflict and EXTRA_OPTIONS
+    unconverted        those of unique_and_extra that are not stored in the headers or in the due time
+    optional           those of EXTRA_OPTIONS that are null if not given
+    keys               those that may name arguments
+    declared           unique_key, and DECLARABLE_OPTIONS
+    column_option      those that are columns of ADDED (job_columns.py)
 
 The forms are the cases of `_item`. A duration is an interval in `enqueue`, and seconds in JSON and in checks.
 """
@@ -24,19 +24,19 @@ _CONVERTED: Final = ("progress_timeout", "max_delay", "batch_window")
 _GROUPS: Final = {
     "all": tuple(OPTIONS),
     "plain": BASIC_OPTIONS,
-    "more": EXTRA_OPTIONS,
-    "rest": ("unique_key", "on_conflict", *EXTRA_OPTIONS),
-    "apart": ("unique_key", "on_conflict", *(name for name in EXTRA_OPTIONS if name not in _CONVERTED)),
+    "extra": EXTRA_OPTIONS,
+    "unique_and_extra": ("unique_key", "on_conflict", *EXTRA_OPTIONS),
+    "unconverted": ("unique_key", "on_conflict", *(name for name in EXTRA_OPTIONS if name not in _CONVERTED)),
     "optional": tuple(name for name in EXTRA_OPTIONS if OPTIONS[name].default == "null"),
     "keys": KEYS,
     "declared": ("unique_key", *DECLARABLE_OPTIONS),
-    "kept": tuple(name for name in job_columns.ADDED if name in OPTIONS),
+    "column_option": tuple(name for name in job_columns.ADDED if name in OPTIONS),
 }
 
 
 def placeholder(name: str, row: str | None) -> str | None:
     """The SQL text for the list *name*, of the row *row* if it is given. None if there is no such list."""
-    group, _, form = name.partition("_")
+    group, _, form = name.rpartition("_")
     items = [_item(OPTIONS[option], form, f"{row}.{option}" if row else option) for option in _GROUPS.get(group, ())]
     return ", ".join(filter(None, items)) or None
 
@@ -74,6 +74,6 @@ def _item(option: Option, form: str, value: str) -> str | None:
             return None if is_interval else f"'{name}', {value}"
         case "completed":  # such an object as a record, with the intervals of enqueue again
             return f"coalesce(enqueue.{name}, make_interval(secs => {value}))" if is_interval else value
-        case "belonging":  # rows of the option and its key
+        case "requirements":  # rows of the option and the key that it requires
             return option.key and f"('{name}', '{option.key}')"
     return None

@@ -60,13 +60,13 @@ async def release(context: Context) -> Iterable[Verdict]:
     chosen_release = context.settings.as_release
     stored_release = await context.db.expected_release()
     remedies = [f"unset {compatibility.VARIABLE}"] if chosen_release else []
-    if compatibility.kept_by(stored_release):
+    if compatibility.legacy_behaviours_of(stored_release):
         remedies.append(f"run `supervisor migrate --as-release {compatibility.LATEST}`")
     remedy = f"when your handlers are ready for all of these, {' and '.join(remedies)}, and restart the supervisors"
     release_name = (chosen_release or stored_release).removesuffix(compatibility.VIA_0_4)
     verdicts = [
         note(f"{name} is as in release {release_name}: {compatibility.difference(name)}", remedy)
-        for name in compatibility.kept_by(chosen_release or stored_release)
+        for name in compatibility.legacy_behaviours_of(chosen_release or stored_release)
     ]
     return verdicts or [ok("the database uses the standard behaviour")]
 
@@ -263,8 +263,12 @@ async def _check_database_name(context: Context) -> list[Verdict]:
     identity = await context.db.identity()
     if mismatch := identity.mismatch(name, context.schema):
         return [problem(*mismatch)]
-    if identity.earlier_ids and (first_id := await context.db.first_id()) and first_id <= identity.earlier_ids:
-        return [note(EARLIER_IDS_MESSAGE.format(last=identity.earlier_ids), EARLIER_IDS_REMEDY)]
+    if (
+        identity.last_id_before_naming
+        and (first_id := await context.db.first_id())
+        and first_id <= identity.last_id_before_naming
+    ):
+        return [note(EARLIER_IDS_MESSAGE.format(last=identity.last_id_before_naming), EARLIER_IDS_REMEDY)]
     if identity.name is not None or name in (None, id_ranges.DEFAULT):
         return []
     message = f"the job ids are not in the range for the name {name}, so another database may use the same ids"

@@ -92,7 +92,7 @@ class Conductor:
         self.run = run
         self.tree = tree
         self.store = store
-        self.calls = run.calls = StepCalls()
+        self.calls = run.step_calls = StepCalls()
         self.notes = Notes(run, store)
         self.keys = self._keys_class(run.job)
         self.running: set[Call] = set()

@@ -222,7 +222,7 @@ def _retry_marks(conductor: Conductor, error: BaseException) -> dict[Call, str]:
         or (not call.waits and call.is_action and conductor.replay.may_go_another_way())
     }
     if fatal_calls and not any(call in marks for call in fatal_calls):
-        conductor.run.handled = fatal_calls[0].label
+        conductor.run.handled_failed_step = fatal_calls[0].label
     first_retried_seen = min((call.stored.seen or 0 for call, mark in marks.items() if mark == "next"), default=None)
     for call in conductor.cancelled:
         cancelled_at = call.cancelled_at or 0

@@ -332,11 +332,11 @@ class StepCaller:
 
     def reject(self, name: str, reason: str) -> NoReturn:
         """Like `refuse`, for misuse that release 0.2.0 rejected with an error that the handler could catch."""
-        if self.may_catch():
+        if self.can_catch_step_errors():
             raise InvalidStep(self.run.job.kind, name, reason)
         self.refuse(name, reason)
 
-    def may_catch(self) -> bool:
+    def can_catch_step_errors(self) -> bool:
         """Return whether the handler can catch InDoubt and InvalidStep like any other error."""
         return self._keys.by_number or compatibility.keeps("caught_refusal", self.run.job.kind)
 

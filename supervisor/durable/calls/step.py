@@ -69,7 +69,7 @@ class StepFunction:
     attempts: int
     backoff: Backoff | BackoffFunction | None
     timeout_s: float | None = None
-    outlives: bool = False
+    outlives_cancellation: bool = False
     """Whether the step was cancelled, but its function is still running."""
 
     on_loop: bool = True
@@ -140,7 +140,7 @@ class StepFunction:
             invalid_step = call.missing_result_error(
                 self.steps.run.job, f"{error}. Change the type back, or preview a retry: {retry_command}"
             )
-            if self.steps.may_catch():
+            if self.steps.can_catch_step_errors():
                 raise invalid_step from error
             # again="answer" marks a step whose value an operator has to supply.
             call.step = call.stored._replace(again="answer")
@@ -211,8 +211,8 @@ class StepFunction:
             raise
         except BaseException as error:
             self.steps.calls.ended(call.name, self.function, began, error)
-            if not self.outlives:
-                self.try_ended(returned=False)
+            if not self.outlives_cancellation:
+                self.end_attempt(returned=False)
             await self._stop_if_unsure(attempt, error)
             await self._at_conductor(conductor.give_up(call))
             raise
@@ -221,7 +221,7 @@ class StepFunction:
             try:
                 value = self.returned(value, attempt, ran_s)
             except InvalidStep as unstorable:
-                if not self.steps.may_catch():
+                if not self.steps.can_catch_step_errors():
                     await self._at_conductor(conductor.stop_at(call, unstorable, note=True))
                 call.error = InvalidStep(*unstorable.args)  # drop the cause, which a replay could not rebuild
                 call.ends("failed", stored_errors.encode(call.error), time.monotonic() - began, unstorable.reason)
@@ -264,7 +264,7 @@ class StepFunction:
         self.args = tuple(key if type(argument) is str and argument == call.key else argument for argument in self.args)
         call.key = key
 
-    def try_ended(self, *, returned: bool) -> None:
+    def end_attempt(self, *, returned: bool) -> None:
         """Close the attempt's streams, now that the function has *returned* or raised."""
         self.call.this_try = None
         if (streams := self.steps.conductor.notes.streams) is not None:
@@ -273,7 +273,7 @@ class StepFunction:
     def returned(self, value: object, attempt: StepAttempt, ran_s: float) -> Any:
         """Set *value* as the step's result, and return it after a round trip through JSON. Raises InvalidStep."""
         call = self.call
-        self.try_ended(returned=True)
+        self.end_attempt(returned=True)
         if attempt.row is not None and attempt.row.state == "done":
             return attempt.value
         try:
@@ -322,7 +322,7 @@ class StepFunction:
     def _ends_the_run(self, error: BaseException, *, finding: bool) -> bool:
         """Return whether *error* must bypass the handler, which would never see it in an uninterrupted run."""
         if isinstance(error, InDoubt | InvalidStep):
-            return error is self.steps.conductor.halted or not self.steps.may_catch()
+            return error is self.steps.conductor.halted or not self.steps.can_catch_step_errors()
         return finding
 
     async def _handle_failure(self, error: BaseException, attempt: StepAttempt) -> None:
@@ -331,9 +331,9 @@ class StepFunction:
         text = Outcome.failed(error).error
         counts_as_failure = is_failure(error)
         self.steps.calls.ended(call.name, self.function, began, error)
-        self.try_ended(returned=False)
+        self.end_attempt(returned=False)
         await self._stop_if_unsure(attempt, error)
-        if counts_as_failure and self.steps.run.lost_program(error):
+        if counts_as_failure and self.steps.run.stop_if_hit_by_sigterm(error):
             # A shutdown may have killed a subprocess of the function.
             # The handler must not see this as the step's outcome.
             await self._at_conductor(conductor.give_up(call))
@@ -481,7 +481,7 @@ class Invocation:
         return value
 
     def _track_outliving(self, work: asyncio.Future[Any]) -> None:
-        self.owner.outlives = True
+        self.owner.outlives_cancellation = True
         self.owner.steps.conductor.outliving_futures.add(work)
         work.add_done_callback(self._record_late_result)
 
@@ -490,11 +490,11 @@ class Invocation:
         conductor = self.owner.steps.conductor
         conductor.outliving_futures.discard(work)
         if work.cancelled() or work.exception() is not None or self.span_kind == _FIND:
-            self.owner.try_ended(returned=False)
+            self.owner.end_attempt(returned=False)
             return
         if inspect.iscoroutine(value := work.result()):
             value.close()
-            self.owner.try_ended(returned=False)
+            self.owner.end_attempt(returned=False)
             return
         with suppress(InvalidStep):  # the step is marked, and the run that needs the result stops there
             self.owner.returned(value, self.attempt, time.monotonic() - self.attempt.began)

@@ -141,7 +141,7 @@ class Streams:
 
     def _add(self, change: StreamChange) -> None:
         self._buffer.append(change)
-        if self._store.streams_live and not self._is_flushing:
+        if self._store.stores_chunks_at_once and not self._is_flushing:
             assert self._store.loop is not None
             self._is_flushing = True
             self._store.loop.call_soon_threadsafe(self._start_flushing)
@@ -177,7 +177,9 @@ class Streams:
         A test has only one connection. If another branch is already sending on it, that write is blocked by this
         transaction, so waiting for it would deadlock.
         """
-        if call in self._open_parts and (self._store.streams_live or self._send_task is None or self._send_task.done()):
+        if call in self._open_parts and (
+            self._store.stores_chunks_at_once or self._send_task is None or self._send_task.done()
+        ):
             await self.flush()
 
     async def _send(self) -> SupervisorError | None:

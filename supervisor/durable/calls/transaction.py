@@ -87,7 +87,7 @@ class Writes:
         ) and not self._steps.commits_early(self.call)
         return self.is_commit_deferred
 
-    def is_open(self, lend: LibraryTransactionFactory | None, *, is_async: bool) -> bool:
+    def joins_open_transaction(self, lend: LibraryTransactionFactory | None, *, is_async: bool) -> bool:
         """Return whether a new block joins the open transaction. Raises InvalidStep if it cannot join."""
         if self.call.this_try is not self:
             self._steps.refuse(
@@ -206,7 +206,7 @@ class StepBlock(TransactionInStep):
         self._writes.after += (call,)
         return None
 
-    def has_committed(self) -> None:
+    def mark_committed(self) -> None:
         """Mark the writes as committed, regardless of any later exception."""
         self._writes.committed = True
 
@@ -224,7 +224,7 @@ class StepBlock(TransactionInStep):
 
     def _begin(self, *, is_async: bool) -> Procedure:
         writes = self._writes
-        if not writes.is_open(self._lend, is_async=is_async):
+        if not writes.joins_open_transaction(self._lend, is_async=is_async):
             return (yield from writes.begin(self._lend, is_async=is_async))
         self._savepoint = async_transaction(writes.conn) if is_async else writes.conn.transaction()
         return (yield self._savepoint.__aenter__() if is_async else self._savepoint.__enter__()).connection

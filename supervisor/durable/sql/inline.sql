@@ -80,7 +80,7 @@ if {step_gate} = any (v_gates) then
             perform {schema}.cancel_unwanted(v_unwanted);
         end if;
         if v_waits is not null then  -- the rest of a burst keeps its age
-            v_admitted := v_admitted || {schema}.pass_steps(v_waits, v_jobs, case when looked = p_most then v_first end, v_aside);
+            v_admitted := v_admitted || {schema}.pass_steps(v_waits, v_max_jobs, case when looked = p_most then v_oldest_at end, v_aside);
         end if;
         if v_ids is not null then
             perform set_config('pg_supervisor.unreceived', {schema}.pass_unreceived(v_ids)::text, true);

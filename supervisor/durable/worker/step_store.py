@@ -102,7 +102,7 @@ class StepStore:
         loop: The worker's event loop. By default, the one that is running.
     """
 
-    streams_live = True
+    stores_chunks_at_once = True
     in_test = skips_time = False
 
     def __init__(
@@ -161,7 +161,7 @@ class StepStore:
         try:
             run = request.run
             # Only a run with a `progress_timeout` has a `renewal`.
-            if not isinstance(run, Run) or run.renewal is None:
+            if not isinstance(run, Run) or run.progress_extension is None:
                 return await request.rows
             if request.method == "store":
                 pause_s = max((part.pause_s or 0.0 for part in request.parts), default=0.0)

@@ -94,7 +94,7 @@ class CronRunner:
             self._declare_at = 0.0
             self._wakeup.set()
 
-    def forget(self) -> None:
+    def stop_declaring(self) -> None:
         """Stop declaring schedules, because the workers no longer claim jobs."""
         self._kinds, self._entries = (), ()
 

@@ -51,7 +51,7 @@ def declaration(handler: Handler[...]) -> dict[str, Any] | None:
     return row or None
 
 
-def for_service(handler: Handler[...]) -> dict[str, Any]:
+def supervisor_declaration(handler: Handler[...]) -> dict[str, Any]:
     """Wrap `declaration` for inclusion in what a supervisor declares about *handler*, and add its version."""
     row = declaration(handler) or {}
     if handler.is_workflow or handler.version is not None:

@@ -45,7 +45,7 @@ class KnownNeeds:
     def __init__(self, link: Link, schema: str) -> None:
         self._link = link
         self._schema = schema
-        self.known: Mapping[str, int | None] = {}
+        self.recently_unavailable: Mapping[str, int | None] = {}
         """Each recently unavailable need, with the time at which it was closed, or None if its jobs may run."""
         self._unsent_evidence: dict[Evidence, float] = {}
         self._send_task: asyncio.Task[None] | None = None
@@ -54,20 +54,20 @@ class KnownNeeds:
 
     def update_states(self, known: Mapping[str, int | None]) -> None:
         """Use the states of needs that the parent has sent."""
-        self.known = known
+        self.recently_unavailable = known
 
     def blocking_need(self, job: ClaimedJob, handler: Handler[...]) -> str | None:
         """The closed need for which *job* has to wait; None if it may run."""
         admitted_at = _admission_times(job)
         for name in {*handler.needs.of(job.payload), *admitted_at} if admitted_at else handler.needs.of(job.payload):
-            closed_at = self.known.get(name)
+            closed_at = self.recently_unavailable.get(name)
             if closed_at is not None and admitted_at.get(name, 0) < closed_at:
                 return name
         return None
 
     def record_outcome(self, run: Run) -> None:
         """Record the evidence that the outcome of *run* provides about its needs."""
-        outcome, calls, kind = run.outcome, run.calls, run.job.kind
+        outcome, calls, kind = run.outcome, run.step_calls, run.job.kind
         if outcome is None or run.handler is None:
             return
         if outcome.event == JobEvent.UNAVAILABLE and outcome.need is not None:
@@ -90,7 +90,7 @@ class KnownNeeds:
 
     def tick(self, running: Iterable[Run]) -> None:
         """Send the collected evidence, including that from steps of running jobs. Call it a few times a second."""
-        if self.known:
+        if self.recently_unavailable:
             for run in running:
                 self._add_step_evidence(run)
         if self._unsent_evidence and self._send_task is None and time.monotonic() >= self._not_before:
@@ -98,7 +98,7 @@ class KnownNeeds:
             self._send_task.add_done_callback(self._on_send_done)
 
     def _add_step_evidence(self, run: Run) -> None:
-        if run.calls is None or not (successes := list(run.calls.pop_succeeded())):
+        if run.step_calls is None or not (successes := list(run.step_calls.pop_succeeded())):
             return
         for name in self._known_needs_of(run):
             for site, began in successes:
@@ -107,7 +107,7 @@ class KnownNeeds:
     def _known_needs_of(self, run: Run) -> list[str]:
         """The needs of *run* that have recently been unavailable."""
         declared = () if run.handler is None else run.handler.needs.of(run.job.payload)
-        return [name for name in (*declared, *_admission_times(run.job)) if name in self.known]
+        return [name for name in (*declared, *_admission_times(run.job)) if name in self.recently_unavailable]
 
     def _add_evidence(self, evidence: Evidence, began: float) -> None:
         self._unsent_evidence[evidence] = max(began, self._unsent_evidence.get(evidence, 0.0))
@@ -119,7 +119,7 @@ class KnownNeeds:
 
     async def _send(self) -> None:
         unsent, self._unsent_evidence = self._unsent_evidence, {}
-        if all(self.known.get(observation.need) is None for observation in unsent):
+        if all(self.recently_unavailable.get(observation.need) is None for observation in unsent):
             self._not_before = time.monotonic() + _WATCHED_REPORT_EVERY_S
         try:
             needs_to_resend = await self._link.call(

@@ -104,7 +104,7 @@ class Counting:
         self._next_statement = "await_claims"
 
     @property
-    def reading(self) -> bool:
+    def has_awaited_claims(self) -> bool:
         """Whether the first statement, which waits for claims in progress, has finished."""
         return self._next_statement != "await_claims"
 

@@ -104,7 +104,7 @@ def result_of(
     seconds = seconds_of(timeout)
     if isinstance(source, str):
         return _over_address(source, schema_name, job_id, seconds)
-    is_async_pool = results_sql.is_pool(source)
+    is_async_pool = results_sql.pool_is_async(source)
     if is_async_pool is None:
         return _wait_on_connection(source, schema_name, job_id, seconds)
     return (_over_pool_async if is_async_pool else _wait_on_pool)(source, schema_name, job_id, seconds)

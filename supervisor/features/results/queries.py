@@ -183,7 +183,7 @@ def result(listener: Adapter, schema: str, job_id: int, timeout: float | None) -
     return awaited_job.answer()
 
 
-def is_pool(source: object) -> bool | None:
+def pool_is_async(source: object) -> bool | None:
     """True if *source* is an async pool of psycopg, False if it is a sync one, None if it is not a pool."""
     import psycopg_pool  # imported late, because only programs that wait over a pool need it
 

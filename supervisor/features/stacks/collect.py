@@ -32,7 +32,7 @@ class InspectedRun(Protocol):
     started: float
     task: Any
     # The task that a synchronous handler's thread is waiting for.
-    inner: Any
+    awaited_task: Any
     batch_runs: Any
     root: Any
 
@@ -56,17 +56,17 @@ def stacks_of(run: InspectedRun, loop: asyncio.AbstractEventLoop | None, *, sinc
     ]
     raw_stacks = [
         (
-            "handler" if task in (run.task, run.inner) else "task",
+            "handler" if task in (run.task, run.awaited_task) else "task",
             positions_of_task(task, getattr(_branch(run, task), "coroutine", None)),
         )
-        for task in sorted(tasks, key=lambda task: task not in (run.task, run.inner))
+        for task in sorted(tasks, key=lambda task: task not in (run.task, run.awaited_task))
     ]
     awaited = {awaited for task in tasks for awaited in future_ids_awaited_by(task)}
     unmarked = []
     for thread in census.threads:
         if thread.mark != run.mark:
             unmarked += [thread] if thread.mark is None else []
-        elif run.task is None and run.inner is None:
+        elif run.task is None and run.awaited_task is None:
             raw_stacks.insert(0, ("handler", thread.positions))
             awaited |= thread.awaited_ids
     while run_threads := [thread for thread in unmarked if _thread_works_for(thread, run, awaited)]:

@@ -30,7 +30,7 @@ class MessageIds:
         self._hash_by_id: dict[str, bytes] = {}
         """For each id, a hash of the message's content."""
 
-    def name(self, deliveries: Sequence[tuple[Delivery, bool]]) -> None:
+    def assign_missing_ids(self, deliveries: Sequence[tuple[Delivery, bool]]) -> None:
         """Give an id to each message of a batch that has none. The flag is true if the broker has redelivered it."""
         ids_by_hash: dict[bytes, list[str]] = {}
         for event_id, content_hash in self._hash_by_id.items():

@@ -95,7 +95,7 @@ class RabbitConnection:
             except (AMQPError, ChannelInvalidStateError, OSError, TimeoutError) as error:
                 failures.append(first_line(error))
                 await self.close()
-        raise self.down("; ".join(dict.fromkeys(failures)))
+        raise self.broker_down_error("; ".join(dict.fromkeys(failures)))
 
     async def _open(self, host: str, port: int | None) -> AbstractConnection:
         address = self._address
@@ -131,7 +131,7 @@ class RabbitConnection:
         connection, channel = self._connection, self.channel
         return connection is not None and not connection.is_closed and channel is not None and not channel.is_closed
 
-    def down(self, reason: str) -> BrokerDown:
+    def broker_down_error(self, reason: str) -> BrokerDown:
         """A BrokerDown with the address of the broker."""
         return BrokerDown(f"{self._address.shown}: {reason}")
 
@@ -165,7 +165,7 @@ class RabbitPublisher:
     async def check(self) -> None:
         """See Publisher."""
         if not self._connection.open:
-            raise self._connection.down("not connected")
+            raise self._connection.broker_down_error("not connected")
 
     async def publish(self, event: Event) -> None:
         """See Publisher."""
@@ -179,7 +179,7 @@ class RabbitPublisher:
     async def _publish(self, event: Event, *, alone: bool) -> None:
         exchange = self._connection.exchange
         if exchange is None or not self._connection.open:
-            raise self._connection.down("not connected")
+            raise self._connection.broker_down_error("not connected")
         if len(event.topic.encode()) > _SHORT_STRING_BYTES:
             raise EventRefused("its topic is longer than 255 bytes, the limit of a routing key")
         self._check_size(event)
@@ -217,7 +217,7 @@ class RabbitPublisher:
             task = asyncio.current_task()
             if task is not None and task.cancelling():
                 raise
-            raise self._connection.down(
+            raise self._connection.broker_down_error(
                 "connection lost"
             ) from None  # the client cancels calls when the connection is gone
         except (AMQPError, ChannelInvalidStateError, OSError) as error:
@@ -230,7 +230,7 @@ class RabbitPublisher:
                     raise EventRefused(f"RabbitMQ closed the channel because of it: {first_line(error)}") from error
                 else:
                     self._one_by_one = _ONE_BY_ONE
-            raise self._connection.down(first_line(error)) from error
+            raise self._connection.broker_down_error(first_line(error)) from error
 
     def _check_size(self, event: Event) -> None:
         if self._max_message_bytes is not None and len(event.body) > self._max_message_bytes:
@@ -291,7 +291,7 @@ class RabbitSubscriber:
             if task.done():
                 task.result()  # a bug: end the consumer, rather than never consume this queue again
         if not self._connection.open:
-            raise self._connection.down("connection lost")
+            raise self._connection.broker_down_error("connection lost")
         arrivals: list[_Arrival] = []
         try:
             async with asyncio.timeout(wait_s):
@@ -301,14 +301,14 @@ class RabbitSubscriber:
         while len(arrivals) < limit and not self._arrived.empty():
             arrivals.append(self._require_message(self._arrived.get_nowait()))
         deliveries = [_delivery(message, queue) for message, queue in arrivals]
-        self._message_ids.name(
+        self._message_ids.assign_missing_ids(
             [(delivery, bool(message.redelivered)) for delivery, (message, _) in zip(deliveries, arrivals, strict=True)]
         )
         return deliveries
 
     def _require_message(self, message: _Arrival | None) -> _Arrival:
         if message is None:
-            raise self._connection.down("connection lost")
+            raise self._connection.broker_down_error("connection lost")
         return message
 
     async def ack(self, deliveries: Sequence[Delivery]) -> None:
@@ -321,7 +321,7 @@ class RabbitSubscriber:
             task = asyncio.current_task()
             if isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling():
                 raise
-            raise self._connection.down(first_line(error)) from error
+            raise self._connection.broker_down_error(first_line(error)) from error
         self._message_ids.acknowledged(deliveries)
 
     async def check(self) -> None:

@@ -26,7 +26,7 @@ from supervisor.db.connections.link import first_line
 from supervisor.runtime.pauses import wait_at_most
 
 PREFETCH: Final = 1000
-MADE_AGAIN_S: Final = 10.0
+RECREATE_DELAY_S: Final = 10.0
 """How long this consumer waits for the owner of a deleted queue to create it again."""
 _SUBSCRIBE_TIMEOUT_S: Final = 5.0
 _RETRY_S: Final = 1.0
@@ -124,7 +124,7 @@ class QueueSubscription:
         self.problem = f"the queue {self._name!r} is not subscribed: {reason}"
 
     def _on_consumer_cancelled(self, _: object) -> None:
-        self._recreate_at = time.monotonic() + MADE_AGAIN_S
+        self._recreate_at = time.monotonic() + RECREATE_DELAY_S
         self._end_subscription("the server ended the subscription")
 
     def _on_channel_closed(self, _: object, error: BaseException | None) -> None:

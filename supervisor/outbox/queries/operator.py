@@ -20,7 +20,7 @@ from supervisor.db.statements import statement
 MAX_COUNTED_PER_PART: Final = 2000
 """The most pending events that are counted in each of the 64 parts."""
 
-PLACES: Final = {"pending": "outbox_pending", "parked": "outbox_parked", "sent": "outbox_sent"}
+STATEMENT_BY_STATUS: Final = {"pending": "outbox_pending", "parked": "outbox_parked", "sent": "outbox_sent"}
 """The statement that lists the events of each status."""
 
 
@@ -71,7 +71,7 @@ def events(
     """List events that are pending, parked or sent. Sent events come newest first, others from the id *after* on."""
     with conn.cursor(row_factory=dict_row) as cur:
         return cur.execute(
-            statement(PLACES[status], schema), {"topic": topic, "after": after, "limit": limit}
+            statement(STATEMENT_BY_STATUS[status], schema), {"topic": topic, "after": after, "limit": limit}
         ).fetchall()
 
 

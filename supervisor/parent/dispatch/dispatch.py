@@ -124,7 +124,7 @@ class Dispatch:
         workers.waiting_line.lanes = lambda: self.lanes.known
         fleet.on_extra_failed.add(lambda *_: self.heartbeat.beat_now())
         fleet.on_lazy_hook_failed.add(lambda *_: self.heartbeat.beat_now())
-        common.kinds.on_foreign.add(self._send_foreign_kinds)
+        common.kinds.on_skipped_changed.add(self._send_foreign_kinds)
 
     # ---- lifecycle
 
@@ -174,7 +174,7 @@ class Dispatch:
 
     def _wakeable_workers(self) -> list[WorkerProcess]:
         """The workers that may be woken. Empty until the foreign kinds are known, as a wake can name a lane."""
-        return self._workers.fleet.ready() if self._common.kinds.known else []
+        return self._workers.fleet.ready() if self._common.kinds.are_foreign_kinds_known else []
 
     def _send_foreign_kinds(self) -> None:
         # Send the foreign kinds before the lanes, or workers would claim jobs of those kinds.
@@ -220,7 +220,7 @@ class Dispatch:
         self._workers.extras.quarantine.isolated_kinds.update(needs.kind for needs in message.isolated)
         self._common.idle.record_activity()
         self.before_first_claim(worker)
-        if self._common.kinds.known:
+        if self._common.kinds.are_foreign_kinds_known:
             worker.send(Foreign(self._common.kinds.skipped))
             self._start_claiming(worker)
         self.heartbeat.worker_ready()

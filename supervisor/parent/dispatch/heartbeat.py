@@ -82,7 +82,7 @@ class Heartbeat:
         self._idle_at = 0.0
         self._wants_notify = False
         self._beat_task: asyncio.Task[bool] | None = None
-        self.written = False
+        self.is_registered = False
         """Whether the row was written at least once."""
 
     def beat_now(self) -> None:
@@ -120,7 +120,7 @@ class Heartbeat:
     async def _beat_shielded(self) -> bool:
         """Write the row, shielded: a cancelled statement may still run, and recreate the row after `deregister`."""
         self._beat_task = asyncio.create_task(self._periodic.run(self._beat, "beat"))
-        return await (asyncio.shield(self._beat_task) if self.written else self._beat_task)
+        return await (asyncio.shield(self._beat_task) if self.is_registered else self._beat_task)
 
     async def _beat(self) -> None:
         settings = self._settings
@@ -167,7 +167,7 @@ class Heartbeat:
                 waiting=wants_notify,
             )
         )
-        self.written = True
+        self.is_registered = True
         self._wants_notify = wants_notify
         if slots_set != self._slots_set:
             self._slots_set = slots_set

@@ -58,7 +58,7 @@ class KnownLanes:
         self._send(changed, removed)
 
     def _send(self, changed: list[tuple[Lane, Mark]], removed: Iterable[Lane]) -> None:
-        if (changed or removed) and self._kinds.known:
+        if (changed or removed) and self._kinds.are_foreign_kinds_known:
             message = _message(changed, removed)
             for worker in self._workers():
                 worker.send(message)

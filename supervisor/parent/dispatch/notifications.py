@@ -93,7 +93,7 @@ class Notifications:
         try:
             self._route(message := from_json(payload))
             was_uncontended = (
-                "at" in message and previous_at < float(message["at"]) <= self._received_at + self._clock.error_s
+                "at" in message and previous_at < float(message["at"]) <= self._received_at + self._clock.uncertainty_s
             )
         except (ValueError, TypeError, KeyError, RecursionError):
             metrics().errors.labels("notice").inc()
@@ -138,7 +138,7 @@ class Notifications:
         if kind in self._kinds.foreign:
             return
         lanes = [Lane(queue, priority) for priority in priorities]
-        if any(lane.suspects for lane in lanes):
+        if any(lane.is_suspect_lane for lane in lanes):
             self._suspects.note_due()
         self._lanes.announce(lanes)
         if not lanes:

@@ -35,16 +35,16 @@ class OwnMarks:
         self._next_scan_at = 0.0
         self.published: Mapping[Lane, Mark] = {}
         """The published marks, as the last tick has read them."""
-        self.higher: dict[Lane, Mark] = {}
+        self.slow_lane_marks: dict[Lane, Mark] = {}
         """The higher marks, for lanes where a scan from the published mark is slow."""
 
     def for_workers(self) -> dict[Lane, Mark]:
         """Return the marks that workers should use."""
-        return {lane: max(mark, self.higher.get(lane, mark)) for lane, mark in self.published.items()}
+        return {lane: max(mark, self.slow_lane_marks.get(lane, mark)) for lane, mark in self.published.items()}
 
     def forget(self) -> None:
         """Drop the higher marks, because the foreign kinds have changed."""
-        self.higher, self._next_scan_at = {}, 0.0
+        self.slow_lane_marks, self._next_scan_at = {}, 0.0
 
     async def refresh(self) -> None:
         """Recompute the higher marks, if there are foreign kinds and a scan is due. Raises what Link.call does."""
@@ -60,7 +60,7 @@ class OwnMarks:
             ended_at = time.monotonic()
             self._next_scan_at = ended_at + _PAUSE_PER_SCAN_TIME * (ended_at - started_at)
         if self._kinds.skipped == foreign:
-            self.higher = {
+            self.slow_lane_marks = {
                 low_water.lane: low_water.mark for low_water in low_waters if low_water.cost_ms > _SLOW_SCAN_MS
             }
         else:

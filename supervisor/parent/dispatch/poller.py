@@ -88,7 +88,7 @@ class Poller:
             if not self._fleet.recycling.needs_poll:
                 return
         # Include announced lanes, which are not in the table until the next tick.
-        mark_overrides = {**dict.fromkeys(self._lanes.announced, Mark()), **self._own_marks.higher}
+        mark_overrides = {**dict.fromkeys(self._lanes.announced, Mark()), **self._own_marks.slow_lane_marks}
         low_waters = await self._link.call(
             lambda conn: parent_sql.low_water_of_all(
                 conn, self._settings.schema_, mark_overrides, lookback_s=_LOOKBACK_S, foreign=self._kinds.foreign
@@ -97,9 +97,9 @@ class Poller:
         for low_water in low_waters:
             if low_water.next_due_s is not None:
                 self._waker.schedule_wake(low_water.next_due_s)
-        if any(low_water.due for low_water in low_waters if not low_water.lane.suspects):
+        if any(low_water.due for low_water in low_waters if not low_water.lane.is_suspect_lane):
             self._waker.wake(Wake(), "poll")
             if not has_room:
                 self._fleet.recycling.note_jobs_waiting()
-        if any(low_water.due for low_water in low_waters if low_water.lane.suspects):
+        if any(low_water.due for low_water in low_waters if low_water.lane.is_suspect_lane):
             self._suspects.note_due()

@@ -69,7 +69,7 @@ class Maintenance:
         dispatch.notifications.on_gate_timer.add(self.timers.handle_notification)
         dispatch.notifications.on_wait_timer.add(self.timers.handle_wait_notification)
         self.timers.on_admitted.add(dispatch.jobs_admitted)
-        common.kinds.on_foreign.add(self._tick_requested.set)
+        common.kinds.on_skipped_changed.add(self._tick_requested.set)
         workers.fleet.on_recovered.add(self._sweep_after_recovery)
 
     def start(self) -> None:

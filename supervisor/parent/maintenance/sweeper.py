@@ -200,7 +200,9 @@ class Sweeper:
         report.lanes = await parent_sql.lanes(conn, schema)
         low_waters = await parent_sql.low_water(conn, schema, list(report.lanes.items()), lookback_s=_LOOKBACK_S)
         suspects = [
-            (low_water.lane, low_water.mark) for low_water in low_waters if low_water.lane.suspects and low_water.due
+            (low_water.lane, low_water.mark)
+            for low_water in low_waters
+            if low_water.lane.is_suspect_lane and low_water.due
         ]
         # Marks count jobs of all kinds; workers isolate only for kinds they can run.
         if suspects and self._foreign_kinds():

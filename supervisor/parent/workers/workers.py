@@ -110,7 +110,7 @@ class Workers:
         self.fleet.recycling.has_memory = lambda: room.free_bytes() - room.reserved_bytes() > room.worker_bytes()
         self.on_check.add(self.extras.check)
         self.lost_claims = LostClaims(common.lease_link, settings, common.id)
-        self.dashboard, self.roles = side_processes(settings, common.database_url, str(common.metrics_dir))
+        self.dashboard, self.outbox_processes = side_processes(settings, common.database_url, str(common.metrics_dir))
         self._companion = CompanionProcess(spawner, self.fleet.board_entries, common.health)
         self._companion_imports = settings.celery is not None and isinstance(spawner, SpareSpawner)
         self.fleet.on_companion_wanted.add(self._start_companion)
@@ -147,14 +147,14 @@ class Workers:
         self.fleet.start()
         if self._companion_imports:  # it need not wait until a worker has finished the same import
             self._start_companion()
-        for role in self.roles:
+        for role in self.outbox_processes:
             role.start()
 
     async def drain(self, deadline: Callable[[], float]) -> None:
         """Let running jobs finish until *deadline* (monotonic; may shrink). Returns when all workers have exited."""
-        self._companion.draining()
-        await asyncio.gather(self.fleet.drain(deadline, "drain"), *(role.stop() for role in self.roles))
-        await self._companion.drained(deadline)
+        self._companion.notify_draining()
+        await asyncio.gather(self.fleet.drain(deadline, "drain"), *(role.stop() for role in self.outbox_processes))
+        await self._companion.finish_drain(deadline)
 
     async def stop(self) -> None:
         """Stop the monitoring tasks. Recoveries of dead workers continue."""
@@ -165,7 +165,7 @@ class Workers:
         await asyncio.gather(self._companion.stop(), *(process.stop() for process in self._side_processes()))
 
     def _side_processes(self) -> list[SideProcess]:
-        return [*self.roles, *([self.dashboard] if self.dashboard else [])]
+        return [*self.outbox_processes, *([self.dashboard] if self.dashboard else [])]
 
     # ---- callbacks
 
@@ -178,7 +178,7 @@ class Workers:
             "kinds_wait": {kind: cause.name.lower() for kind, cause in waits.items()},
             "suspects_wait": obstacle,
             "start_failure": clean((failures.recent_reason or self.extras.processes.hook_failures.recent_reason)[:500]),
-            "isolation_suspended": failures.has_given_up,
+            "isolation_suspended": failures.is_isolation_suspended,
             "capacities": self._capacities(),
         }
 
@@ -204,18 +204,18 @@ class Workers:
         if self.room.failures.recent_reason:
             return False
         if is_first:
-            self.extras.placement.free_memory("the replacement of a worker")
+            self.extras.placement.evict_for_memory("the replacement of a worker")
         return not self.room.shortage(is_first=is_first)
 
     def _on_worker_ready(self, _: WorkerProcess, message: Ready) -> None:
         self._handlers = message
         if message.isolated:
-            self.suspects.are_isolated = self._suspects_are_isolated
+            self.suspects.check_all_isolated = self._suspects_are_isolated
 
     async def _suspects_are_isolated(self) -> bool:
         kinds = await self._common.links.call(lambda conn: suspect_kinds(conn, self._common.schema))
         own_kinds = kinds.difference(self._common.kinds.skipped)
-        return not self.room.failures.has_given_up and own_kinds <= self.extras.placement.isolated.keys()
+        return not self.room.failures.is_isolation_suspended and own_kinds <= self.extras.placement.isolated.keys()
 
     def _config(self, number: int) -> WorkerConfig:
         common = self._common

@@ -122,7 +122,7 @@ class ClaimLoop:
         elif self._claimer.requests != self._claimer.served_requests:
             self._claimer.schedule_pacer_check()
 
-    def record_wanted(self) -> None:
+    def request_start_recording(self) -> None:
         """Record the pending starts in the next round."""
         self._wants_record = True
         self._wakeup.set()
@@ -132,14 +132,14 @@ class ClaimLoop:
         has_room = any(
             offer.room.get(kind, 1) or offer.coming.get(kind) for kind in self._claimer.read_ahead.kinds_without_room
         )
-        if has_room or self._claimer.read_ahead.stalled is not None:
+        if has_room or self._claimer.read_ahead.last_empty_read is not None:
             self.wake()
         if not offer.room:
             self._claimer.read_ahead.kinds_without_room = frozenset()
 
     def wake(self, job: int | None = None) -> None:
         """Request a claim, by id if *job* is given. If the lease may have expired, also check the session."""
-        if job is not None and self._claimer.requested_job_id is None and self._claimer.is_on:
+        if job is not None and self._claimer.requested_job_id is None and self._claimer.is_claiming:
             self._claimer.requested_job_id = job
         else:
             self.room_made()
@@ -149,7 +149,7 @@ class ClaimLoop:
 
     async def claim_suspect(self) -> bool:
         """Claim one suspect and pass it to the executor, which runs nothing else; False if there was none."""
-        if not self._claimer.is_on:
+        if not self._claimer.is_claiming:
             return False
         self._suspect_request = asyncio.get_running_loop().create_future()
         self._wakeup.set()
@@ -168,7 +168,7 @@ class ClaimLoop:
 
     def stop_claiming(self) -> None:
         """Claim no more jobs."""
-        self._claimer.is_on, self._claimer.requested_job_id = False, None
+        self._claimer.is_claiming, self._claimer.requested_job_id = False, None
         self._answer_suspect_request(False)
         self._wakeup.set()
 
@@ -219,7 +219,7 @@ class ClaimLoop:
                         await self._try_round()
                     if self.taken_calls is not None:
                         self.taken_calls.report_ended(self._recovery.leased_runs())
-                self._board.note_answer()  # also after a failure: the request may no longer be needed
+                self._board.end_database_wait()  # also after a failure: the request may no longer be needed
                 if self._claimer.requests != self._claimer.served_requests:
                     self._claimer.schedule_pacer_check()
                 if self.taken_calls is not None:
@@ -235,7 +235,7 @@ class ClaimLoop:
 
     def _batch_time_left_s(self) -> float:
         """Seconds left to batch outcomes before sending them. Zero if anything else has to be sent."""
-        if self._claimer.requested_job_id is not None or self._claimer.limited_queues or not self._claimer.is_on:
+        if self._claimer.requested_job_id is not None or self._claimer.limited_queues or not self._claimer.is_claiming:
             return 0.0
         if not self.executor.jobs.backlog:
             return 0.0
@@ -261,16 +261,16 @@ class ClaimLoop:
 
     async def _try_round(self) -> None:
         self._claimer.sent_at = time.monotonic()
-        self._board.note_request()
+        self._board.begin_database_wait()
         self._sending = True
         try:
             await self._round()
             self._failures = 0
-            self._board.note_answer()
+            self._board.end_database_wait()
         except SessionClosed:
             if self._recovery.handle_closed_session():
                 # Open a new session even if the executor needs a lease to claim.
-                self._claimer.must_check_session = self._claimer.is_on
+                self._claimer.must_check_session = self._claimer.is_claiming
             self.room_made()
         except DatabaseUnavailable as error:
             self._board.claim_fault = fault_of(error)
@@ -320,7 +320,7 @@ class ClaimLoop:
             await self._take_over(self.taken_calls, self.taken_calls.pending_requests.popleft())
         if self._results.needs_own_statement:
             await self._store_separately()
-        if self._floods.is_due and self._claimer.is_on:
+        if self._floods.is_due and self._claimer.is_claiming:
             await self._floods.put_back()
             self.room_made()
         done = await self._results.next_ack_batch() if self._results.has_any else []
@@ -360,8 +360,8 @@ class ClaimLoop:
         """Store the outcomes that need statements of their own."""
         if self._results.has_results_in_doubt:
             await self._results.resolve_doubts()
-        if self._results.has_unstored_costs:
-            await self._results.store_costs()
+        if self._results.has_unstored_rate_costs:
+            await self._results.store_rate_costs()
         if self._results.has_unsettled:
             await self._results.settle()
         if self._results.has_success_with_result:

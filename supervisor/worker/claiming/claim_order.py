@@ -96,7 +96,7 @@ class LaneMarks:
             self._marks.pop(lane, None)
             self._backlogs.pop(lane, None)
             self._set_back_lanes.discard(lane)
-            if lane.suspects:
+            if lane.is_suspect_lane:
                 self._suspects.discard(lane)
             else:
                 self._by_queue[lane.queue].remove(lane)
@@ -105,7 +105,7 @@ class LaneMarks:
         for lane, mark in lanes:
             if not self.serves(lane.queue):
                 continue
-            if lane.suspects:
+            if lane.is_suspect_lane:
                 self._suspects.add(lane)
             elif lane not in self._published:
                 siblings = self._by_queue.setdefault(lane.queue, [])

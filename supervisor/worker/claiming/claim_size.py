@@ -100,7 +100,7 @@ class Capacity:
         """The backlog size above which `room` is 0, at the current run times."""
         return self._refill_threshold(self._prefetch_now())
 
-    def learn_sizes(self, claimed: int, size: int) -> None:
+    def record_payload_sizes(self, claimed: int, size: int) -> None:
         """Adapt the claim size to *claimed* jobs whose large payloads total *size* bytes. It at most doubles."""
         if not size and self._max_by_size == _UNLIMITED:
             return

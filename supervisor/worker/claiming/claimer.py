@@ -102,7 +102,7 @@ class Claimer:
         self.read_ahead = ReadAhead(link, settings.schema_, marks, keeps_order=keeps_order)
         self.requests = 1  # counts the reasons to believe that jobs are due
         self.served_requests = 0  # that count when the last claim was sent that took all due jobs
-        self.is_on = True  # False once the worker has stopped claiming
+        self.is_claiming = True  # False once the worker has stopped claiming
         self._search_timer: asyncio.TimerHandle | None = None
         self.must_check_session = False
         self.limited_queues: Set[str] = frozenset()  # queues with a limit, as of the last claim
@@ -112,7 +112,7 @@ class Claimer:
 
     def plan(self, *, only_named: bool = False, expiring: int = 0) -> ClaimPlan | None:
         """The claim that the worker could make now. `plan_claim` describes the arguments."""
-        room = self._loop.executor.room() if self.is_on else None
+        room = self._loop.executor.room() if self.is_claiming else None
         if room is None or (self._results.has_any and self._results.waiting >= self._max_unacked):
             return None
         return plan_claim(room, only_by_id=only_named, expiring=expiring)
@@ -123,12 +123,12 @@ class Claimer:
             return True
         if self.requests == self.served_requests or (plan := self.plan()) is None:
             return False
-        return self.read_ahead.stalled is None or self.read_ahead.is_due(plan)
+        return self.read_ahead.last_empty_read is None or self.read_ahead.is_due(plan)
 
     def schedule_pacer_check(self) -> None:
         """Have the pacer observe again soon, if a claim waits for that."""
-        if self.is_on and (room := self._loop.executor.room()) is not None:
-            self._loop.executor.pacer.follow(room.pacing)
+        if self.is_claiming and (room := self._loop.executor.room()) is not None:
+            self._loop.executor.pacer.note_allowance(room.pacing)
 
     async def claim(self, done: list[Run]) -> bool:
         """Acknowledge *done* and claim, if there is a reason and room to. Return False if neither was done."""
@@ -154,7 +154,7 @@ class Claimer:
             return False
         pacer, pacing = self._loop.executor.pacer, plan.pacing
         if pacing is not None and (pacing.may_grow or pacer.was_holding):
-            pacer.follow(pacing)
+            pacer.note_allowance(pacing)
         if plan.held is None and not offered.offer.room:
             return await self._claim_in_order(done, plan, self.requests, *self._marks.plan())
         return await self._claim_past_held(done, plan)
@@ -357,7 +357,7 @@ class Claimer:
         executor = self._loop.executor
         last_jobs = {job.kind: job for job in answer.jobs if job.kind in executor.batch_kinds}
         kinds_with_slot = {job.kind for job in answer.jobs[: plan.startable_now]}
-        executor.jobs.pause_reasons.add("filling")
+        executor.jobs.pause_reasons.add("completing_batch")
         try:
             self._take(answer, sent_at, plan, took_all=took_all)
             for kind, last_job in last_jobs.items():
@@ -365,20 +365,20 @@ class Claimer:
                 route = missing and await self.read_ahead.rest_of_batch(
                     last_job, missing, frozenset(self._known_kinds) - {kind}
                 )
-                if route and self.is_on:
+                if route and self.is_claiming:
                     fill_plan = ClaimPlan(
                         route.limit, route.limit if kind in kinds_with_slot else 0, route.limit, fills_batch=True
                     )
                     fill_answer, fill_sent_at = await self._work_in_lane([], fill_plan, route)
                     self._take(fill_answer, fill_sent_at, fill_plan, took_all=False)
         finally:
-            executor.jobs.pause_reasons.discard("filling")
+            executor.jobs.pause_reasons.discard("completing_batch")
             executor.fill_slots()
 
     def _take(self, answer: WorkAnswer, sent_at: float, plan: ClaimPlan, *, took_all: bool) -> None:
         self.limited_queues, self._last_named_job_id = answer.limited, 0
         self._loop.executor.pacer.claimed(len(answer.jobs), took_all=took_all)
-        if not self.is_on:
+        if not self.is_claiming:
             self._release_claimed(answer.jobs, "drain")
         elif (
             self._loop.executor.backlog_released_at > self.sent_at

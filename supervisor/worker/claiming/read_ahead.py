@@ -74,7 +74,7 @@ class ReadAhead:
         self._rewound_at: dict[frozenset[str], float] = {}  # by the skipped kinds
         self._read_at: dict[frozenset[str], float] = {}
         self._unclaimable_lanes: set[Lane] = set()
-        self.stalled: tuple[HeldKinds | None, float] | None = None
+        self.last_empty_read: tuple[HeldKinds | None, float] | None = None
         """If the last read found nothing to claim: what was paced, and up to how many free slots that stays true."""
         self.kinds_without_room: frozenset[str] = frozenset()
         """The kinds that lacked room in extra workers at the last claim."""
@@ -82,12 +82,14 @@ class ReadAhead:
 
     def note_new_jobs(self) -> None:
         """Note that there may be new jobs."""
-        self.stalled = None
+        self.last_empty_read = None
         self._unclaimable_lanes = set()
 
     def is_due(self, plan: ClaimPlan) -> bool:
         """Whether `route` may find jobs for *plan*."""
-        return self.stalled is None or plan.held != self.stalled[0] or plan.slots > self.stalled[1]
+        return (
+            self.last_empty_read is None or plan.held != self.last_empty_read[0] or plan.slots > self.last_empty_read[1]
+        )
 
     def found_nothing(self, lane: Lane) -> None:
         """Leave out the jobs of *lane* until `note_new_jobs`, because its queue is at a limit, or others took them."""
@@ -97,7 +99,10 @@ class ReadAhead:
         """Find out what *plan* may claim. If that is nothing, `is_due` says whether to ask again."""
         holds, turns = SkippedKinds(plan.held, room), self._marks.turns
         self.kinds_without_room = room.full_kinds
-        self.stalled = plan.held, plan.slots if room.expected else math.inf  # first: a wake may precede the reply
+        self.last_empty_read = (
+            plan.held,
+            plan.slots if room.expected else math.inf,
+        )  # first: a wake may precede the reply
         if self._keeps_order and room.full_kinds and not plan.slots:  # the running job may be about to make room
             return None
         order, marks, lookback_s = self._marks.plan()
@@ -119,7 +124,7 @@ class ReadAhead:
                 return self._choose(fronts, holds, plan)
             self._read_at[room.full_kinds] = time.monotonic()
             limits = room.limits(startable, plan.limit)
-        self.stalled = None
+        self.last_empty_read = None
         if room.full_kinds:
             lanes = {lane: max(mark, self._cursors[lane].start(room.full_kinds)) for lane, mark in lanes.items()}
         return Route(lanes, *limits, room.full_kinds, lookback_s, has_all_lanes=True)
@@ -147,7 +152,7 @@ class ReadAhead:
         if route is None:
             self._marks.cancel_plan()
         if route is not None or any(front.needs_more_rows for front in fronts):
-            self.stalled = None
+            self.last_empty_read = None
         return route
 
     async def _read(

@@ -98,7 +98,7 @@ class FreezeWatch:
         if now - ticked_at < _LATE_S:
             return
         # A thread with an `inner` task is only waiting for the event loop.
-        has_threads = any(run.thread and run.inner is None for run in runs)
+        has_threads = any(run.thread and run.awaited_task is None for run in runs)
         if period_s > _LATE_S and has_threads and self._loop_thread not in computing:
             task = None  # this thread had to wait for the interpreter lock, and so may that task
         owner = None if task is None else owner_of(task)
@@ -112,7 +112,7 @@ class FreezeWatch:
 
     def _computing_threads(self, runs: list[Run], period_s: float) -> set[int]:
         """The threads that have used more of the processor than they could have before a freeze in this period."""
-        initial_clocks = {run.thread: run.thread_s for run in runs if run.deadline < math.inf} | {
+        initial_clocks = {run.thread: run.thread_cpu_s for run in runs if run.deadline < math.inf} | {
             self._loop_thread: 0.0
         }
         previous_clocks = self._clocks

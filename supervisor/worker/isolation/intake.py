@@ -21,7 +21,7 @@ class QuarantineCapacityReporter:
         calls = min(jobs.concurrency, pacer.connections.limits.get(self._kind, jobs.concurrency))
         if pacer.is_on and self._kind not in pacer.interpreter.light:
             allowance = pacer.allowance(jobs.concurrency - jobs.calls)
-            pacer.follow(allowance)
+            pacer.note_allowance(allowance)
             calls = min(calls, jobs.calls + allowance.starts)
         if (calls := max(1, calls)) != self._reported_calls:
             self._reported_calls = calls

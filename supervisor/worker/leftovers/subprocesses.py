@@ -58,7 +58,7 @@ class StartingRun(Protocol):
     @property
     def batch_runs(self) -> Sequence[StartingRun] | None: ...
     def log_fields(self) -> dict[str, Any]: ...
-    def lost_program(self, error: BaseException | None) -> bool: ...
+    def stop_if_hit_by_sigterm(self, error: BaseException | None) -> bool: ...
 
 
 class _Marks(program_patch.Marks):
@@ -72,19 +72,19 @@ class _Marks(program_patch.Marks):
         self.shared = False
         """Whether a subprocess was started that any job may use."""
 
-    def was_ended(self, pid: int) -> bool:
+    def was_stopped_with_run(self, pid: int) -> bool:
         run = calling_run()
         return run is not None and run.programs is not None and pid in run.programs.terminated_pids and not run.finished
 
-    def terminated(self, pid: int) -> None:
+    def note_killed_by_sigterm(self, pid: int) -> None:
         run = calling_run()
-        if run is not None and run.programs is not None and run.lost_program(None):
+        if run is not None and run.programs is not None and run.stop_if_hit_by_sigterm(None):
             run.programs.terminated_pids.append(pid)
 
-    def for_run(self) -> int:
+    def next_run_mark(self) -> int:
         return self.all[1 + next(self._run_counter) % (len(self.all) - 1)]
 
-    def for_program(self) -> int:
+    def mark_for_subprocess(self) -> int:
         outlives = outlive_scope.get()
         if outlives == "worker":
             return self.no_mark
@@ -93,7 +93,7 @@ class _Marks(program_patch.Marks):
             self.shared = True
             return self.own_mark
         with self._lock:
-            run.programs = run.programs or RunSubprocesses(self.for_run)
+            run.programs = run.programs or RunSubprocesses(self.next_run_mark)
         return run.programs.marks[-1]
 
 

@@ -60,18 +60,18 @@ class InterpreterMeter:
         self._job_threads_s = 0.0  # of jobs in threads, during this period
 
     def read_thread_cpu(self, run: Run) -> float:
-        """Add to `run.used_s` what the thread of *run* has used since the last reading, and return that amount."""
+        """Add to `run.interpreter_time_s` what its thread has used since the last reading, and return that amount."""
         if (clock_s := threads.processor_s(run.thread)) is None:
             return 0.0
-        used_s, run.thread_s = clock_s - run.thread_s, clock_s
+        used_s, run.thread_cpu_s = clock_s - run.thread_cpu_s, clock_s
         self._job_threads_s += used_s
         if self._is_parallel:
             return 0.0
-        run.used_s += used_s
+        run.interpreter_time_s += used_s
         return used_s
 
     def measure(self, runs: Collection[Run], now: float, weight: Callable[[str], int]) -> dict[Run, float]:
-        """Add to the `used_s` of *runs* what they have used in this period. Return the amounts that are not zero.
+        """Add to the `interpreter_time_s` of *runs* what they have used in this period. Return the amounts above 0.
 
         Async jobs cannot be told apart, so only those whose kinds have the highest *weight* are charged.
         """
@@ -96,7 +96,7 @@ class InterpreterMeter:
             each_s = max(unattributed_s / (len(charged) + self.runs_ended), after_last_end_s / len(charged))
             for run in charged if each_s * len(charged) > noise_s else ():
                 used[run] = min(each_s, (run.ended or now) - run.started)
-                run.used_s += used[run]
+                run.interpreter_time_s += used[run]
         self.total_cpu_s += sum(used.values())
         self._restart(now)
         return used

@@ -65,7 +65,7 @@ class Pacer:
         self._switching = ThreadSwitching()
         self._timer: asyncio.TimerHandle | None = None
         self._claimed_count = self._ended_count = 0  # jobs since claims last began small
-        self._moved_at = 0.0
+        self._last_start_or_end_at = 0.0
         self.was_holding = False
         self.has_released = False
         """Whether held jobs were released since a claim last took all due jobs."""
@@ -91,7 +91,7 @@ class Pacer:
             may_grow |= claimed > 1 and not ended
         return PacingAllowance(jobs, starts, held, may_grow)
 
-    def follow(self, allowance: PacingAllowance) -> None:
+    def note_allowance(self, allowance: PacingAllowance) -> None:
         """Note that the worker wants jobs, and now claims or waits as *allowance* says."""
         if allowance.may_grow:
             self.schedule_observation()
@@ -124,9 +124,9 @@ class Pacer:
         kind, priority = run.job.kind, run.job.priority
         if (limit := self.connections.limits.get(kind)) is not None:
             priorities = [running.job.priority for running in self._jobs.running.values() if running.job.kind == kind]
-            if len(priorities) >= limit and min(priorities) <= priority and not run.admitted:
+            if len(priorities) >= limit and min(priorities) <= priority and not run.is_admitted_by_pacing:
                 return False
-        if not (run.admitted or self.interpreter.admits(kind, priority)):
+        if not (run.is_admitted_by_pacing or self.interpreter.admits(kind, priority)):
             return False
         if kind not in self.interpreter.light:
             if not self.interpreter.recent_jobs:  # the job must be neither charged nor judged for earlier time
@@ -134,7 +134,7 @@ class Pacer:
             self.interpreter.started(run.key, rule.RecentJob(kind, priority, now, self.meter.total_cpu_s))
         self._claimed_count = 0
         self._ended_count = 0
-        self._moved_at = now
+        self._last_start_or_end_at = now
         return True
 
     def ended(self, runs: Sequence[Run]) -> None:
@@ -145,7 +145,7 @@ class Pacer:
             kind, took_s = run.job.kind, run.ended - run.started
             self._ended_count += 1
             if run.started and self.is_on and kind not in self._exempt:
-                self._moved_at = run.ended
+                self._last_start_or_end_at = run.ended
                 if took_s < rule.MEASURABLE_S and kind in limits:
                     del limits[kind]
                 if took_s < rule.MEASURABLE_S and kind in interpreter.light and kind in interpreter.costs:
@@ -169,11 +169,11 @@ class Pacer:
 
     def _learn(self, run: Run, *, has_ended: bool) -> None:
         limit_s = rule.heavy_threshold_s(self._jobs.slots, run.deadline - run.started)
-        self.interpreter.classify(run.job.kind, run.used_s, limit_s, has_ended=has_ended)
+        self.interpreter.classify(run.job.kind, run.interpreter_time_s, limit_s, has_ended=has_ended)
 
     def woken(self) -> None:
         """Prepare for a claim that the parent has asked for."""
-        if time.monotonic() - self._moved_at >= rule.BURST_GAP_S:
+        if time.monotonic() - self._last_start_or_end_at >= rule.BURST_GAP_S:
             self._claimed_count = self._ended_count = 0
         if self._jobs.running:
             self.observe()
@@ -200,7 +200,9 @@ class Pacer:
         used = self._measure(now)
         if not self.is_on:
             return
-        computing = [run for run in used if run.used_s >= rule.MEASURABLE_S and run.job.kind not in self._exempt]
+        computing = [
+            run for run in used if run.interpreter_time_s >= rule.MEASURABLE_S and run.job.kind not in self._exempt
+        ]
         if computing:
             self._learn_from_running(computing)
         self._switching.adapt(len(computing))
@@ -220,7 +222,7 @@ class Pacer:
         were_light = set(self.interpreter.light)
         for run in computing:
             if not self._ended_count:  # no job of this burst has confirmed what earlier ones showed
-                interpreter.recheck_light_kind(run.job.kind, run.used_s)
+                interpreter.recheck_light_kind(run.job.kind, run.interpreter_time_s)
             self._learn(run, has_ended=False)
         if changed := were_light - interpreter.light:
             for key, run in self._jobs.running.items():

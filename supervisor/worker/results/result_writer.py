@@ -124,7 +124,7 @@ class ResultWriter:
         return bool(self._doubtful)
 
     @property
-    def has_unstored_costs(self) -> bool:
+    def has_unstored_rate_costs(self) -> bool:
         """Whether any reported cost has yet to be stored."""
         return bool(self._with_cost)
 
@@ -156,7 +156,7 @@ class ResultWriter:
                 self.jobs_done += 1
             if run.lost or run.finished:
                 self._add_ended(run, outcome)
-            elif run.spent is not None:
+            elif run.rate_cost is not None:
                 self._with_cost.append(run)
             elif outcome is _SUCCESS and run.result is None:  # fast path for an ordinary success
                 self._done.append(run)
@@ -173,7 +173,7 @@ class ResultWriter:
         if run.has_unstored_result:
             self._with_result.append(run)
             return
-        if run.too_late:
+        if run.is_result_too_late:
             self._log_throttle.emit(
                 log.warning,
                 "result.too_late",
@@ -241,14 +241,14 @@ class ResultWriter:
 
     # ---- reported costs, for rate limits by key
 
-    async def store_costs(self) -> None:
+    async def store_rate_costs(self) -> None:
         """Store the costs that runs have reported. Their outcomes are stored afterwards.
 
         Raises:
             DatabaseUnavailable: The costs may not have been stored. Retrying is safe.
         """
         batch = self._with_cost[:_MAX_BATCH_SIZE]
-        costs = [(*run.key, run.spent) for run in batch if run.spent is not None]
+        costs = [(*run.key, run.rate_cost) for run in batch if run.rate_cost is not None]
         if costs:
             try:
                 await self._link.call(
@@ -425,7 +425,7 @@ class ResultWriter:
         answers = {item.id: item for item in settled}
         stored, lost = _split_by_reply(batch, answers)
         # A run that never started has no result to lose: its job was already released by another process.
-        self._report_lost([run for run in lost if run.started or run.unsure])
+        self._report_lost([run for run in lost if run.started or run.is_result_in_doubt])
         batch_ids = set(map(id, batch))
         self._unsettled = [run for run in self._unsettled if id(run) not in batch_ids]
         for run in stored:
@@ -461,7 +461,7 @@ class ResultWriter:
     def mark_in_doubt(self, runs: Iterable[Run]) -> None:
         """Mark *runs* as in doubt: the reply was lost, so their results may have been stored."""
         for run in runs:
-            run.unsure = True
+            run.is_result_in_doubt = True
 
     def drop(self, lost_runs: list[Run]) -> set[int]:
         """Forget the results of *lost_runs*, whose leases are lost.
@@ -501,8 +501,8 @@ class ResultWriter:
 
         A result in doubt may instead have been stored earlier, so it is kept for `resolve_doubts`.
         """
-        self._log_lost([run for run in runs if not run.unsure])
-        self._doubtful += [run for run in runs if run.unsure]
+        self._log_lost([run for run in runs if not run.is_result_in_doubt])
+        self._doubtful += [run for run in runs if run.is_result_in_doubt]
 
     def _log_lost(self, runs: list[Run]) -> None:
         if runs:
@@ -548,7 +548,8 @@ def _split_by_reply(runs: list[Run], ids: Container[int]) -> tuple[list[Run], li
 def acks_of(runs: list[Run]) -> list[AckRow]:
     """What `Run.ack` returns for each of *runs*, whose handlers have returned, without a call for each."""
     return [
-        (run.job.id, run.job.token, run.ended - run.started, run.job.tid if run.calls is None else "") for run in runs
+        (run.job.id, run.job.token, run.ended - run.started, run.job.tid if run.step_calls is None else "")
+        for run in runs
     ]
 
 

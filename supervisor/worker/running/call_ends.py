@@ -95,7 +95,7 @@ class CallEnds:
     def _watch(self, run: Run) -> None:
         assert run.task is not None
         run.task.add_done_callback(self.on_task_aborted, context=self.context)
-        run.watched = True
+        run.has_done_callback = True
 
     def _task_aborted(self, task: asyncio.Task[None]) -> None:
         """Finish a run whose task was cancelled before it started, or ran out of memory recording its outcome."""

@@ -72,7 +72,7 @@ class Sink(Protocol):
     def room_made(self) -> None:
         """Called when the executor can start jobs again."""
 
-    def record_wanted(self) -> None:
+    def request_start_recording(self) -> None:
         """Called when the recorder has pending starts."""
 
     def pace_changed(self) -> None:
@@ -258,7 +258,7 @@ class Executor:
             fills_batch: Whether the jobs were chosen by their kind, and so say nothing about the next claim.
             starts_recorded: Whether the claim has told the database that the jobs start.
         """
-        self._capacity.learn_sizes(len(jobs), size)
+        self._capacity.record_payload_sizes(len(jobs), size)
         self._limited_queues = limited
         if self.batch_kinds and jobs and not fills_batch:
             handlers = [self._handlers.get(kind) for kind in {job.kind for job in jobs}]
@@ -269,10 +269,10 @@ class Executor:
             self.release(runs, "withdrawn")
             return
         for run in runs[:admitted]:
-            run.admitted = True
+            run.is_admitted_by_pacing = True
         for run in runs if starts_recorded else ():
             if run.job.kind in self._recorded_kinds:
-                run.start_recorded, run.recording_s = True, time.monotonic() - claim_sent
+                run.start_recorded, run.start_record_wait_s = True, time.monotonic() - claim_sent
         if admitted > 1 and self.pacer.interpreter.is_busy:
             admitted_handlers = filter(None, (self._handlers.get(job.kind) for job in jobs[:admitted]))
             self.calls.threads.prepare(sum(not (handler.is_async or handler.batch) for handler in admitted_handlers))
@@ -296,7 +296,7 @@ class Executor:
         elif self.jobs.pause_reasons not in ({"reserving"}, {"emptying"}) or time.monotonic() >= self._lease_until():
             self.release([run], "isolation")
         else:
-            run.admitted = run.start_recorded = True  # a suspect always counts as started
+            run.is_admitted_by_pacing = run.start_recorded = True  # a suspect always counts as started
             self._start(run, time.monotonic())
             if self.calls.ends.new_tasks:
                 self.calls.ends.watch_new_tasks()
@@ -306,7 +306,7 @@ class Executor:
     def fill_slots(self) -> None:
         """Start jobs from the backlog while slots are free."""
         jobs, is_refused = self.jobs, False
-        if not jobs.backlog or "filling" in jobs.pause_reasons:
+        if not jobs.backlog or "completing_batch" in jobs.pause_reasons:
             # Admitted jobs must not be taken for held ones meanwhile.
             return
         lease_until = self._lease_until()
@@ -354,7 +354,7 @@ class Executor:
                 break  # it may keep the next ones from starting
         if runs:
             self.recorder.pending = runs
-            self._sink.record_wanted()
+            self._sink.request_start_recording()
 
     def start_recorded(self, runs: list[Run]) -> None:
         """Start those of *runs* whose records the database has confirmed, and release the others."""
@@ -380,7 +380,7 @@ class Executor:
                     _find_handler(job.kind),
                     time.monotonic(),
                 )  # this may take long, because it imports modules
-            if (job.timeout_s == 0 or self._needs.known) and self._is_prevented(run, handler):
+            if (job.timeout_s == 0 or self._needs.recently_unavailable) and self._is_prevented(run, handler):
                 return True
             in_main_thread = self._needs_main is not None and self._needs_main(handler)
             may_hand_over = handler.isolated or job.suspect or jobs.hand_overs.quarantined
@@ -423,7 +423,7 @@ class Executor:
                 skipped.append(member)
                 continue
             try:
-                if self._needs.known and self._is_prevented(member, handler):
+                if self._needs.recently_unavailable and self._is_prevented(member, handler):
                     continue
                 member.started, member.batch_runs = time.monotonic(), batch
                 self.calls.begin(member, handler, timeout, run)
@@ -519,10 +519,10 @@ class Executor:
         for run in runs or (first,):
             self.calls.leave_slot(run)
             finished.append(run)
-            if self._needs.known or (run.outcome is not None and run.outcome.need):
+            if self._needs.recently_unavailable or (run.outcome is not None and run.outcome.need):
                 self._needs.record_outcome(run)
         self._capacity.records_starts = first.start_recorded
-        self._capacity.ended(took_s + first.recording_s, first.ended)
+        self._capacity.ended(took_s + first.start_record_wait_s, first.ended)
 
     def _end(self, run: Run, outcome: Outcome) -> None:
         """Finish a run whose handler was never called."""

@@ -46,7 +46,7 @@ class JobWithdrawn(Exception):
 
 
 def _run_plain(call: Callable[[Run, Handler[...]], None], run: Run, handler: Handler[...]) -> None:
-    run.thread_s, run.thread = time.thread_time(), this_thread.id
+    run.thread_cpu_s, run.thread = time.thread_time(), this_thread.id
     call(run, handler)
 
 
@@ -159,7 +159,7 @@ class HandlerCalls:
                 [run], [running for running in self._jobs.running.values() if running.outcome is None]
             )
         task, ends = run.task, self.ends
-        if run.watched and task is not None:
+        if run.has_done_callback and task is not None:
             is_only_run = len(self._jobs.running) == 1
             if not is_only_run and not ends.ended:  # others may end in this turn of the loop too
                 self._loop.call_soon(self._finish, context=ends.context)
@@ -180,8 +180,8 @@ class HandlerCalls:
         if run.timer is not None:
             run.timer.cancel()
             run.timer = None
-            if run.renewal is not None:
-                self._timeouts.end_renewal(run)
+            if run.progress_extension is not None:
+                self._timeouts.end_progress_extension(run)
         if self._jobs.running.pop(run.key, None) is not None:
             self._free_marks.append(run.mark)
             self._jobs.calls -= run.batch_runs is None or run.batch_runs[0] is run

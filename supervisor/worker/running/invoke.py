@@ -100,7 +100,7 @@ class Invoker:
 
     def job_of(self, run: Run) -> Job:
         """Return the `Job` object of *run*, creating one if the handler did not need it."""
-        deadline = run.deadline if run.renewal is None else run.renewal.max_deadline
+        deadline = run.deadline if run.progress_extension is None else run.progress_extension.max_deadline
         return run.context or self.create_job(run, None if deadline == math.inf else deadline)
 
     async def call_async(self, run: Run, handler: Handler[...]) -> None:
@@ -180,7 +180,7 @@ class Invoker:
             return await value
 
         def begin() -> None:
-            run.inner = task = self._loop.create_task(await_value())
+            run.awaited_task = task = self._loop.create_task(await_value())
             task.add_done_callback(ended)
             if run.all_stopped:
                 task.cancel()
@@ -210,7 +210,7 @@ class Invoker:
 
     async def load_hooks(self, run: Run, handler: Handler[...], *, in_thread: bool) -> None:
         """Wait for the lazy start hooks that *run* needs. As with a wait for a connection, its timeout is suspended."""
-        if missing := self.hooks.missing(handler.signature.provided.values()):
+        if missing := self.hooks.pending_lazy_hooks(handler.signature.provided.values()):
             with self._shared.time_limits.waiting_for_connection(run):
                 loading = self.hooks.lazy.wait_for_values(missing)
                 if in_thread:
@@ -251,7 +251,7 @@ class Invoker:
         """Set the outcome of *run*, and write it to the scoreboard."""
         if forks.in_fork:
             forks.exit_fork(None)
-        if self.reuse_check is not None and (run.stop_reason is not None or run.has_step_timeout):
+        if self.reuse_check is not None and (run.stop_reason is not None or run.has_step_timed_out):
             self.reuse_check.note_stop()
         run.ended = time.monotonic()
         run.outcome = outcome
@@ -263,7 +263,7 @@ async def _lost_program(run: Run, error: BaseException, thread: HandlerThread | 
     if thread is None and subprocesses.sigterm_may_follow(run, error):
         with suppress(asyncio.CancelledError):  # the handler has already finished
             await asyncio.sleep(subprocesses.SIGNAL_SPREAD_S)
-    return run.lost_program(error)
+    return run.stop_if_hit_by_sigterm(error)
 
 
 def reject_generator(handler: Handler[...], value: object) -> None:
@@ -295,8 +295,8 @@ def outcome_of_error(run: Run, error: BaseException) -> Outcome:
         return Outcome(JobEvent.DONE)
     if run.stop_reason == "timeout":
         timeout = run.job.timeout_s if run.job.timeout_s is not None else run.handler and run.handler.timeout
-        if run.renewal is not None and run.deadline < run.renewal.max_deadline:
-            timeout_outcome = Outcome.stalled(run.renewal.seconds).with_stack(run.stack)
+        if run.progress_extension is not None and run.deadline < run.progress_extension.max_deadline:
+            timeout_outcome = Outcome.stalled(run.progress_extension.seconds).with_stack(run.stack)
         else:
             timeout_outcome = Outcome.timed_out(timeout or 0.0).with_stack(run.stack)
         if run.task_rules is not None:  # same outcome as after a kill, so that the failure handler sees the timeout
@@ -316,7 +316,7 @@ def outcome_of_error(run: Run, error: BaseException) -> Outcome:
         return Outcome(JobEvent.INTERRUPTED, reason="lease_lost")
     if isinstance(error, PoolExhausted) and error.held_only_by_others and run.job.attempt < run.job.max_attempts:
         return Outcome(JobEvent.SNOOZED, None, 0.0)  # the job would be repeated anyway, and is not at fault
-    if run.calls is None:
+    if run.step_calls is None:
         outcome = reclassify(run, _apply_handler_rules(run, Outcome.from_exception(error), error), error)
     else:
         outcome = _workflow_outcome(run, error)
@@ -335,13 +335,13 @@ def _workflow_outcome(run: Run, error: BaseException) -> Outcome:
             outcome = reclassify(run, _apply_handler_rules(run, outcome, error), error)
     if run.diverged and outcome.reason in ("step", "error", "no_retry"):
         outcome = replace(outcome, diverged=True)
-    if run.handled is None:
+    if run.handled_failed_step is None:
         return outcome
     if outcome.event != JobEvent.DEAD:
-        return Outcome.raised_after_handled_step(error, run.handled, run.job.id)
+        return Outcome.raised_after_handled_step(error, run.handled_failed_step, run.job.id)
     # The other errors have their own remedy, or are the application's message, which is stored as it is.
     invites_retry = outcome.reason in ("signal", "message", "jobs", "no_retry")
-    return outcome.with_handled_step_note(run.handled, run.job.id) if invites_retry else outcome
+    return outcome.with_handled_step_note(run.handled_failed_step, run.job.id) if invites_retry else outcome
 
 
 def _apply_handler_rules(run: Run, outcome: Outcome, error: BaseException) -> Outcome:

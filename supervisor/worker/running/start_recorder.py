@@ -51,5 +51,5 @@ class StartRecorder:
         )
         self.pending, took_s = [], time.monotonic() - sent_at
         for run in runs:
-            run.start_recorded, run.recording_s = run.key in recorded, took_s
+            run.start_recorded, run.start_record_wait_s = run.key in recorded, took_s
         return runs

@@ -67,7 +67,7 @@ class RunTimeouts:
         try:
             yield
         finally:
-            run.has_step_timeout |= time.monotonic() + _EARLY_TIMER_S >= deadline
+            run.has_step_timed_out |= time.monotonic() + _EARLY_TIMER_S >= deadline
             with self._lock:
                 self._step_deadlines[run].remove(deadline)
                 self._publish_deadline(run)
@@ -77,8 +77,8 @@ class RunTimeouts:
     def renew(self, run: Run) -> None:
         """Extend the deadline of *run*, and of the other runs in its batch, after a progress report."""
         with self._lock:
-            if run.renewal is not None:
-                self._set_progress_deadline(run, run.renewal.seconds)
+            if run.progress_extension is not None:
+                self._set_progress_deadline(run, run.progress_extension.seconds)
 
     def extend(self, run: Run, seconds: float) -> None:
         """Add *seconds* to the progress deadline of *run* and its batch, to cover a wait of that length."""
@@ -90,7 +90,7 @@ class RunTimeouts:
 
     def paused(self, run: Run) -> AbstractContextManager[None]:
         """Suspend `progress_timeout` in a block in which *run* waits for the worker. Its `timeout` keeps running."""
-        return nullcontext() if run.renewal is None else self._pausing(_first_of_call(run))
+        return nullcontext() if run.progress_extension is None else self._pausing(_first_of_call(run))
 
     @contextmanager
     def _pausing(self, run: Run) -> Iterator[None]:
@@ -133,12 +133,14 @@ class RunTimeouts:
     def _move_timeout(self, first: Run, seconds: float, *, is_provisional: bool) -> None:
         for run in first.batch_runs or (first,):
             run.is_timeout_paused = is_provisional
-            if run.renewal is None:
+            if run.progress_extension is None:
                 run.deadline += seconds
             else:
-                latest = run.renewal.max_deadline + seconds
-                run.deadline = latest if run.deadline == run.renewal.max_deadline else min(run.deadline, latest)
-                run.renewal = run.renewal._replace(max_deadline=latest)
+                latest = run.progress_extension.max_deadline + seconds
+                run.deadline = (
+                    latest if run.deadline == run.progress_extension.max_deadline else min(run.deadline, latest)
+                )
+                run.progress_extension = run.progress_extension._replace(max_deadline=latest)
             self._publish_deadline(run)
 
     def _set_progress_deadline(self, member: Run, seconds: float) -> None:
@@ -149,17 +151,17 @@ class RunTimeouts:
             pause.left_s, seconds = seconds, seconds + _LONGEST_PAUSE_S
         for run in member.batch_runs or (member,):
             # A handler that was asked to stop must not keep its worker alive by reporting progress.
-            if run.renewal is not None and run.stop_reason is None and now < run.deadline:
-                run.renewal = run.renewal._replace(paused=pause is not None)
-                run.deadline = min(run.renewal.max_deadline, now + seconds)
+            if run.progress_extension is not None and run.stop_reason is None and now < run.deadline:
+                run.progress_extension = run.progress_extension._replace(paused=pause is not None)
+                run.deadline = min(run.progress_extension.max_deadline, now + seconds)
                 self._publish_deadline(run)
 
-    def end_renewal(self, run: Run) -> None:
+    def end_progress_extension(self, run: Run) -> None:
         """Call this before the run's scoreboard entry is reused, because a leftover thread may still report
         progress.
         """
         with self._lock:
-            run.renewal = None
+            run.progress_extension = None
 
     def _publish_deadline(self, run: Run) -> None:
         if self._board is None or run.handler is None or run.outcome is not None:  # the entry may have been reused
@@ -172,7 +174,7 @@ class RunTimeouts:
 
 def _max_extension_s(run: Run, now: float) -> float:
     """For how long the `timeout` of *run* may be suspended from *now* on."""
-    latest = run.deadline if run.renewal is None else run.renewal.max_deadline
+    latest = run.deadline if run.progress_extension is None else run.progress_extension.max_deadline
     if run.stop_reason is not None or now >= run.deadline or latest == math.inf:
         return 0.0
     timeout = latest - run.started - run.timeout_extension_s

@@ -15,6 +15,8 @@ from typing import Literal
 from supervisor.worker.isolation.hand_overs import HandOvers
 from supervisor.worker.run import Run, RunKey
 
+PauseReason = Literal["drain", "starved", "reserving", "emptying", "completing_batch"]
+
 
 @dataclass(slots=True)
 class WorkerJobs:
@@ -29,7 +31,7 @@ class WorkerJobs:
     running: dict[RunKey, Run] = field(default_factory=dict)
     calls: int = 0
     """The handler calls that use a slot, here or in extra workers."""
-    pause_reasons: set[Literal["drain", "starved", "reserving", "emptying", "filling"]] = field(default_factory=set)
+    pause_reasons: set[PauseReason] = field(default_factory=set)
     """Why no job starts: a drain, a lack of threads or memory, a suspect's need for room, or an unfilled batch."""
 
     @property

@@ -62,7 +62,7 @@ class StartHooks:
                     )
                     if handler_hooks is not None:
                         with suppress(Exception):  # it is logged, and the job asks for the value again
-                            await self._running.load(self._running.missing(handler_hooks), announce)
+                            await self._running.load(self._running.pending_lazy_hooks(handler_hooks), announce)
                 finally:
                     self._timeout = None
             if declared_hooks.life:

@@ -86,7 +86,7 @@ declare
     v_key text;
 begin
     for v_key in select jsonb_object_keys(p_job) loop
-        perform from jsonb_to_record(jsonb_build_object(v_key, p_job -> v_key)) as x ({plain_record}, {more_record});
+        perform from jsonb_to_record(jsonb_build_object(v_key, p_job -> v_key)) as x ({plain_record}, {extra_record});
     end loop;
     return null;
 exception when data_exception then

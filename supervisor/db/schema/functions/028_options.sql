@@ -17,7 +17,7 @@ begin
         v_merged := v_merged || jsonb_build_object('tags', (p_options -> 'tags') || (v_explicit -> 'tags'));
     end if;
     -- all_belonging pairs each such option with the key that it depends on.
-    return v_merged - array(select b.name from (values {all_belonging}) as b (name, key) where not v_explicit ? b.name and v_merged ->> b.key is null);
+    return v_merged - array(select b.name from (values {all_requirements}) as b (name, key) where not v_explicit ? b.name and v_merged ->> b.key is null);
 end
 $fn$;
 
@@ -68,7 +68,7 @@ $fn$;
 -- options_problem: validate the remaining options: keys, limits, prerequisites, uniqueness and tags. Internal; inlined.
 --
 -- It is separate from `problem`, so that jobs without these options do not pay for it.
-create or replace function {schema}.options_problem(p_unique_key text, {more_parameters}) returns text
+create or replace function {schema}.options_problem(p_unique_key text, {extra_parameters}) returns text
 language sql stable as $fn$
     select case
         when octet_length(p_ordering_key) not between 1 and {max_key_bytes}
@@ -140,6 +140,6 @@ language sql stable as $fn$
                                 coalesce(x.run_at, now() + make_interval(secs => x.delay)), x.run_at is not null and x.delay is not null,
                                 x.max_attempts, x.max_crashes, x.timeout, x.unique_key, coalesce(x.on_conflict, 'skip'),
                                 coalesce(p_job -> 'headers', '{}')),
-               {schema}.delay_problem(x.delay), {schema}.options_problem(x.unique_key, {x.more_names}))
-      from jsonb_to_record(p_job) as x (kind text, {plain_record}, {rest_record})
+               {schema}.delay_problem(x.delay), {schema}.options_problem(x.unique_key, {x.extra_names}))
+      from jsonb_to_record(p_job) as x (kind text, {plain_record}, {unique_and_extra_record})
 $fn$;

@@ -72,8 +72,8 @@ begin
         end if;
         if v_holder is null then
             v_id := coalesce(v_id, nextval('{schema}.job_id_seq'));
-            insert into {schema}.job (id, run_at, unique_key, gated, {new_columns}, {kept_names})
-            values (v_id, v_run_at, p.unique_key, nullif(p_gated, false), {p.new_columns}, {p.kept_stored})
+            insert into {schema}.job (id, run_at, unique_key, gated, {new_columns}, {column_option_names})
+            values (v_id, v_run_at, p.unique_key, nullif(p_gated, false), {p.new_columns}, {p.column_option_stored})
             on conflict (unique_key) where unique_key is not null do nothing;
             if found then
                 if not v_key_in_hold and current_setting('transaction_isolation') <> 'read committed' then
@@ -172,7 +172,7 @@ begin
                     -- The job keeps its position. Otherwise steady calls would keep it behind a backlog forever.
                     update {schema}.job j
                        set payload = p.payload, max_attempts = p.max_attempts, max_crashes = p.max_crashes, timeout = p.timeout,
-                           headers = p.headers, ({kept_names}) = row({p.kept_stored}),
+                           headers = p.headers, ({column_option_names}) = row({p.column_option_stored}),
                            unique_key = case when v_key_in_row then p.unique_key end
                      where j.id = v_holder;
                     return next;
@@ -193,7 +193,7 @@ begin
                set kind = p.kind, payload = p.payload, queue = p.queue, priority = p.priority, run_at = v_run_at,
                    max_attempts = p.max_attempts, max_crashes = p.max_crashes, timeout = p.timeout, headers = p.headers,
                    attempts = 0, crashes = 0, suspect = false, unknown_since = null, start_by = null, start_within = null, finish_by = null,
-                   ({kept_names}) = row({p.kept_stored}), gated = nullif(p_gated, false),
+                   ({column_option_names}) = row({p.column_option_stored}), gated = nullif(p_gated, false),
                    created_at = case when j.claims > 0 then p.created_at else j.created_at end,
                    unique_key = case when v_key_in_row then p.unique_key end
              where j.id = v_holder;

@@ -102,7 +102,7 @@ begin
             extract(epoch from enqueue.timeout)::float8, enqueue.unique_key, enqueue.on_conflict, enqueue.headers);
         v_problem := coalesce(v_problem, {schema}.delay_problem(extract(epoch from enqueue.delay)::float8));
         if v_problem is null and num_nonnulls({enqueue.optional_names}, nullif(enqueue.after_failed, 'hold')) > 0 then
-            v_problem := coalesce({schema}.options_problem(enqueue.unique_key, {enqueue.more_seconds}),
+            v_problem := coalesce({schema}.options_problem(enqueue.unique_key, {enqueue.extra_seconds}),
                                   {seam.validate(enqueue.after)});
         end if;
         if v_problem is not null then
@@ -131,7 +131,7 @@ begin
     end if;
     {seam.before_enqueue(enqueue)}
     select enqueue.kind, enqueue.payload, enqueue.queue, enqueue.priority, v_run_at as run_at, v_now as created_at,
-           enqueue.max_attempts, enqueue.max_crashes, enqueue.timeout, enqueue.headers, {enqueue.rest_names}
+           enqueue.max_attempts, enqueue.max_crashes, enqueue.timeout, enqueue.headers, {enqueue.unique_and_extra_names}
       into v_job;
     if v_option_count = num_nonnulls(enqueue.run_at, enqueue.delay, enqueue.timeout, enqueue.unique_key) and enqueue.on_conflict <> 'replace' then
         return query select k.id, k.created from {schema}.add_keyed(null, v_job, false, null) k;  -- all that add_job would do
@@ -162,9 +162,9 @@ declare
 begin
     {seam.before_insert()}
     if p.unique_key is null then
-        insert into {schema}.job as j (run_at, gated, {new_columns}, {kept_names})
+        insert into {schema}.job as j (run_at, gated, {new_columns}, {column_option_names})
         values (case when v_gated then {schema}.parked_at() else p.run_at end, nullif(v_gated, false),
-                {p.new_columns}, {p.kept_stored})
+                {p.new_columns}, {p.column_option_stored})
         returning j.id, true into id, created;
         {seam.inserted(id, p, v_gated, v_gate)}
     else

@@ -36,14 +36,14 @@ $fn$;
 -- Params   p_jobs: the elements. p_each: null, or `each` of enqueue_many; then p_jobs has one element.
 create or replace function {schema}.new_jobs(p_jobs jsonb, p_each jsonb, p_now timestamptz) returns table (
     ord integer, kind text, payload jsonb, queue text, priority integer, run_at timestamptz, created_at timestamptz,
-    max_attempts integer, max_crashes integer, timeout interval, headers jsonb, gated boolean, {apart_columns}
+    max_attempts integer, max_crashes integer, timeout interval, headers jsonb, gated boolean, {unconverted_columns}
 ) language sql stable as $fn$
     select coalesce(own.ord, x.ord)::integer, x.kind, coalesce(own.payload, x.payload), x.queue, x.priority, x.run_at, x.created_at,
-           x.max_attempts, x.max_crashes, x.timeout, x.headers, x.gated, {x.apart_own}
-      from (select e.ord, n.*, {schema}.names_gate(e.job) as gated, {x.rest_values}
+           x.max_attempts, x.max_crashes, x.timeout, x.headers, x.gated, {x.unconverted_own}
+      from (select e.ord, n.*, {schema}.names_gate(e.job) as gated, {x.unique_and_extra_values}
               from jsonb_array_elements(p_jobs) with ordinality as e (job, ord)
              cross join lateral {schema}.new_job(e.job, p_now) n
-             cross join lateral jsonb_to_record(e.job) as x ({rest_record})
+             cross join lateral jsonb_to_record(e.job) as x ({unique_and_extra_record})
             offset 0) x  -- each element is read once, however many jobs it stands for
       left join rows from (jsonb_array_elements(p_each -> 'payload'), {keys_lists})
                 with ordinality as own (payload, {keys_names}, ord) on true
@@ -108,9 +108,9 @@ begin
         begin
             if v_all_new then
                 with added as (
-                    insert into {schema}.job as j (id, run_at, unique_key, gated, {new_columns}, {kept_names})
+                    insert into {schema}.job as j (id, run_at, unique_key, gated, {new_columns}, {column_option_names})
                     select p_ids[n.ord], case when n.gated then {schema}.parked_at() else n.run_at end, n.unique_key,
-                           nullif(n.gated, false), {n.new_columns}, {n.kept_stored}
+                           nullif(n.gated, false), {n.new_columns}, {n.column_option_stored}
                       from {schema}.new_jobs(p_jobs, p_each, p_now) n
                      where n.unique_key is not null
                      order by n.unique_key collate "C"
@@ -119,9 +119,9 @@ begin
                   from (select a.queue, a.priority, min(a.run_at) as at from added a where a.gated is null group by 1, 2) l;
             else
                 with added as (
-                    insert into {schema}.job as j (id, run_at, unique_key, gated, {new_columns}, {kept_names})
+                    insert into {schema}.job as j (id, run_at, unique_key, gated, {new_columns}, {column_option_names})
                     select p_ids[n.ord], case when n.gated then {schema}.parked_at() else n.run_at end, n.unique_key, nullif(n.gated, false),
-                           {n.new_columns}, {n.kept_stored}
+                           {n.new_columns}, {n.column_option_stored}
                       from {schema}.new_jobs(p_jobs, p_each, p_now) n
                      where n.unique_key is not null and not (v_any_holds and exists (select from {schema}.key_holder(n.unique_key) offset 0))
                      order by n.unique_key collate "C", n.ord
@@ -202,7 +202,7 @@ set plan_cache_mode = force_generic_plan set jit = off set work_mem = '32MB' as 
 declare
     c_plain_options constant text[] := array['kind', 'payload', 'on_conflict', 'as_given', {plain_texts}];
     -- Elements with one of these options need more checks. The others do not pay for them.
-    c_extra_options constant text[] := array[{more_texts}];
+    c_extra_options constant text[] := array[{extra_texts}];
     c_min_set_size  constant integer := 20;  -- fewer unique keys are not worth the subtransaction of add_all_keyed
     v_now           timestamptz := clock_timestamp();
     v_template      jsonb;
@@ -276,9 +276,9 @@ begin
         end if;
         if v_problem is null and v_has_extra then
             select format('job %s: %s', p.ord, p.problem) into v_problem from (
-                select e.ordinality as ord, {schema}.options_problem(x.unique_key, {x.more_names}) as problem
+                select e.ordinality as ord, {schema}.options_problem(x.unique_key, {x.extra_names}) as problem
                   from jsonb_array_elements(enqueue_many.jobs) with ordinality as e (value, ordinality)
-                 cross join lateral jsonb_to_record(e.value) as x ({rest_record})
+                 cross join lateral jsonb_to_record(e.value) as x ({unique_and_extra_record})
                  where e.value ?| c_extra_options) p
              where p.problem is not null
              order by p.ord limit 1;
@@ -333,9 +333,9 @@ begin
     v_result_ids := v_ids;
     if v_has.keyed < v_has.jobs then
         {seam.before_insert_many()}
-        insert into {schema}.job (id, run_at, gated, {new_columns}, {kept_names})
+        insert into {schema}.job (id, run_at, gated, {new_columns}, {column_option_names})
         select v_ids[n.ord], case when n.gated then {schema}.parked_at() else coalesce(nullif(v_places[n.ord], '-infinity'), n.run_at) end,
-               nullif(n.gated, false), {n.new_columns}, {n.kept_stored}
+               nullif(n.gated, false), {n.new_columns}, {n.column_option_stored}
           from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
          where n.unique_key is null;
         if v_has.keyed > 0 then

@@ -48,10 +48,10 @@ language plpgsql {pinned_joins} as $fn$
 declare
     v_now         timestamptz := clock_timestamp();
     -- The most jobs to wake. With a single timer it is 1, so that a failure affects one job.
-    v_jobs        constant bigint := case when p_most > 1 then 5::bigint * p_most else 1 end;
+    v_max_jobs    constant bigint := case when p_most > 1 then 5::bigint * p_most else 1 end;
     v_rows        tid[];
     v_newest_rows tid[];
-    v_first       timestamptz;       -- when the oldest timer was due
+    v_oldest_at   timestamptz;       -- when the oldest timer was due
     v_last_at     timestamptz;
     v_aside       text[] := '{}';    -- the timers that are set aside
     v_gates       smallint[];
@@ -61,13 +61,13 @@ begin
     if current_setting('transaction_isolation') <> 'read committed' then
         raise exception 'admitting jobs needs READ COMMITTED, not %', current_setting('transaction_isolation') using errcode = 'QS002';
     end if;
-    select count(*), array_agg(x.ctid), min(x.at), max(x.at) into looked, v_rows, v_first, v_last_at
+    select count(*), array_agg(x.ctid), min(x.at), max(x.at) into looked, v_rows, v_oldest_at, v_last_at
       from (select n.ctid, n.at from {schema}.gate_note n
              where n.at >= p_from and n.at <= v_now
              order by n.at, n.id limit p_most
                for update skip locked) x;
     read_ms := extract(epoch from clock_timestamp() - v_now) * 1000;
-    if looked = p_most and v_first < v_now - interval '500 ms' then
+    if looked = p_most and v_oldest_at < v_now - interval '500 ms' then
         v_newest_rows := array(
             select n.ctid from {schema}.gate_note n
              where n.at > greatest(v_last_at, v_now - interval '5 seconds') and n.at <= v_now

@@ -372,7 +372,7 @@ begin
            p_max_attempts as max_attempts, p_max_crashes as max_crashes, p_timeout as timeout, p_unique_key as unique_key,
            p_on_conflict as on_conflict, p_headers as headers, p_keep as unique_for, p_states as unique_states, p_after as after,
            p_failed as after_failed, unset.*
-      into v_job from jsonb_to_record('{}') as unset ({kept_columns});
+      into v_job from jsonb_to_record('{}') as unset ({column_option_columns});
     return query select * from {schema}.add_keyed(p_id, v_job, p_gated, p_gate);
 end
 $fn$;

@@ -26,8 +26,8 @@ begin
         v_problem := {schema}.problem(enqueue_batch.callback);
     end if;
     if v_problem is null then
-        select n.*, {x.rest_values} into v_callback
-          from {schema}.new_job(enqueue_batch.callback, clock_timestamp()) n, jsonb_to_record(enqueue_batch.callback) as x ({rest_record});
+        select n.*, {x.unique_and_extra_values} into v_callback
+          from {schema}.new_job(enqueue_batch.callback, clock_timestamp()) n, jsonb_to_record(enqueue_batch.callback) as x ({unique_and_extra_record});
         v_problem := {schema}.parents_problem(v_callback.after);
     end if;
     if v_problem is not null then

@@ -42,9 +42,9 @@ if {need_gate} = any (v_gates) then
         v_locked_keys := {schema}.lock_keys({need_gate}, v_keys);
         {core.add_retry_timer({need_gate}, k)} from unnest(v_keys) as k where k <> all (v_locked_keys);
         foreach v_key in array v_locked_keys loop
-            if v_key = v_locked_keys[1] or cardinality(v_admitted) < v_jobs then
+            if v_key = v_locked_keys[1] or cardinality(v_admitted) < v_max_jobs then
                 v_admitted := v_admitted || case when v_key ^@ {paused_prefix}
-                                     then {schema}.pass_paused_kind(substr(v_key, length({paused_prefix}) + 1), least(v_jobs, 5000)::integer)
+                                     then {schema}.pass_paused_kind(substr(v_key, length({paused_prefix}) + 1), least(v_max_jobs, 5000)::integer)
                                      else {schema}.pass_need(v_key) end;
             else
                 {core.add_timer({need_gate}, v_key)};

@@ -69,7 +69,7 @@ class Budgets:
             budget.headroom = room.headroom()
         return budget
 
-    def need(self, role: Role, needs: ProcessNeeds, priority: int = 0, jobs: int = 1) -> CallRequirements:
+    def requirements_for(self, role: Role, needs: ProcessNeeds, priority: int = 0, jobs: int = 1) -> CallRequirements:
         """What a call needs in a worker with *role*."""
         pool, room = pool_kind_of(role, needs), self._room
         limits = {

@@ -55,7 +55,7 @@ class SuspectTurns:
         self._awaits_check = False
         self._at_risk = False
         self._are_isolated: bool | None = False  # None until the database has answered
-        self.are_isolated: Callable[[], Awaitable[bool]] | None = None
+        self.check_all_isolated: Callable[[], Awaitable[bool]] | None = None
         """If some kinds are isolated, this asks whether all due suspects are. They need no automatic worker."""
         self._turn_came_at = float("-inf")
         self._recheck = asyncio.Event()
@@ -77,8 +77,8 @@ class SuspectTurns:
 
         async def check() -> None:
             self._at_risk = await is_at_risk() or self._recheck.is_set()  # the answer may be out of date already
-            if self.are_isolated is not None:
-                self._are_isolated = await self.are_isolated()
+            if self.check_all_isolated is not None:
+                self._are_isolated = await self.check_all_isolated()
 
         while True:
             await self._recheck.wait()
@@ -92,7 +92,7 @@ class SuspectTurns:
     def note_due(self) -> None:
         """Have a worker claim a suspect when possible, because some may be due."""
         self._may_be_due = self._at_risk = True  # until the database says otherwise
-        self._are_isolated = False if self.are_isolated is None else None
+        self._are_isolated = False if self.check_all_isolated is None else None
         self._reported_at = time.monotonic()
         self._recheck.set()
         self._request_next_suspect()
@@ -118,9 +118,11 @@ class SuspectTurns:
             self._obstacle = "they take turns, because the loss of another machine would make one of them dead"
             return
         running, slots = extras.count(Role.SUSPECT), self._slots.count
-        if running and not extras.awaits_suspect and self._fleet.starting >= self._max_starting:
+        if running and not extras.has_worker_for_suspect and self._fleet.starting >= self._max_starting:
             return  # another start would delay the others, including the replacement of the crashed worker
-        shortage = None if self._are_isolated or extras.awaits_suspect else extras.shortage(is_first=not running)
+        shortage = (
+            None if self._are_isolated or extras.has_worker_for_suspect else extras.shortage(is_first=not running)
+        )
         if shortage is not None and self._are_isolated is None:
             self._awaits_check = True
             return

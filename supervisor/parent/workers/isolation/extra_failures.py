@@ -47,7 +47,7 @@ class ExtraFailures:
         return self.paused and (self._hooks_have_worked or self._count <= _MAX_TRANSIENT_FAILURES)
 
     @property
-    def has_given_up(self) -> bool:
+    def is_isolation_suspended(self) -> bool:
         """Whether isolated jobs run in the regular workers at present."""
         return self._gave_up and self.paused
 

@@ -63,7 +63,7 @@ class Decision(Enum):
     AWAIT_EXIT = auto()
     AWAIT_HOOK = auto()
     AWAIT_PLACE = auto()
-    AWAIT_OWN_PLACE = auto()
+    AWAIT_MAX_PROCESSES = auto()
     AWAIT_MEMORY = auto()
     AWAIT_RETRY = auto()  # the last start has failed
 
@@ -177,7 +177,7 @@ class Budget:
         free_bytes: The container's free memory, less what running jobs and starting processes may still take.
         starts_left: How many more processes may be starting at once. Those in a lazy hook do not count.
         cores: How many processes may compute in lazy hooks at once.
-        yields_memory: Whether isolated runs must leave memory to an automatic worker that is about to start.
+        leaves_memory_to_automatic: Whether isolated runs must leave memory for the start of an automatic worker.
         assigned_indexes: The indexes of the processes that `assign` has given to calls.
     """
 
@@ -187,7 +187,7 @@ class Budget:
     starts_left: int
     cores: int = 1
     headroom: Headroom = Headroom(0, 0, 0)  # noqa: RUF009 - a tuple
-    yields_memory: bool = False
+    leaves_memory_to_automatic: bool = False
     assigned_indexes: frozenset[int] = frozenset()
 
     def assign(self, need: CallRequirements) -> tuple[Decision, int]:
@@ -279,7 +279,7 @@ class Budget:
         if own_index is None and need.is_paused:
             return Decision.AWAIT_RETRY
         if own_index is None and need.max_processes is not None and len(pool) >= need.max_processes:
-            return Decision.AWAIT_OWN_PLACE
+            return Decision.AWAIT_MAX_PROCESSES
         if need.role is not Role.ISOLATED:
             reason = shortage(self.headroom, is_first=not pool) if own_index is None else None
             if reason is None:
@@ -289,7 +289,7 @@ class Budget:
         if own_index is None and others >= self.limit:
             return Decision.AWAIT_PLACE
         cost = need.run_bytes + (need.process_bytes if own_index is None else 0)
-        return Decision.AWAIT_MEMORY if cost > self.free_bytes and (others or self.yields_memory) else None
+        return Decision.AWAIT_MEMORY if cost > self.free_bytes and (others or self.leaves_memory_to_automatic) else None
 
     def _turn_to_start(self, need: CallRequirements, pool: list[int]) -> Decision:
         """START, unless too many processes are starting. The start of suspects is limited before they are claimed."""
@@ -313,7 +313,7 @@ class Budget:
         self, need: CallRequirements, pool: list[int], own_index: int | None, obstacle: Decision
     ) -> tuple[Decision, int]:
         """Give an isolated run the room of a process that is exiting, or can be evicted."""
-        at_own_limit = obstacle is Decision.AWAIT_OWN_PLACE
+        at_own_limit = obstacle is Decision.AWAIT_MAX_PROCESSES
         others = pool if at_own_limit else [index for index in self._with_role(Role.ISOLATED) if index != own_index]
         exiting = self._unpromised(others, Activity.EXITING)
         if at_own_limit and not exiting:

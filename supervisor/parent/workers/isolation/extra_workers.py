@@ -103,7 +103,7 @@ class ExtraWorkers:
         return len(self.processes.with_role(role))
 
     @property
-    def awaits_suspect(self) -> bool:
+    def has_worker_for_suspect(self) -> bool:
         """Whether the next suspect needs no new worker."""
         return self.suspects_are_long or any(
             extra.accepts_calls and not extra.calls for extra in self.processes.with_role(Role.SUSPECT)
@@ -176,7 +176,7 @@ class ExtraWorkers:
         offer = Offer(
             self._quarantined_kinds,
             {kind: room.calls for kind, room in rooms.items()},
-            isolates=not self._room.failures.has_given_up,
+            isolates=not self._room.failures.is_isolation_suspended,
             coming={kind: room.coming for kind, room in rooms.items() if room.coming},
             paced=tuple(kind for kind, room in rooms.items() if room.is_paced),
             suspects_wait=self._suspects_wait,
@@ -222,7 +222,7 @@ class ExtraWorkers:
     def _quarantined_with_turns(self) -> tuple[str, ...]:
         """The quarantined kinds, except those that cannot expect an extra worker."""
         quarantined, failures = tuple(self.quarantine.causes), self._room.failures
-        if failures.has_given_up:
+        if failures.is_isolation_suspended:
             return tuple(kind for kind in quarantined if self.processes.quarantine_workers_for(kind))
         if not quarantined or failures.may_be_transient or self.count(Role.QUARANTINE) or self.count(Role.SUSPECT):
             return quarantined

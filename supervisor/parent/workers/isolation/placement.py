@@ -26,7 +26,7 @@ from supervisor.wire.worker_config import Role
 
 _SHORTAGES: Final = {
     Decision.AWAIT_PLACE: Bottleneck.EXTRA_WORKERS,
-    Decision.AWAIT_OWN_PLACE: Bottleneck.MAX_PROCESSES,
+    Decision.AWAIT_MAX_PROCESSES: Bottleneck.MAX_PROCESSES,
     Decision.AWAIT_MEMORY: Bottleneck.MEMORY,
     Decision.AWAIT_RETRY: Bottleneck.FAILED_STARTS,
 }
@@ -83,13 +83,13 @@ class CallPlacement:
         }
         budget = self._budgets.current(priorities, automatic=bool(quarantine_only))
         for kind in quarantine_only:
-            room = budget.offer(self._budgets.need(Role.QUARANTINE, ProcessNeeds(kind, kind)), slots)
+            room = budget.offer(self._budgets.requirements_for(Role.QUARANTINE, ProcessNeeds(kind, kind)), slots)
             self.offers[kind] = room._replace(calls=0) if kind in unplaced_kinds else room
         for request in unplaced:
             if request.hand_over.role is Role.QUARANTINE and (offered := self.offers.get(request.hand_over.needs.kind)):
                 unplaced[request] = offered.coming > 0 or offered.decision is Decision.AWAIT_HOOK
-        budget.yields_memory = time.monotonic() < self._yields_until
-        if (without_worker or budget.yields_memory) and self._room.has_memory_limit:
+        budget.leaves_memory_to_automatic = time.monotonic() < self._yields_until
+        if (without_worker or budget.leaves_memory_to_automatic) and self._room.has_memory_limit:
             budget.free_bytes -= self._room.worker_bytes()
         isolated = [request for request in requests if request.hand_over.role is Role.ISOLATED]
         return unplaced | self._place_isolated(budget, isolated, line, slots, free_slots)
@@ -110,10 +110,10 @@ class CallPlacement:
     def make_room(self, purpose: str) -> bool:
         """Evict a worker, because an automatic *purpose* has none. Return False if there is none to wait for."""
         return not self._room.failures.paused and (
-            self.free_memory(purpose) or self._evict_with_role(Role.QUARANTINE, purpose)
+            self.evict_for_memory(purpose) or self._evict_with_role(Role.QUARANTINE, purpose)
         )
 
-    def free_memory(self, purpose: str) -> bool:
+    def evict_for_memory(self, purpose: str) -> bool:
         """Do what `make_room` does, but only with isolated processes."""
         lacks_memory = self._room.shortage(is_first=True) == LACKS_MEMORY
         return (
@@ -152,10 +152,10 @@ class CallPlacement:
     def _alternatives(self, request: Request, quarantined: Collection[str]) -> list[CallRequirements]:
         """A suspect of a quarantined kind may well kill its worker, so it never shares one with a healthy kind."""
         hand_over = request.hand_over
-        with_its_kind = self._budgets.need(Role.QUARANTINE, hand_over.needs, jobs=len(hand_over.call.runs))
+        with_its_kind = self._budgets.requirements_for(Role.QUARANTINE, hand_over.needs, jobs=len(hand_over.call.runs))
         if hand_over.role is Role.QUARANTINE:
             return [with_its_kind]
-        alone = self._budgets.need(Role.SUSPECT, hand_over.needs)
+        alone = self._budgets.requirements_for(Role.SUSPECT, hand_over.needs)
         if hand_over.needs.kind not in quarantined:
             return [alone._replace(joins=lambda other_kind: other_kind not in quarantined)]
         return [
@@ -170,7 +170,7 @@ class CallPlacement:
         unplaced, is_blocked = {}, False
         for request in requests:
             hand_over = request.hand_over
-            need = self._budgets.need(Role.ISOLATED, hand_over.needs, hand_over.priority)
+            need = self._budgets.requirements_for(Role.ISOLATED, hand_over.needs, hand_over.priority)
             decision, index = (Decision.AWAIT_MEMORY, 0) if is_blocked else budget.assign(need)
             is_blocked = decision is Decision.AWAIT_MEMORY
             if decision is Decision.RUN:
@@ -182,7 +182,7 @@ class CallPlacement:
                 self._evict(self._processes.all[index], f"a job of kind {hand_over.needs.kind}")
             # A suspect waits here for the next process, or else its handler's backlog would always be first.
             unplaced[request] = decision not in _SHORTAGES or (hand_over.suspect and not need.is_paused)
-        if not self._room.failures.has_given_up:
+        if not self._room.failures.is_isolation_suspended:
             self._offer(budget, line, slots, is_blocked=is_blocked)
             if started := self._start_ahead(replace(budget), line, free_slots):
                 budget.count_prestarted(started)
@@ -197,7 +197,7 @@ class CallPlacement:
             for hand_over in extra.calls.values()
         }
         for kind in dict.fromkeys((*waiting, *self.isolated)):
-            need = self._budgets.need(
+            need = self._budgets.requirements_for(
                 Role.ISOLATED, self.isolated[kind], waiting[kind].priority if kind in waiting else 0
             )
             self.offers[kind] = room = (
@@ -215,7 +215,7 @@ class CallPlacement:
             needs, room = self.isolated[waiting.kind], self.offers[waiting.kind]
             if room.calls or room.decision in _SHORTAGES or waiting.is_limited:
                 continue
-            need = self._budgets.need(Role.ISOLATED, needs, waiting.priority)
+            need = self._budgets.requirements_for(Role.ISOLATED, needs, waiting.priority)
             for _ in range(min(math.ceil(waiting.jobs / needs.batch), free_slots, budget.limit)):
                 decision = budget.assign(need)[0] if budget.starts_left > 0 else None
                 if decision is Decision.START:
@@ -227,7 +227,7 @@ class CallPlacement:
         wants_standby, self._wants_standby_process = self._wants_standby_process, False
         if wants_standby and not any(pool_kind_of(Role.ISOLATED, self.isolated[waiting.kind]) for waiting in line):
             generic_needs = ProcessNeeds("", "")
-            need = self._budgets.need(Role.ISOLATED, generic_needs)
+            need = self._budgets.requirements_for(Role.ISOLATED, generic_needs)
             if need.process_bytes <= budget.free_bytes and budget.assign(need)[0] is Decision.START:
                 self._processes.start(Role.ISOLATED, generic_needs)
                 started.append(need)

@@ -64,14 +64,14 @@ class CompanionProcess:
             self._shared_dir = config.metrics_dir
             self._task = asyncio.get_running_loop().create_task(self._run(config))
 
-    def draining(self) -> None:
+    def notify_draining(self) -> None:
         """Tell the process that the drain has begun."""
         if not self._stopping and self._spawned is not None:
             self._touch(DRAINING_FILE_NAME)
         self._stopping = True
         self._send(DRAINING)
 
-    async def drained(self, deadline: Callable[[], float]) -> None:
+    async def finish_drain(self, deadline: Callable[[], float]) -> None:
         """Tell the process that all workers have exited, and wait for it until *deadline* (monotonic; may shrink)."""
         self._send(DRAINED)
         while self._spawned is not None and time.monotonic() < deadline():  # noqa: ASYNC110 - the deadline moves
@@ -79,12 +79,12 @@ class CompanionProcess:
 
     async def stop(self) -> None:
         """Give the process a short grace period, then kill it."""
-        self.draining()
+        self.notify_draining()
         deadline = time.monotonic() + PROCESS_EXIT_S - _KILL_WAIT_S
-        await self.drained(lambda: deadline)
+        await self.finish_drain(lambda: deadline)
         if self._spawned is not None:
             self._kill(self._spawned, "it was still running at the shutdown deadline")
-            await self.drained(lambda: deadline + _KILL_WAIT_S)
+            await self.finish_drain(lambda: deadline + _KILL_WAIT_S)
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)

@@ -87,7 +87,7 @@ class WorkerProcess:
         self.memory = MemoryMeter(self.pid)
         self.leftover_threads: tuple[str, ...] = ()
         """The threads of isolated runs that were still alive when it had drained."""
-        self.over_limit = ""
+        self.memory_limit_error = ""
         """By how much it has exceeded `max_memory_mb`, as a clause, if it was killed for that."""
         self._on_overdue = on_overdue
         self.blocked_since: float | None = None
@@ -95,7 +95,7 @@ class WorkerProcess:
         """Whether a timeout has passed while it was blocked, and several jobs may be the cause."""
         self.last_slot_wait_ns = 0
         """When jobs last waited while all its slots were taken, in monotonic nanoseconds."""
-        self.starved_ns = 0
+        self.starved_since_ns = 0
         """When it last started a job, if it was reported as starved after that; else 0."""
         self.boot_failure: BootFailed | None = None
         self.start_hook: Starting | None = None

@@ -54,8 +54,8 @@ class ExitAnalyzer:
             preempted_oom=preempted_oom,
             orderly=orderly,
         )
-        if worker.over_limit:
-            description = f"{worker.over_limit}; {description}"
+        if worker.memory_limit_error:
+            description = f"{worker.memory_limit_error}; {description}"
         if worker.boot_failure is not None and worker.boot_failure.reason:
             if code == exit_codes.OK:  # the exit itself explains nothing
                 description = f"worker {worker.number} (pid {worker.pid})"

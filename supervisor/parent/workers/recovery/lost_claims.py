@@ -80,7 +80,7 @@ class LostClaims:
                     self._schema,
                     marks,
                     parent=self._parent_id,
-                    reach=self._scan_limit,
+                    scan_limit=self._scan_limit,
                     since=since,
                     foreign=foreign,
                 )

@@ -74,7 +74,7 @@ class RunMemoryWatch:
             used_bytes = worker.memory.used_bytes()
         room = limit - used_bytes
         if room < 0 and worker.state is not ProcessState.KILLED and (started := worker.board.started()):
-            worker.over_limit = (
+            worker.memory_limit_error = (
                 f"it used {-(-used_bytes // _MIB)} MiB, more than its max_memory_mb={worker.memory.limit_mb}"
             )
             worker.stop_reason = OVER_MEMORY_LIMIT  # replaces any earlier reason to exit
@@ -85,7 +85,7 @@ class RunMemoryWatch:
                 kind=started[0].kind,
                 slot=worker.number,
                 pid=worker.pid,
-                reason=worker.over_limit,
+                reason=worker.memory_limit_error,
                 **(_SINGLE_JOB_LOG_FIELDS if len(started) == 1 else _BATCH_LOG_FIELDS),
             )
         return room

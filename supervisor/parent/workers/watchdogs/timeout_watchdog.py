@@ -205,15 +205,21 @@ class TimeoutWatchdog:
         """Warn if no slot has become free for long, and jobs have waited since the last one was filled."""
         claimed, started, last_start_ns = glance.claimed, len(glance.started), glance.last_start_ns
         now = to_ns(time.monotonic())
-        if worker.starved_ns and (started < self._slots.count or last_start_ns != worker.starved_ns):
-            log.info("worker.fed", slot=worker.number, after_s=round((now - worker.starved_ns) / 1e9, 1))
-            worker.starved_ns = 0
+        if worker.starved_since_ns and (started < self._slots.count or last_start_ns != worker.starved_since_ns):
+            log.info("worker.fed", slot=worker.number, after_s=round((now - worker.starved_since_ns) / 1e9, 1))
+            worker.starved_since_ns = 0
         if started < self._slots.count:
             return
-        worker.last_slot_wait_ns = now if claimed else max(worker.last_slot_wait_ns, worker.board.no_slot_ns)
-        if worker.starved_ns or worker.last_slot_wait_ns < last_start_ns or now - last_start_ns < STARVED_AFTER_S * 1e9:
+        worker.last_slot_wait_ns = (
+            now if claimed else max(worker.last_slot_wait_ns, worker.board.last_no_slot_release_ns)
+        )
+        if (
+            worker.starved_since_ns
+            or worker.last_slot_wait_ns < last_start_ns
+            or now - last_start_ns < STARVED_AFTER_S * 1e9
+        ):
             return
-        worker.starved_ns = last_start_ns
+        worker.starved_since_ns = last_start_ns
         job_fields = worker.snapshot().running_jobs_fields()
         metrics().errors.labels("starved").inc()
         log.warning(
