@@ -18,7 +18,8 @@ PostgreSQL grants new functions to PUBLIC. Unless one of the first two rules doe
 function of the same name existed, if the schema has the group roles, or if PUBLIC could call no earlier function.
 
 Always true: the privileges on existing objects are not changed, except that a role that gets `repeated_steps` also gets
-`pending_follow_up`. Clients call both in one statement.
+`pending_follow_up`. Clients call both in one statement. So a function that runs with its caller's privileges must not
+begin to use an existing object that the caller has not needed before.
 
 Elsewhere: the privileges of the group roles (roles.py).
 """

@@ -23,7 +23,7 @@ declare
                                        order by l.parent + 0 limit 50000);
     v_jobs          jsonb := '[]';
     v_batch         jsonb;
-    v_wants_exact   constant boolean := {follow_ups.is_saga(p_id)};
+    v_wants_exact   constant boolean := {schema}.is_saga(p_id);
 begin
     while v_remaining_ids <> '{}' loop
         select jsonb_agg(jsonb_strip_nulls(jsonb_build_object(

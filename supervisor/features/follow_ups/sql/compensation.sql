@@ -149,7 +149,7 @@ begin
     v_headers := v_headers || jsonb_build_object({undone_header}, coalesce(v_headers -> {undone_header}, '{}') || jsonb_build_object(p_name, v_uses));
     update {schema}.dead_letter d set headers = v_headers where d.id = p_id;
     update {schema}.job j set headers = v_headers where j.id = p_id;
-    if v_step.jobs is not null and {follow_ups.is_saga(p_id)} then
+    if v_step.jobs is not null and {schema}.is_saga(p_id) then
         delete from {schema}.unique_hold h
          where h.job_id = any (v_step.jobs) and not exists (select from {schema}.job j where j.id = h.job_id offset 0)
            and not exists (select from {schema}.job_after l where l.parent = h.job_id and l.child + 0 = p_id and l.joined offset 0);

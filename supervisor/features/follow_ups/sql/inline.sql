@@ -31,12 +31,8 @@ exists (select from {schema}.job_after l
 ($job.reason = 'step' and $job.last_error like '%retry the job once more to keep%')
 
 
--- is_saga(id): whether this unfinished, dead or cancelled job is a workflow with `compensate=`.
-exists (select from {schema}.follow_up saga where saga.kind = {schema}.kind_of_ended($id) and saga.job ? 'compensates')
-
-
 -- is_reversed_gather(step): whether this row of past_step is a gather whose child jobs `compensate=` has reversed.
-case when $step.kind = 'jobs' and $step.undone_at is not null then {follow_ups.is_saga($step.job_id)} else false end
+case when $step.kind = 'jobs' and $step.undone_at is not null then {schema}.is_saga($step.job_id) else false end
 
 
 -- parent_of(job): the id of the workflow that has enqueued this job as its child, or null.

@@ -17,6 +17,19 @@ language sql stable as $fn$
     select coalesce((select d.kind from {schema}.dead_letter d where d.id = p_id), (select j.kind from {schema}.job j where j.id = p_id))
 $fn$;
 
+-- is_saga: whether this unfinished, dead or cancelled job is a workflow with `compensate=`. Internal.
+--
+-- Workers call it with their own privileges. So it must not use kind_of_ended, which an existing custom role may lack.
+create or replace function {schema}.is_saga(p_id bigint) returns boolean
+language plpgsql stable {pinned_scans} as $fn$
+declare
+    v_kind constant text := coalesce((select j.kind from {schema}.job j where j.id = p_id),
+                                     (select d.kind from {schema}.dead_letter d where d.id = p_id));
+begin
+    return exists (select from {schema}.follow_up f where f.kind = v_kind and f.job ? 'compensates');
+end
+$fn$;
+
 -- pending_follow_up: the follow-up named in these headers, unless it has succeeded or is gone. Internal.
 create or replace function {schema}.pending_follow_up(p_headers jsonb) returns bigint
 language sql stable security definer set search_path = pg_catalog, pg_temp as $fn$
