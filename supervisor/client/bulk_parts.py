@@ -46,7 +46,7 @@ class Plan:
         self, sizes: Sequence[int], max_bytes: int, on_conflict: str
     ) -> Iterator[tuple[list[int], Reservation | None]]:
         """Yield the positions and the reserved ids of each part. *sizes* has the bytes of each job."""
-        max_jobs = enqueue_sql.MAX_PART_JOBS // (_REPLACE_COST if on_conflict == "replace" else 1)
+        max_jobs = enqueue_sql.PART_JOBS // (_REPLACE_COST if on_conflict == "replace" else 1)
         part: list[int] = []
         part_bytes = 0
         for position in self.order:

@@ -303,7 +303,7 @@ def _enqueue_bulk(
             and all(job.plain for job in representative_jobs(jobs))
         )
         document = None
-        if len(jobs) <= (COPY_ABOVE if can_copy else enqueue_sql.MAX_PART_JOBS):
+        if len(jobs) <= (COPY_ABOVE if can_copy else enqueue_sql.PART_JOBS):
             document = _bulk_document(jobs, sql_conflict_mode)
             if len(jobs) > 1 and reservation is None and _utf8_size(document) > max_bytes:
                 document = None

@@ -19,7 +19,7 @@ WAITING = "select count(*) from pg_stat_activity where datname = current_databas
 
 @pytest.fixture(autouse=True)
 def small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(enqueue_sql, "MAX_PART_JOBS", 25)
+    monkeypatch.setattr(enqueue_sql, "PART_JOBS", 25)
 
 
 def declare(db: Database, **options: Any) -> None:

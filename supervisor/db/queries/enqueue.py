@@ -64,7 +64,7 @@ _RESERVE_IDS: Final = "select to_json(ids)::text, to_json(at) #>> '{}' from {sch
 _ORDER_TURNS: Final = "select {schema}.order_turns(%s::bigint, %s::bigint, %s::timestamptz)"
 
 #: The limits of one ENQUEUE_MANY. The server needs up to 3 kB per job, and up to 130 times the size of the JSON text.
-MAX_PART_JOBS: Final = 5000
+PART_JOBS: Final = 5000
 MAX_PART_BYTES: Final = 512 * 1024
 
 # Reserves ids for a COPY, and reads the clock so that run_at is the database's time. It returns only the first id if
@@ -121,10 +121,10 @@ def insert_one(schema: str, template: NewJob, payload: JsonText, on_conflict: st
 
 def check_prerequisites(schema: str, jobs: Sequence[NewJob], last: NewJob | None, on_conflict: str) -> Operation[None]:
     """Raise InvalidJob if one of *jobs*, or *last*, cannot wait for its prerequisite jobs."""
-    for start in range(0, len(jobs) + 1, MAX_PART_JOBS):
-        part = list(jobs[start : start + MAX_PART_JOBS])
+    for start in range(0, len(jobs) + 1, PART_JOBS):
+        part = list(jobs[start : start + PART_JOBS])
         fields = [f"jobs[{start + index}]." for index in range(len(part))]
-        if last is not None and len(part) < MAX_PART_JOBS:
+        if last is not None and len(part) < PART_JOBS:
             part = [*part, last]
             fields = [*fields, "then."]
         if (document := prerequisites_document(part, on_conflict)) is not None:
