@@ -1,6 +1,7 @@
 """A held workflow loses no cancellation and no message, and an operator can discard a message that is wrong."""
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -61,6 +62,17 @@ def test_a_cancellation_is_recorded_and_the_retry_carries_it_out(db, cli, way):
     assert (cart.work(), status(db, cart.id)) == (["close"], "cancelled")
     retry_jobs(cart.conn, cart.id)
     assert cart.work() == ["open", "pen"]
+
+
+def test_a_cancellation_waits_for_a_concurrent_retry_and_cancels_the_requeued_workflow(db):
+    cart = Cart(db).held()
+    with db.connect() as conn, ThreadPoolExecutor(1) as thread:
+        with cart.conn.transaction():
+            retry_jobs(cart.conn, cart.id)
+            cancellation = thread.submit(cancel_jobs, conn, cart.id)
+            db.wait_for(f"select cardinality(pg_blocking_pids({conn.info.backend_pid}))", 1)
+        assert cancellation.result(30) == (1, 0)
+    assert (cart.work(), status(db, cart.id)) == (["close"], "cancelled")
 
 
 def test_a_workflow_without_compensations_keeps_its_cancellation_too(db):

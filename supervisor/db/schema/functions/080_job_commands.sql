@@ -45,7 +45,7 @@ $fn$;
 --          code is deployed, and that a retry then cancels. A missing job had already finished.
 -- Locks    queued jobs first, in unique key order like bulk enqueues; then running jobs, in id order like workers. A
 --          job that is claimed during the call can cause a deadlock (40P01). The worker retries, and so must the
---          caller.
+--          caller. Dead jobs come last, and only if a job is missing: planning locks each index of dead_letter.
 -- Rights   as retry_job.
 create or replace function {schema}.cancel_job(p_ids bigint[], p_kill_after interval) returns table (id bigint, what text)
 language plpgsql security definer
@@ -55,41 +55,51 @@ declare
     v_job     {schema}.job;
     v_kill_at timestamptz;
     v_to_bury bigint[];
+    v_found   bigint[];
+    v_missing bigint[] := p_ids;
 begin
     if p_kill_after < interval '0' or p_kill_after > interval '1 day' then
         raise exception 'kill_after must be between 0 and 1 day' using errcode = '22023';
     end if;
-    perform from {schema}.dead_letter d where d.id = any (p_ids) order by d.id for update;  -- or a retry could slip past
-    for v_job in
-        select j.* from {schema}.job j where j.id = any (p_ids)
-         order by j.lease is not null, case when j.lease is null then {schema}.key_of(j.id, j.unique_key) end nulls first, j.id
-           for update  -- a weaker lock is not enough: see db/README.md
-    loop
-        id := v_job.id;
-        v_kill_at := least(v_job.kill_at, case when v_job.lease is not null then clock_timestamp() + p_kill_after end);
-        if v_job.cancel_at is null or v_kill_at is distinct from v_job.kill_at then
-            update {schema}.job j
-               set cancel_at = coalesce(j.cancel_at, clock_timestamp()),
-                   kill_at = v_kill_at,
-                   errors = case when j.cancel_at is null
-                                 then {schema}.append_event(j.errors, jsonb_build_object(
-                                          'at', clock_timestamp(), 'event', 'cancelled', 'by', session_user, 'claims', j.claims))
-                                 else j.errors end
-             where j.id = v_job.id;
-        end if;
-        if v_job.lease is null then
-            v_to_bury := v_to_bury || v_job.id;
-            what := 'cancelled';
-        else
-            -- Sent even if no supervisor is idle, because the one that runs the job may be busy.
-            perform pg_notify({channel}, json_strip_nulls(json_build_object(
-                'cancel', v_job.id, 'session', v_job.lease, 'claims', v_job.claims,
-                'kill', extract(epoch from v_kill_at - clock_timestamp())))::text);
-            what := 'asked';
-        end if;
-        return next;
+    for v_pass in 1..2 loop
+        for v_job in
+            select j.* from {schema}.job j where j.id = any (v_missing)
+             order by j.lease is not null, case when j.lease is null then {schema}.key_of(j.id, j.unique_key) end nulls first, j.id
+               for update  -- a weaker lock is not enough: see db/README.md
+        loop
+            id := v_job.id;
+            v_found := v_found || v_job.id;
+            v_kill_at := least(v_job.kill_at, case when v_job.lease is not null then clock_timestamp() + p_kill_after end);
+            if v_job.cancel_at is null or v_kill_at is distinct from v_job.kill_at then
+                update {schema}.job j
+                   set cancel_at = coalesce(j.cancel_at, clock_timestamp()),
+                       kill_at = v_kill_at,
+                       errors = case when j.cancel_at is null
+                                     then {schema}.append_event(j.errors, jsonb_build_object(
+                                              'at', clock_timestamp(), 'event', 'cancelled', 'by', session_user, 'claims', j.claims))
+                                     else j.errors end
+                 where j.id = v_job.id;
+            end if;
+            if v_job.lease is null then
+                v_to_bury := v_to_bury || v_job.id;
+                what := 'cancelled';
+            else
+                -- Sent even if no supervisor is idle, because the one that runs the job may be busy.
+                perform pg_notify({channel}, json_strip_nulls(json_build_object(
+                    'cancel', v_job.id, 'session', v_job.lease, 'claims', v_job.claims,
+                    'kill', extract(epoch from v_kill_at - clock_timestamp())))::text);
+                what := 'asked';
+            end if;
+            return next;
+        end loop;
+        v_missing := array(select unnest(v_missing) except select unnest(v_found));
+        exit when v_missing = '{}' or v_pass = 2;
+        -- Wait for any retry of the missing jobs. The second pass finds those that it has requeued.
+        perform from {schema}.dead_letter d where d.id = any (v_missing) order by d.id for update;
     end loop;
-    return query select r.id, 'recorded' from {seam.cancel_later(p_ids)} as r (id);
+    if v_missing <> '{}' then
+        return query select r.id, 'recorded' from {seam.cancel_later(v_missing)} as r (id);
+    end if;
     if v_to_bury is not null then
         perform {schema}.bury_jobs(v_to_bury, array_fill('cancelled'::text, array[cardinality(v_to_bury)]),
                                    array_fill('operator'::text, array[cardinality(v_to_bury)]), null, null, null, null);
