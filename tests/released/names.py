@@ -39,6 +39,7 @@ MOVED: dict[str, str | None] = {
     "supervisor.parent.common:MOST_LINKS": "supervisor.parent.common:MAX_SHARED_LINKS",
     "supervisor.db.queries.depths:MOST_COUNTED": "supervisor.db.queries.depths:MAX_COUNTED",
     "supervisor.db.queries.failures:MOST_COUNTED": "supervisor.db.queries.failures:MAX_COUNTED",
+    "supervisor.celery.allow_list.entry:ListEntry": "supervisor.celery.allow_list.entry:AllowListEntry",
     "supervisor:exit_codes": "supervisor.runtime:exit_codes",
     "supervisor:exits": "supervisor.runtime:exit_codes",
 }

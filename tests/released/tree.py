@@ -24,7 +24,10 @@ GONE = "__import__('unittest.mock').mock.MagicMock()"
 """Lets a file be imported that uses a removed name, as in a decorator. The tests that use the name are left out."""
 
 _MIGRATE = "migrate(server.conninfo(making), schema=SCHEMA)"
-_PREPARE = '__import__("released_plugin").prepare(server.conninfo(making))'
+_PREPARE = (  # a test may run the fixture in the tree of a still earlier release, which has no plugin
+    '__import__("importlib.util").util.find_spec("released_plugin")'
+    ' and __import__("released_plugin").prepare(server.conninfo(making))'
+)
 _IMPORT = re.compile(r"^( *)from (supervisor(?:\.\w+)*) import (?:\([^)]*\)|[\w, ]*\w(?=$| +#))", re.MULTILINE)
 _DROPS_SETTINGS = re.compile(r'if (not (\w+)\.startswith\(\(?"SUPERVISOR_")')
 
@@ -51,6 +54,8 @@ def unpack(release: str, commit: str, root: Path, old_package: Path) -> None:
             text = before + new + after
         text = _DROPS_SETTINGS.sub(r'if \2 == "SUPERVISOR_AS_RELEASE" or \1', text)
         file.write_text(follow_moves(rewordings.reworded(text, new_wording)))
+    for file in (root / "manual").rglob("*.py"):  # the test of the public surface imports these
+        file.write_text(follow_moves(file.read_text()))
     for page in root.glob("docs/*.md"):
         text = page.read_text()
         for old, new in QUOTED_OUTPUT.items():
