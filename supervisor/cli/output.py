@@ -88,14 +88,29 @@ def has_width_limit(*, stderr: bool = False) -> bool:
 
 
 def wrap_with_hanging_indent(text: str, indent: int, width: int) -> str:
-    """*text* in lines for a column that begins at *indent*. Words and `commands` stay whole, so they can be copied."""
-    unbreakable = re.sub(r"`[^`]*`", lambda command: command[0].replace(" ", "\0"), text)
+    """*text* in lines for a column that begins at *indent*. Words stay whole, and `commands` can be copied."""
+    unbreakable = re.sub(r"`[^`]*`", lambda command: _protect_spaces(command[0], width), text)
     head, *continuations = textwrap.wrap(
         unbreakable, max(1, width - indent), break_long_words=False, break_on_hyphens=False
     ) or [""]
     return "\n".join([head, *(" " * min(indent, width - len(line)) + line for line in continuations)]).replace(
         "\0", " "
     )
+
+
+def _protect_spaces(command: str, width: int) -> str:
+    """*command* with NUL for each space at which it must not be wrapped.
+
+    Only a query that fits no line may be wrapped, between a function's arguments. Its first line then cannot run alone.
+    """
+    is_long_query = command.startswith("`select ") and len(command) > width
+    protected, *words = command.split(" ")
+    for word in words:
+        is_after_argument = protected.endswith(",") and protected.count("(") > protected.count(")")
+        is_in_quotes = protected.count("'") % 2 or protected.count('"') % 2
+        separator = " " if is_long_query and is_after_argument and not is_in_quotes else "\0"
+        protected += separator + word
+    return protected
 
 
 def print_json(document: Mapping[str, Any]) -> None:
