@@ -24,6 +24,14 @@ def test_tables_that_a_publication_blocks_are_named_and_cured(db: Database, pati
     assert refusing(db) == {}
 
 
+def test_a_stored_id_ahead_of_the_sequence_is_a_problem_only_within_the_range_of_the_database(db, patient):
+    db.execute("insert into supervisor.job (id, kind) values (500, 'k')")
+    patient.is_cured_of("sequences", Level.PROBLEM, "job_id_seq")
+    db.execute("insert into supervisor.job (id, kind) values (9000000000001, 'k')")
+    patient.finds("sequences", Level.WARNING, "above this database's range")
+    patient.sees_nothing("sequences", Level.PROBLEM)
+
+
 def test_debezium_needs_a_logical_log(db: Database, patient: Patient) -> None:
     db.execute(publication_statement(db.schema, "cdc"))
     patient.finds("debezium", Level.WARNING, "wal_level is replica")

@@ -7,6 +7,7 @@ from supervisor.db.queries.doctor import identifier, literal
 from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, note, ok, problem, warning
 from supervisor.outbox.queries.debezium import DebeziumState, publication_statement
+from supervisor.runtime import id_ranges
 from supervisor.runtime.formatting import count_with_noun, format_duration, size
 
 
@@ -65,6 +66,14 @@ async def sequences(context: Context) -> Iterable[Verdict]:
     verdicts = []
     for name, max_id in await context.db.sequences_behind():
         sequence = literal(f"{identifier(context.schema)}.{name}")
+        if name == "job_id_seq" and max_id >= await _end_of_id_range(context):
+            verdicts.append(
+                warning(
+                    f"job {max_id} has an id above this database's range, so sequence {name} could not be checked",
+                    "if the jobs were moved here, copy the sequences of their old database too",
+                )
+            )
+            continue
         verdicts.append(
             problem(
                 f"sequence {name} is behind the stored id {max_id}, as after logical replication, so ids would be "
@@ -73,6 +82,11 @@ async def sequences(context: Context) -> Iterable[Verdict]:
             )
         )
     return verdicts or [ok("found no sequence that is behind the stored ids")]
+
+
+async def _end_of_id_range(context: Context) -> int:
+    identity = await context.db.identity()
+    return id_ranges.id_range_of(identity.name or id_ranges.DEFAULT).stop
 
 
 async def debezium(context: Context) -> Iterable[Verdict]:
