@@ -75,6 +75,19 @@ def test_a_cancellation_waits_for_a_concurrent_retry_and_cancels_the_requeued_wo
     assert (cart.work(), status(db, cart.id)) == (["close"], "cancelled")
 
 
+def test_a_cancellation_that_waits_for_a_retry_holds_no_job_that_the_retry_may_need(db):
+    cart = Cart(db).held()
+    queued_id = db.value("insert into supervisor.job (kind) values ('other') returning id")
+    with db.connect() as conn, ThreadPoolExecutor(1) as thread:
+        with cart.conn.transaction():
+            retry_jobs(cart.conn, cart.id)
+            cancel = "select what from supervisor.cancel_job(%s::bigint[])"
+            cancellation = thread.submit(conn.execute, cancel, [[cart.id, queued_id]])
+            db.wait_for(f"select cardinality(pg_blocking_pids({conn.info.backend_pid}))", 1)
+            cart.conn.execute("select from supervisor.job where id = %s for update nowait", [queued_id])
+        assert cancellation.result(30).fetchall() == [("cancelled",), ("cancelled",)]
+
+
 def test_a_workflow_without_compensations_keeps_its_cancellation_too(db):
     cart = Cart(db, is_saga=False).held()
     cancel_jobs(cart.conn, cart.id)

@@ -45,30 +45,32 @@ $fn$;
 --          code is deployed, and that a retry then cancels. A missing job had already finished.
 -- Locks    queued jobs first, in unique key order like bulk enqueues; then running jobs, in id order like workers. A
 --          job that is claimed during the call can cause a deadlock (40P01). The worker retries, and so must the
---          caller. Dead jobs come last, and only if a job is missing: planning locks each index of dead_letter.
+--          caller. Dead jobs come before both, as in retry_job. A single job needs no order, so it is looked for in the
+--          queue first: planning a statement on dead_letter would lock each of that table's indexes.
 -- Rights   as retry_job.
 create or replace function {schema}.cancel_job(p_ids bigint[], p_kill_after interval) returns table (id bigint, what text)
 language plpgsql security definer
 set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 #variable_conflict use_column
 declare
-    v_job     {schema}.job;
-    v_kill_at timestamptz;
-    v_to_bury bigint[];
-    v_found   bigint[];
-    v_missing bigint[] := p_ids;
+    v_job         {schema}.job;
+    v_kill_at     timestamptz;
+    v_to_bury     bigint[];
+    v_may_be_dead boolean := cardinality(p_ids) is distinct from 1;
 begin
     if p_kill_after < interval '0' or p_kill_after > interval '1 day' then
         raise exception 'kill_after must be between 0 and 1 day' using errcode = '22023';
     end if;
-    for v_pass in 1..2 loop
+    loop
+        if v_may_be_dead then  -- wait for any retry, so that the next statement finds the jobs that it has requeued
+            perform from {schema}.dead_letter d where d.id = any (p_ids) order by d.id for update;
+        end if;
         for v_job in
-            select j.* from {schema}.job j where j.id = any (v_missing)
+            select j.* from {schema}.job j where j.id = any (p_ids)
              order by j.lease is not null, case when j.lease is null then {schema}.key_of(j.id, j.unique_key) end nulls first, j.id
                for update  -- a weaker lock is not enough: see db/README.md
         loop
             id := v_job.id;
-            v_found := v_found || v_job.id;
             v_kill_at := least(v_job.kill_at, case when v_job.lease is not null then clock_timestamp() + p_kill_after end);
             if v_job.cancel_at is null or v_kill_at is distinct from v_job.kill_at then
                 update {schema}.job j
@@ -92,13 +94,11 @@ begin
             end if;
             return next;
         end loop;
-        v_missing := array(select unnest(v_missing) except select unnest(v_found));
-        exit when v_missing = '{}' or v_pass = 2;
-        -- Wait for any retry of the missing jobs. The second pass finds those that it has requeued.
-        perform from {schema}.dead_letter d where d.id = any (v_missing) order by d.id for update;
+        exit when found or v_may_be_dead;
+        v_may_be_dead := true;
     end loop;
-    if v_missing <> '{}' then
-        return query select r.id, 'recorded' from {seam.cancel_later(v_missing)} as r (id);
+    if v_may_be_dead then
+        return query select r.id, 'recorded' from {seam.cancel_later(p_ids)} as r (id);
     end if;
     if v_to_bury is not null then
         perform {schema}.bury_jobs(v_to_bury, array_fill('cancelled'::text, array[cardinality(v_to_bury)]),
