@@ -66,7 +66,6 @@ class WorkerRunServices:
 
     def progress(self, share: float, note: str | None) -> None:
         """Report progress; it is stored within about a second."""
-        # A run has a `renewal` if progress extends its deadline (`progress_timeout`).
         if self._run.progress_extension is not None:
             self._shared.time_limits.renew(self._run)
         self._shared.report(self._run, share, note)

@@ -160,7 +160,6 @@ class StepStore:
             self._send_task = asyncio.Task(self._send())  # bypass the task factory: this is not a branch of the run
         try:
             run = request.run
-            # Only a run with a `progress_timeout` has a `renewal`.
             if not isinstance(run, Run) or run.progress_extension is None:
                 return await request.rows
             if request.method == "store":

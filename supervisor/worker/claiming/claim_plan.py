@@ -61,6 +61,7 @@ class ClaimPlan:
     """How many slots are free."""
     pacing: PacingAllowance | None = None
     fills_batch: bool = False
+    """Whether the claim only takes the rest of a batch."""
 
 
 def plan_claim(room: WorkerRoom, *, only_by_id: bool = False, expiring: int = 0) -> ClaimPlan | None:

@@ -97,7 +97,7 @@ class FreezeWatch:
         computing = self._computing_threads(runs, period_s)
         if now - ticked_at < _LATE_S:
             return
-        # A thread with an `inner` task is only waiting for the event loop.
+        # A thread with an `awaited_task` is only waiting for the event loop.
         has_threads = any(run.thread and run.awaited_task is None for run in runs)
         if period_s > _LATE_S and has_threads and self._loop_thread not in computing:
             task = None  # this thread had to wait for the interpreter lock, and so may that task

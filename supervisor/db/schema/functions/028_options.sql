@@ -16,7 +16,7 @@ begin
         end if;
         v_merged := v_merged || jsonb_build_object('tags', (p_options -> 'tags') || (v_explicit -> 'tags'));
     end if;
-    -- all_belonging pairs each such option with the key that it depends on.
+    -- all_requirements pairs each such option with the key that it depends on.
     return v_merged - array(select b.name from (values {all_requirements}) as b (name, key) where not v_explicit ? b.name and v_merged ->> b.key is null);
 end
 $fn$;

@@ -4,7 +4,7 @@
 --   jobs without a unique_key     one insert, then one call each for gates, deadlines and fair positions
 --   jobs with a unique_key        the same, through add_all_keyed; one at a time if that cannot resolve a conflict
 --
--- Placeholders that begin with plain, more, rest, apart, keys or kept expand to lists of job options
+-- Placeholders such as extra_record and column_option_names expand to lists of job options
 -- (db/schema/option_lists.py).
 
 -- new_job: the initial column values for one element of a bulk enqueue. Internal; inlined, so the input is read once.
