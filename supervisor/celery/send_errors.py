@@ -32,9 +32,8 @@ def as_kombu_errors(*, in_transaction: bool, may_retry: bool = False) -> Iterato
     except Exception as error:
         if in_transaction or isinstance(error, OperationalError) or not _is_database_error(error):
             raise
-        raise as_kombu_error(error, may_retry=may_retry) from (
-            error.__cause__ or error
-        )  # Django has the driver's error there
+        # Django wraps the driver's error.
+        raise as_kombu_error(error, may_retry=may_retry) from (error.__cause__ or error)
 
 
 def as_kombu_error(error: Exception, *, may_retry: bool) -> Exception:

@@ -199,9 +199,7 @@ def _show(findings: Findings) -> None:
         if group.examples:
             print_line(("  e.g.", "dim"), ", ".join(map(str, group.examples)))
         print_line(("  do", "bold"), group.remedy)
-    jobs, schedules = (
-        count_with_noun(findings.jobs, "job", "jobs"),
-        count_with_noun(findings.schedules, "schedule", "schedules"),
-    )
+    jobs = count_with_noun(findings.jobs, "job", "jobs")
+    schedules = count_with_noun(findings.schedules, "schedule", "schedules")
     checked = f"{jobs} ({findings.replayed:,} with steps) and {schedules} checked"
     out.print(checked + ("" if findings.groups else ": all are compatible"), soft_wrap=True)

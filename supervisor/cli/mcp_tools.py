@@ -40,7 +40,8 @@ _MAX_CHARS: Final = 10_000
 _UNSTORABLE_CHARS: Final = re.compile(r"[\x00\ud800-\udfff]")
 _HIDDEN_PARAMETERS: Final = frozenset(
     {"database_url", "schema", "as_json", "yes", "dry_run", "plan", "by", "decrypt", "fail_on", "quiet"}
-)  # parameters that the server sets, or that have no use in an answer
+)
+"""Parameters that the server sets, or that have no use in an answer."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -117,10 +117,8 @@ def try_(
     committed = commit and trial.ran.status == "done"
     code, summary = _verdict(trial)
     if on_commit_error is not None:
-        code, summary = (
-            exit_codes.FAILED,
-            f"{summary}, but an on_commit function has failed, and no later one ran: {on_commit_error}",
-        )
+        code = exit_codes.FAILED
+        summary = f"{summary}, but an on_commit function has failed, and no later one ran: {on_commit_error}"
     if as_json:
         fields = {name: getattr(last_run, name) for name in ("id", "kind", "event", "reason", "error")}
         output.print_json(

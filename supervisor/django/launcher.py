@@ -73,10 +73,8 @@ def pass_settings_to_children() -> None:
     base = _outline_in_subprocess(source) if source.module else None
     if base is None:
         source, base = source._replace(module=None, file=None), _outlines(_values(global_settings))
-    early_changes, late_changes = (
-        list(changes(base, settings_at_setup)),
-        list(changes(_outlines(settings_at_setup), current_settings())),
-    )
+    early_changes = list(changes(base, settings_at_setup))
+    late_changes = list(changes(_outlines(settings_at_setup), current_settings()))
     while len(text := _pack(_Launched(source, early_changes, late_changes))) > _MAX_VARIABLE_LENGTH:
         largest = max((*early_changes, *late_changes), key=lambda change: len(pickle.dumps(change)))
         (early_changes if largest in early_changes else late_changes).remove(largest)

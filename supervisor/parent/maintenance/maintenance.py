@@ -63,9 +63,8 @@ class Maintenance:
         new_index_link = partial(common.new_link, "pg-supervisor index", statement_timeout_s=STATEMENT_TIMEOUT_S)
         self._index_days = partial(history_indexes.run, links, new_index_link, settings, periodic)
         self._reindexer = Reindexer(links, settings, common.database_url, periodic=periodic, idle=idle)
-        dispatch.on_listening_again.add(
-            self._sweeper.discover_lanes_soon
-        )  # a lost notification may have named a new lane
+        # A lost notification may have named a new lane.
+        dispatch.on_listening_again.add(self._sweeper.discover_lanes_soon)
         dispatch.notifications.on_gate_timer.add(self.timers.handle_notification)
         dispatch.notifications.on_wait_timer.add(self.timers.handle_wait_notification)
         self.timers.on_admitted.add(dispatch.jobs_admitted)

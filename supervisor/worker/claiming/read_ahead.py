@@ -99,10 +99,8 @@ class ReadAhead:
         """Find out what *plan* may claim. If that is nothing, `is_due` says whether to ask again."""
         holds, turns = SkippedKinds(plan.held, room), self._marks.turns
         self.kinds_without_room = room.full_kinds
-        self.last_empty_read = (
-            plan.held,
-            plan.slots if room.expected else math.inf,
-        )  # first: a wake may precede the reply
+        # Set before the read, because a wake-up that clears it may arrive before the reply.
+        self.last_empty_read = plan.held, (plan.slots if room.expected else math.inf)
         if self._keeps_order and room.full_kinds and not plan.slots:  # the running job may be about to make room
             return None
         order, marks, lookback_s = self._marks.plan()

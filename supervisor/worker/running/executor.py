@@ -376,10 +376,8 @@ class Executor:
             if job.kind in self._handlers:
                 handler = self._handlers[job.kind]
             else:
-                handler, now = (
-                    _find_handler(job.kind),
-                    time.monotonic(),
-                )  # this may take long, because it imports modules
+                handler = _find_handler(job.kind)  # this may take long, because it imports modules
+                now = time.monotonic()
             if (job.timeout_s == 0 or self._needs.recently_unavailable) and self._is_prevented(run, handler):
                 return True
             in_main_thread = self._needs_main is not None and self._needs_main(handler)
