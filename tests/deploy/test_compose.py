@@ -3,6 +3,7 @@
 import contextlib
 import http.client
 import json
+import subprocess
 import time
 import urllib.error
 import urllib.request
@@ -14,6 +15,7 @@ from urllib.parse import quote
 import nats
 import pytest
 import yaml
+from psycopg.conninfo import conninfo_to_dict
 
 from supervisor.runtime import exit_codes
 from tests.deploy.shipped import ROOT, documented_connections
@@ -270,7 +272,7 @@ async def test_events_go_to_the_broker_and_come_back_as_jobs(stack: Stack, prome
 
 
 def test_an_image_derived_as_the_containers_page_says_has_its_handlers(stack: Stack, tmp_path: Path) -> None:
-    [recipe] = examples("container-reference.md", __file__)
+    recipe, _ = examples("container-reference.md", __file__)
     (tmp_path / "Dockerfile").write_text(recipe.code)
     (tmp_path / "requirements.txt").write_text("iniconfig==2.0.0\n")  # our own tests pin another version
     (tmp_path / "handlers").mkdir()
@@ -313,6 +315,17 @@ def test_the_ports_of_the_database_and_of_each_replica_can_be_published_on_loopb
     services = json.loads(stack.compose(*more, "config", "--format", "json"))["services"]
     for name, port in (("db", 5432), ("supervisor", 9090)):
         assert {(one["target"], one["host_ip"]) for one in services[name]["ports"]} == {(port, "127.0.0.1")}
+
+
+def test_the_documented_connection_string_names_the_published_port(stack: Stack) -> None:
+    _, command = examples("container-reference.md", __file__)
+    config = json.loads(stack.compose("-f", "deploy/compose/ports.yaml", "config", "--format", "json"))
+    [port] = config["services"]["db"]["ports"]
+
+    url = subprocess.check_output(["sh", "-c", command.code], cwd=stack.checkout, env=stack.env, text=True, timeout=60)
+
+    published = {"host": port["host_ip"], "port": port["published"]}
+    assert conninfo_to_dict(url.strip()) == conninfo_to_dict(stack.conninfo()) | published
 
 
 # -- stopped
