@@ -97,6 +97,7 @@ class TaskOptions(UsingOptions, total=False):
     version: int
     steps: bool
     isolated: bool | Literal["reuse"]
+    min_processes: int
     max_processes: int
     max_memory_mb: int
 

@@ -31,7 +31,7 @@ from supervisor.model.bound_handler import BoundHandler
 from supervisor.model.cron import Cron, CronEntry, check_missed
 from supervisor.model.ended import Ended
 from supervisor.model.hooks import StartHook
-from supervisor.model.isolation import check_isolation
+from supervisor.model.isolation import check_isolation, check_min_processes
 from supervisor.model.job import Job
 from supervisor.model.job_options import check_int, check_seconds
 from supervisor.model.keys import (
@@ -117,6 +117,7 @@ class Handler(BoundHandler[P]):
         aliases, queue, priority, max_attempts, max_crashes, unique_key, replay, version, steps, main_thread: The values
             that were passed to the decorator.
         isolated: Whether each run gets a process of its own, or `"reuse"` if later runs use that process too.
+        min_processes: How many processes a supervisor keeps ready for this isolated handler, or `None`.
         max_processes: How many processes a supervisor may have for this isolated handler, or `None`.
         max_memory_mb: By how many MiB an isolated run may grow, or `None` for no limit.
     """
@@ -158,6 +159,7 @@ class Handler(BoundHandler[P]):
     expects_steps: bool
     main_thread: bool
     isolated: bool | Literal["reuse"]
+    min_processes: int | None
     max_processes: int | None
     max_memory_mb: int | None
     task_rules: TaskRules | None = None
@@ -199,6 +201,7 @@ class Handler(BoundHandler[P]):
         isolated: bool | Literal["reuse"] = False,
         max_processes: int | None = None,
         max_memory_mb: int | None = None,
+        min_processes: int | None = None,
     ) -> None:
         super().__init__(self, EnqueueOptions())
         self.fn = self.written = fn
@@ -229,6 +232,7 @@ class Handler(BoundHandler[P]):
             self.unique_key = None if unique_key is None else check_key("unique_key", unique_key)
             self.version = None if version is None else check_int("version", version, 1, 2**31 - 1)
             self.max_memory_mb = None if max_memory_mb is None else check_int("max_memory_mb", max_memory_mb, 1, 10**9)
+            self.min_processes = None if min_processes is None else check_int("min_processes", min_processes, 0, 1024)
             self.max_processes = None if max_processes is None else check_int("max_processes", max_processes, 1, 1024)
             self.more = check_option_values(more)
             # A key requires its limits. Limits without a key are allowed, because each job may supply the key.
@@ -260,6 +264,7 @@ class Handler(BoundHandler[P]):
         if main_thread and self.is_async:
             raise InvalidHandler(kind, "main_thread is for synchronous handlers: an async def runs on the event loop")
         check_isolation(kind, isolated, max_memory_mb, max_processes)
+        check_min_processes(kind, isolated, min_processes, max_processes)
         self.isolated = isolated
         self.replay = replay
         self.steps = steps

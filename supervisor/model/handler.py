@@ -116,6 +116,7 @@ class HandlerOptions(DeclaredOptions, total=False):
     steps: Literal[True]
     main_thread: bool
     isolated: bool | Literal["reuse"]
+    min_processes: int | None
     max_processes: int | None
     max_memory_mb: int | None
 
@@ -153,6 +154,7 @@ def handler(
     every: timedelta | float | None = None,
     jitter: timedelta | float | None = None,
     isolated: bool | Literal["reuse"] = False,
+    min_processes: int | None = None,
     max_processes: int | None = None,
     max_memory_mb: int | None = None,
     **more: Unpack[DeclaredOptions],
@@ -251,6 +253,9 @@ def handler(
             memory is returned when it ends. Start and stop hooks run in that process too. With `"reuse"`, the process
             runs one job at a time, and is kept for later jobs of this handler. In tests, the handler runs in the test's
             process. See docs/isolation.md.
+        min_processes: With `isolated="reuse"`, the number of processes that each supervisor of the handler's queue
+            starts in advance and keeps. The supervisor is ready only once they have called their lazy start hooks. If a
+            hook fails, the handler's jobs wait, and use no attempt.
         max_processes: The maximum number of processes that one supervisor has for this isolated handler.
         max_memory_mb: Stop an isolated run when its process and its subprocesses have grown by more than this many
             MiB. The run counts as a failed attempt. The limit is enforced only on Linux.
@@ -303,6 +308,7 @@ def handler(
             main_thread=main_thread,
             progress_timeout=progress_timeout,
             isolated=isolated,
+            min_processes=min_processes,
             max_processes=max_processes,
             max_memory_mb=max_memory_mb,
         )

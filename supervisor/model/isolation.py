@@ -23,3 +23,11 @@ def check_isolation(kind: str, isolated: object, max_memory_mb: int | None, max_
             RuntimeWarning,
             stacklevel=1,
         )
+
+
+def check_min_processes(kind: str, isolated: object, min_processes: int | None, max_processes: int | None) -> None:
+    """Raise InvalidHandler if no supervisor could keep *min_processes* for the handler."""
+    if min_processes and isolated != "reuse":
+        raise InvalidHandler(kind, "min_processes keeps processes ready between jobs: declare isolated='reuse'")
+    if min_processes and max_processes is not None and min_processes > max_processes:
+        raise InvalidHandler(kind, f"min_processes={min_processes} must not exceed max_processes={max_processes}")
