@@ -1,6 +1,6 @@
 """The tests of earlier releases that must fail, that are not run, or that need an edit, each with its reason.
 
-Each key begins with the releases to which it applies: "67" stands for 0.6.0 and 0.7.0. The beginning of a test's id
+Each key begins with the releases to which it applies: "78" stands for 0.7.0 and 0.8.0. The beginning of a test's id
 follows, in which `pg18` stands for all versions of PostgreSQL.
 
 The tests in CORRECTED, ADDED, WORDING and INTERNAL are run. If all tests of an entry pass, `make released` fails.
@@ -13,13 +13,12 @@ CORRECTED = {
 """These expect a wrong result."""
 
 ADDED = {
-    "67 e2e/test_cli.py::test_version_completion_and_typing_errors": "there is a further command, `jobs discard`",
-    "67 db/test_roles.py::test_the_page_gives_a_role_to_every_command": "there are more commands",
-    "67 follow_ups/test_compensation.py::test_a_name_that_matches_no_step_fails_each_test"
+    "7 e2e/test_cli.py::test_version_completion_and_typing_errors": "there is a further command, `jobs discard`",
+    "7 db/test_roles.py::test_the_page_gives_a_role_to_every_command": "there are more commands",
+    "7 follow_ups/test_compensation.py::test_a_name_that_matches_no_step_fails_each_test"
     "[pg18-children": "`compensate` can name a gather",
-    "6 upgrade/test_stored.py::test_a_custom_role_gets_the_functions_that_its_clients_call": "previews call one more",
-    "67 doctor/test_command.py::test_the_page_names_every_check": "there are more checks",
-    "67 process/test_settings.py::test_at_each_end_of_its_range": "its table lacks the newer `dashboard_user_header`",
+    "7 doctor/test_command.py::test_the_page_names_every_check": "there are more checks",
+    "7 process/test_settings.py::test_at_each_end_of_its_range": "its table lacks the newer `dashboard_user_header`",
 }
 """These expect that something is missing or refused."""
 
@@ -28,59 +27,55 @@ WORDING = {}
 
 INTERNAL = {
     # It watches an internal column for prefetched jobs with max_crashes=0. Recorded starts now make those safe.
-    "67 process/test_prefetch_guard.py::test_guarded_jobs_never_wait": "new.had_slot",
-    "67 e2e/test_install.py::test_an_installation_is_whole_and_gets_extras_without_its_source[pg18-uv-git": '"git"',
+    "7 process/test_prefetch_guard.py::test_guarded_jobs_never_wait": "new.had_slot",
+    "78 e2e/test_install.py::test_an_installation_is_whole_and_gets_extras_without_its_source[pg18-uv-git": '"git"',
 }
 """These depend on internals in a way that usage.py cannot see. The value is the text in the test's file that does."""
 
 NOT_RUN = {
     **dict.fromkeys(
-        ("67 bench/", "67 unit/test_bench_", "67 e2e/test_bench.py"), ("it tests the release's benchmarks", "bench")
+        ("78 bench/", "78 unit/test_bench_", "78 e2e/test_bench.py"), ("it tests the release's benchmarks", "bench")
     ),
-    "67 deploy/": ("it tests the release's deployment files", "deploy"),
-    "67 manual/": ("it tests the release's manual", "docs"),
-    "67 pictures/": ("it tests the pictures of the release's manual", "pictures"),
-    "67 chaos/": ("it tests the release's chaos run", "tests.chaos"),
-    "67 mixer/": ("it tests the release's mixer", "tests.mixer"),
-    "67 process/test_head_start.py::test_the_imports_before": ("it counts the release's modules", "<= budget"),
-    "67 costs/": ("it tests the release's cost budgets", "budgets"),
-    "67 durable/test_random_programs.py::test_programs_find_the_faults": ("it runs the code of 0.2.0", "--previous"),
-    "67 faults/test_pooled_sessions.py::test_only_modules_that": ("it checks the source", "FOR_A_SESSION.search"),
-    "67 upgrade/test_compatibility.py::test_the_manual_has": ("it tests the release's manual", "docs/"),
-    "67 upgrade/test_compatibility.py::test_the_changelog_asks": ("it tests the release's changelog", "CHANGELOG.md"),
-    "67 upgrade/test_rolling.py": ("it tests the upgrades to that release", "releases"),
-    "67 upgrade/test_under_load.py": ("it tests the upgrades to that release", "releases"),
-    "67 unit/test_circles.py": ("it checks the source", "grimp"),
-    "67 unit/test_names.py": ("it checks the source", 'rglob("*.py")'),
-    "67 unit/test_contributor_guides.py": ("it checks the release's guides", "CONTRIBUTING.md"),
-    "67 unit/test_released_selection.py": ("it checks the test suite", "tests.released"),
-    "67 upgrade/test_released_share.py": ("it checks the test suite", "tests.released"),
-    "67 unit/test_typing.py::test_what_pyright": ("it checks the test suite", "pyright"),
-    "67 django/test_releases.py": ("it runs all tests of a folder, also those of internals", "pytest"),
-    "67 e2e/test_install.py::test_the_wheel_has_every": ("it checks the files that git tracks", '"git", "ls-files"'),
-    "67 e2e/test_install.py::test_no_text_sends_users": ("it checks the files that git tracks", '"git", "grep"'),
-    "67 unit/test_settings.py::test_the_page_of_settings_is": ("it tests the release's manual", "settings.md"),
+    "78 deploy/": ("it tests the release's deployment files", "deploy"),
+    "78 manual/": ("it tests the release's manual", "docs"),
+    "78 pictures/": ("it tests the pictures of the release's manual", "pictures"),
+    "78 chaos/": ("it tests the release's chaos run", "tests.chaos"),
+    "78 mixer/": ("it tests the release's mixer", "tests.mixer"),
+    "78 process/test_head_start.py::test_the_imports_before": ("it counts the release's modules", "<= budget"),
+    "78 costs/": ("it tests the release's cost budgets", "budgets"),
+    "78 durable/test_random_programs.py::test_programs_find_the_faults": ("it runs the code of 0.2.0", "--previous"),
+    "78 faults/test_pooled_sessions.py::test_only_modules_that": ("it checks the source", "FOR_A_SESSION.search"),
+    "78 upgrade/test_compatibility.py::test_the_manual_has": ("it tests the release's manual", "docs/"),
+    "78 upgrade/test_compatibility.py::test_the_changelog_asks": ("it tests the release's changelog", "CHANGELOG.md"),
+    "78 upgrade/test_rolling.py": ("it tests the upgrades to that release", "releases"),
+    "78 upgrade/test_under_load.py": ("it tests the upgrades to that release", "releases"),
+    "78 unit/test_circles.py": ("it checks the source", "grimp"),
+    "78 unit/test_names.py": ("it checks the source", 'rglob("*.py")'),
+    "78 unit/test_contributor_guides.py": ("it checks the release's guides", "CONTRIBUTING.md"),
+    "78 unit/test_released_selection.py": ("it checks the test suite", "tests.released"),
+    "78 upgrade/test_released_share.py": ("it checks the test suite", "tests.released"),
+    "78 unit/test_typing.py::test_what_pyright": ("it checks the test suite", "pyright"),
+    "78 django/test_releases.py": ("it runs all tests of a folder, also those of internals", "pytest"),
+    "78 e2e/test_install.py::test_the_wheel_has_every": ("it checks the files that git tracks", '"git", "ls-files"'),
+    "78 e2e/test_install.py::test_no_text_sends_users": ("it checks the files that git tracks", '"git", "grep"'),
+    "78 unit/test_settings.py::test_the_page_of_settings_is": ("it tests the release's manual", "settings.md"),
 }
 """Folders, files and tests that are not run: the reason, and a text in their source that confirms it."""
 
 EDITS = {
     # It fills each encrypted column by hand, and there is one more.
-    "67 e2e/test_encryption_rotation.py": (
+    "7 e2e/test_encryption_rotation.py": (
         "set identity = value",
         "set identity = value; update supervisor.result set exact = value::json",
     ),
     # It reads the running tasks from an internal table, in which prefetched tasks now have a lease too.
-    "67 celery/test_kills.py": ('{open_jobs}")', '{open_jobs} and j.had_slot")'),
+    "7 celery/test_kills.py": ('{open_jobs}")', '{open_jobs} and j.had_slot")'),
     # It names an internal module, which has moved.
-    "67 process/test_failed_starts.py": ("parent.workers.stuck_workers", "parent.workers.watchdogs.stuck_workers"),
-    # The filter now offers every kind, so it must look among the links of the list.
-    "6 django/test_admin.py": ('"mail.other" not in text', '"mail.other</a>" not in text'),
-    # It joins two internal tables, which now both have that column.
-    "6 celery/test_sending.py": ("priority from supervisor.job join", "job.priority from supervisor.job join"),
+    "7 process/test_failed_starts.py": ("parent.workers.stuck_workers", "parent.workers.watchdogs.stuck_workers"),
     # The package is a link here. Without this edit, each command that starts another would import everything again.
-    "67 support/warm/forks.py": ("__path__[0]).resolve().parent", "__path__[0]).parent.resolve()"),
+    "78 support/warm/forks.py": ("__path__[0]).resolve().parent", "__path__[0]).parent.resolve()"),
     # It compares an upgraded database with a new one, including the record of which release ran each migration.
-    "67 db/test_schema_script.py": (
+    "78 db/test_schema_script.py": (
         '"select version, name, functions, functions_by, roles from supervisor.migration order by version"',
         '"select version, name, roles, case when version = max(version) over () then (functions, functions_by) end "'
         '"from supervisor.migration order by version"',

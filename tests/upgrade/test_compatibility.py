@@ -42,6 +42,7 @@ def kept(stage):
         ("0.5.0", False, "0.5"),
         ("0.6.0", False, "0.5"),  # 0.6.0 added no switch
         ("0.7.0", False, "0.5"),
+        ("0.8.0", False, "0.5"),
     ],
 )
 def test_a_database_expects_the_release_that_it_comes_from(blank_db, monkeypatch, release, as_script, expected):
