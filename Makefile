@@ -77,7 +77,7 @@ run:
 
 test:
 	@sh scripts/venv.sh dev
-	@.venv/bin/python -m pytest -n 4 --dist loadfile --no-loadscope-reorder --one-version -m 'not release' $$(cut -d'#' -f1 tests/quick.txt) $(ARGS)
+	@.venv/bin/python -m pytest -n 4 --dist loadfile --no-loadscope-reorder --one-version --new-schema -m 'not release' $$(cut -d'#' -f1 tests/quick.txt) $(ARGS)
 
 test-all:
 	@sh scripts/venv.sh dev

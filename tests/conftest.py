@@ -5,6 +5,9 @@
                                    ->  roles      the queue's database roles on db
                                    ->  service    starts `supervisor run` on db, as often as called
 
+The published release creates the schema of `db`, and this tree migrates it. With `--new-schema`, or without git's
+history, this tree creates it.
+
 `server` is PostgreSQL 18, or what TEST_PG says. A test marked `@pytest.mark.pg("15", "16", "18")`,
 or one that asks for `each_server`, runs once on each. On 16, between the oldest and the newest, only with TEST_FULL=1,
 unless it is marked `differs=True`: what it tests is not the same there.
@@ -34,6 +37,7 @@ from tests.support.roles import Roles
 from tests.support.servers import VERSIONS, Server, Servers, place
 from tests.support.service import Service
 from tests.support.sizes import FULL
+from tests.upgrade import releases
 
 pytest_plugins = ["tests.support.second_try", "tests.support.skips"]
 
@@ -43,12 +47,15 @@ SERVICES = pytest.StashKey[list[Service]]()
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--one-version", action="store_true", help="leave out the runs on other versions of PostgreSQL")
+    parser.addoption("--new-schema", action="store_true", help="do not start from the schema of the published release")
 
 
 def pytest_configure(config: pytest.Config) -> None:
     os.environ["PYDANTIC_AI_NO_VERSION_CHECK"] = "1"  # or Pydantic AI looks for a newer release on the internet
     proc.adopt_orphans()
     once.directory()
+    if not config.getoption("new_schema") and releases.has_history():
+        Database.before_migration = releases.create_schema
     # From Python 3.13 on, this destructor can fail after its asyncio server has closed, during some unrelated test.
     in_destructor = r"Exception ignored.*_SelectorTransport\.__del__"
     config.addinivalue_line("filterwarnings", f"default:{in_destructor}:pytest.PytestUnraisableExceptionWarning")

@@ -8,7 +8,7 @@ Always true: a test sees only its own jobs, and what it leaves connected does no
 import itertools
 import os
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, ClassVar, Final
 
 import psycopg
@@ -48,6 +48,8 @@ Row = tuple[Any, ...]
 class Database:
     """One database on one server, for one test."""
 
+    before_migration: ClassVar[Callable[[str], None] | None] = None
+    """Called with the connection string of an empty template, so that another release can create the schema."""
     _open: ClassVar[dict[str, "Database"]] = {}
 
     def __init__(self, server: Server, name: str) -> None:
@@ -199,6 +201,8 @@ def _ensure_template(server: Server) -> str:
         making = f"{TEMPLATE}_new"
         server.execute(f"drop database if exists {making} with (force)")
         _as_role(server, f"create database {making} template template0")
+        if Database.before_migration:
+            Database.before_migration(server.conninfo(making))
         migrate(server.conninfo(making), schema=SCHEMA)
         with psycopg.connect(server.conninfo(making), autocommit=True) as conn:
             conn.execute(EFFECTS.encode())

@@ -100,6 +100,20 @@ def of(release: str) -> Release:
     return Release(once.made(f"release-{commit}", partial(_unpack, commit)), f"commit {commit[:8]}")
 
 
+def has_history() -> bool:
+    """Whether the published release is in this clone. A source archive or a shallow clone lacks it."""
+    return _git("cat-file", "-e", PUBLISHED) is not None
+
+
+def create_schema(conninfo: str) -> None:
+    """Let the published release create its schema in an empty database."""
+    root = of(PUBLISHED).root
+    env = {name: value for name, value in os.environ.items() if not name.startswith("SUPERVISOR_")}
+    env |= {"SUPERVISOR_DATABASE_URL": conninfo, "PYTHONPATH": str(root)}
+    done = subprocess.run([sys.executable, "-m", "supervisor", "migrate"], cwd=root, env=env, capture_output=True)
+    assert done.returncode == 0, done.stderr.decode()
+
+
 def restore(db: Database, release: str) -> None:
     """Fill the blank *db* with the dump of a database of *release*."""
     dump = Path(__file__).with_name(f"stored-{release}.sql.gz")
