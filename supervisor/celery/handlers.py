@@ -1,5 +1,6 @@
 """Makes a handler of each task of an application."""
 
+from collections.abc import Callable
 from functools import cache
 from typing import Any, Final
 
@@ -9,10 +10,10 @@ from supervisor.celery.choosing import chosen_application
 from supervisor.celery.message import TaskMessage
 from supervisor.celery.running import TaskRun, announce_dead_or_cancelled, hard_limit
 from supervisor.celery.sending import rate_options
+from supervisor.celery.signature import signature_of
 from supervisor.model.ended import Ended
 from supervisor.model.finders import finders, settings_checks
 from supervisor.model.handler import Handler, Job, handler, registry
-from supervisor.model.keys import arguments_of_call
 from supervisor.model.options import DEFAULT_MAX_CRASHES
 from supervisor.model.task_rules import TaskRules
 from supervisor.runtime import this_worker
@@ -69,16 +70,20 @@ def _declare_tasks() -> None:
             steps=False,
             main_thread=True,
             **rate_options(task),
-        )(run_task)
+        )(_wrapper_of(name, task))
         task_handler.task_rules = _rules(at_most_once=not task.acks_late)
-        if (header := internals.argument_checker_of(task)) is not None:  # for corrections
-            task_handler.written = header
-            task_handler.arguments = arguments_of_call(header, 0)
+        task_handler.written = internals.argument_checker_of(task) or task_handler.fn
 
 
-def run_task(job: Job, args: list[Any] | None = None, kwargs: dict[str, Any] | None = None, celery: str = "{}") -> None:
-    """Run a task of Celery."""
-    TaskRun(_app.tasks[job.kind], job, TaskMessage.of_job(job.id, job.kind, args, kwargs, celery)).perform()
+def _wrapper_of(kind: str, task: Any) -> Callable[..., None]:
+    def run_task(
+        job: Job, args: list[Any] | None = None, kwargs: dict[str, Any] | None = None, celery: str = "{}"
+    ) -> None:
+        """Run a task of Celery."""
+        TaskRun(_app.tasks[job.kind], job, TaskMessage.of_job(job.id, job.kind, args, kwargs, celery)).perform()
+
+    signature_of(kind, task).assign_to(run_task)
+    return run_task
 
 
 def announce_end(job: Job, ended: Ended) -> None:

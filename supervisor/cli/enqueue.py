@@ -113,6 +113,9 @@ def enqueue(
     With --lines, the options apply to every job, and the jobs are enqueued in one transaction: all of them or none. A
     key can include a value from each job's payload, as in --unique-key 'user:{user_id}'. A long file is
     sent in several statements. If it is larger than 32 MiB, the command keeps a temporary copy of it in TMPDIR.
+
+    Give the arguments of a Django or Celery task by name, or as `args` and `kwargs`. Names need `manage.py supervisor`
+    for a Django task, or else a supervisor that has already started with the task.
     """
     from supervisor.cli import output
     from supervisor.errors import InvalidJob
@@ -149,16 +152,19 @@ def enqueue(
 def _enqueue_one(db: DatabaseOptions, job: "NewJob", on_conflict: OnConflict, *, as_json: bool) -> Collection[str]:
     """Enqueue *job*, and print the result. Return the kinds of the running supervisors."""
     from supervisor.cli import output
+    from supervisor.cli.task_payloads import as_task_job, needs_conversion
     from supervisor.client.enqueueing import enqueue_many
     from supervisor.db.queries.kinds import options_and_served_kinds
     from supervisor.errors import InvalidJob
 
     with db.connect() as conn, conn.transaction():
+        handler_options, served_kinds = options_and_served_kinds(conn, db.schema, job.kind)
+        if needs_conversion(conn, db.schema, job.kind, [job.payload_json]):
+            job = as_task_job(job, handler_options.get("arguments", {}))
         try:
             [enqueued] = enqueue_many(conn, [job], on_conflict=on_conflict, schema=db.schema)
         except InvalidJob as error:  # an index would mean nothing to the user
             raise InvalidJob(error.field.removeprefix("jobs[0]."), error.reason) from None
-        handler_options, served_kinds = options_and_served_kinds(conn, db.schema, job.kind)
     if as_json:
         queue = job.decided.get("queue") or handler_options.get("queue", job.queue)
         output.print_json({"id": enqueued.id, "created": enqueued.created, "kind": job.kind, "queue": queue})

@@ -24,6 +24,7 @@ from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.cli import output
 from supervisor.cli.error_report import CommandFailed, exit_code, format_error_line, print_notice
 from supervisor.cli.payload_file import PayloadFile, bad_line, read_payloads
+from supervisor.cli.task_payloads import as_call, as_task_job, named_arguments, needs_conversion
 from supervisor.client import bulk_parts
 from supervisor.client.enqueueing import enqueue_part_operation
 from supervisor.db.queries import enqueue as enqueue_sql
@@ -56,7 +57,9 @@ def enqueue_file(
             db.connect() as conn,
         ):
             options, served_kinds = options_and_served_kinds(conn, db.schema, prototype.kind)
-            jobs = _Jobs(prototype, payloads, options, on_conflict)
+            texts = (payloads[position] for position in range(len(payloads)))
+            is_task = needs_conversion(conn, db.schema, prototype.kind, texts)
+            jobs = _Jobs(prototype, payloads, options, on_conflict, is_task=is_task)
             jobs.fill_keys(stage("checking keys", len(payloads)))
             with conn.transaction():
                 jobs.send(conn, db.schema, stage("enqueueing", len(payloads)))
@@ -90,7 +93,10 @@ def _progress(*, is_interactive: bool) -> Iterator[Callable[[str, int | None], C
 class _Jobs:
     """The jobs of a file, and what has become of each. *options* are those that their handler declares."""
 
-    def __init__(self, prototype: NewJob, payloads: PayloadFile, options: Mapping[str, Any], on_conflict: str) -> None:
+    def __init__(
+        self, prototype: NewJob, payloads: PayloadFile, options: Mapping[str, Any], on_conflict: str, *, is_task: bool
+    ) -> None:
+        self._is_task = is_task
         self._prototype = prototype
         self._payloads = payloads
         self._options = {
@@ -109,13 +115,15 @@ class _Jobs:
         A key keeps braces that name no argument, so the jobs of such lines share it. That gets a warning.
         """
         templates = key_templates(self._options)
-        arguments = self._options.get("arguments", {})
+        arguments = declared_arguments = self._options.get("arguments", {})
         explicit_templates = key_templates(self._prototype.keys)
         missing_counts: Counter[tuple[str, str]] = Counter()
         first_lines: dict[tuple[str, str], int] = {}
         for position, line_number in enumerate(self._payloads.lines if templates else ()):
             payload = self._payloads[position]
             try:
+                if self._is_task:
+                    arguments, payload = {**named_arguments(payload), **declared_arguments}, as_call(payload)
                 keys = fill_keys(templates, payload, arguments)
             except InvalidJob as error:
                 raise bad_line(line_number, error.field, error.reason) from None
@@ -157,9 +165,12 @@ class _Jobs:
             with self._translate_errors(schema, ()):
                 adapter.run(enqueue_sql.reorder_fair_key_jobs(schema, plan.reservation, without_timeout=True))
 
-    def _jobs_at(self, positions: Sequence[int]) -> SimilarJobs:
+    def _jobs_at(self, positions: Sequence[int]) -> Sequence[NewJob]:
         """The jobs at *positions*. Filled keys save the database much work, but it would fill their braces again."""
         payloads = [self._payloads[position] for position in positions]
+        if self._is_task:
+            arguments = self._options.get("arguments", {})
+            return [as_task_job(self._prototype.with_payload(payload), arguments) for payload in payloads]
         keys = [self._keys[position] for position in positions]
         if self._prototype.unique_key is None or any("{" in key for key in keys):
             return SimilarJobs(self._prototype, payloads)

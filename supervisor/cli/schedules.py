@@ -117,8 +117,9 @@ def add(
 
     Use this for schedules that are not declared in code, such as one for each customer.
     """
+    from supervisor.cli.task_payloads import as_call, needs_conversion
     from supervisor.features.cron.api import add_schedule, next_ticks, read_missed
-    from supervisor.model.payload import check_json
+    from supervisor.model.payload import check_json, check_name
 
     if cron is None and every is None:
         raise usage_error("--cron", "or --every must be given")
@@ -128,14 +129,17 @@ def add(
     arguments = check_json(payload)
     max_missed = read_missed(missed)
     policy = "skip" if max_missed == 0 else max_missed
-    _run_and_report(
-        db, name, dry_run, as_json,
-        lambda conn, schema: add_schedule(
-            conn, name, kind, json.loads(arguments), cron=cron, every=every_s, tz=tz, missed=policy, queue=queue,
+
+    def store(conn: SyncConn, schema: str) -> bool:
+        text = (
+            as_call(arguments) if needs_conversion(conn, schema, check_name("kind", kind), [arguments]) else arguments
+        )
+        return add_schedule(
+            conn, name, kind, json.loads(text), cron=cron, every=every_s, tz=tz, missed=policy, queue=queue,
             jitter=jitter_s, schema=schema,
-        ),
-        "added", "changed", ticks,
-    )  # fmt: skip
+        )  # fmt: skip
+
+    _run_and_report(db, name, dry_run, as_json, store, "added", "changed", ticks)
 
 
 @with_database_options

@@ -82,7 +82,8 @@ def try_(
     The first Ctrl-C stops the handler and shows where it was. A second Ctrl-C ends the process. With --json, anything
     that the handler prints goes to stderr.
 
-    For a Django task, use `manage.py supervisor try` with a payload such as `'{"args": [7], "kwargs": {}}'`.
+    For a Django task, use `manage.py supervisor try`. Pass the arguments by name, or as
+    `'{"args": [7], "kwargs": {}}'`. If the handler declares a schedule, the header `tick` is the current time.
 
     The exit code is 0 if the job succeeds. It is 1 if the job fails, or if an on_commit callback fails after the
     commit. It is 2 if the kind has no handler or the payload is invalid. It is 75 if the job waits, snoozes or has an
@@ -92,6 +93,7 @@ def try_(
     from supervisor.cli import output
     from supervisor.cli.common import load_settings
     from supervisor.cli.enqueue import payload_text
+    from supervisor.cli.task_payloads import payload_for
     from supervisor.model.new_job import NewJob
 
     payload = NewJob(kind, payload_text(payload)).payload_json
@@ -100,6 +102,7 @@ def try_(
     message_values = [_parse_named_value("--message", text) for text in messages or ()]
     with _stdout_to_stderr() if as_json else nullcontext():
         handler = _import_handler(kind, settings)
+        payload = payload_for(handler, payload)
         _flush_and_print(
             f"running {kind} here; its transactions {'commit if it succeeds' if commit else 'will be rolled back'}"
         )

@@ -10,7 +10,6 @@ Elsewhere: what the database checks and changes (db/schema/functions/083_edit_jo
 
 from __future__ import annotations
 
-import inspect
 import json
 from collections.abc import Callable, Collection, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -114,30 +113,19 @@ def check_with_handler(kind: str, kept: Mapping[str, Any], new: Mapping[str, Any
     """
     if (handler := registry().get(kind) or find_handler(kind)) is None:
         return None
-    new = _place_task_arguments(handler.arguments, kept, new)
+    signature = handler.signature
+    new = signature.place(kept, new)
     try:
         payload = encode({**kept, **new})
     except InvalidJob:  # a value such as a model can be serialized only with the handler's types
-        serialized = json.loads(handler.signature.encode({**kept, **new}))
+        serialized = json.loads(signature.encode({**kept, **new}))
         payload = encode({**serialized, **kept})
     try:
         values = handler.bind(payload)
     except PayloadInvalid as error:
         raise InvalidJob("arguments", f"are not valid for {kind}: {error.reason}") from None
-    # `written` is the function as the user wrote it, which `fn` may wrap.
-    if handler.written is not handler.fn and {"args", "kwargs"} <= values.keys():  # a task
-        task = inspect.signature(handler.written)
-        task_parameters = [
-            parameter
-            for parameter in task.parameters.values()
-            if parameter.name in handler.arguments
-            or parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
-        ]
-        try:
-            task.replace(parameters=task_parameters).bind(*values["args"], **values["kwargs"])
-        except TypeError as error:
-            raise InvalidJob("arguments", f"are not valid for {kind}: {error}") from None
-    signature = handler.signature
+    if reason := signature.refusal(values):
+        raise InvalidJob("arguments", f"are not valid for {kind}: {reason}")
     raw_values = json.loads(payload)
     validated = (
         signature.item(payload)
@@ -146,19 +134,6 @@ def check_with_handler(kind: str, kept: Mapping[str, Any], new: Mapping[str, Any
     )
     serialized = raw_values | json.loads(signature.encode(validated))
     return {name: serialized[name] for name in new}
-
-
-def _place_task_arguments(arguments: Arguments, kept: Mapping[str, Any], new: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return *new* with a task's named *arguments* moved to their positions in `args` or `kwargs`."""
-    placed = {name: value for name, value in new.items() if "position" not in arguments.get(name, ())}
-    for name in new.keys() - placed.keys():
-        payload = {"args": [], "kwargs": {}, **kept, **placed}
-        position = arguments[name]["position"]
-        if isinstance(args := payload["args"], list | tuple) and position is not None and position < len(args):
-            placed["args"] = [*args[:position], new[name], *args[position + 1 :]]
-        elif isinstance(payload["kwargs"], Mapping):  # else the handler refuses it
-            placed["kwargs"] = {**payload["kwargs"], name: new[name]}
-    return placed
 
 
 class Correction:

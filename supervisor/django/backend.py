@@ -16,8 +16,10 @@ Elsewhere: options (declaration.py); results (results.py); what workers do (runn
 
 from __future__ import annotations
 
+import json
 from contextlib import suppress
 from dataclasses import replace
+from datetime import datetime
 from functools import cache
 from typing import Any
 
@@ -30,7 +32,8 @@ from supervisor.client.enqueueing import enqueue
 from supervisor.db.queries import tasks as tasks_sql
 from supervisor.db.statements import queue_schema
 from supervisor.django import backport
-from supervisor.django.declaration import JOB_OPTIONS, Task, options_of
+from supervisor.django.declaration import JOB_OPTIONS, Task, options_of, parameters_of_task
+from supervisor.django.discovery import find_tasks
 from supervisor.django.interface import (
     BaseTaskBackend,
     InvalidTask,
@@ -43,10 +46,12 @@ from supervisor.django.one_database import check_task_database
 from supervisor.django.results import jobs_of, new_result, read, result_id, task_of
 from supervisor.django.surrounding import enqueue_alias
 from supervisor.errors import InvalidJob
-from supervisor.model.keys import arguments_of_call, fill_keys, key_templates
+from supervisor.model.job_timeout import COPIED_TIMEOUT_HEADERS
+from supervisor.model.keys import fill_keys, key_templates
 from supervisor.model.new_job import NewJob, job_options
 from supervisor.model.options import merge_handler_and_job_options
 from supervisor.model.payload import encode
+from supervisor.model.task_signature import UNFIT_CALL_HEADER
 
 
 class Backend(BaseTaskBackend):
@@ -60,6 +65,13 @@ class Backend(BaseTaskBackend):
 
     def validate_task(self, task: AnyTask[..., Any]) -> None:
         """Raise InvalidTask if *task* cannot be enqueued. Django also calls this when a task is defined."""
+        run_after: object = task.run_after
+        if not isinstance(run_after, datetime | None):
+            raise backport.error(
+                InvalidTask,
+                f"{task.module_path}: run_after must be a datetime, not {type(run_after).__name__}. For a delay, write "
+                "run_after=timezone.now() + timedelta(...)",
+            )
         try:
             super().validate_task(task)
         except InvalidTask as error:
@@ -112,15 +124,25 @@ class Backend(BaseTaskBackend):
     ) -> tuple[dict[str, Any], dict[str, Any]]:
         """The payload and the options of a job for *task*. Raises InvalidTask."""
         self.validate_task(task)
-        if task_of(task.module_path) is None:
+        if (declared_task := task_of(task.module_path)) is None:
             raise backport.error(
                 InvalidTask, f"{task.module_path} is not a task, so workers would not find it: decorate the function"
             )
         payload: dict[str, Any] = {"args": normalize_json(args), "kwargs": normalize_json(kwargs)}
         options = self._job_options(task)
+        parameters = parameters_of_task(task.func, task.takes_context)
+        marks = [
+            header
+            for name, header in COPIED_TIMEOUT_HEADERS.items()
+            if name in options and _is_declared(name, task, declared_task)
+        ]
+        if parameters.outermost.surplus(payload["args"], payload["kwargs"]):
+            marks.append(UNFIT_CALL_HEADER)
+        if marks:
+            options["headers"] = _with_marks(options.get("headers"), marks)
         try:
             if keys := key_templates(options):
-                options |= fill_keys(keys, encode(payload), arguments_of_call(task.func, task.takes_context))
+                options |= fill_keys(keys, encode(payload), parameters.arguments)
         except InvalidJob as error:
             raise backport.error(InvalidTask, f"{task.module_path}: {error.field}: {error.reason}") from None
         return payload, options
@@ -154,7 +176,7 @@ class Backend(BaseTaskBackend):
 
     def _fetch_result(self, database: str, job_id: int) -> TaskResult[..., Any]:
         job: Any = adapters.of(connections[database]).run(tasks_sql.job(queue_schema(None), job_id))
-        task = task_of(job["kind"]) if job else None
+        task = task_of(job["kind"]) or _renamed_task(job["kind"]) if job else None
         if job is None or task is None:
             raise backport.error(TaskResultDoesNotExist, str(job_id))
         return read(job, task, self.alias, database)
@@ -175,6 +197,26 @@ class Backend(BaseTaskBackend):
             "priority": -task.priority,
             "run_at": run_at,
         }
+
+
+def _is_declared(option: str, task: AnyTask[..., Any], declared_task: AnyTask[..., Any]) -> bool:
+    """Whether *task* has its value of *option* from the declaration that workers read too."""
+    return task is declared_task or (
+        option not in getattr(task, "overridden", ())
+        and options_of(task)[option] == options_of(declared_task).get(option)
+    )
+
+
+def _with_marks(headers: Any, marks: list[str]) -> Any:
+    """The valid *headers* with the internal headers *marks*, unless there is no room for them."""
+    if not headers:
+        return dict.fromkeys(marks, "true")
+    return json.loads(NewJob("task", headers=headers).with_headers(dict.fromkeys(marks, "true")).headers_json)
+
+
+def _renamed_task(kind: str) -> AnyTask[..., Any] | None:
+    """The imported task that has *kind* among its aliases."""
+    return next((task for task in find_tasks() if kind in getattr(task, "options", {}).get("aliases", ())), None)
 
 
 def _job_id(result: TaskResult[..., Any]) -> int:

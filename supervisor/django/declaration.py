@@ -19,6 +19,8 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Se
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import datetime
+from functools import lru_cache
+from importlib import import_module
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -35,7 +37,10 @@ from typing import (
 
 from supervisor.django import backport, immediate, interface
 from supervisor.django.context import TaskContext
+from supervisor.errors import InvalidJob
+from supervisor.model.handler import registry
 from supervisor.model.options import OPTIONS, DeclaredOptions, OptionScope, merge_options
+from supervisor.model.task_parameters import TaskParameters, own_signature
 
 if TYPE_CHECKING:
     from supervisor.model.backoff import Backoff, BackoffFunction
@@ -88,6 +93,7 @@ class TaskOptions(UsingOptions, total=False):
     jitter: Seconds
     tz: str
     missed: Literal["skip", "once"] | int
+    payload: Mapping[str, Any]
     result_for: Seconds | None
     max_result_bytes: int
     rehearse: bool
@@ -96,6 +102,7 @@ class TaskOptions(UsingOptions, total=False):
     replay: Literal["inferred", "strict"]
     version: int
     steps: bool
+    main_thread: bool
     isolated: bool | Literal["reuse"]
     min_processes: int
     max_processes: int
@@ -117,11 +124,14 @@ _DJANGO_DEFAULTS: Final = {"priority": 0, "queue_name": "default", "backend": "d
 
 @dataclass(frozen=True, slots=True, kw_only=True, init=False)
 class Task(DjangoTask[P, R]):
-    """A task of Django, with `options`."""
+    """A task of Django, with `options`. `overridden` names the options that come from `using`."""
 
     options: Mapping[str, Any] = field(default_factory=dict, hash=False)
+    overridden: frozenset[str] = field(default=frozenset(), compare=False, repr=False)
 
-    def __init__(self, *, options: Mapping[str, Any] | None = None, **given: Any) -> None:
+    def __init__(
+        self, *, options: Mapping[str, Any] | None = None, overridden: frozenset[str] = frozenset(), **given: Any
+    ) -> None:
         django_fields = interface.Task.__dataclass_fields__
         job_options = {
             **(options or {}),
@@ -131,6 +141,7 @@ class Task(DjangoTask[P, R]):
         job_options.pop("enqueue_on_commit", None)
         check_names(job_options, TASK_OPTIONS, "@task")
         object.__setattr__(self, "options", job_options)
+        object.__setattr__(self, "overridden", overridden)
         interface.Task.__init__(self, **{name: value for name, value in given.items() if name in django_fields})
 
     def using(
@@ -146,7 +157,12 @@ class Task(DjangoTask[P, R]):
         check_names(options, JOB_OPTIONS, "using()")
         django_options = {"priority": priority, "queue_name": queue_name, "run_after": run_after, "backend": backend}
         changes: dict[str, Any] = {name: value for name, value in django_options.items() if value is not None}
-        return replace(self, options=merge_options(self.options, options), **changes)
+        return replace(
+            self,
+            options=merge_options(self.options, options),
+            overridden=self.overridden.union(options, changes),
+            **changes,
+        )
 
     def new_job(self, *args: P.args, **kwargs: P.kwargs) -> NewJob:
         """Describe a job without enqueueing it, for `job.gather` or `enqueue_many`. Raises InvalidTask."""
@@ -154,6 +170,13 @@ class Task(DjangoTask[P, R]):
             raise backport.error(interface.InvalidTask, f"{self.module_path}: new_job needs supervisor.django.Backend")
         job: NewJob = job_for(self, args, kwargs)
         return job
+
+    def _as_handler(self) -> Handler[...]:
+        """The handler that runs this task, for `add_schedule`. Raises InvalidJob."""
+        if self.overridden:
+            raise InvalidJob("kind", "has options from using(): give the task itself, and its options as keywords")
+        # running.py imports this module.
+        return registry().get(self.module_path) or import_module("supervisor.django.running").declare(self)
 
     def get_result(self, result_id: str) -> interface.TaskResult[P, R]:
         """Read a result of this task. Raises TaskResultDoesNotExist, TaskResultMismatch."""
@@ -272,3 +295,9 @@ def options_of(task: interface.Task[..., Any]) -> dict[str, Any]:
     # Other backends have other options.
     backend_options = backend.options if issubclass(backend.task_class, Task) else {}
     return merge_options({**DEFAULTS, **backend_options}, getattr(task, "options", {}))
+
+
+@lru_cache(maxsize=4096)
+def parameters_of_task(function: Callable[..., Any], takes_context: bool) -> TaskParameters:
+    """The parameters that callers of a task's `enqueue` supply."""
+    return TaskParameters(function, own_signature(function), int(takes_context))

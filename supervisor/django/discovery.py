@@ -33,6 +33,7 @@ from supervisor.django.broken_modules import loses_handlers
 from supervisor.django.tasks_release import why_no_tasks
 from supervisor.errors import HandlersFailed, SupervisorError
 from supervisor.model.finders import finders, settings_checks
+from supervisor.model.hooks import hooks
 from supervisor.runtime.log import get_logger
 from supervisor.worker.handler_import import failed_imports, import_handlers
 
@@ -45,6 +46,8 @@ _HIDDEN_APPLICATION: Final = (
     "Set `SUPERVISOR_CELERY` to what you pass to `celery -A`. If the application only sends tasks, create it with "
     "`set_as_current=False`."
 )
+_STARTUP_OPTIONS: Final = ("when_dead", "on_failure", "aliases", "main_thread", "min_processes")
+"""The options that take effect when a supervisor starts, besides schedules."""
 
 log = get_logger("handlers")
 
@@ -145,21 +148,50 @@ def _report_guess(reason: str) -> None:
     settings_checks.append(lambda _: [("guess", reason)])
 
 
+def is_task(kind: str) -> bool:
+    """Whether *kind* is the path of a task that can be imported."""
+    try:
+        return why_no_tasks() is None and _import_task(kind) is not None
+    except Exception as error:
+        log.warning(
+            "tasks.skipped", module=kind.rpartition(".")[0], reason=repr(error), did="kept the payload as it is"
+        )
+        return False
+
+
+def _import_task(kind: str) -> Any:
+    """The task with the path *kind*, or None. Raises whatever the import of its module raises."""
+    from supervisor.django.interface import Task
+
+    module, _, name = kind.rpartition(".")
+    if module not in sys.modules and not _may_define(module, name):
+        return None
+    task: Any = vars(import_module(module)).get(name)
+    return task if issubclass(type(task), Task) and task.module_path == kind else None
+
+
 @lru_cache(maxsize=1000)  # each job of a kind that is no task would search again
 def _declare_late(kind: str) -> None:
     """Make a handler of the task with the path *kind*, if there is one."""
-    from supervisor.django.interface import Task
     from supervisor.django.running import declare
 
-    module, _, name = kind.rpartition(".")
+    module = kind.rpartition(".")[0]
+    known_hooks = list(hooks().life)
     try:
-        if module not in sys.modules and not _may_define(module, name):
+        if (task := _import_task(kind)) is None:
             return
-        task = vars(import_module(module)).get(name)
-        if issubclass(type(task), Task) and task is not None and task.module_path == kind and declare(task).entries:
-            log.warning("tasks.not_scheduled", kind=kind, remedy=f"import {module} in the tasks.py of an app")
+        handler = declare(task)
     except (Exception, SystemExit) as error:
         log.error("tasks.skipped", module=module, reason=repr(error), did="requeued its jobs", exc_info=error)
+        return
+    remedy = f"import {module} in the tasks.py of an app"
+    if handler.entries:
+        log.warning("tasks.not_scheduled", kind=kind, remedy=remedy)
+    ignored = [option for option in _STARTUP_OPTIONS if getattr(handler, option)]
+    ignored += [hook.name for hook in handler.signature.provided.values() if hook not in known_hooks]
+    if ignored:
+        reason = f"its module was not imported when the supervisor started, which is needed for {', '.join(ignored)}"
+        log.warning("tasks.found_late", kind=kind, reason=reason, remedy=remedy)
 
 
 def _may_define(module: str, name: str) -> bool:

@@ -3,13 +3,14 @@
     payload {"args": [7], "kwargs": {"lang": "en"}} --> the task's function --> its result, in Django's JSON
 
 Always true: Django's signals task_started and task_finished are sent in the worker. task_finished comes once, with the
-final attempt.
+final attempt, unless the worker dies or is killed.
 
 Elsewhere: finding the tasks (discovery.py); reading the result (results.py).
 """
 
 from __future__ import annotations
 
+from asyncio import CancelledError
 from collections.abc import Callable
 from inspect import iscoroutinefunction
 from traceback import format_exception
@@ -21,17 +22,20 @@ from django.utils import timezone
 from supervisor.django import backport, interface
 from supervisor.django.context import TaskContext
 from supervisor.django.database import queue_alias, worker_database
-from supervisor.django.declaration import HANDLER_OPTIONS, options_of
+from supervisor.django.declaration import HANDLER_OPTIONS, options_of, parameters_of_task
 from supervisor.django.interface import Task, TaskError, TaskResult, TaskResultStatus
+from supervisor.django.rejections import quiet_if_rejected
 from supervisor.django.results import new_result
 from supervisor.errors import InvalidResult
 from supervisor.model.handler import Handler, Job, handler, registry
-from supervisor.model.keys import arguments_of_call, set_wrapped_arguments
 from supervisor.model.outcome import Outcome, errors_in
 from supervisor.model.retry_on import apply_retry_rules
+from supervisor.model.task_signature import DjangoTaskSignature
 from supervisor.model.transitions import JobEvent
 from supervisor.patches import django_internals
+from supervisor.worker.run import Run
 
+_NO_HOOK_VALUES: Final[dict[str, Any]] = {}
 _senders: Final[dict[str, type]] = {}
 
 
@@ -41,7 +45,8 @@ def declare(task: Task[..., Any]) -> Handler[Any]:
     options = {name: value for name, value in options_of(task).items() if name in HANDLER_OPTIONS}
     run = _async_function(task) if iscoroutinefunction(task.func) else _function(task)
     run.__module__, run.__name__, run.__qualname__ = task.func.__module__, task.name, task.func.__qualname__
-    set_wrapped_arguments(run, arguments_of_call(task.func, task.takes_context))
+    parameters = parameters_of_task(task.func, task.takes_context)
+    DjangoTaskSignature.of(task.module_path, _envelope, parameters).assign_to(run)
     task_handler: Handler[Any] = handler(task.module_path, queue=task.queue_name, priority=-task.priority, **options)(
         run
     )
@@ -51,16 +56,21 @@ def declare(task: Task[..., Any]) -> Handler[Any]:
     return task_handler
 
 
+def _envelope(job: Job, args: list[Any] = [], kwargs: dict[str, Any] = {}) -> None: ...  # noqa: B006 - never changed
+
+
 def _function(task: Task[..., Any]) -> Callable[..., Any]:
-    def run(job: Job, args: list[Any] = [], kwargs: dict[str, Any] = {}) -> Any:  # noqa: B006 - never changed
+    def run(job: Job, args: list[Any], kwargs: dict[str, Any], provided: dict[str, Any] = _NO_HOOK_VALUES) -> Any:
         result = _running_result(task, job, args, kwargs)
         sender = _sender(task)
         backport.send("task_started", sender, result)
+        context = (TaskContext(task_result=result, job=job),) if task.takes_context else ()
         try:
-            value = _normalize_result(job, task.func(*_context_args(task, job, result), *args, **kwargs))
+            value = _checked_result(job, task.func(*context, *args, **kwargs, **provided))
         except BaseException as error:
-            if _is_final_failure(job, error):
-                backport.send("task_finished", sender, _mark_failed(result, error))
+            if (failure := _final_failure(job, error)) is not None:
+                with quiet_if_rejected(failure):
+                    backport.send("task_finished", sender, _mark_failed(result, failure))
             raise
         backport.send("task_finished", sender, _mark_successful(result, value))
         return value
@@ -69,15 +79,17 @@ def _function(task: Task[..., Any]) -> Callable[..., Any]:
 
 
 def _async_function(task: Task[..., Any]) -> Callable[..., Any]:
-    async def run(job: Job, args: list[Any] = [], kwargs: dict[str, Any] = {}) -> Any:  # noqa: B006 - never changed
+    async def run(job: Job, args: list[Any], kwargs: dict[str, Any], provided: dict[str, Any] = _NO_HOOK_VALUES) -> Any:
         result = _running_result(task, job, args, kwargs)
         sender = _sender(task)
         await backport.asend("task_started", sender, result)
+        context = (TaskContext(task_result=result, job=job),) if task.takes_context else ()
         try:
-            value = _normalize_result(job, await task.func(*_context_args(task, job, result), *args, **kwargs))
+            value = _checked_result(job, await task.func(*context, *args, **kwargs, **provided))
         except BaseException as error:
-            if _is_final_failure(job, error):
-                await backport.asend("task_finished", sender, _mark_failed(result, error))
+            if (failure := _final_failure(job, error)) is not None:
+                with quiet_if_rejected(failure):
+                    await backport.asend("task_finished", sender, _mark_failed(result, failure))
             raise
         await backport.asend("task_finished", sender, _mark_successful(result, value))
         return value
@@ -91,21 +103,35 @@ def _sender(task: Task[..., Any]) -> type:
     return _senders.get(path) or _senders.setdefault(path, type(task.get_backend()))
 
 
-def _context_args(task: Task[..., Any], job: Job, result: TaskResult[..., Any]) -> tuple[TaskContext, ...]:
-    return (TaskContext(task_result=result, job=job),) if task.takes_context else ()
-
-
 def _running_result(task: Task[..., Any], job: Job, args: list[Any], kwargs: dict[str, Any]) -> TaskResult[..., Any]:
     database = worker_database() or queue_alias() if len(connections.settings) > 1 else DEFAULT_DB_ALIAS
     return new_result(task, database, job.id, args, kwargs, enqueued_at=job.created_at, attempts=job.attempt)
 
 
-def _normalize_result(job: Job, value: Any) -> Any:
-    """What a task has returned, in Django's JSON. Another attempt would not help if it has no JSON form."""
+def _run_of(job: Job) -> Run | None:
+    return getattr(job.services, "run", None)
+
+
+def _checked_result(job: Job, value: Any) -> Any:
+    """What a task has returned, in Django's JSON. Raises InvalidResult if the worker could not store it."""
+    if value is None:
+        return None
     try:
-        return interface.normalize_json(value)
+        value = interface.normalize_json(value)
     except (TypeError, ValueError) as error:
         raise InvalidResult(job.kind, str(error)) from error
+    if not isinstance(value, int) and (run := _run_of(job)) is not None:
+        run.returned(value)
+    return value
+
+
+def _final_failure(job: Job, error: BaseException) -> BaseException | None:
+    """The error to report if the task has failed by raising *error*, and no further attempt follows."""
+    run = _run_of(job)
+    if isinstance(error, CancelledError) and run is not None and run.stop_reason == "timeout" and not run.finished:
+        cancellation, error = error, TimeoutError("the task has exceeded its timeout")
+        error.__cause__ = cancellation
+    return error if _is_final_failure(job, error) else None
 
 
 def _is_final_failure(job: Job, error: BaseException) -> bool:

@@ -185,6 +185,8 @@ class ForegroundRunner(Runs):
         yield from self.start()
         # Under its own kind it would get the keys that running services declare, and compete with real jobs for them.
         options: dict[str, Any] = dict(handler.settled)
+        if handler.entries:
+            options["headers"] = {"tick": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())}
         [added] = yield enqueue_operation(self.adapter, self.schema, [NewJob(_UNDECLARED_KIND, payload, **options)])
         yield foreground_sql.set_kind(self.schema, added.id, handler.kind)
         for topic, value in self._messages:

@@ -27,6 +27,7 @@ from supervisor.model.batch import split_batch_result
 from supervisor.model.finders import find_handler
 from supervisor.model.handler import Handler, registry
 from supervisor.model.inherited import shared_batch_headers
+from supervisor.model.job_timeout import effective_timeout
 from supervisor.model.outcome import Outcome
 from supervisor.model.progress_timeout import progress_timeout_of
 from supervisor.worker.hooks import RunningHooks, SyncCaller, call_on_loop, in_one_context
@@ -142,7 +143,7 @@ class InlineRun:
     def timeouts_of(self, handler: Handler[...]) -> tuple[float | None, float | None]:
         """The seconds that the run may take: in all, and without progress."""
         job = self.run.job
-        timeout = handler.timeout if job.timeout_s is None else job.timeout_s
+        timeout = effective_timeout(job.timeout_s, handler.timeout, job.headers)
         return timeout, progress_timeout_of(job.headers, handler.progress_timeout)
 
     def hooks_for(self, handler: Handler[...]) -> Hooks:

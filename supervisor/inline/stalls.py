@@ -20,6 +20,7 @@ from supervisor.adapters.psycopg import PsycopgAdapter, conninfo_of
 from supervisor.db.queries import foreground as foreground_sql
 from supervisor.db.queries import operator as operator_sql
 from supervisor.errors import SupervisorError
+from supervisor.model.job_timeout import effective_timeout
 from supervisor.patches.stacks import in_debugger
 from supervisor.runtime.formatting import first_line, format_duration
 
@@ -32,7 +33,7 @@ _POLL_S: Final = 1.0
 
 def describe_overdue_run(run: Run, until: float) -> str | None:
     """A line about a run that a worker would have stopped before *until*."""
-    limit_s = run.job.timeout_s or (run.handler.timeout if run.handler else None)
+    limit_s = effective_timeout(run.job.timeout_s, run.handler.timeout if run.handler else None, run.job.headers)
     if limit_s is None or until - run.started <= limit_s:
         return None
     return (

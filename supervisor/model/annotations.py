@@ -12,9 +12,9 @@ from typing import Any
 if sys.version_info >= (3, 14):
     from annotationlib import Format, get_annotations
 
-    def inspect_signature(fn: Callable[..., object]) -> inspect.Signature:
+    def inspect_signature(fn: Callable[..., object], *, follow_wrapped: bool = True) -> inspect.Signature:
         """The signature of *fn*."""
-        return inspect.signature(fn, annotation_format=Format.FORWARDREF)
+        return inspect.signature(fn, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
 
     def raw_annotations_of(fn: Callable[..., object]) -> dict[str, Any]:
         """Return the annotations of *fn*, which may be strings or forward references."""
@@ -22,9 +22,9 @@ if sys.version_info >= (3, 14):
 
 else:
 
-    def inspect_signature(fn: Callable[..., object]) -> inspect.Signature:
+    def inspect_signature(fn: Callable[..., object], *, follow_wrapped: bool = True) -> inspect.Signature:
         """The signature of *fn*."""
-        return inspect.signature(fn)
+        return inspect.signature(fn, follow_wrapped=follow_wrapped)
 
     def raw_annotations_of(fn: Callable[..., object]) -> dict[str, Any]:
         """Return the annotations of *fn*, which may be strings."""

@@ -38,7 +38,7 @@ from supervisor.model.hooks import StartHook, start_hooks_by_parameter
 from supervisor.model.job import Job
 from supervisor.model.payload import JsonText
 from supervisor.model.run_services import JobTransaction
-from supervisor.model.signature import Signature, annotations_of, read_signature
+from supervisor.model.signature import SIGNATURE_ATTRIBUTE, Signature, annotations_of, read_signature
 from supervisor.runtime import encryption
 
 T = TypeVar("T")
@@ -179,7 +179,7 @@ def signature_of(kind: str, fn: Callable[..., object], batch: object) -> Signatu
     if batch is not None:
         return _read_batch(kind, fn, batch)
     try:
-        return read_signature(kind, fn)
+        return getattr(fn, SIGNATURE_ATTRIBUTE, None) or read_signature(kind, fn)
     except InvalidHandler:
         if any(
             typing.get_origin(annotation) is Batch

@@ -36,7 +36,6 @@ from supervisor.model.job import Job
 from supervisor.model.job_options import check_int, check_seconds
 from supervisor.model.keys import (
     Arguments,
-    arguments_of,
     fill_keys,
     key_templates,
     template_arguments,
@@ -270,10 +269,10 @@ class Handler(BoundHandler[P]):
         self.steps = steps
         self.main_thread = bool(main_thread)
         self.expects_steps = batch is None and (self.signature.job_parameter is not None if steps is None else steps)
-        self.arguments = arguments_of(fn, self.signature.defaults, self.signature.required)
+        self.arguments = self.signature.arguments
         self._declared_key_templates = key_templates({"unique_key": unique_key, **self.more})
         try:
-            self.needs = Needs(needs, self.signature.defaults)
+            self.needs = Needs(needs, self.signature.defaults, self.signature.by_name)
             self._template_arguments = template_arguments(self._declared_key_templates, self.arguments)
         except InvalidJob as error:
             raise InvalidHandler(kind, f"{error.field}: {error.reason}") from None
@@ -293,6 +292,8 @@ class Handler(BoundHandler[P]):
             warn_of_schedule(entry.name, schedule._typed, schedule.expression, schedule.tz)
             if schedule._year:
                 warn(f"schedule {entry.name!r}: cron {schedule._typed!r} {schedule._year}")
+            if reason := self.signature.refusal(json.loads(entry.payload)):
+                warn(f"schedule {entry.name!r}: its jobs cannot run: {reason}. Pass the task's arguments in payload=")
 
     def _set_when_dead(self, when_dead: Handler[...] | None) -> None:
         self.when_dead = when_dead

@@ -14,7 +14,6 @@ Elsewhere: the same rule in SQL (filled_key in functions/025_kinds.sql); braces 
 from __future__ import annotations
 
 import hashlib
-import inspect
 import json
 import re
 import warnings
@@ -26,6 +25,7 @@ from typing import Any, Final, TypeAlias
 from pydantic_core import to_jsonable_python
 
 from supervisor.errors import InvalidJob
+from supervisor.model.annotations import inspect_signature
 from supervisor.model.options import KEYS, check_tags
 from supervisor.model.payload import MAX_KEY_BYTES, encode
 from supervisor.model.payload_bulk import Columns
@@ -38,7 +38,6 @@ the payload has the form {"args": [...], "kwargs": {...}}, and is the index in a
 _BRACES: Final = re.compile(r"\{([^{}.\[!:]+)([.\[!:][^{} ]*)?\}")
 _PLACEHOLDER: Final = re.compile(r"\{([^\W\d]\w*)([.\[!:][^{}]*)?\}")
 _KEPT_CHARACTERS: Final = 200  # an overlong key is cut to this length, followed by a digest of the whole key
-_ARGUMENTS_ATTRIBUTE: Final = "_supervisor_arguments"
 
 
 def key_templates(options: Mapping[str, Any]) -> dict[str, Any]:
@@ -138,18 +137,15 @@ def warn_if_template(option: str, text: str, arguments: Arguments) -> None:
         warnings.warn(message, RuntimeWarning, stacklevel=1)
 
 
-def arguments_of(fn: Callable[..., Any], defaults: Mapping[str, Any], required: frozenset[str]) -> Arguments:
-    """Return the arguments of the handler *fn*, whose payload has the names of *defaults*."""
-    forwarded: Arguments | None = getattr(fn, _ARGUMENTS_ATTRIBUTE, None)
-    if forwarded is not None:
-        return forwarded
+def arguments_of(defaults: Mapping[str, Any], required: frozenset[str]) -> Arguments:
+    """Return the arguments of a handler whose payload has the names of *defaults*."""
     return {name: {} if name in required else _default(value) for name, value in defaults.items()}
 
 
 def arguments_of_call(target: Callable[..., Any], skipped: int) -> Arguments:
     """Describe the parameters of *target*, except the first *skipped*, for a payload of `args` and `kwargs`."""
     arguments: dict[str, Mapping[str, Any]] = {}
-    for position, parameter in enumerate([*inspect.signature(target).parameters.values()][skipped:]):
+    for position, parameter in enumerate([*inspect_signature(target).parameters.values()][skipped:]):
         if parameter.kind not in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
             default = {} if parameter.default is parameter.empty else _default(parameter.default)
             arguments[parameter.name] = {
@@ -157,11 +153,6 @@ def arguments_of_call(target: Callable[..., Any], skipped: int) -> Arguments:
                 **default,
             }
     return arguments
-
-
-def set_wrapped_arguments(fn: Callable[..., Any], arguments: Arguments) -> None:
-    """Make the key templates of the handler *fn* refer to the *arguments* of the function that it wraps."""
-    setattr(fn, _ARGUMENTS_ATTRIBUTE, arguments)
 
 
 def _default(value: object) -> dict[str, Any]:

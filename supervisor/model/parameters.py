@@ -9,6 +9,7 @@ from types import NoneType, UnionType
 from typing import Any, Final, Union, get_args, get_origin
 
 from supervisor.model.signature import Signature
+from supervisor.model.task_signature import TaskSignature
 
 _JSON_TYPES: Final = (
     (str, "string"), (int, "integer"), (float, "number"), (bool, "boolean"), (NoneType, "null"), (list, "array"),
@@ -19,14 +20,17 @@ _JSON_TYPES: Final = (
 def parameters_of(signature: Signature) -> dict[str, dict[str, Any]]:
     """Return for each parameter whether it is `required`, and its JSON `types` (None if they are uncertain).
 
-    A parameter is `plain` if it accepts every value of those types.
+    A parameter is `plain` if it accepts every value of those types. The entry `args` of a task also describes the
+    task's own parameters.
     """
-    parameters = {}
+    parameters: dict[str, dict[str, Any]] = {}
     for name, field in signature.fields.items():
         info = signature.model.model_fields[field]
         types = None if info.metadata else _types(info.annotation)  # a validator may take any type
         parameters[name] = {"required": name in signature.required and info.is_required(), "types": types}
         parameters[name]["plain"] = types is not None and not {"array", "object"} & {*types}
+    if isinstance(signature, TaskSignature):
+        parameters["args"]["task"] = signature.parameters.document()
     return parameters
 
 

@@ -6,6 +6,7 @@ Elsewhere: writing the header (`enqueue` and `new_job` in SQL); applying the lim
 import json
 from typing import Final
 
+from supervisor.model.job_timeout import effective_timeout
 from supervisor.model.options import MAX_TIMEOUT_S
 
 PROGRESS_HEADER: Final = "supervisor-progress-timeout"
@@ -14,4 +15,6 @@ PROGRESS_HEADER: Final = "supervisor-progress-timeout"
 def progress_timeout_of(headers: str, handler_timeout: float | None) -> float | None:
     """The limit of the job with these *headers* (JSON text), in seconds: its own, or else that of its handler."""
     job_timeout = json.loads(headers).get(PROGRESS_HEADER) if PROGRESS_HEADER in headers else None
-    return job_timeout if isinstance(job_timeout, int | float) and 0 < job_timeout <= MAX_TIMEOUT_S else handler_timeout
+    if isinstance(job_timeout, int | float) and 0 < job_timeout <= MAX_TIMEOUT_S:
+        return effective_timeout(job_timeout, handler_timeout, headers, "progress_timeout")
+    return handler_timeout

@@ -20,7 +20,7 @@ import typing
 from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass
 from types import NoneType, SimpleNamespace, UnionType
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, NamedTuple
 
 from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError, create_model
 from pydantic.errors import PydanticSchemaGenerationError
@@ -31,6 +31,7 @@ from supervisor.model.hooks import StartHook, start_hooks_by_parameter
 from supervisor.model.job import Job
 from supervisor.model.job_views import AsyncJob, SyncJob
 from supervisor.model.json_round_trip import find_difference
+from supervisor.model.keys import Arguments, arguments_of
 from supervisor.model.large_floats import accept_large_floats
 from supervisor.model.payload import JsonText, encode, encode_flat
 from supervisor.model.payload_bulk import as_columnar_payloads
@@ -71,6 +72,15 @@ _EXPECTED_BY_TYPE: Final = {
     "int_from_float": "an integer",
 }
 _PLAIN_SEGMENT: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,39}")
+SIGNATURE_ATTRIBUTE: Final = "_supervisor_signature"
+"""The attribute in which the wrapper of a task brings its own signature (task_signature.py)."""
+
+
+class Mismatch(NamedTuple):
+    """A difference between a stored call and the parameters of its task, and what the job would do."""
+
+    effect: Literal["fails", "may_fail", "waits"]
+    reason: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,6 +116,28 @@ class Signature:
         """The default value of each payload field, or None if it has none."""
         defaults = {name: self.model.model_fields[field].default for name, field in self.fields.items()}
         return {name: None if name in self.required else default for name, default in defaults.items()}
+
+    @property
+    def arguments(self) -> Arguments:
+        """The arguments that key templates can refer to."""
+        return arguments_of(self.defaults, self.required)
+
+    def by_name(self, payload: dict[str, Any]) -> dict[str, Any]:
+        """Return the arguments in *payload* under the names of their parameters."""
+        return payload
+
+    def place(self, kept: Mapping[str, Any], new: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Return the keys to set in the payload *kept*, so that it has the *new* arguments."""
+        return new
+
+    def refusal(self, values: Mapping[str, Any]) -> str | None:
+        """Why the function would refuse the *values* that `bind` has returned. That can happen only to a task."""
+        return None
+
+    def mismatch(self, text: str, headers: str = "{}") -> Mismatch | None:
+        """Check the stored payload *text*. Raises the errors of `bind`, except for those of a task's parameters."""
+        self.bind(text, None)
+        return None
 
     def arguments_by_name(self, args: Sequence[object], kwargs: Mapping[str, object]) -> dict[str, object]:
         """Return the arguments of a call by name, as Python would assign them. The worker adds the Job later."""

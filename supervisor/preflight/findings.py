@@ -11,7 +11,9 @@ LEVELS: Final = ("problem", "warning", "note")
 _MAX_EXAMPLES: Final = 5
 _MAX_GROUPS: Final = 200
 _OVERFLOW_DETAIL: Final = "other findings of this sort"
-_PARAMETER_MISMATCH: Final = re.compile(r"\((missing|extra_forbidden|unexpected_)")
+_PARAMETER_MISMATCH: Final = re.compile(
+    r"\((missing|extra_forbidden|unexpected_)|^(missing a|too many|got an|multiple) "
+)
 # What distinguishes jobs in a step's or signal's name: the rest of a quoted name after a colon, and words with digits.
 _JOB_SPECIFIC_TEXT: Final = re.compile(r"(?<=\S:)[^\s']+(?=')|[\w.@-]*\d[\w.@-]*")
 _ABOUT_AGENT: Final = re.compile(r"^the agent calls |: this call of the agent |If you changed the agent")
@@ -44,6 +46,22 @@ RULES: Final = {
         "problem",
         "would fail payload validation",
         "give new parameters a default, and keep the old ones until these jobs are done",
+    ),
+    "surplus": Rule(
+        "warning",
+        "would wait for a version of the task that accepts the arguments",
+        "keep the old parameters until these jobs are done. Otherwise the jobs are dead after "
+        "SUPERVISOR_UNKNOWN_KIND_LIMIT_S",
+        can_fail=False,
+    ),
+    "call": Rule(
+        "warning",
+        "would fail, unless a decorator or the task's class changes the arguments",
+        "if you have changed the parameters, give new ones a default, and keep the old ones until these jobs are done",
+        can_fail=False,
+    ),
+    "schedule": Rule(
+        "warning", "would enqueue jobs that cannot run", "pass the task's arguments in payload=", can_fail=False
     ),
     "key": Rule("problem", "could not be decrypted", "keep that key in SUPERVISOR_PAYLOAD_KEYS, also for the check"),
     "step": Rule(

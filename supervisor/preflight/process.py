@@ -51,6 +51,7 @@ if TYPE_CHECKING:
     from supervisor.db.queries.preflight import StoredJob
 
 _CONCURRENT_REPLAYS: Final = 50
+_MISMATCH_RULES: Final = {"fails": "payload", "may_fail": "call", "waits": "surplus"}
 
 
 def main() -> None:
@@ -146,6 +147,9 @@ def _check_handlers(fork_obstacles: list[str]) -> Findings:
             findings.add("handlers", handler.kind, Incompatibility("workflow", mistake), [])
         for file, line, advice in warnings_in(handler):
             findings.add("handlers", handler.kind, Incompatibility("clock", f"{file}:{line}: {advice}"), [])
+        for entry in handler.entries:
+            if refusal := handler.signature.refusal(json.loads(entry.payload)):
+                findings.add("schedules", handler.kind, Incompatibility("schedule", refusal), [entry.name])
     for adviser in settings_checks:
         for remark in adviser(fork_obstacles):
             findings.add("modules" if remark[0] == "module" else "settings", "", Incompatibility(*remark), [])
@@ -160,23 +164,26 @@ def _check_schedules(schedules: Sequence[tuple[str, str, str]]) -> Findings:
     return findings
 
 
-def _check_payload(kind: str, payload: str) -> Incompatibility | None:
+def _check_payload(kind: str, payload: str, headers: str = "{}") -> Incompatibility | None:
     """Why no handler could be called with *payload*, if that is so."""
     if (handler := registry().get(kind) or find_handler(kind)) is None:
         return Incompatibility("kind", "")
     try:
-        handler.bind(payload)
+        mismatch = handler.signature.mismatch(payload, headers)
     except PayloadInvalid as error:
         return Incompatibility("payload", error.reason)
     except CannotDecrypt as error:
         return Incompatibility("key", str(error))
-    return None
+    return None if mismatch is None else Incompatibility(_MISMATCH_RULES[mismatch.effect], mismatch.reason)
 
 
 def _check_jobs(page: Sequence[StoredJob], runner: asyncio.Runner | None) -> Findings:
     findings, replays = Findings(jobs=len(page)), []
     for job, steps in page:
-        misfit = _check_payload(job.kind, job.payload)
+        misfit = _check_payload(job.kind, job.payload, job.headers)
+        if misfit is not None and misfit.rule == "call":  # the job may run, so its steps are checked too
+            findings.add("jobs", job.kind, misfit, [job.id])
+            misfit = None
         if misfit is None and (handler := registry().get(job.kind)) and (shared := find_step_name_conflict(handler.fn)):
             findings.add("jobs", job.kind, shared, [job.id])
         if misfit is None and steps:

@@ -13,6 +13,7 @@ from supervisor.inline.perform import InlineRun
 from supervisor.inline.ran import Ran
 from supervisor.model.backoff import Backoff, jitter_range
 from supervisor.model.claims import ClaimedJob
+from supervisor.model.django_task import DjangoTask
 from supervisor.model.handler import BoundHandler
 from supervisor.model.job_options import check_int
 from supervisor.model.outcome import REJECTED, Outcome
@@ -30,8 +31,8 @@ _MAX_ATTEMPTS: Final = 32_767
 _UNKNOWN_KIND_DELAY_S: Final = 1.0
 
 
-def run(handler: BoundHandler[P], /, *args: P.args, **kwargs: P.kwargs) -> Ran:
-    """Run a handler once with these arguments, without a database, and return the outcome.
+def run(handler: BoundHandler[P] | DjangoTask[P], /, *args: P.args, **kwargs: P.kwargs) -> Ran:
+    """Run a handler or a Django task once with these arguments, without a database, and return the outcome.
 
         ran = run(send_welcome, user_id=7)
         assert ran.status == "done"
@@ -50,7 +51,7 @@ def run(handler: BoundHandler[P], /, *args: P.args, **kwargs: P.kwargs) -> Ran:
     return run_job(handler.new_job(*args, **kwargs))
 
 
-async def run_async(handler: BoundHandler[P], /, *args: P.args, **kwargs: P.kwargs) -> Ran:
+async def run_async(handler: BoundHandler[P] | DjangoTask[P], /, *args: P.args, **kwargs: P.kwargs) -> Ran:
     """Run a handler once in the current event loop. Otherwise the same as `run`."""
     return await run_job_async(handler.new_job(*args, **kwargs))
 

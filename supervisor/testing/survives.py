@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, fields
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Protocol, cast, overload, runtime_checkable
+from typing import TYPE_CHECKING, Any, Final, cast, overload
 
 from supervisor import adapters
 from supervisor.client.enqueueing import enqueue_many
@@ -27,6 +27,7 @@ from supervisor.durable.queries import steps as steps_sql
 from supervisor.inline.due_jobs import CallbackAction, carry_out
 from supervisor.inline.job_services import NeedsPsycopg
 from supervisor.model.bound_handler import BoundHandler
+from supervisor.model.django_task import DjangoTask
 from supervisor.model.job_options import MAX_DELAY_S
 from supervisor.testing.deaths import AT_THE_END, DeathPlan, MortalRuns
 
@@ -38,19 +39,16 @@ if TYPE_CHECKING:
     from supervisor.model.new_job import NewJob
 
 _MAX_RUNS: Final = 10_000
-
-
-@runtime_checkable
-class _Task(Protocol):
-    """A Django task."""
-
-    def new_job(self, *args: Any, **kwargs: Any) -> NewJob: ...
+_NO_TRANSACTION: Final = (
+    "The connection is not in a transaction, as in Django's TransactionTestCase, so each trial keeps its rows. "
+    "Call `survives` inside a transaction, such as `transaction.atomic()`, or delete the rows in `reset`."
+)
 
 
 @overload
 def survives(
     conn: UserConn,
-    job: NewJob | BoundHandler[...],
+    job: NewJob | BoundHandler[...] | DjangoTask[...],
     *,
     state: Callable[[], object] | None = None,
     reset: Callable[[], object] | None = None,
@@ -62,7 +60,7 @@ def survives(
 @overload
 def survives(
     conn: AsyncUserConn,
-    job: NewJob | BoundHandler[...],
+    job: NewJob | BoundHandler[...] | DjangoTask[...],
     *,
     state: Callable[[], object] | None = None,
     reset: Callable[[], object] | None = None,
@@ -73,7 +71,7 @@ def survives(
 ) -> Coroutine[Any, Any, list[str]]: ...
 def survives(
     conn: UserConn | AsyncUserConn,
-    job: NewJob | BoundHandler[...],
+    job: NewJob | BoundHandler[...] | DjangoTask[...],
     *,
     state: Callable[[], object] | None = None,
     reset: Callable[[], object] | None = None,
@@ -94,7 +92,9 @@ def survives(
     or `when_dead` handler also run. They are crashed at each point too, and their final status is compared.
 
     A connection that the handler opens itself cannot see the test's transaction. To test such a handler, pass an
-    autocommit connection to the `supervisor_db` database, and clean up your tables in `reset`. See docs/testing.md.
+    autocommit connection to the `supervisor_db` database, and clean up your tables in `reset`. Django's connection in
+    a `TransactionTestCase` also keeps its rows, unless you call this inside `transaction.atomic()`. See
+    docs/testing.md.
 
     Args:
         conn: Any connection that `enqueue` accepts, in a transaction. Writes on it are rolled back after each trial.
@@ -117,7 +117,7 @@ def survives(
     """
     if isinstance(job, BoundHandler):
         job = job.from_payload(arguments)
-    elif isinstance(job, _Task):
+    elif isinstance(job, DjangoTask):
         job = job.new_job(**arguments)
     elif arguments:
         raise TypeError(
@@ -178,7 +178,7 @@ class _Trials:
             raise AssertionError(
                 f"two runs of {self.job.kind} without a crash end differently, so nothing can be compared: "
                 "let `reset` undo what the first one did, and leave ids and times out of `state`\n"
-                + "\n".join(differences)
+                + "\n".join([*differences, *([] if self.adapter.in_transaction else [_NO_TRANSACTION])])
             )
         deaths = []
         for number in range(1, len(plan.points) + 1):

@@ -37,6 +37,11 @@ class WorkerRunServices:
         strict = run.handler is not None and run.handler.is_strict
         self.root = run.root = (Root if strict else InferredRoot)(run, shared)
 
+    @property
+    def run(self) -> Run:
+        """The run, for the wrapper of a task, which must tell its framework how the run is going to end."""
+        return self._run
+
     def cancelled(self) -> bool:
         """Whether the run was asked to stop, or the current step has timed out."""
         return self._run.stop_reason is not None or is_out_of_time()

@@ -64,7 +64,7 @@ def test_settings_of_a_task_become_those_of_its_job(django_conn: Any, shop: Data
     ) == [
         (-7, "sums", True, "one", None, {}, None, 1, None),
         (0, "default", False, None, "host", {"by": "ann"}, True, 3, "parents"),
-        (0, "default", False, None, None, {}, False, 3, None),
+        (0, "default", False, None, None, {"supervisor-declared-timeout": "true"}, False, 3, None),
     ]
     assert add.using(unique_key="one").enqueue(2) == add.get_result(first.id), "the job that holds the key"
 

@@ -45,3 +45,9 @@ def options_and_served_kinds(conn: Connection, schema: str, kind: str) -> tuple[
     """The options that are declared for jobs of *kind*, and all kinds that running supervisors handle."""
     [(options, running)] = rows_sync(conn, schema, "kind_declared", kind=kind)
     return options or {}, running
+
+
+def is_task(conn: Connection, schema: str, kind: str) -> bool:
+    """Whether a supervisor has declared *kind* as a Django or Celery task."""
+    [(may_call,)] = rows_sync(conn, schema, "may_call_is_task", name=schema)
+    return bool(may_call and rows_sync(conn, schema, "kind_is_task", kind=kind)[0][0])

@@ -11,3 +11,11 @@ select {schema}.catch_up_follow_ups(%(kinds)s::text[], now() - make_interval(sec
 -- kind_declared: read the options that are declared for a kind, and all kinds for which running services have handlers.
 -- See functions/025_kinds.sql.
 select {schema}.declared_for(array[%(kind)s::text]) -> %(kind)s::text, {schema}.running_kinds()
+
+
+-- may_call_is_task: whether is_task exists and this role may call it. Commands also enqueue before a migration.
+select has_function_privilege(to_regprocedure(format('%%I.is_task(text)', %(name)s::text)), 'execute')
+
+
+-- kind_is_task: whether a kind is a Django or Celery task. See functions/025_kinds.sql.
+select {schema}.is_task(%(kind)s::text)

@@ -40,6 +40,7 @@ from supervisor.features.cron.queries import Schedule
 from supervisor.features.cron.timetable import Timetable, check_zone, misleading_step
 from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.cron import check_missed, read_timing
+from supervisor.model.django_task import DjangoTask
 from supervisor.model.handler import Handler
 from supervisor.model.keys import fill_schedule_keys
 from supervisor.model.new_job import NewJob, job_options
@@ -151,7 +152,7 @@ class Added(NamedTuple):
 def add_schedule(
     conn: UserConn | AsyncUserConn,
     name: str,
-    kind: str | Handler[...],
+    kind: str | Handler[...] | DjangoTask[...],
     payload: Mapping[str, Any] | None = None,
     *,
     cron: str | None = None,
@@ -172,7 +173,7 @@ def add_schedule(
 
     Args:
         name: The schedule's name, up to 300 bytes. It must differ from the names of schedules declared by handlers.
-        kind: The job kind, or the Handler itself, which then validates the payload.
+        kind: The job kind, or the Handler or Django task itself, which then validates the payload.
         payload: The arguments for each job, at most 16 KiB as JSON.
         cron: A cron expression with five fields, or six with seconds first. A crontab line also works. An expression
             with a step larger than its field's range (such as "*/90") or a trailing year is rejected, unless an
@@ -198,6 +199,8 @@ def add_schedule(
     jitter_s = check_jitter(jitter)
     check_command(name, cron=cron, tz=zone)
     warn_of_schedule(name, raw_cron, cron, tz)
+    if isinstance(kind, DjangoTask):
+        kind = kind._as_handler()
     if not isinstance(kind, str) and not hasattr(kind, "kind"):
         raise InvalidJob(
             "kind",

@@ -17,7 +17,7 @@ import errno
 import json
 import re
 import socket
-from collections.abc import Container, Iterable
+from collections.abc import Callable, Container, Iterable
 from string import Formatter
 from typing import Any, Final
 
@@ -62,12 +62,18 @@ class Needs:
     Args:
         declared: One or more names, which may contain argument names in braces.
         fields: The handler's arguments, with their default values.
+        by_name: Returns the arguments in a payload by name.
 
     Raises:
         InvalidJob: A name is invalid.
     """
 
-    def __init__(self, declared: str | Iterable[str] | None, fields: dict[str, Any]) -> None:
+    def __init__(
+        self,
+        declared: str | Iterable[str] | None,
+        fields: dict[str, Any],
+        by_name: Callable[[Any], dict[str, Any]] = dict,
+    ) -> None:
         if isinstance(declared, str):
             declared = (declared,)
         names = () if declared is None else tuple(declared)
@@ -75,6 +81,7 @@ class Needs:
             raise InvalidJob("needs", f"has {len(names)} names, the limit is {_MAX_NEEDS}")
         self.names = tuple(dict.fromkeys(check_name("needs", name, MAX_NEED_BYTES) for name in names))
         self._fields = fields
+        self._by_name = by_name
         self._parts = [name_parts("needs", name, fields) for name in self.names]
         self._is_static = all(field is None for parts in self._parts for _, field in parts)
 
@@ -91,7 +98,7 @@ class Needs:
                 if isinstance(payload, str) and payload.startswith(encryption.START)
                 else payload
             )
-            values = self._fields | json.loads(text)
+            values = self._fields | self._by_name(json.loads(text))
         except Exception:  # the run itself will fail with this error
             return ()
         return tuple(

@@ -37,6 +37,7 @@ from supervisor.metrics import metrics
 from supervisor.model.claims import ClaimedJob
 from supervisor.model.finders import find_handler
 from supervisor.model.handler import Handler
+from supervisor.model.job_timeout import effective_timeout
 from supervisor.model.outcome import Outcome
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import LogThrottle, get_logger
@@ -389,7 +390,9 @@ class Executor:
             is_paced = job.kind not in pacer.interpreter.light or job.kind in pacer.connections.limits
             if is_paced and pacer.is_on and not pacer.admits(run, now):
                 return False
-            timeout = handler.timeout if job.timeout_s is None else job.timeout_s
+            timeout = handler.timeout
+            if job.timeout_s is not None:
+                timeout = effective_timeout(job.timeout_s, timeout, job.headers)
             run.started = self._capacity.last_activity_at = now
             self.calls.begin(run, handler, timeout, run)
             jobs.main_thread_mode, jobs.in_main_thread = in_main_thread, run.key if in_main_thread else None

@@ -34,6 +34,7 @@ from supervisor.errors import LeaseLost
 from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import Handler, Job
 from supervisor.model.hooks import hooks
+from supervisor.model.job_timeout import effective_timeout
 from supervisor.model.outcome import RECYCLED, REJECTED, WORKER_FROZEN_ERROR, Outcome
 from supervisor.model.retry_on import apply_retry_rules
 from supervisor.model.run_services import RunServices
@@ -294,7 +295,7 @@ def outcome_of_error(run: Run, error: BaseException) -> Outcome:
         get_logger("worker").warning("job.raised_after_commit", job_id=run.job.id, kind=run.job.kind, error=text)
         return Outcome(JobEvent.DONE)
     if run.stop_reason == "timeout":
-        timeout = run.job.timeout_s if run.job.timeout_s is not None else run.handler and run.handler.timeout
+        timeout = effective_timeout(run.job.timeout_s, run.handler.timeout if run.handler else None, run.job.headers)
         if run.progress_extension is not None and run.deadline < run.progress_extension.max_deadline:
             timeout_outcome = Outcome.stalled(run.progress_extension.seconds).with_stack(run.stack)
         else:

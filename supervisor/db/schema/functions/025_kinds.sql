@@ -233,3 +233,9 @@ create or replace function {schema}.was_served() returns boolean
 language sql stable security definer set search_path = pg_catalog, pg_temp as $fn$
     select exists (select from {schema}.handler_version)
 $fn$;
+
+-- is_task: whether a supervisor has declared the kind as a Django or Celery task, whose payload has args and kwargs.
+create or replace function {schema}.is_task(p_kind text) returns boolean
+language sql stable security definer set search_path = pg_catalog, pg_temp as $fn$
+    select exists (select from {schema}.handler_parameters p where p.kind = p_kind and p.parameters -> 'args' ? 'task')
+$fn$;

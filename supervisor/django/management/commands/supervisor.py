@@ -26,6 +26,7 @@ from supervisor.cli import env_files
 from supervisor.cli.app import main, run
 from supervisor.cli.common import before_exit
 from supervisor.cli.error_report import print_notice, report_error
+from supervisor.cli.task_payloads import task_tests
 from supervisor.django import launcher
 from supervisor.django.aliases import SHARING_REMEDY, find_sharing_problem, queues
 from supervisor.django.checks import check_address
@@ -37,6 +38,7 @@ from supervisor.django.database import (
     queue_alias,
     worker_database,
 )
+from supervisor.django.discovery import is_task
 from supervisor.django.embedded import SERVER
 from supervisor.django.settings import exported_variables, has_own_database_url
 from supervisor.errors import SettingsInvalid
@@ -194,6 +196,7 @@ def prepare() -> None:
         os.environ["SUPERVISOR_DATABASE_URL"] = conninfo_of(connection)
         note_copied_from(_URL_SOURCE)
     os.environ.setdefault("SUPERVISOR_HANDLERS", "supervisor.django.handlers")
+    task_tests.add(is_task)
     # Commands that start others import the project. Under `python -m django`, the script's folder is Django's own.
     project_dir, script = os.path.split(os.path.abspath(sys.argv[0]))
     if script == "__main__.py":

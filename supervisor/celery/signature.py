@@ -1,0 +1,44 @@
+"""The signature of a Celery task, for `supervisor check`, edits and filters. Workers leave the call to Celery."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from celery import Task
+
+from supervisor.celery import internals
+from supervisor.model.annotations import inspect_signature
+from supervisor.model.job import Job
+from supervisor.model.signature import Mismatch
+from supervisor.model.task_parameters import TaskParameters
+from supervisor.model.task_signature import TaskSignature, call_in
+
+
+@dataclass(frozen=True, slots=True)
+class _CelerySignature(TaskSignature):
+    def _mismatch_of(self, values: Mapping[str, Any], headers: str) -> Mismatch | None:
+        """Compare only calls that the payload shows: message.py hides some, and arguments.py quotes some names."""
+        args, kwargs = call_in(values)
+        if not (args or kwargs) and '"bytes"' in values["celery"] and '"digests"' not in values["celery"]:
+            return None
+        call = {"args": args, "kwargs": {name.strip("'"): value for name, value in kwargs.items()}}
+        if any("\\" in name for name in kwargs):
+            return None
+        return TaskSignature._mismatch_of(self, call, headers)
+
+
+def _envelope(
+    job: Job, args: list[Any] | None = None, kwargs: dict[str, Any] | None = None, celery: str = "{}"
+) -> None: ...
+
+
+def signature_of(kind: str, task: Any) -> TaskSignature:
+    """The signature of *task*. Its class may change the arguments before the function gets them."""
+    checker = internals.argument_checker_of(task)
+    is_called_directly = all(
+        getattr(task.__class__, method, None) is getattr(Task, method) for method in ("__call__", "before_start")
+    )
+    outermost = inspect_signature(checker) if checker is not None and is_called_directly else None
+    return _CelerySignature.of(kind, _envelope, TaskParameters(task.run, outermost))

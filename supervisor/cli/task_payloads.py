@@ -1,0 +1,65 @@
+"""Lets commands take the arguments of a Django or Celery task by name, as they take those of a handler.
+
+    {"user_id": 7}  -->  {"args": [], "kwargs": {"user_id": 7}}
+
+Always true: a payload that already has the form of a task's, or that is for any other kind, is not changed.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, Final
+
+from supervisor.db.queries import kinds as kinds_sql
+from supervisor.errors import InvalidJob
+from supervisor.model.keys import Arguments
+from supervisor.model.payload import JsonText, encode
+from supervisor.model.task_signature import TaskSignature
+
+if TYPE_CHECKING:
+    from supervisor.model.connections import SyncConn
+    from supervisor.model.handler import Handler
+    from supervisor.model.new_job import NewJob
+
+_ENVELOPE: Final = frozenset({"args", "kwargs", "celery"})
+
+task_tests: Final[set[Callable[[str], bool]]] = set()
+"""Each function tells whether a kind is a task of this project. The database knows only what supervisors declare."""
+
+
+def payload_for(handler: Handler[...], payload: JsonText) -> JsonText:
+    """*payload* in the form that the imported *handler* reads. Raises InvalidJob."""
+    if isinstance(handler.signature, TaskSignature) and named_arguments(payload):
+        return handler.signature.encode(json.loads(payload))
+    return payload
+
+
+def needs_conversion(conn: SyncConn, schema: str, kind: str, payloads: Iterable[str]) -> bool:
+    """Whether *kind* is known to be a task, and one of its *payloads* gives arguments by name."""
+    return any(map(named_arguments, payloads)) and (
+        kinds_sql.is_task(conn, schema, kind) or any(test(kind) for test in task_tests)
+    )
+
+
+def named_arguments(payload: str) -> Arguments:
+    """The arguments that a task's *payload* gives by name, as templates find them in the result of `as_call`."""
+    names = json.loads(payload, parse_int=str)  # jsonb takes longer numbers than Python
+    return {name: {"position": None} for name in names if name not in _ENVELOPE}
+
+
+def as_call(payload: JsonText) -> JsonText:
+    """A task's *payload* with its named arguments in `kwargs`. Raises InvalidJob."""
+    values: dict[str, Any] = {"args": [], "kwargs": {}, **json.loads(payload)}
+    if not (named := {name: values.pop(name) for name in list(values) if name not in _ENVELOPE}):
+        return payload
+    if not isinstance(values["kwargs"], dict):
+        raise InvalidJob("payload.kwargs", "must be a JSON object")
+    return encode(values | {"kwargs": values["kwargs"] | named})
+
+
+def as_task_job(job: NewJob, declared: Arguments) -> NewJob:
+    """Apply `as_call` to *job*, and fill its keys. *declared* has the arguments that the task's own templates use."""
+    if not (named := named_arguments(job.payload_json)):
+        return job
+    return job.with_payload(as_call(job.payload_json)).filled({"arguments": {**named, **declared}})
