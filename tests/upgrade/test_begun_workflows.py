@@ -1,4 +1,4 @@
-"""The previous release begins random workflows, and this one finishes them. Each must do what it does in memory."""
+"""One of two releases begins random workflows, and the other finishes them. Each must do what it does in memory."""
 
 import pytest
 
@@ -25,9 +25,13 @@ def supervisor_of(db, root, version):
 
 
 @pytest.mark.timeout(3000 if FULL else 400)
-def test_workflows_that_the_previous_release_has_begun_end_as_they_do_in_memory(blank_db, request):
+@pytest.mark.parametrize("state", ["begun before the migration", "begun after the migration", "rolled back"])
+def test_workflows_that_the_other_release_has_begun_end_as_they_do_in_memory(blank_db, request, state):
     db, old = blank_db, previous()
+    first, second = (ROOT, old.root) if state == "rolled back" else (old.root, ROOT)
     assert old.command(db, "migrate").returncode == 0
+    if state != "begun before the migration":
+        migrate(db.conninfo)
     batch, conn = Batch(db), db.connect()
     request.addfinalizer(batch.close)
     unclaimed = "select count(*) from supervisor.job where claims = 0 and kind ~ '^program.(async|plain)'"
@@ -35,13 +39,13 @@ def test_workflows_that_the_previous_release_has_begun_end_as_they_do_in_memory(
     for number in range(PROGRAMS):
         batch.add(conn, number, source(varied(generate(SEED, number), SEED, number)))
     # The oldest jobs go first, so few get a second run. Nobody sends the signals and messages that they wait for.
-    with supervisor_of(db, old.root, "1") as service:
+    with supervisor_of(db, first, "1") as service:
         db.wait_for(unclaimed, 0, 1000 if FULL else 120)
         assert service.stop() == 0, service.tail()
     begun = db.value(BEGUN)
 
     migrate(db.conninfo)
-    with supervisor_of(db, ROOT, "2") as service:
+    with supervisor_of(db, second, "2") as service:
         batch.finish(conn)
         assert service.stop() == 0, service.tail()
 

@@ -22,7 +22,9 @@ from uuid import UUID
 
 from pydantic import BaseModel
 
+from supervisor.durable.journal.arguments import Digest
 from supervisor.durable.journal.origin import hash_of, part_of
+from supervisor.durable.journal.own_fields import DIGESTED_FIELDS, OwnFields
 from supervisor.durable.values import stored_classes
 from supervisor.model.job import Job
 
@@ -45,18 +47,30 @@ def digest_of(
         salt: Makes equal values have different digests for different salts.
         key: The step's own idempotency key. It is excluded, because it is derived from the origin.
     """
+    own = OwnFields()
+    digest = _digest(salt, args, function, key, own)
+    if own.differs_in_0_7:
+        own.as_0_7 = True
+        digest = Digest(digest)
+        digest.in_0_7 = _digest(salt, args, function, key, own)
+    return digest
+
+
+def _digest(
+    salt: int, args: tuple[Any, ...], function: Callable[..., Any] | None, key: str | None, own: OwnFields
+) -> str:
     bound: list[Any] = []
     if _PLAIN.issuperset(map(type, args)):
         first = part_of(salt, repr(args) if args else "", key)
     else:
-        first = part_of(salt, (writer := _Writer()).write(args), key) + (_PARTLY if writer.partly else "")
+        first = part_of(salt, (writer := _Writer(own)).write(args), key) + (_PARTLY if writer.partly else "")
         bound = writer.private
     if function is not None and (type(function) is not FunctionType or function.__closure__ or function.__defaults__):
         bound += _bound(function)
     if not bound:
         return f"{first}.."
     both = [[one for one in bound if issubclass(type(one), _FIXED) is fixed] for fixed in (True, False)]
-    return ".".join([first, *(part_of(salt, _Writer().write(each) if each else "", key) for each in both)])
+    return ".".join([first, *(part_of(salt, _Writer(own).write(each) if each else "", key) for each in both)])
 
 
 def likeness(one: str, other: str) -> int:
@@ -124,7 +138,8 @@ class _Writer:
         private: The private attributes of values that have no public ones, such as a URL.
     """
 
-    def __init__(self, *, by_id: bool = True, mappings: bool = True) -> None:
+    def __init__(self, own: OwnFields | None = None, *, by_id: bool = True, mappings: bool = True) -> None:
+        self._own = own or OwnFields()
         self.private: list[Any] = []
         self._mappings = mappings
         self._by_id = by_id
@@ -144,10 +159,10 @@ class _Writer:
         if issubclass(kind, list | tuple):
             return f"[{len(value)}:{','.join(inner(one) for one in value[: max(0, self._left)])}]"
         if issubclass(kind, set | frozenset):
-            return f"{{{','.join(sorted(_Writer().write(one, depth + 1) for one in value))}}}"
+            return f"{{{','.join(sorted(_Writer(self._own).write(one, depth + 1) for one in value))}}}"
         if issubclass(kind, Mapping if self._mappings else dict):
             pairs = list(value.items() if self._mappings else dict.items(value))
-            keyed = sorted(((_Writer().write(key, depth + 1), one) for key, one in pairs), key=_first)
+            keyed = sorted(((_Writer(self._own).write(key, depth + 1), one) for key, one in pairs), key=_first)
             return f"{{{','.join(f'{key}:{inner(one)}' for key, one in keyed)}}}"
         if issubclass(kind, _FUTURES) and value.done() and not value.cancelled():
             # `exception()` of a task would keep Python from logging an error that nobody has read.
@@ -155,6 +170,8 @@ class _Writer:
         if issubclass(kind, type | FunctionType):
             return str(value.__qualname__)
         attributes = _attributes(value, by_id=self._by_id)
+        if kind in DIGESTED_FIELDS:
+            attributes = self._own.select(kind, attributes)
         self.partly = self.partly or not attributes
         if not attributes and isinstance(kind.__hash__, FunctionType):  # it is a value, and does not change
             state = sorted(stored_classes.state_of(value).items(), key=_first)

@@ -4,6 +4,8 @@ Always true: only data is compared. Any other object, such as a client, may diff
 
 A digest covers every field of a dataclass, and is the same in all releases. A step also records its `Fields`, so that
 a deploy or a rollback can add or remove a field that has a default.
+
+Elsewhere: the fields of our own models (own_fields.py).
 """
 
 from dataclasses import MISSING
@@ -17,6 +19,7 @@ from uuid import UUID
 from pydantic import BaseModel
 
 from supervisor.durable.journal.origin import part_of
+from supervisor.durable.journal.own_fields import DIGESTED_FIELDS, OwnFields
 
 _PLAIN_TYPES: Final = frozenset({str, int, float, bool, bytes})
 _SCALARS: Final = (str, int, float, bytes, Decimal, UUID, date, time, timedelta, PurePath, Enum)
@@ -28,7 +31,13 @@ Fields: TypeAlias = dict[str, str]
 _Defaults: TypeAlias = dict[str, list[str]]
 
 
-class DigestWithFields(str):
+class Digest(str):
+    """A digest that may have been different in release 0.7.0."""
+
+    in_0_7: str | None = None
+
+
+class DigestWithFields(Digest):
     """The digest of arguments that contain a dataclass field with a default."""
 
     fields: Fields
@@ -36,14 +45,25 @@ class DigestWithFields(str):
 
 def digest_of_data(salt: int, args: tuple[Any, ...], key: str | None) -> str:
     """The digest of the scalars, collections, pydantic models and frozen dataclasses among *args*."""
+    if _PLAIN_TYPES.issuperset(map(type, args)):
+        return f"{part_of(salt, repr(args) if args else '', key)}.."
+    own = OwnFields()
+    digest = _digest(salt, args, key, own)
+    if own.differs_in_0_7:
+        own.as_0_7 = True
+        digest = digest if isinstance(digest, Digest) else Digest(digest)
+        digest.in_0_7 = _digest(salt, args, key, own)
+    return digest
+
+
+def _digest(salt: int, args: tuple[Any, ...], key: str | None, own: OwnFields) -> str:
     defaults: _Defaults = {}
-    data = args if _PLAIN_TYPES.issuperset(map(type, args)) else _comparable_data(args, 0, defaults, whole=True)
-    text = f"{part_of(salt, repr(data) if args else '', key)}.."
+    text = f"{part_of(salt, repr(_comparable_data(args, 0, defaults, own, whole=True)), key)}.."
     if not defaults:
         return text
     digest, defaults = DigestWithFields(text), {}
     digest.fields = {
-        _REQUIRED_DATA_KEY: f"{part_of(salt, repr(_comparable_data(args, 0, defaults, whole=False)), key)}.."
+        _REQUIRED_DATA_KEY: f"{part_of(salt, repr(_comparable_data(args, 0, defaults, own, whole=False)), key)}.."
     }
     digest.fields |= {name: part_of(salt, repr(sorted(values)), key) for name, values in defaults.items()}
     return digest
@@ -51,6 +71,8 @@ def digest_of_data(salt: int, args: tuple[Any, ...], key: str | None) -> str:
 
 def as_recorded(digest: str, recorded: str, fields: Fields | None) -> str:
     """Return *recorded* if *digest* differs from it only by added or removed fields with defaults, or else *digest*."""
+    if isinstance(digest, Digest) and digest.in_0_7 and as_recorded(digest.in_0_7, recorded, fields) == recorded:
+        return recorded
     old = fields or {_REQUIRED_DATA_KEY: recorded}
     new = digest.fields if isinstance(digest, DigestWithFields) else {_REQUIRED_DATA_KEY: digest}
     removed, added = (
@@ -61,7 +83,7 @@ def as_recorded(digest: str, recorded: str, fields: Fields | None) -> str:
     return recorded if is_same else digest
 
 
-def _comparable_data(value: Any, depth: int, defaults: _Defaults, *, whole: bool) -> Any:
+def _comparable_data(value: Any, depth: int, defaults: _Defaults, own: OwnFields, *, whole: bool) -> Any:
     """Return the data in *value*. Unless *whole*, the fields that have a default are moved into *defaults*."""
     value_type = type(value)
     if value_type in _PLAIN_TYPES:
@@ -71,20 +93,21 @@ def _comparable_data(value: Any, depth: int, defaults: _Defaults, *, whole: bool
     if depth > _MAX_DEPTH:
         return None
     if issubclass(value_type, tuple) or value_type is list:
-        return tuple([_comparable_data(member, depth + 1, defaults, whole=whole) for member in value])
+        return tuple([_comparable_data(member, depth + 1, defaults, own, whole=whole) for member in value])
     if value_type in (set, frozenset, dict):
         members = list(value.items() if value_type is dict else value)
-        return sorted(repr(_comparable_data(member, depth + 1, defaults, whole=whole)) for member in members)
+        return sorted(repr(_comparable_data(member, depth + 1, defaults, own, whole=whole)) for member in members)
     if issubclass(value_type, BaseModel):  # only fields that were set: a default, such as the time, may differ per run
-        return _comparable_data(
-            {name: vars(value).get(name) for name in value.model_fields_set}, depth, defaults, whole=whole
-        )
+        field_values = {name: vars(value).get(name) for name in value.model_fields_set}
+        if value_type in DIGESTED_FIELDS:
+            field_values = own.select(value_type, field_values)
+        return _comparable_data(field_values, depth, defaults, own, whole=whole)
     if getattr(getattr(value_type, "__dataclass_params__", None), "frozen", False):
         field_values = {name: getattr(value, name, None) for name in value_type.__dataclass_fields__}
         for name, field in value_type.__dataclass_fields__.items():
             if field.default is not MISSING or field.default_factory is not MISSING:
                 values = defaults.setdefault(f"{value_type.__name__}.{name}", [])
                 if not whole:
-                    values.append(repr(_comparable_data(field_values.pop(name), depth + 2, defaults, whole=False)))
-        return _comparable_data(field_values, depth, defaults, whole=whole)
+                    values.append(repr(_comparable_data(field_values.pop(name), depth + 2, defaults, own, whole=False)))
+        return _comparable_data(field_values, depth, defaults, own, whole=whole)
     return None
